@@ -394,7 +394,7 @@ impl Pool {
         let now = time::now();
         let mut status = self.inner.state.lock().status(&self.inner.plan, now);
         status.panic = self.view.load().is_panic_mode();
-        status.queued = self.inner.queue.waiter_count();
+        status.queued = self.inner.queue.admitted_count();
         let oldest = self.inner.queue.oldest_enqueued_at();
         status.longest_wait =
             oldest.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
@@ -486,7 +486,7 @@ impl Pool {
         &self.inner.queue
     }
 
-    pub(super) fn permits(&self) -> &PermitStore {
+    pub(super) fn permits(&self) -> &Arc<PermitStore> {
         &self.inner.deps.permits
     }
 

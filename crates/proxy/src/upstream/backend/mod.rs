@@ -1,6 +1,7 @@
 //! A backend's counters and limits, and the lease that holds one of its connection slots.
 
 mod moves;
+mod permits;
 mod reports;
 
 use std::fmt;

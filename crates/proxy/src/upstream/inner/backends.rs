@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 
 use super::previous_entries::PreviousEntries;
 use super::{LOG_TARGET, PoolInner, dns, service, srv};
-use crate::upstream::backend::{BackendCounters, PoolBackend, SlotObserver as _};
+use crate::upstream::backend::{BackendCounters, PoolBackend};
 use crate::upstream::health_checks::checker::{Demand, Subscriber};
 use crate::upstream::health_checks::verdict_entry::VerdictEntry;
 use crate::upstream::passive_health::session_health::CutReason;
@@ -347,10 +347,7 @@ impl PoolInner {
     /// `cluster_key` is `None` for a backend that only this node can reach.
     fn shared_backend_cap(&self, cap: u32, cluster_key: Option<KeyHash>) -> Option<Arc<SharedCap>> {
         let key = CapKey { limit: self.plan.shared_caps?.part("backend"), key: cluster_key? };
-        let shared_cap = self.deps.permits.shared_cap(key, cap);
-        let queue = Arc::clone(&self.queue);
-        shared_cap.on_more(Box::new(move || queue.slot_released()));
-        Some(shared_cap)
+        Some(self.deps.permits.shared_cap(key, cap))
     }
 
     /// The adaptive connection limit of a backend. Reuses `previous` if `max` is unchanged.

@@ -7,14 +7,13 @@
 //! ```
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::balance::{PickSeed, Policy};
 use tidegate_base::common::{BackendSocket, ClientAddr, id};
 
 use self::failures::Failures;
-use super::backend::{Lease, PoolBackend};
+use super::backend::Lease;
 use super::error::DialError;
 use super::pool::Pool;
 use super::selection::order::{SelectionOrder, SlotResult};
@@ -215,10 +214,7 @@ impl Selection<'_> {
         if self.pool.is_probe_due() {
             return None;
         }
-        match self.try_slot_unless_queued()? {
-            SlotResult::Acquired(lease) => Some(lease),
-            SlotResult::Full | SlotResult::Exhausted => None,
-        }
+        self.try_slot_unless_queued()?.into_lease()
     }
 
     /// Takes a slot at the next untried backend, and queues if all are full. The backend set is
@@ -254,28 +250,44 @@ impl Selection<'_> {
     /// Reserves a slot at the next backend in the balancing policy's order. Waits for one if all
     /// backends are full or other connections are already queued.
     async fn next_by_policy(&mut self) -> Result<Lease, WaitingDialError> {
-        match self.try_slot_unless_queued() {
-            Some(SlotResult::Acquired(lease)) => Ok(lease),
-            _ if self.pool.is_at_max_requests() => Err(DialError::MaxRequests.into()),
-            Some(SlotResult::Exhausted) => Ok(self.next_from_reserve()?),
-            Some(SlotResult::Full) => self.next_when_full().await,
-            None => self.next_from_queue().await,
+        let is_exhausted = match self.try_slot_unless_queued() {
+            Some(SlotResult::Acquired(lease)) => return Ok(lease),
+            result => matches!(result, Some(SlotResult::Exhausted)),
+        };
+        if self.pool.is_at_max_requests() {
+            return Err(DialError::MaxRequests.into());
         }
+        if self.pool.plan().shared_caps.is_some() && self.wait_context.entry.is_none() {
+            // Boxed, so that this case does not enlarge every dial future.
+            return Box::pin(self.next_with_permit()).await;
+        }
+        if is_exhausted {
+            let lease = self.try_reserve_slot(&[]).into_lease();
+            return lease.ok_or_else(|| self.no_backend_error().into());
+        }
+        self.next_from_queue().await
     }
 
-    /// Takes a slot at an ejected or down backend, after all backends in service have failed. A retry
-    /// does not get one, because a backend in service has been reached and its result may be better.
-    fn next_from_reserve(&mut self) -> Result<Lease, DialError> {
-        if self.tried_count == 0
-            && let Some(lease) = self.with_order(SelectionOrder::reserve_slot)
-        {
-            return Ok(lease);
+    /// Tries the ejected and down backends that are not in `full`, after all backends in service have
+    /// failed. A retry gets none of them, because a backend in service has been reached and its result
+    /// may be better.
+    fn try_reserve_slot(&mut self, full: &[BackendSocket]) -> SlotResult {
+        if self.tried_count > 0 {
+            return SlotResult::Exhausted;
         }
-        Err(if self.pool.has_open_circuit() {
-            DialError::CircuitOpen
-        } else {
-            DialError::NoBackend
+        self.with_order(|order, seed, excluded| {
+            order.find_reserve_slot(seed, excluded, |backend| {
+                if full.contains(&backend.counters.address) {
+                    None
+                } else {
+                    SlotResult::at(backend)
+                }
+            })
         })
+    }
+
+    fn no_backend_error(&self) -> DialError {
+        if self.pool.has_open_circuit() { DialError::CircuitOpen } else { DialError::NoBackend }
     }
 
     /// Excludes the backend of `lease` from the rest of this selection.
@@ -330,11 +342,6 @@ impl Selection<'_> {
         let subset = subset
             .unwrap_or_else(|| set.ordered_subset(filter, self.pool.plan().policy, seed.noise));
         read(self.subset.insert(subset).order().unwrap_or(set.order()), seed, excluded)
-    }
-
-    /// The untried backends that have a cluster-wide connection limit, in selection order.
-    fn backends_with_shared_caps(&mut self) -> Vec<Arc<PoolBackend>> {
-        self.with_order(SelectionOrder::backends_with_shared_caps)
     }
 
     /// The allowed part of the current backend set, or `None` without a filter.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::OwnerReply;
 
 use super::Selection;
 use crate::upstream::backend::Lease;
@@ -31,16 +30,6 @@ impl Selection<'_> {
             return None;
         }
         tracing::debug!(target: LOG_TARGET, %rule, %address, "sending a probe request to the backend");
-        let probe_backend = backend.clone_for_probe(Box::new(probe));
-        let lease = probe_backend.try_acquire_slot();
-        if lease.is_some() || probe_backend.shared_cap.is_none() {
-            return lease;
-        }
-        // This node holds no permits for a backend that receives no requests.
-        match pool.request_permit(&probe_backend).await {
-            OwnerReply::Granted { .. } => probe_backend.try_acquire_slot(),
-            OwnerReply::Refused { .. } => None,
-            OwnerReply::Nobody => probe_backend.try_acquire_unconfirmed_slot(pool.permits()),
-        }
+        backend.clone_for_probe(Box::new(probe)).acquire_slot(pool.permits()).await
     }
 }

@@ -9,13 +9,14 @@
 //! | Down, ejected, drained with a cut, already tried, or not allowed | Move to another backend |
 
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidegate_base::common::{BackendSocket, Endpoint, time};
 use tidegate_base::health::{Condition, Eligibility};
 
 use super::{Selection, WaitContext, WaitingDialError};
-use crate::upstream::backend::Lease;
+use crate::upstream::backend::{Lease, PoolBackend};
 use crate::upstream::error::DialError;
 use crate::upstream::pool::Pool;
 use crate::upstream::selection::sticky_backend::StickyBackend;
@@ -24,8 +25,8 @@ use crate::upstream::selection::subset::SetInputs;
 /// The availability of a client's sticky backend.
 enum StickySlot {
     Free(Lease),
-    /// The backend is full, and the client may queue for it.
-    Full(BackendSocket),
+    /// The backend is full or this node lacks its permit, and the client may wait for it.
+    Full(Arc<PoolBackend>),
     Unavailable,
 }
 
@@ -64,8 +65,8 @@ impl Selection<'_> {
         let waiting = match self.try_acquire_sticky_slot(sticky) {
             StickySlot::Free(lease) => return Ok(Some(lease)),
             // Boxed, so that rare queuing does not enlarge every dial future.
-            StickySlot::Full(address) => {
-                Box::pin(async move { self.wait_for_sticky_slot(&address).await })
+            StickySlot::Full(backend) => {
+                Box::pin(async move { self.wait_for_sticky_slot(&backend).await })
             }
             StickySlot::Unavailable => return Ok(None),
         };
@@ -102,14 +103,10 @@ impl Selection<'_> {
         let has_waiters =
             self.wait_context.entry.is_some() || (has_queue && pool.queue().waiter_count() > 0);
         if !has_waiters && let Some(lease) = backend.try_acquire_slot() {
-            // Keep idle connections to it, or every sticky request would open a new one.
-            if !lease.accepts_new_clients() {
-                backend.counters.has_sticky_clients.store(true, Ordering::Relaxed);
-            }
-            return StickySlot::Free(lease);
+            return StickySlot::Free(keep_idle_connections(lease));
         }
         match has_queue || pool.plan().shared_caps.is_some() {
-            true => StickySlot::Full(address.clone()),
+            true => StickySlot::Full(Arc::clone(backend)),
             false => StickySlot::Unavailable,
         }
     }
@@ -118,8 +115,16 @@ impl Selection<'_> {
     /// becomes unusable.
     async fn wait_for_sticky_slot(
         &mut self,
-        sticky_address: &BackendSocket,
+        backend: &Arc<PoolBackend>,
     ) -> Result<Option<Lease>, WaitingDialError> {
+        // A drained backend is in no selection order, so its permit is requested directly.
+        if backend.shared_cap.is_some()
+            && self.wait_context.entry.is_none()
+            && let Some(lease) = self.acquire_slot_at(backend).await?
+        {
+            return Ok(Some(keep_idle_connections(lease)));
+        }
+        let sticky_address = &backend.counters.address;
         let client_filter = self.filter;
         let sticky_filter = |name: &Endpoint, address: &BackendSocket| {
             address == sticky_address && client_filter.is_none_or(|filter| filter(name, address))
@@ -158,4 +163,13 @@ impl Selection<'_> {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Keeps idle connections to a backend that has only sticky clients. Each of their requests would
+/// otherwise open a new connection.
+fn keep_idle_connections(lease: Lease) -> Lease {
+    if !lease.accepts_new_clients() {
+        lease.counters().has_sticky_clients.store(true, Ordering::Relaxed);
+    }
+    lease
 }

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tidegate_base::balance::{Policy, ZoneDemand};
@@ -152,7 +152,6 @@ impl SubsetCache {
         let restricted = needs_order.then(|| SubsetOrder {
             order: inputs.order_for_mask(policy, mask),
             dial_counter: AtomicU64::new(start),
-            requesting_permits: AtomicBool::new(false),
         });
         let inner = SubsetInner { inputs: Arc::clone(inputs), restricted, is_empty: count == 0 };
         let subset = Subset(Arc::new(inner));
@@ -185,8 +184,6 @@ struct SubsetOrder {
     order: SelectionOrder,
     /// The round-robin position within the subset.
     dial_counter: AtomicU64,
-    /// One waiter is requesting permits on behalf of all waiters with this subset.
-    requesting_permits: AtomicBool,
 }
 
 impl Subset {
@@ -211,12 +208,6 @@ impl Subset {
             .restricted
             .as_ref()
             .map(|restricted| restricted.dial_counter.fetch_add(1, Ordering::Relaxed))
-    }
-
-    /// The flag that is set while a queued connection requests cluster-wide connection permits for
-    /// these backends. `None` if all backends are allowed, in which case the queue's flag applies.
-    pub(in crate::upstream) fn requesting_permits(&self) -> Option<&AtomicBool> {
-        self.0.restricted.as_ref().map(|restricted| &restricted.requesting_permits)
     }
 
     /// Identifies the subset's order while it exists; 0 if all backends are allowed.

@@ -2,7 +2,8 @@
 
 use std::future::pending;
 use std::pin::pin;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
 use tidegate_base::net::ClientWatch;
@@ -11,7 +12,6 @@ use tokio::time::{sleep, sleep_until};
 use super::Selection;
 use crate::upstream::backend::Lease;
 use crate::upstream::error::DialError;
-use crate::upstream::plan::QueuePlan;
 use crate::upstream::selection::order::SlotResult;
 use crate::upstream::selection::subset::Subset;
 use crate::upstream::waiting::queue::{QueueEntry, QueueFull, QueueReply, SlotRequest};
@@ -20,6 +20,9 @@ use crate::upstream::waiting::restart_wait::FailedRound;
 /// How often waiters recheck an adaptive limit. The limit also rises when no responses arrive,
 /// because all requests in flight may be long polls, but it does so only when it is queried.
 const ADAPTIVE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for a connection that may not queue, but waits for the cluster to confirm that all backends
+/// are full. Permit requests time out sooner.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The queuing state of a dial.
 #[derive(Debug, Default)]
@@ -62,21 +65,7 @@ impl From<WaitingDialError> for DialError {
 }
 
 impl Selection<'_> {
-    /// Obtains a slot when all backends are full on this node and no connection is queued yet.
-    /// First requests more of any cluster-wide connection limit, and then joins the queue if that
-    /// is allowed.
-    pub(super) async fn next_when_full(&mut self) -> Result<Lease, WaitingDialError> {
-        if let Some(lease) = self.request_slot_from_cluster().await? {
-            return Ok(lease);
-        }
-        if self.pool.plan().queue.size == 0 || !self.may_queue {
-            return Err(DialError::Full.into());
-        }
-        // Boxed, so that rare queuing does not enlarge every dial future.
-        Box::pin(self.wait_in_queue()).await
-    }
-
-    /// Waits in the queue, when this or another connection is already queued.
+    /// Waits in the queue if that is allowed, when all backends are full or a connection is queued.
     pub(super) async fn next_from_queue(&mut self) -> Result<Lease, WaitingDialError> {
         if (self.wait_context.entry.is_some() || self.filter.is_some() || self.tried_count > 0)
             && self.with_order(|order, _, excluded| order.is_exhausted(excluded))
@@ -84,20 +73,24 @@ impl Selection<'_> {
             // The queue is waiting for backends that this connection cannot use.
             return Err(DialError::NoBackend.into());
         }
-        if !self.may_queue {
+        if self.queue_size() == 0 && self.wait_context.entry.is_none() {
             return Err(DialError::Full.into());
         }
-        Box::pin(self.wait_in_queue()).await
+        // Boxed, so that rare queuing does not enlarge every dial future.
+        Box::pin(self.wait_in_queue(time::now())).await
     }
 
     /// Waits for a slot at an allowed backend. The allowed subset is recomputed whenever the
     /// backend set changes.
-    async fn wait_in_queue(&mut self) -> Result<Lease, WaitingDialError> {
+    pub(super) async fn wait_in_queue(
+        &mut self,
+        arrived_at: Instant,
+    ) -> Result<Lease, WaitingDialError> {
         let pool = self.pool;
         // Subscribe before reading the set, so that no change is missed.
         let mut changed = pin!(pool.queue().changed());
         let subset = self.current_subset();
-        let mut entry = match self.enqueue(subset) {
+        let mut entry = match self.enqueue(arrived_at, subset) {
             Ok(entry) => entry,
             Err(full) => return Ok(self.bypass_full_queue(full)?),
         };
@@ -116,8 +109,6 @@ impl Selection<'_> {
                         entry.set_subset(subset);
                     }
                 }
-                () = pool.request_permits_for_queue(self.seed, &self.excluded, self.subset.as_ref()),
-                    if pool.plan().shared_caps.is_some() => {}
                 () = sleep(ADAPTIVE_RECHECK_INTERVAL), if pool.plan().adaptive => pool.queue().dispatch_slots(),
             }
         };
@@ -126,13 +117,18 @@ impl Selection<'_> {
         match reply {
             Some(QueueReply::Lease(lease)) => Ok(lease),
             Some(QueueReply::PoolReplaced) => Err(WaitingDialError::PoolReplaced(Box::new(entry))),
+            Some(QueueReply::Overflow) => Err(self.overflow_error().into()),
             None => Err(DialError::QueueTimeout.into()),
         }
     }
 
     /// Joins the queue for a slot at one of the backends in `subset`, or at any backend if it is
     /// `None`. A client that was queued before a reload keeps its position.
-    fn enqueue(&mut self, subset: Option<Subset>) -> Result<QueueEntry, QueueFull> {
+    fn enqueue(
+        &mut self,
+        arrived_at: Instant,
+        subset: Option<Subset>,
+    ) -> Result<QueueEntry, QueueFull> {
         let pool = self.pool;
         let request = SlotRequest {
             generation: pool.generation(),
@@ -141,15 +137,24 @@ impl Selection<'_> {
             excluded: self.excluded.as_slice().into(),
             subset,
             follows_reload: self.wait_context.client.is_some(),
+            permits: pool.plan().shared_caps.map(|_| Arc::clone(pool.permits())),
         };
         if let Some(mut entry) = self.wait_context.entry.take() {
             entry.move_to_new_pool(pool.queue(), request);
             return Ok(*entry);
         }
-        let QueuePlan { size, timeout } = pool.plan().queue;
-        let now = time::now();
-        let deadline = now.checked_add(timeout.saturating_sub(self.queue_time())).unwrap_or(now);
-        pool.queue().enqueue(size, now..deadline, request)
+        let size = self.queue_size();
+        let timeout = match size {
+            0 => CONFIRMATION_TIMEOUT,
+            _ => pool.plan().queue.timeout.saturating_sub(self.queue_time()),
+        };
+        let deadline = time::now().checked_add(timeout).unwrap_or(arrived_at);
+        pool.queue().enqueue(size, arrived_at..deadline, request)
+    }
+
+    /// The size of the queue, or 0 if this connection may not queue.
+    fn queue_size(&self) -> u32 {
+        if self.may_queue { self.pool.plan().queue.size } else { 0 }
     }
 
     /// Takes a slot although the queue is full. This succeeds if the waiters are restricted to
@@ -161,7 +166,12 @@ impl Selection<'_> {
                 return Ok(lease);
             }
         }
-        Err(DialError::QueueFull)
+        Err(self.overflow_error())
+    }
+
+    /// The error for a connection that has found neither a slot nor room in the queue.
+    fn overflow_error(&self) -> DialError {
+        if self.queue_size() == 0 { DialError::Full } else { DialError::QueueFull }
     }
 }
 

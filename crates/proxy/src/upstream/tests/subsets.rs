@@ -345,35 +345,6 @@ async fn subset_mask_supports_more_than_64_backends() {
     }
 }
 
-/// Among queued connections with the same allowed backends, only one at a time may request
-/// cluster-wide connection permits. A filter that allows all backends counts as no filter.
-#[tokio::test]
-async fn one_waiter_per_subset_requests_permits() {
-    let all: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();
-    let pool = start_pool(plan(&all));
-    let set = pool.view().load();
-    let subset_for = |port: u16| {
-        set.subset(
-            &|_: &Endpoint, address: &BackendSocket| address.tcp().unwrap().port() == port,
-            0,
-        )
-    };
-    let (first, second, unrestricted) = (subset_for(1), subset_for(2), set.subset(&|_, _| true, 0));
-    let queue = pool.queue();
-    let first_guard = queue.try_start_permit_request(Some(&first));
-    assert!(
-        first_guard.is_some() && queue.try_start_permit_request(Some(&subset_for(1))).is_none()
-    );
-    let second_guard = queue.try_start_permit_request(Some(&second));
-    assert!(second_guard.is_some());
-    let unrestricted_guard = queue.try_start_permit_request(Some(&unrestricted));
-    assert!(unrestricted_guard.is_some() && queue.try_start_permit_request(None).is_none());
-    let repeated = queue.try_start_permit_request(Some(&first));
-    assert!(repeated.is_none(), "a rejected waiter released the elected waiter's guard");
-    drop(first_guard);
-    assert!(queue.try_start_permit_request(Some(&first)).is_some());
-}
-
 #[tokio::test]
 async fn order_of_all_backends_shares_the_list_of_its_set() {
     let all: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();

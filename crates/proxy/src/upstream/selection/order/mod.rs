@@ -3,9 +3,10 @@
 mod zones;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tidegate_base::balance::{
-    BackendLoad, Loads, PickSeed, Policy, Selector, WeightedBackend, ZoneDemand,
+    BackendLoad, Loads, PARTS, PickSeed, Policy, Selector, WeightedBackend, ZoneDemand,
 };
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::failover::Preference;
@@ -52,11 +53,13 @@ struct Tier {
 
 impl Loads for Tier {
     fn load(&self, index: usize) -> u32 {
-        self.backend_load(index).load()
+        let load = self.backend_load(index);
+        load.load().saturating_add(load.awaiting_permit.load(Ordering::Relaxed))
     }
 
     fn effective_load(&self, index: usize) -> u64 {
-        self.backend_load(index).effective_load()
+        let load = self.backend_load(index);
+        load.effective_load() + u64::from(load.awaiting_permit.load(Ordering::Relaxed)) * PARTS
     }
 
     fn failure_penalty(&self, index: usize) -> u64 {
@@ -145,26 +148,40 @@ impl SelectionOrder {
         }
     }
 
-    /// Takes a slot at the first backend in service that has room and is not in `excluded`.
+    /// Takes a slot at the first backend in service that has room and is not in `excluded`. The
+    /// search stops at a backend for which this node lacks a permit, because it may have room.
     pub(in crate::upstream) fn first_slot(
         &self,
         seed: PickSeed,
         excluded: &[BackendSocket],
     ) -> SlotResult {
-        if let Some(zones) = &self.zones
-            && let Some(lease) = zones.first_accepted(seed, excluded, PoolBackend::try_acquire_slot)
-        {
-            return SlotResult::Acquired(lease);
-        }
-        first_slot_in(self.tiers_in_service(), seed, excluded)
+        self.find_slot(seed, excluded, SlotResult::at)
     }
 
-    /// Like [`SelectionOrder::first_slot`], among the backends in reserve.
-    pub(super) fn reserve_slot(&self, seed: PickSeed, excluded: &[BackendSocket]) -> Option<Lease> {
-        match first_slot_in(&self.tiers[self.in_service..], seed, excluded) {
-            SlotResult::Acquired(lease) => Some(lease),
-            SlotResult::Full | SlotResult::Exhausted => None,
+    /// The first result of `try_backend` among the backends in service that are not in `excluded`.
+    #[inline]
+    pub(in crate::upstream) fn find_slot(
+        &self,
+        seed: PickSeed,
+        excluded: &[BackendSocket],
+        try_backend: impl Fn(&Arc<PoolBackend>) -> Option<SlotResult>,
+    ) -> SlotResult {
+        if let Some(zones) = &self.zones
+            && let Some(result) = zones.first_accepted(seed, excluded, &try_backend)
+        {
+            return result;
         }
+        find_slot_in(self.tiers_in_service(), seed, excluded, try_backend)
+    }
+
+    /// Like [`SelectionOrder::find_slot`], among the backends in reserve.
+    pub(super) fn find_reserve_slot(
+        &self,
+        seed: PickSeed,
+        excluded: &[BackendSocket],
+        try_backend: impl Fn(&Arc<PoolBackend>) -> Option<SlotResult>,
+    ) -> SlotResult {
+        find_slot_in(&self.tiers[self.in_service..], seed, excluded, try_backend)
     }
 
     /// The first result of `accept` in the first tier that has an untried backend, which may be in
@@ -213,27 +230,21 @@ impl SelectionOrder {
         self.backends().all(|backend| excluded.contains(&backend.counters.address))
     }
 
-    /// The backends that have a cluster-wide connection limit, in this connection's selection order
-    /// and without the `excluded` ones. A later tier is used only if no earlier backend is left.
-    pub(super) fn backends_with_shared_caps(
+    /// The backends that [`SelectionOrder::find_slot`] considers, in no particular order.
+    pub(in crate::upstream) fn candidates(
         &self,
-        seed: PickSeed,
         excluded: &[BackendSocket],
-    ) -> Vec<Arc<PoolBackend>> {
-        let mut backends = Vec::new();
+    ) -> Vec<&Arc<PoolBackend>> {
+        let mut candidates = Vec::new();
         for tier in self.tiers_in_service() {
-            if !backends.is_empty() && !tier.extends_previous {
+            if !candidates.is_empty() && !tier.extends_previous {
                 break;
             }
-            let ordered = tier.selector.candidates(seed, tier).map(|index| &tier.backends[index]);
-            let untried = ordered.filter(|backend| !excluded.contains(&backend.counters.address));
-            backends.extend(untried.cloned());
+            let backends = tier.backends.iter();
+            candidates
+                .extend(backends.filter(|backend| !excluded.contains(&backend.counters.address)));
         }
-        backends.retain(|backend| backend.shared_cap.is_some());
-        if let Some(zones) = &self.zones {
-            zones.sort(seed, &mut backends);
-        }
-        backends
+        candidates
     }
 
     fn tiers_in_service(&self) -> &[Tier] {
@@ -241,10 +252,15 @@ impl SelectionOrder {
     }
 }
 
-/// Takes a slot at the first backend of `tiers` that has room and is not in `excluded`. A full tier
-/// does not overflow into the next: backups replace failed backends, not busy ones.
+/// The first result of `try_backend` among the backends of `tiers` that are not in `excluded`. A full
+/// tier does not overflow into the next: backups replace failed backends, not busy ones.
 #[inline]
-fn first_slot_in(tiers: &[Tier], seed: PickSeed, excluded: &[BackendSocket]) -> SlotResult {
+fn find_slot_in(
+    tiers: &[Tier],
+    seed: PickSeed,
+    excluded: &[BackendSocket],
+    try_backend: impl Fn(&Arc<PoolBackend>) -> Option<SlotResult>,
+) -> SlotResult {
     let mut any_full = false;
     for tier in tiers {
         if any_full && !tier.extends_previous {
@@ -255,8 +271,8 @@ fn first_slot_in(tiers: &[Tier], seed: PickSeed, excluded: &[BackendSocket]) -> 
             if excluded.contains(&backend.counters.address) {
                 continue;
             }
-            if let Some(lease) = backend.try_acquire_slot() {
-                return SlotResult::Acquired(lease);
+            if let Some(result) = try_backend(backend) {
+                return result;
             }
             any_full = true;
         }
@@ -268,8 +284,31 @@ fn first_slot_in(tiers: &[Tier], seed: PickSeed, excluded: &[BackendSocket]) -> 
 pub(in crate::upstream) enum SlotResult {
     /// A slot was taken.
     Acquired(Lease),
+    /// The backend is next in the order, and only the cluster knows whether it has room.
+    NeedsPermit(Arc<PoolBackend>),
     /// All remaining backends are full.
     Full,
     /// No backend is left.
     Exhausted,
+}
+
+impl SlotResult {
+    /// Tries to take a slot at `backend`. Returns `None` if the backend is known to be full.
+    #[inline]
+    pub(super) fn at(backend: &Arc<PoolBackend>) -> Option<SlotResult> {
+        match backend.try_acquire_slot() {
+            Some(lease) => Some(SlotResult::Acquired(lease)),
+            None if backend.shared_cap.is_some() => {
+                Some(SlotResult::NeedsPermit(Arc::clone(backend)))
+            }
+            None => None,
+        }
+    }
+
+    pub(in crate::upstream) fn into_lease(self) -> Option<Lease> {
+        match self {
+            SlotResult::Acquired(lease) => Some(lease),
+            SlotResult::NeedsPermit(_) | SlotResult::Full | SlotResult::Exhausted => None,
+        }
+    }
 }

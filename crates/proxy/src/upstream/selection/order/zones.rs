@@ -66,12 +66,4 @@ impl ZoneTiers {
         let tier = &self.tiers[self.split.pick(seed)?];
         tier.selector.candidates(seed, tier).find_map(|index| accept(&tier.backends[index]))
     }
-
-    /// Moves the backends of the connection's zone to the front.
-    pub(super) fn sort(&self, seed: PickSeed, backends: &mut [Arc<PoolBackend>]) {
-        if let Some(index) = self.split.pick(seed) {
-            let zone = &self.tiers[index].backends[0].zone;
-            backends.sort_by_key(|backend| backend.zone != *zone);
-        }
-    }
 }

@@ -13,21 +13,29 @@
 //! When a reload replaces the pool, each waiter is notified. It keeps its queue entry and dials the
 //! new pool under the current rule. Later waiters are held back until it has done so. If the new
 //! pool has another queue, the waiter joins it with its original arrival time and deadline.
+//!
+//! Under a cluster-wide limit, the queue publishes its `demand` for permits. A connection that does
+//! not fit then joins as *overflow*, and is rejected only once a `poll` has found all backends full.
+
+mod demand;
+mod poll;
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use tidegate_base::balance::PickSeed;
 use tidegate_base::common::{BackendSocket, View, time};
-use tidegate_base::traffic::Turnover;
+use tidegate_base::traffic::{PermitQueue, PermitStore, Turnover};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
 
-use crate::upstream::backend::{Lease, SlotObserver};
+use self::demand::PermitDemand;
+use self::poll::PollState;
+use crate::upstream::backend::{Lease, PoolBackend, SlotObserver};
 use crate::upstream::backend_set::BackendSet;
 use crate::upstream::selection::order::SlotResult;
 use crate::upstream::selection::subset::Subset;
@@ -35,12 +43,15 @@ use crate::upstream::selection::subset::Subset;
 /// A rule's queue. All its backends share it, and it persists across reloads.
 pub(in crate::upstream) type SharedQueue = Arc<Queue>;
 
+/// Tries to take a slot at a backend.
+type AcquireSlot<'a> = &'a dyn Fn(&Arc<PoolBackend>) -> Option<Lease>;
+
 /// See [`SharedQueue`].
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct Queue {
     waiter_count: AtomicU32,
-    /// One waiter is requesting permits from the cluster on behalf of all.
-    requesting_permits: AtomicBool,
+    /// Notified when a connection joins as overflow.
+    overflowed: Notify,
     /// Notified when a backend set changes.
     changed: Notify,
     state: Mutex<QueueState>,
@@ -53,6 +64,9 @@ struct QueueState {
     /// Pools of lower generations have been replaced.
     generation: u64,
     turnover: Turnover,
+    /// Set once a connection has waited under a cluster-wide limit.
+    demand: Option<PermitDemand>,
+    poll: PollState,
 }
 
 #[derive(Debug)]
@@ -60,6 +74,8 @@ struct Waiter {
     id: u64,
     enqueued_at: Instant,
     request: SlotRequest,
+    /// The queue size that the waiter exceeds, if it is overflow.
+    exceeded_size: Option<u32>,
     /// `None` while the waiter is moving from a replaced pool to the new one.
     reply: Option<oneshot::Sender<QueueReply>>,
 }
@@ -77,6 +93,8 @@ pub(in crate::upstream) struct SlotRequest {
     pub(in crate::upstream) subset: Option<Subset>,
     /// Whether the waiter moves to a replacement pool.
     pub(in crate::upstream) follows_reload: bool,
+    /// Set if the pool's connection limits are cluster-wide.
+    pub(in crate::upstream) permits: Option<Arc<PermitStore>>,
 }
 
 #[derive(Debug)]
@@ -84,6 +102,8 @@ pub(in crate::upstream) enum QueueReply {
     Lease(Lease),
     /// The waiter must dial the replacement pool.
     PoolReplaced,
+    /// All backends are full in the cluster, and the waiter does not fit into the queue.
+    Overflow,
 }
 
 #[derive(Debug)]
@@ -109,6 +129,12 @@ impl Queue {
         self.waiter_count.load(Ordering::SeqCst)
     }
 
+    /// The number of queued connections, without the overflow.
+    pub(in crate::upstream) fn admitted_count(&self) -> u32 {
+        let state = self.state.lock();
+        state.waiters.iter().filter(|waiter| waiter.exceeded_size.is_none()).count() as u32
+    }
+
     /// The time at which the oldest waiter joined.
     pub(in crate::upstream) fn oldest_enqueued_at(&self) -> Option<Instant> {
         if self.waiter_count() == 0 {
@@ -128,14 +154,18 @@ impl Queue {
         let (sender, reply) = oneshot::channel();
         let id = {
             let mut state = self.state.lock();
-            if state.waiters.len() as u64 >= u64::from(size) {
+            let is_full = state.waiters.len() as u64 >= u64::from(size);
+            if is_full && !state.accepts_overflow(size, &request) {
                 let any_has_subset =
                     || state.waiters.iter().any(|waiter| waiter.request.subset.is_some());
                 return Err(QueueFull {
                     has_subsets: request.subset.is_some() || any_has_subset(),
                 });
             }
-            self.insert(&mut state, enqueued_at, request, sender)
+            if is_full {
+                self.overflowed.notify_one();
+            }
+            self.insert(&mut state, enqueued_at, request, sender, is_full.then_some(size))
         };
         let entry = QueueEntry { queue: Arc::clone(self), id, enqueued_at, deadline, reply };
         self.dispatch_slots();
@@ -168,6 +198,11 @@ impl Queue {
 
     /// Hands out the free slots in queue order.
     pub(in crate::upstream) fn dispatch_slots(&self) {
+        self.dispatch_with(&PoolBackend::try_acquire_slot);
+    }
+
+    /// Hands out the slots that `acquire` obtains, in queue order.
+    fn dispatch_with(&self, acquire: AcquireSlot<'_>) {
         // Undelivered leases are dropped outside the lock, because dropping one calls this again.
         let mut undelivered = Vec::new();
         loop {
@@ -185,7 +220,7 @@ impl Queue {
                     index += 1;
                     continue;
                 }
-                let Some(lease) = waiter.request.try_acquire_slot() else {
+                let Some(lease) = waiter.request.try_acquire_slot(acquire) else {
                     // Later waiters may still get a slot at a backend that this waiter excludes.
                     if waiter.request.excluded.is_empty() {
                         full_orders.push(order);
@@ -200,6 +235,7 @@ impl Queue {
                     undelivered.extend(reply.send(QueueReply::Lease(lease)).err());
                 }
             }
+            state.publish_demand();
             drop(state);
             if undelivered.is_empty() {
                 return;
@@ -208,32 +244,23 @@ impl Queue {
         }
     }
 
-    /// Elects the caller to request cluster-wide connection permits for all waiters with the same
-    /// allowed backends, until the guard is dropped. Returns `None` while another waiter is doing
-    /// so.
-    pub(in crate::upstream) fn try_start_permit_request<'a>(
-        &'a self,
-        subset: Option<&'a Subset>,
-    ) -> Option<PermitRequestGuard<'a>> {
-        let requesting_permits =
-            subset.and_then(Subset::requesting_permits).unwrap_or(&self.requesting_permits);
-        (!requesting_permits.swap(true, Ordering::Relaxed))
-            .then(|| PermitRequestGuard(requesting_permits))
-    }
-
     /// Adds a waiter behind all that arrived no later, and returns its ID.
     fn insert(
-        &self,
+        self: &Arc<Self>,
         state: &mut QueueState,
         enqueued_at: Instant,
         request: SlotRequest,
         reply: oneshot::Sender<QueueReply>,
+        exceeded_size: Option<u32>,
     ) -> u64 {
         let id = state.next_id;
         state.next_id += 1;
         state.observe_generation(&request);
+        self.start_polling(state, &request);
         let index = state.waiters.partition_point(|waiter| waiter.enqueued_at <= enqueued_at);
-        state.waiters.insert(index, Waiter { id, enqueued_at, request, reply: Some(reply) });
+        state
+            .waiters
+            .insert(index, Waiter { id, enqueued_at, request, exceeded_size, reply: Some(reply) });
         self.waiter_count.fetch_add(1, Ordering::SeqCst);
         // The pool may have been replaced since the dial started.
         state.notify_replaced();
@@ -247,6 +274,7 @@ impl Queue {
             let position = state.waiters.iter().position(|waiter| waiter.id == id);
             let removed = position.and_then(|index| state.waiters.remove(index));
             if removed.is_some() {
+                state.publish_demand();
                 self.waiter_count.fetch_sub(1, Ordering::SeqCst);
             }
             removed
@@ -266,7 +294,19 @@ impl SlotObserver for Queue {
     }
 }
 
+impl PermitQueue for Queue {
+    fn permits_added(&self) {
+        self.slot_released();
+    }
+}
+
 impl QueueState {
+    fn publish_demand(&mut self) {
+        if let Some(demand) = &mut self.demand {
+            demand.publish(&self.waiters);
+        }
+    }
+
     fn find(&mut self, id: u64) -> Option<&mut Waiter> {
         self.waiters.iter_mut().find(|waiter| waiter.id == id)
     }
@@ -301,24 +341,20 @@ impl SlotRequest {
         (self.generation, self.subset.as_ref().map_or(0, Subset::id))
     }
 
+    fn has_same_backends(&self, other: &SlotRequest) -> bool {
+        self.order_id() == other.order_id() && self.excluded == other.excluded
+    }
+
     /// Takes a free slot at an allowed backend.
-    fn try_acquire_slot(&self) -> Option<Lease> {
+    fn try_acquire_slot(&self, acquire: AcquireSlot<'_>) -> Option<Lease> {
         let set = self.view.load();
         // A subset of an older set gets nothing. Its dial has been woken and will recompute it.
         let order = set.order_for(self.subset.as_ref())?;
-        match order.first_slot(self.seed, &self.excluded) {
-            SlotResult::Acquired(lease) => Some(lease),
-            SlotResult::Full | SlotResult::Exhausted => None,
-        }
-    }
-}
-
-/// Marks a permit request as in progress until it is dropped.
-pub(in crate::upstream) struct PermitRequestGuard<'a>(&'a AtomicBool);
-
-impl Drop for PermitRequestGuard<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Relaxed);
+        order
+            .find_slot(self.seed, &self.excluded, |backend| {
+                acquire(backend).map(SlotResult::Acquired)
+            })
+            .into_lease()
     }
 }
 
@@ -340,13 +376,15 @@ impl QueueEntry {
         if self.is_in(queue) {
             let mut state = self.queue.state.lock();
             state.observe_generation(&request);
+            queue.start_polling(&mut state, &request);
             if let Some(waiter) = state.find(self.id) {
                 (waiter.request, waiter.reply) = (request, Some(sender));
             }
             state.notify_replaced();
         } else {
             self.queue.remove(self.id);
-            self.id = queue.insert(&mut queue.state.lock(), self.enqueued_at, request, sender);
+            self.id =
+                queue.insert(&mut queue.state.lock(), self.enqueued_at, request, sender, None);
             self.queue = Arc::clone(queue);
         }
         self.reply = reply;
