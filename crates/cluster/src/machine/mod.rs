@@ -267,9 +267,10 @@ impl GossipMachine {
 
     /// Returns the next action to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
-        // Rate limit messages are packed last, so that they share as few datagrams as possible.
+        // Messages about limits are packed last, so that they share as few datagrams as possible.
         if self.outputs.is_empty() {
             self.send_rate_limit_messages(self.last_input_at);
+            self.send_owner_batches(self.last_input_at);
         }
         self.outputs.pop_front()
     }

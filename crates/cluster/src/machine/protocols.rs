@@ -75,13 +75,17 @@ impl GossipMachine {
         self.for_each_protocol(now, |protocol, cx| protocol.on_member_event(cx, event));
     }
 
-    /// Polls every protocol, then sends the messages that they batched for key owners.
+    /// Polls every protocol, and records their earliest deadline.
     pub(super) fn poll_protocols(&mut self, now: Instant) {
         let mut earliest = None;
         self.for_each_protocol(now, |protocol, cx| {
             earliest = protocol.poll(cx).into_iter().chain(earliest).min();
         });
         self.protocol_deadline = earliest;
+    }
+
+    /// Sends the permit and bandwidth messages that the protocols have batched.
+    pub(super) fn send_owner_batches(&mut self, now: Instant) {
         // A batch that exceeds the traffic budget is dropped, and retried like any lost datagram.
         for (to, batch) in self.ownership.take_batches() {
             let Ok(peer) = self.active_peer(to) else { continue };

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventSink;
-use tidegate_base::common::{BootId, time};
+use tidegate_base::common::{BootId, KeyHash, LimitId, time};
+use tidegate_base::traffic::CapKey;
 
 use super::*;
 
@@ -289,4 +290,19 @@ fn floating_ip_heartbeat_in_plaintext_is_rejected() {
     let datagram = sim.nodes[1].plain_codec.encode(Kind::Meta, Some(NodeId(1)), &payload);
     let received = sim.nodes[0].receive_datagram(sim.now, address(1), &datagram);
     assert_eq!(received, Err(Reason::Plaintext));
+}
+
+/// An agent that has fallen behind handles many inputs in a row, and must not add to the backlog of
+/// its peers.
+#[test]
+fn permit_messages_of_consecutive_inputs_share_a_datagram() {
+    let mut sim = Simulation::new(9, 2);
+    sim.run(5 * SECOND + 50 * MS);
+    let node = &mut sim.nodes[0];
+    for n in 0..3 {
+        let request = CapKey { limit: LimitId(1), key: KeyHash(n) }.ask(5);
+        node.handle(sim.now, Input::Request { id: crate::limits::requests::RequestId(n), request });
+    }
+    let outputs = std::iter::from_fn(|| node.poll_output());
+    assert_eq!(outputs.filter(|output| matches!(output, Output::Send { .. })).count(), 1);
 }

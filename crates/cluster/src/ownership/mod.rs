@@ -98,7 +98,7 @@ impl Ownership {
         }
     }
 
-    /// Returns the messages that will be sent to `peer` once all protocols have been polled.
+    /// Returns the messages that will be sent to `peer` once the pending inputs have been handled.
     pub(crate) fn batch(&mut self, peer: Actor) -> &mut Batch {
         self.batches.entry(peer).or_default()
     }
