@@ -1,7 +1,7 @@
 //! One node of each release in a cluster. The rules are TCP rules, because c80ac89 has no others.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
@@ -18,10 +18,10 @@ use crate::upgrade::UpgradableNode;
 
 const LIMIT: usize = 20;
 
-struct Member {
-    node: UpgradableNode,
+pub(super) struct Member {
+    pub(super) node: UpgradableNode,
     open_port: u16,
-    limited_port: u16,
+    pub(super) limited_port: u16,
 }
 
 #[test]
@@ -32,7 +32,23 @@ fn all_releases_share_membership_bans_and_a_rate_limit() {
     let mut programs: Vec<_> = releases().map(|name| (name, release_binary(name))).collect();
     programs.push(("current", binary()));
     let (backend, dir) = (Backend::http("b"), temp_dir());
-    let keys_file = dir.path().join("cluster.keys");
+    let open = format!("backends: ['{}']", backend.address());
+    let limit = format!("rate_limit: {{ limit: {LIMIT}, window: 1h, consistency: strict }}");
+    let members = start_members(&programs, dir.path(), &open, &format!("{open}, {limit}"));
+    check_membership(&members);
+    check_bans(&members);
+    check_rate_limit(&members);
+    check_membership(&members);
+}
+
+/// Starts a node for each name and binary. `open_keys` and `limited_keys` configure its two rules.
+pub(super) fn start_members(
+    programs: &[(&str, PathBuf)],
+    dir: &Path,
+    open_keys: &str,
+    limited_keys: &str,
+) -> Vec<Member> {
+    let keys_file = dir.join("cluster.keys");
     keys::generate(&keys_file).unwrap();
     let peers: Vec<_> = programs.iter().map(|_| free_loopback_addr().to_string()).collect();
     let mut members = Vec::new();
@@ -41,33 +57,23 @@ fn all_releases_share_membership_bans_and_a_rate_limit() {
             "enabled": true, "node_name": name, "bind_addr": address, "peers": peers,
             "keys_file": keys_file,
         });
-        members.push(start_member(name, program, &cluster, &backend));
-    }
-    check_membership(&members);
-    check_bans(&members);
-    check_rate_limit(&members);
-    check_membership(&members);
-}
-
-fn start_member(name: &str, program: &Path, cluster: &Value, backend: &Backend) -> Member {
-    let (open, limited, backend) = (free_loopback_addr(), free_loopback_addr(), backend.address());
-    let mut node = UpgradableNode::stopped(Host::local(), name, program);
-    node.rewrite_config(&format!(
-        "workers: 1
+        let (open, limited) = (free_loopback_addr(), free_loopback_addr());
+        let mut node = UpgradableNode::stopped(Host::local(), name, program);
+        node.rewrite_config(&format!(
+            "workers: 1
 cluster: {cluster}
 rules:
-  - {{ name: open, listen: '{open}', backends: ['{backend}'] }}
-  - name: limited
-    listen: '{limited}'
-    backends: ['{backend}']
-    rate_limit: {{ limit: {LIMIT}, window: 1h, consistency: strict }}
+  - {{ name: open, listen: '{open}', {open_keys} }}
+  - {{ name: limited, listen: '{limited}', {limited_keys} }}
 "
-    ));
-    node.spawn(Command::new);
-    Member { node, open_port: open.port(), limited_port: limited.port() }
+        ));
+        node.spawn(Command::new);
+        members.push(Member { node, open_port: open.port(), limited_port: limited.port() });
+    }
+    members
 }
 
-fn check_membership(members: &[Member]) {
+pub(super) fn check_membership(members: &[Member]) {
     let alive: Value = members.iter().map(|member| (member.node.name.as_str(), "alive")).collect();
     for Member { node, .. } in members {
         node.wait_ready();

@@ -1,6 +1,7 @@
 //! Compatibility with the binaries of earlier releases, from the directory in `TIDEGATE_RELEASES`.
 //! `.ci/run earlier_releases` builds them.
 
+mod backend_limit;
 mod cluster;
 mod mixed;
 mod round_trip;
