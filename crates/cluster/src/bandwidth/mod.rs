@@ -1,7 +1,7 @@
 //! Cluster-wide bandwidth limits. Each node reports its demand to the key's owner, and applies the
 //! share that the owner assigns to its local pacer.
 
-mod max_min;
+mod shares;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use tidegate_base::common::Actor;
 use tidegate_base::traffic::{BandwidthDemand, PacerControl};
 
-use self::max_min::{MaxMinShares, REPORT_INTERVAL};
+use self::shares::{REPORT_INTERVAL, ShareTable};
 use crate::io::{MachineDeps, Setup};
 use crate::limits::owners::KeyOwners;
 use crate::membership::identity::Identity;
@@ -24,7 +24,7 @@ const MAX_KEYS_PER_ROUND: usize = 4096;
 pub(crate) struct BandwidthProtocol {
     pacers: Arc<dyn PacerControl>,
     /// Shares of the keys that this node owns.
-    shares: MaxMinShares,
+    shares: ShareTable,
     next_report: Instant,
     next_sweep: Instant,
     /// Index of the first key in the last round, if the keys do not fit into one round.
@@ -36,7 +36,7 @@ impl Protocol for BandwidthProtocol {
         deps.pacers.set_nodes(1);
         BandwidthProtocol {
             pacers: Arc::clone(&deps.pacers),
-            shares: MaxMinShares::default(),
+            shares: ShareTable::default(),
             next_report: now,
             next_sweep: now,
             offset: 0,

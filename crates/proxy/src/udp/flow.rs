@@ -235,7 +235,8 @@ mod tests {
     #[test]
     fn sustained_traffic_exceeds_its_share_by_at_most_one_burst() {
         let admitted = count_admitted(2, 120_000, 1);
-        assert!((950..=1050).contains(&admitted), "{admitted}");
+        // The share allows 1,000, the burst 50, and the first 100 ms at the full rate another 10.
+        assert!((950..=1060).contains(&admitted), "{admitted}");
     }
 
     /// Offers 40 datagrams every `period` samples for 10 s. The cluster-wide limit is 200 datagrams

@@ -1,5 +1,6 @@
 //! Rate and concurrency limits.
 
+mod cluster_bandwidth;
 mod limited_clients;
 pub(super) mod queuing;
 mod quotas;

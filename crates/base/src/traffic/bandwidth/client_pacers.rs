@@ -84,7 +84,7 @@ impl PacerPair {
 }
 
 impl Shard {
-    /// Removes a few disconnected clients whose pacers no longer impose a delay. The others are
+    /// Removes a few disconnected clients whose traffic has been paid for. The others are
     /// kept, so that reconnecting does not bypass the limit.
     fn evict_repaid(&mut self, now: Instant) {
         for _ in 0..EVICTION_BATCH {
@@ -92,7 +92,7 @@ impl Shard {
             let Some(entry) = self.clients.get_mut(&client) else { continue };
             if entry.connections > 0 {
                 entry.awaits_eviction = false;
-            } else if entry.pacers.iter().any(|pacer| !pacer.wait(now).is_zero()) {
+            } else if entry.pacers.iter().any(|pacer| !pacer.is_settled(now)) {
                 self.disconnected.push_back(client);
             } else {
                 self.clients.remove(&client);
@@ -280,6 +280,7 @@ mod tests {
 
     use super::*;
     use crate::common::time::now;
+    use crate::traffic::PacerControl as _;
 
     fn pacers() -> Arc<ClientPacers> {
         let rates = Rates { upload: NonZeroU64::new(1000), download: None };
@@ -320,6 +321,20 @@ mod tests {
         assert_eq!(reconnected.upload().unwrap().wait(now), Duration::from_secs(1));
         drop(reconnected);
         assert_eq!(pacers.clients(), 0, "disconnected clients are not counted");
+    }
+
+    #[test]
+    fn traffic_is_reported_to_the_cluster_after_a_reconnect() {
+        let (shared, now) = (Arc::new(SharedPacers::default()), now());
+        let rates = Rates { upload: NonZeroU64::new(1000), download: None };
+        let pacers = Arc::new(ClientPacers::new(rates, 64).with_shared(&shared, LimitId(1), 0));
+        let (later, mut demands) = (now + Duration::from_secs(1), Vec::new());
+        shared.sample(now, &mut demands);
+        for at in [now, later] {
+            pacers.for_identity("client.a", at).upload().unwrap().charge(100, at);
+        }
+        shared.sample(later, &mut demands);
+        assert_eq!(demands[0].moved, 200);
     }
 
     #[test]

@@ -23,6 +23,9 @@ const MAX_CREDIT: Duration = Duration::from_millis(50);
 const MAX_DATAGRAM_DEBT: Duration = Duration::from_millis(200);
 /// Deferred bytes are charged up to this debt, which lasts beyond the next sample.
 const MAX_REPAYMENT_DEBT: Duration = Duration::from_millis(150);
+/// How long a cluster-wide pacer is needed after its last use, at most, to report its traffic and
+/// to repay its advance.
+const MAX_SETTLEMENT: Duration = Duration::from_secs(15);
 
 /// A bandwidth limit that connections and threads can share.
 #[derive(Debug)]
@@ -201,6 +204,27 @@ impl Pacer {
             shared.bytes_deferred.fetch_sub(bytes, Ordering::Relaxed);
         }
         deferred > bytes
+    }
+
+    /// Whether the pacer is limiting traffic. A reader that wakes slightly late still counts.
+    pub(super) fn is_busy(&self, now: Instant) -> bool {
+        self.unused_for(now) < MAX_CREDIT / 4
+    }
+
+    /// Whether a new pacer could replace this one without forgiving any traffic.
+    pub(super) fn is_settled(&self, now: Instant) -> bool {
+        match &self.shared {
+            Some(shared) if shared.active.load(Ordering::Relaxed) => {
+                self.unused_for(now) >= MAX_SETTLEMENT
+            }
+            _ => self.wait(now).is_zero(),
+        }
+    }
+
+    /// The time since all charged bytes were paid for.
+    fn unused_for(&self, now: Instant) -> Duration {
+        let paid_at = self.paid_at.load(Ordering::Relaxed);
+        Duration::from_nanos(self.since_start(now).saturating_sub(paid_at))
     }
 
     /// Whether the pacer has ever been charged, and so could be in debt.

@@ -7,9 +7,10 @@
 //!                       └──────────── set_share ───────────────┘
 //! ```
 //!
-//! Only pacers with significant traffic are reported. A new pacer starts with a small share, so
-//! that it need not wait for the owner. If the owner does not respond, the pacer uses an equal
-//! share.
+//! Only pacers with significant traffic are reported. An idle pacer starts at the full rate, so
+//! that a short transfer need not wait for the owner. The bytes that it transfers without a share
+//! are an *advance*. The pacer keeps its share until it has left as many bytes unused, so pausing
+//! gains a client nothing. If the owner does not respond, the pacer uses an equal share.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -26,15 +27,12 @@ use crate::traffic::cluster_api::NoCluster;
 
 /// If the owner has not responded for this long, its pacers fall back to an equal share.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A pacer keeps its share for this long after its last report, so that the share persists between
-/// bursts. The owner reserves the share for 500 ms, so no other node can have received it.
-const SHARE_RETENTION: Duration = Duration::from_millis(450);
-/// A new pacer starts with its equal share divided by this.
-const INITIAL_SHARE_DIVISOR: u64 = 2;
+/// The same timeout for a pacer that has no share yet.
+const FIRST_SHARE_TIMEOUT: Duration = Duration::from_millis(150);
+/// A pacer starts with at most this many equal shares, which bounds the burst of a large cluster.
+const MAX_INITIAL_SHARES: u64 = 10;
 /// A pacer that uses less than its equal share divided by this is not reported.
 const IDLE_DIVISOR: f64 = 64.0;
-/// A pacer that uses this fraction of its rate counts as saturated.
-const SATURATION: f64 = 0.9;
 
 /// This node's bandwidth usage for one key.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -85,9 +83,38 @@ struct SamplerState {
 
 struct TrackedPacer {
     pacer: Weak<Pacer>,
-    /// When the owner last responded, or when the pacer became active.
-    last_reply: Instant,
-    reported_at: Option<Instant>,
+    /// When the pacer falls back to an equal share. `None` while it is not being reported.
+    reply_deadline: Option<Instant>,
+    has_share: bool,
+    /// The bytes that were transferred without a share, and have not been repaid.
+    advance: f64,
+    was_busy: bool,
+}
+
+impl TrackedPacer {
+    fn new(pacer: Weak<Pacer>) -> Self {
+        TrackedPacer {
+            pacer,
+            reply_deadline: None,
+            has_share: false,
+            advance: 0.0,
+            was_busy: false,
+        }
+    }
+
+    /// Accounts for the last `seconds` of traffic. Returns whether the pacer must be reported.
+    fn record(&mut self, pacer: &Pacer, throughput: f64, seconds: f64, equal_share: u64) -> bool {
+        let idle_rate = equal_share as f64 / IDLE_DIVISOR;
+        let excess = if self.has_share {
+            // The pacer itself delays traffic beyond its share.
+            (throughput - pacer.current_rate() as f64).min(0.0)
+        } else {
+            throughput - idle_rate
+        };
+        self.advance = (self.advance + excess * seconds).max(0.0);
+        // The owner must learn that a busy node has become idle.
+        throughput >= idle_rate || self.advance > 0.0 || self.was_busy
+    }
 }
 
 impl Default for SharedPacers {
@@ -120,13 +147,9 @@ impl SharedPacers {
         rate.div_ceil(self.nodes())
     }
 
-    /// A pacer's rate until the node that divides the cluster-wide `rate` assigns it a share: half
-    /// an equal share, or the full rate on a single node.
+    /// A pacer's rate until the owner assigns it a share of the cluster-wide `rate`.
     fn initial_rate(&self, rate: u64) -> u64 {
-        match self.nodes() {
-            1 => rate,
-            _ => self.equal_share(rate).div_ceil(INITIAL_SHARE_DIVISOR),
-        }
+        self.equal_share(rate).saturating_mul(MAX_INITIAL_SHARES).min(rate)
     }
 }
 
@@ -135,7 +158,7 @@ impl PacerControl for SharedPacers {
         let mut sampler = self.sampler.lock();
         for pacer in std::mem::take(&mut *self.active.lock()) {
             let Some(key) = pacer.upgrade().and_then(|pacer| pacer.key()) else { continue };
-            sampler.tracked.insert(key, TrackedPacer { pacer, last_reply: now, reported_at: None });
+            sampler.tracked.insert(key, TrackedPacer::new(pacer));
         }
         let elapsed = sampler.sampled_at.replace(now).map(|at| now.saturating_duration_since(at));
         let Some(seconds) = elapsed.map(|elapsed| elapsed.as_secs_f64()).filter(|s| *s > 0.0)
@@ -147,31 +170,26 @@ impl PacerControl for SharedPacers {
             let rate = pacer.rate().get();
             let has_deferred_bytes = pacer.charge_deferred(now);
             let throughput = pacer.take_bytes_charged() as f64 / seconds;
-            if throughput < self.equal_share(rate) as f64 / IDLE_DIVISOR {
-                if tracked.reported_at.is_some_and(|at| now < at + SHARE_RETENTION) {
-                    // A share that is below the initial share would only slow the next burst.
-                    pacer.set_rate(pacer.current_rate().max(self.initial_rate(rate)));
-                    return true;
-                }
-                // The pacer is almost idle, so reset it to the initial share.
+            if !tracked.record(&pacer, throughput, seconds, self.equal_share(rate)) {
+                // The pacer is almost idle, so its next transfer can start with an advance.
                 pacer.set_rate(self.initial_rate(rate));
+                (tracked.reply_deadline, tracked.has_share) = (None, false);
                 if throughput == 0.0 && !has_deferred_bytes {
                     pacer.set_idle();
                     return false;
                 }
-                tracked.last_reply = now;
                 return true;
             }
-            if now.saturating_duration_since(tracked.last_reply) >= OWNER_TIMEOUT {
+            if now >= *tracked.reply_deadline.get_or_insert(now + FIRST_SHARE_TIMEOUT) {
                 pacer.set_rate(self.equal_share(rate));
+                tracked.has_share = true;
             }
-            tracked.reported_at = Some(now);
-            let is_saturated = throughput >= pacer.current_rate() as f64 * SATURATION;
+            tracked.was_busy = pacer.is_busy(now);
             out.push(BandwidthDemand {
                 key: *key,
                 rate,
                 moved: throughput as u64,
-                hungry: is_saturated,
+                hungry: tracked.was_busy,
             });
             true
         });
@@ -180,7 +198,7 @@ impl PacerControl for SharedPacers {
     fn set_share(&self, now: Instant, key: CapKey, rate: u64) {
         let mut sampler = self.sampler.lock();
         let Some(tracked) = sampler.tracked.get_mut(&key) else { return };
-        tracked.last_reply = now;
+        (tracked.reply_deadline, tracked.has_share) = (Some(now + OWNER_TIMEOUT), true);
         if let Some(pacer) = tracked.pacer.upgrade() {
             pacer.set_rate(rate.min(pacer.rate().get()));
         }
@@ -222,28 +240,42 @@ mod tests {
     #[test]
     fn only_significant_traffic_is_reported() {
         let (pacers, pacer, now) = setup(4);
-        assert_eq!(pacer.current_rate(), 125_000);
         assert_eq!(sample(&pacers, now), []);
-        pacer.charge(20_000, now);
-        let demands = sample(&pacers, now + TICK);
-        let demand = BandwidthDemand { key: KEY, rate: 1_000_000, moved: 200_000, hungry: true };
-        assert_eq!(demands, [demand]);
-        pacers.set_share(now + TICK, KEY, 700_000);
-        assert_eq!(pacer.current_rate(), 700_000);
-        pacer.charge(20_000, now);
-        assert!(!sample(&pacers, now + 2 * TICK)[0].hungry);
         pacer.charge(100, now);
-        assert_eq!(sample(&pacers, now + 7 * TICK), []);
-        assert_eq!(pacer.current_rate(), 125_000, "reset to the initial share");
+        assert_eq!(sample(&pacers, now + TICK), []);
+        pacer.charge(20_000, now + TICK);
+        let demand = BandwidthDemand { key: KEY, rate: 1_000_000, moved: 200_000, hungry: false };
+        assert_eq!(sample(&pacers, now + 2 * TICK), [demand]);
     }
 
-    /// If no node assigns a share for over a second, each of the four nodes uses a quarter.
+    #[test]
+    fn pacer_starts_at_the_full_rate_on_up_to_ten_nodes() {
+        let rates = [3, 10, 20].map(|nodes| setup(nodes).1.current_rate());
+        assert_eq!(rates, [1_000_000, 1_000_000, 500_000]);
+    }
+
+    /// Older owners do not track debt, so the limit depends on this rule in a mixed cluster.
+    #[test]
+    fn full_rate_returns_only_after_the_advance_is_repaid() {
+        let (pacers, pacer, now) = setup(10);
+        sample(&pacers, now);
+        pacer.charge(100_000, now);
+        for round in 1..=10 {
+            assert_eq!(sample(&pacers, now + round * TICK)[0].hungry, round == 1);
+            assert!(round == 1 || pacer.current_rate() == 100_000);
+            pacers.set_share(now + round * TICK, KEY, 100_000);
+        }
+        assert_eq!(sample(&pacers, now + 11 * TICK), []);
+        assert_eq!(pacer.current_rate(), 1_000_000);
+    }
+
+    /// If no node assigns a share, each of the four nodes uses a quarter.
     #[test]
     fn falls_back_to_an_equal_share_without_an_owner() {
         let (pacers, pacer, started) = setup(4);
         let mut now = started;
         sample(&pacers, now);
-        for _ in 0..12 {
+        for _ in 0..3 {
             now += TICK;
             pacer.charge(50_000, now);
             sample(&pacers, now);
@@ -271,6 +303,7 @@ mod tests {
         sample(&pacers, now);
         pacer.charge(50_000, now);
         assert_eq!(sample(&pacers, now + TICK).len(), 1);
+        pacers.set_share(now + TICK, KEY, RATE.get());
         assert_eq!(sample(&pacers, now + 6 * TICK), []);
         assert!(pacers.sampler.lock().tracked.is_empty());
         pacer.charge(50_000, now);

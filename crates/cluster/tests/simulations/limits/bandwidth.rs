@@ -5,6 +5,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tidegate_base::common::{KeyHash, LimitId};
 use tidegate_base::traffic::{CapKey, Pacer};
 use tidegate_cluster::limits::owners::Owners;
@@ -74,6 +76,29 @@ impl Simulation {
         self.transferred.iter().map(|transferred| *transferred as f64 / allowed_bytes).collect()
     }
 
+    /// Runs `clients` that each make consecutive transfers of `size` bytes through random hosts.
+    /// Returns their total throughput over 10 s as a fraction of the rate.
+    fn measure_transfers(&mut self, seed: u64, clients: usize, size: usize) -> f64 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (mut transfers, mut total) = (vec![(0, 0); clients], 0);
+        for _ in 0..10_000 {
+            self.fabric.run(MS);
+            for (host, remaining) in &mut transfers {
+                if *remaining == 0 {
+                    (*host, *remaining) = (rng.random_range(0..self.pacers.len()), size);
+                }
+                let pacer = self.pacers[*host].as_ref().unwrap();
+                while *remaining > 0 && pacer.wait(self.fabric.now).is_zero() {
+                    let bytes = pacer.quantum().min(*remaining);
+                    pacer.charge(bytes, self.fabric.now);
+                    *remaining -= bytes;
+                    total += bytes;
+                }
+            }
+        }
+        total as f64 / (10 * RATE) as f64
+    }
+
     /// The index of the host that owns `KEY`, and therefore divides the rate among the nodes.
     fn owner(&self) -> usize {
         let running = self.fabric.running_hosts();
@@ -87,7 +112,21 @@ impl Simulation {
 const EXCESS_DEMAND: f64 = 2.0 * RATE as f64;
 
 #[test]
-fn single_active_node_gets_nearly_full_rate_within_a_second() {
+fn short_transfers_through_random_nodes_get_the_full_rate() {
+    for (nodes, links) in cases([(3, LAN), (6, LAN), (10, LAN), (10, LOSSY)]) {
+        for (clients, milliseconds) in [(1, 10), (1, 100), (1, 300), (8, 100)] {
+            let size = RATE as usize / 1000 * milliseconds;
+            let share = Simulation::new(89, links, nodes).measure_transfers(89, clients, size);
+            println!(
+                "{nodes} nodes, {clients} clients, transfers of {milliseconds} ms: {share:.3}"
+            );
+            assert!((0.95..1.1).contains(&share), "{share}");
+        }
+    }
+}
+
+#[test]
+fn single_active_node_gets_the_full_rate_immediately() {
     for nodes in [1, 3, 10] {
         let mut sim = Simulation::new(80, LAN, nodes);
         // Readers buffer little data compared with the rate.
@@ -96,7 +135,7 @@ fn single_active_node_gets_nearly_full_rate_within_a_second() {
         let steady_share = sim.measure_shares(2 * SECOND)[nodes - 1];
         println!("{nodes} nodes: first second {first_share:.3}, then {steady_share:.3}");
         assert!(
-            first_share > 0.6 && steady_share > 0.97 && steady_share < 1.03,
+            first_share > 0.97 && steady_share > 0.97 && steady_share < 1.03,
             "{nodes}: {first_share}, {steady_share}"
         );
     }
@@ -107,7 +146,7 @@ fn saturated_nodes_share_the_rate_equally() {
     for (nodes, links) in cases([(3, LAN), (3, LOSSY), (10, LAN), (10, LOSSY)]) {
         let mut sim = Simulation::new(81, links, nodes);
         sim.demand.fill(EXCESS_DEMAND);
-        sim.run(SECOND);
+        sim.run(3 * SECOND);
         let mut worst = 0.0f64;
         for _ in 0..5 {
             let shares = sim.measure_shares(SECOND);
@@ -126,19 +165,20 @@ fn saturated_nodes_share_the_rate_equally() {
 
 /// Demand first surges from one node to all ten, and then shifts to a different single node.
 #[test]
-fn demand_surge_and_shift_overshoot_only_slightly() {
+fn burst_of_a_demand_surge_is_repaid() {
     let mut sim = Simulation::new(82, LAN, 10);
     sim.demand[0] = EXCESS_DEMAND;
     sim.run(3 * SECOND);
     sim.demand.fill(EXCESS_DEMAND);
-    let surge: f64 = sim.measure_shares(SECOND).iter().sum();
-    sim.run(2 * SECOND);
+    let [burst, next] = [(); 2].map(|()| sim.measure_shares(SECOND).iter().sum::<f64>());
+    let surge = (burst + next) / 2.0;
+    sim.run(SECOND);
     sim.demand.fill(0.0);
     sim.demand[5] = EXCESS_DEMAND;
     let shift = sim.measure_shares(SECOND);
     let shift: f64 = shift.iter().sum();
-    println!("crowd {surge:.3}, shift {shift:.3}");
-    assert!(surge < 1.15 && shift < 1.1, "{surge} {shift}");
+    println!("first second {burst:.3}, two seconds {surge:.3}, shift {shift:.3}");
+    assert!(burst < 1.9 && surge < 1.1 && shift < 1.1, "{burst} {surge} {shift}");
     assert!(sim.measure_shares(SECOND)[5] > 0.95);
 }
 
