@@ -1,7 +1,8 @@
 //! Remembers when things were last purged, so that a response fetched earlier is not stored later.
 //!
 //! The memory is bounded. A purge that is forgotten counts as a purge of everything at its time, so
-//! the history may report too many purges, but never too few.
+//! the history may report too many purges, but never too few. An invalidation is forgotten without
+//! that effect: it matters only until it has reached the other nodes, and any client can cause one.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
@@ -33,6 +34,8 @@ pub struct PurgeHistory {
 struct Times {
     /// By request target, whatever the host.
     targets: RecentTimes,
+    /// Like `targets`, for writes.
+    invalidated: RecentTimes,
     tags: RecentTimes,
     prefixes: VecDeque<(UrlRange, Instant)>,
     /// Applies to every URL.
@@ -76,14 +79,15 @@ impl PurgeHistory {
 
     /// Records that a request changed the resource at `url`.
     pub(super) fn record_invalidation(&self, url: &str, now: Instant) {
-        self.times.write().targets.raise(self.hash_target(url), now);
+        self.times.write().invalidated.raise(self.hash_target(url), now);
     }
 
     /// Whether `url` may have been purged or invalidated since `start`, other than by a tag.
     pub fn is_url_purged_since(&self, url: &str, start: Instant) -> bool {
-        let times = self.times.read();
+        let (times, target) = (self.times.read(), self.hash_target(url));
         times.all >= Some(start)
-            || times.targets.get(self.hash_target(url)) >= Some(start)
+            || times.targets.get(target) >= Some(start)
+            || times.invalidated.remembered(target) >= Some(start)
             || times.prefixes.iter().any(|(range, at)| *at >= start && range.contains(url))
     }
 
@@ -112,7 +116,11 @@ impl RecentTimes {
     /// The latest time at which `hash` may have been purged. A forgotten time counts for every
     /// hash.
     fn get(&self, hash: u64) -> Option<Instant> {
-        self.current.get(&hash).max(self.previous.get(&hash)).copied().max(self.forgotten)
+        self.remembered(hash).max(self.forgotten)
+    }
+
+    fn remembered(&self, hash: u64) -> Option<Instant> {
+        self.current.get(&hash).max(self.previous.get(&hash)).copied()
     }
 
     /// Records `at` for `hash`, unless a later time is known. If the current generation is full,

@@ -91,11 +91,17 @@ pub(crate) fn empty_stores(snapshot: &Snapshot) {
     stores.for_each(|store| store.set_max_size(0));
 }
 
-/// Reports the fetches through other nodes.
+/// Reports the fetches through other nodes, and the invalidations sent to them.
 pub(crate) fn collect_peer_metrics(caches: &Caches, out: &mut dyn Sink) {
     let help = "Cache misses that were sent to the node that owns the URL, by result.";
     for (result, count) in PeerResult::ALL.into_iter().zip(&caches.peers.fetches) {
         let labels = &[("result", result.label())];
         out.counter("tidegate_cache_peer_fetches_total", help, labels, count.load(Relaxed));
+    }
+    let help = "Batches of URLs changed by writes that were sent to other nodes, by result.";
+    let queue = &caches.peers.invalidations;
+    for (result, count) in [("ok", &queue.confirmed_batches), ("failed", &queue.failed_batches)] {
+        let labels = &[("result", result)];
+        out.counter("tidegate_cache_invalidation_batches_total", help, labels, count.load(Relaxed));
     }
 }

@@ -209,6 +209,7 @@ impl CacheContext {
                 stale_if_error: config.stale_if_error.0,
             },
             is_cluster_wide: config.scope == CacheScope::Cluster && !is_bound_to_client,
+            has_cluster_scope: config.scope == CacheScope::Cluster,
             honors_client_directives: config.client_directives,
             key_headers: if has_default_ttl { self.key_headers.clone() } else { None },
             status_ttls,

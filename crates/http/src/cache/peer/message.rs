@@ -1,4 +1,4 @@
-//! The messages between caches. A connection carries one fetch at a time.
+//! The messages between caches. A connection carries one request at a time.
 //!
 //! ```text
 //!   node ── Fetch ──▶ owner
@@ -7,6 +7,9 @@
 //!   after Lease:
 //!   node ── Heartbeat …, then Release, or Head, Data …, End ──▶ owner
 //!        ◀─ Heartbeat
+//!
+//!   node ── Invalidate ──▶ every other node
+//!        ◀─ Invalidated
 //! ```
 //!
 //! A frame is a type byte, a 32-bit length and a payload. Type 0 is body data, and type 1 is any
@@ -58,6 +61,27 @@ pub enum Message {
     Data(Bytes),
     /// The body is complete. These are its trailers.
     End(#[serde(with = "header_list")] HeaderList),
+    /// Requests the removal of stored responses. Nodes before 0.5.0 close the connection.
+    Invalidate {
+        /// The URLs that writes have changed.
+        urls: Vec<ChangedUrl>,
+        /// The sender has dropped URLs that the recipient missed, so any response may be outdated.
+        has_gap: bool,
+    },
+    /// Confirms [`Message::Invalidate`].
+    Invalidated {
+        /// The indexes of the URLs that had stored responses.
+        cached: Vec<usize>,
+    },
+}
+
+/// A resource that a write has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ChangedUrl {
+    /// The rule's name.
+    pub rule: String,
+    /// See [`CacheKey::url`](crate::cache::CacheKey::url).
+    pub url: String,
 }
 
 /// A request that has passed the first node's access rules, limits and authentication.

@@ -1,6 +1,7 @@
-//! Fetching through the node that owns a URL, for `scope: cluster`.
+//! Fetching through the node that owns a URL, and invalidating on all nodes, for `scope: cluster`.
 
 mod connections;
+pub mod invalidations;
 pub mod message;
 
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 pub use connections::{PeerConnections, PeerStream};
+use invalidations::Invalidations;
 use tidegate_base::auth::PeerKeys;
 pub use tidegate_base::shared_cache::{CacheNode, Owners};
 
@@ -24,8 +26,19 @@ pub struct Peers {
     pub keys: ArcSwapOption<PeerKeys>,
     /// This node's fetches through owners, indexed by [`PeerResult`].
     pub fetches: [AtomicU64; PeerResult::ALL.len()],
+    /// The URLs that writes through this node have changed.
+    pub invalidations: Invalidations,
     /// Only tests change these.
     pub timeouts: ArcSwap<PeerTimeouts>,
+}
+
+impl Peers {
+    /// Waits until the peers have applied the invalidations up to `number`, for at most
+    /// [`PeerTimeouts::accept`]. The delivery continues after a timeout.
+    pub async fn wait_for_invalidations(&self, number: u64) {
+        let max_wait = self.timeouts.load().accept;
+        let _ = tokio::time::timeout(max_wait, self.invalidations.confirmed(number)).await;
+    }
 }
 
 /// The time limits of a fetch through an owner, before a client has received anything.

@@ -78,33 +78,46 @@ impl Store {
     }
 
     /// Removes all responses for a resource URL, because a request has changed the resource.
-    pub fn invalidate(&self, url: &str, now: Instant) {
+    /// Returns whether there were any.
+    pub fn invalidate(&self, url: &str, now: Instant) -> bool {
         let action = Action { issued_at: now, is_soft: false, ignored_query: None };
         self.history.record_invalidation(url, now);
-        self.purge_url(&mut self.index.lock(), &url.into(), action);
+        let mut removed = self.purge_url(&mut self.index.lock(), &url.into(), action);
         // Routes with `ignore_query` store the resource under a URL with fewer parameters.
         if url.contains('?')
             && !self.ignored_queries.lock().is_empty()
             && let Some((target, host)) = url.rsplit_once(HOST_SEPARATOR)
         {
             let purge = Purge::Url(UrlPattern::from_normalized(Some(host), target));
-            self.apply_without_parameters(&purge, action);
+            removed += self.apply_without_parameters(&purge, action, |derived| {
+                if let Purge::Url(url) = derived {
+                    self.history.record_invalidation(url.target(), now);
+                }
+            });
         }
+        removed > 0
     }
 
     /// Applies `purge`, and returns the number of responses that it removed or marked as stale.
     pub(in crate::cache) fn purge(&self, purge: &Purge, issued_at: Instant) -> u64 {
         let action = Action { issued_at, is_soft: false, ignored_query: None };
-        self.apply(purge, action) + self.apply_without_parameters(purge, action)
+        let record = |derived: &Purge| self.history.record(derived, issued_at);
+        self.apply(purge, action) + self.apply_without_parameters(purge, action, record)
     }
 
-    /// Applies `purge` to the keys that routes with `ignore_query` derive from its URL.
-    fn apply_without_parameters(&self, purge: &Purge, action: Action<'_>) -> u64 {
+    /// Applies `purge` to the keys that routes with `ignore_query` derive from its URL. `record`
+    /// adds each derived purge to the history.
+    fn apply_without_parameters(
+        &self,
+        purge: &Purge,
+        action: Action<'_>,
+        record: impl Fn(&Purge),
+    ) -> u64 {
         let lists = Vec::from_iter(self.ignored_queries.lock().values().filter_map(Weak::upgrade));
         let mut removed = 0;
         for names in &lists {
             for purge in without_parameters(purge, names) {
-                self.history.record(&purge, action.issued_at);
+                record(&purge);
                 removed += self.apply(&purge, Action { ignored_query: Some(names), ..action });
             }
         }

@@ -1,24 +1,18 @@
 //! Fetches the response of a fill through the node that owns its URL.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use rustls::pki_types::ServerName;
-use tidegate_base::auth::PeerKeys;
 use tidegate_base::common::{BackendSocket, time};
-use tidegate_base::net;
 use tidegate_http::cache::peer::message::{Message, PeerRequest};
 use tidegate_http::cache::peer::{CacheNode, PeerResult, PeerStream, PeerTimeouts};
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
-use super::fill_request::FillRequest;
-use super::lease;
 use super::peer_receiver::{Delivery, buffer_body, receive_head, skip_heartbeats, stream_body};
 use super::sink::FillSink;
+use super::{lease, peer_client};
 use crate::http::backend_head::BackendHead;
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::fetch::BodyEnd;
@@ -60,8 +54,10 @@ pub(super) async fn fetch(sink: &mut FillSink, owner: CacheNode) -> bool {
     let message = Message::Fetch(Box::new(peer_request(sink, cache.digest, trace.as_ref())));
     let timeouts = **peers.timeouts.load();
     let exchange = async {
-        let (stream, reply) =
-            timeout(timeouts.accept, send(&request, address, &keys, &message)).await??;
+        let idle = worker.http.lock().cache_peers.take(address);
+        let pool_plan = request.rule.pool.plan();
+        let sending = peer_client::send(idle, (address, &pool_plan.tcp), &keys, &message);
+        let (stream, reply) = timeout(timeouts.accept, sending).await??;
         receive(sink, stream, reply, sent_at, timeouts).await
     };
     let result = match exchange.await {
@@ -120,30 +116,6 @@ fn peer_request(sink: &FillSink, route_digest: u64, trace: Option<&Trace>) -> Pe
         accepts_lease: true,
         stale_uses: lease::stale_uses(&sink.plan),
     }
-}
-
-/// Sends `message` on an idle or a new connection, and returns that with the owner's first reply.
-async fn send(
-    request: &FillRequest,
-    owner: SocketAddr,
-    keys: &PeerKeys,
-    message: &Message,
-) -> io::Result<(PeerStream, Message)> {
-    let exchange = async |mut stream: PeerStream| {
-        message.write(&mut stream).await?;
-        let reply = Message::read(&mut stream).await?;
-        io::Result::Ok((stream, reply))
-    };
-    let idle = request.worker.http.lock().cache_peers.take(owner);
-    // An idle connection fails if the owner has closed it or has restarted.
-    if let Some(stream) = idle.filter(|stream| keys.trusts(stream.get_ref().1))
-        && let Ok(accepted) = exchange(stream).await
-    {
-        return Ok(accepted);
-    }
-    let socket = net::connect(owner, &request.rule.pool.plan().tcp).await?;
-    let connector = TlsConnector::from(Arc::clone(&keys.client));
-    exchange(Box::new(connector.connect(ServerName::from(owner.ip()), socket).await?)).await
 }
 
 /// Passes the owner's response to `sink`. `message` is its first reply.

@@ -1,4 +1,4 @@
-//! Serves the fetches of other nodes on `cluster.cache_addr`.
+//! Serves the fetches and invalidations of other nodes on `cluster.cache_addr`.
 //!
 //! The first node has applied the access rules, limits and authentication. The owner responds from its
 //! cache or its backends, or grants a lease. It never forwards to another node.
@@ -22,11 +22,11 @@ use tokio_rustls::server::TlsStream;
 
 use super::fill::{self, Leader};
 use super::fill_request::FillRequest;
-use super::lease;
 use super::peer_sender::{InFlight, PeerSender};
 use super::resolve::{Lookup, Resolution, resolve};
 use super::response::CachedResponse;
 use super::sink::{FillSink, LeaderEvent};
+use super::{invalidation, lease};
 use crate::http::backend_head::BackendHead;
 use crate::http::trace::{Purpose, Trace};
 use crate::worker::context::WorkerContext;
@@ -38,12 +38,19 @@ const MAX_CONNECTIONS: usize = 1024;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Accepts the connections of other nodes until `stop` fires.
+/// Accepts the connections of other nodes until `stop` fires. The first worker also starts to send
+/// this node's invalidations.
 pub(crate) async fn accept_peers(
     listener: TcpListener,
     (worker, caches): (Arc<WorkerContext>, Arc<Caches>),
     mut stop: oneshot::Receiver<()>,
 ) {
+    // An upgrade aborts this task, so its end is signaled by a drop.
+    let (_listening, closed) = oneshot::channel();
+    if worker.index == 0 {
+        tokio::spawn(invalidation::flush_after(closed, Arc::clone(&worker), Arc::clone(&caches)));
+        tokio::spawn(invalidation::send_continuously(Arc::clone(&caches)));
+    }
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let accepted = tokio::select! {
@@ -65,21 +72,18 @@ pub(crate) async fn accept_peers(
     }
 }
 
-/// Completes the TLS handshake with another node, and serves its cache fetches one at a time.
+/// Completes the TLS handshake with another node, and serves its requests one at a time.
 async fn serve_connection(
     socket: TcpStream,
     worker: &Arc<WorkerContext>,
-    caches: &Caches,
+    caches: &Arc<Caches>,
 ) -> io::Result<()> {
     let keys = || caches.peers.keys.load_full().ok_or(io::ErrorKind::PermissionDenied);
     socket.set_nodelay(true)?;
     let handshake = TlsAcceptor::from(Arc::clone(&keys()?.server)).accept(socket);
     let mut stream = Box::new(timeout(HANDSHAKE_TIMEOUT, handshake).await??);
     loop {
-        let Message::Fetch(fetch) = timeout(IDLE_TIMEOUT, Message::read(&mut stream)).await??
-        else {
-            return Err(io::ErrorKind::InvalidData.into());
-        };
+        let message = timeout(IDLE_TIMEOUT, Message::read(&mut stream)).await??;
         // The cluster keys may have changed since the handshake.
         if !keys()?.trusts(stream.get_ref().1) {
             return Err(io::ErrorKind::PermissionDenied.into());
@@ -88,6 +92,15 @@ async fn serve_connection(
             // The other node then stops using this one, or connects to the process that replaces it.
             return Ok(());
         }
+        let fetch = match message {
+            Message::Fetch(fetch) => fetch,
+            Message::Invalidate { urls, has_gap } => {
+                let reply = invalidation::apply(worker, caches, &urls, has_gap).await?;
+                timeout(IDLE_TIMEOUT, reply.write(&mut stream)).await??;
+                continue;
+            }
+            _ => return Err(io::ErrorKind::InvalidData.into()),
+        };
         // The address of the boxed stream serves as a unique ID for this connection.
         let connection = std::ptr::from_ref(&*stream).addr();
         let holder = fetch.accepts_lease.then_some(fetch.stale_uses);

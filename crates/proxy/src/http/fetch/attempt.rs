@@ -13,7 +13,9 @@ use tidegate_http::grpc::GrpcStatus;
 use tidegate_http::message::ResponseHead;
 use tidegate_http::transport::message_stream::RequestRejection;
 
-use super::caller::{Attempt, BodyEnd, Caller, CallerIo, FetchEvent, ReceivedResponse};
+use super::caller::{
+    Attempt, BodyEnd, Caller, CallerIo, FetchEvent, ReceivedResponse, ResponseDelay,
+};
 use super::report::ResponseTiming;
 use super::samples::result_of_status;
 use super::state::{AttemptError, BackendConnection, CompletedAttempt, Fetch, ReuseInfo};
@@ -49,6 +51,15 @@ struct HeadWait {
     is_client_gone: bool,
     /// Set if the attempt is compared with those at other backends.
     sample: Option<Box<Sample>>,
+    /// Set while the final head is left unread for the caller.
+    delayed: Option<Box<DelayedHead>>,
+}
+
+/// A final head for which [`Caller::before_response`] returned a delay.
+struct DelayedHead {
+    delay: ResponseDelay,
+    /// The delay does not count as backend latency.
+    received_at: Instant,
 }
 
 impl<C: Caller> Fetch<'_, C> {
@@ -190,6 +201,7 @@ impl<C: Caller> Fetch<'_, C> {
         };
         HeadWait {
             sample,
+            delayed: None,
             last_activity: connection.connected_at,
             may_retry: plan.is_some(),
             has_attempt_timeout: attempt_timeout.is_some(),
@@ -279,12 +291,15 @@ impl<C: Caller> Fetch<'_, C> {
             };
             let polled = poll_response(cx, attempt.backend, is_head, &limits, |cx, head, body| {
                 wait.must_close |= head.status < 200 && !head.keep_alive;
-                self.handle_head(cx, head, body, progress)
+                self.handle_head(cx, head, body, progress, &mut wait.delayed)
             });
             let error = match polled {
                 Poll::Pending => break,
                 Poll::Ready(Ok(PolledHead::Partial)) => continue,
                 Poll::Ready(Ok(PolledHead::Head(Some(result)))) => return Poll::Ready(result),
+                Poll::Ready(Ok(PolledHead::Head(None))) if wait.delayed.is_some() => {
+                    return Poll::Pending;
+                }
                 Poll::Ready(Ok(PolledHead::Head(None))) => {
                     wait.has_interim = true;
                     self.restart_response_timer(wait);
@@ -400,13 +415,15 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Passes a backend's response head to the caller, or leaves it unread if its status is retried.
-    /// The inner value is `None` for an interim response, and otherwise the result of the attempt.
+    /// The inner value is `None` for an interim or delayed response, and otherwise the result of the
+    /// attempt.
     fn handle_head(
         &mut self,
         cx: &mut Context<'_>,
         head: &ResponseHead<'_>,
         body: BodyStart<'_>,
         progress: AttemptProgress,
+        delayed: &mut Option<Box<DelayedHead>>,
     ) -> HandledHead<Option<Result<AcceptedHead<C::Body>, AttemptError>>> {
         if head.status < 200 && head.status != 101 {
             self.caller.on_interim(cx, head);
@@ -418,12 +435,24 @@ impl<C: Caller> Fetch<'_, C> {
         if let Some(error) = self.retryable_status(head, progress) {
             return HandledHead::Unread(Some(Err(error)));
         }
+        let mut received_at = time::now();
+        if delayed.is_none()
+            && let Some(delay) = self.caller.before_response(head)
+        {
+            *delayed = Some(Box::new(DelayedHead { delay, received_at }));
+        }
+        if let Some(delayed) = delayed {
+            if delayed.delay.as_mut().poll(cx).is_pending() {
+                return HandledHead::Unread(None);
+            }
+            received_at = delayed.received_at;
+        }
         if let Some(call) = self.caller.request().grpc {
             call.set_status_from(head.fields.iter().copied());
             self.detect_grpc_backend(head.fields);
         }
         let AttemptProgress { is_paced, is_request_sent, .. } = progress;
-        let (reuse, received_at) = (self.reuse_from_response(head), time::now());
+        let reuse = self.reuse_from_response(head);
         let finishes_upload = !is_request_sent && self.finishes_upload(reuse);
         let received = ReceivedResponse {
             head,

@@ -1,5 +1,6 @@
 //! The interface between [`fetch`](super::fetch) and the code that needs a response.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
@@ -29,6 +30,9 @@ use crate::upstream::{
 };
 use crate::worker::context::WorkerContext;
 
+/// Work that must end before a response is consumed. It must have its own timeout.
+pub(in crate::http) type ResponseDelay = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// Supplies a request and consumes its response. The defaults suit a request without a client.
 pub(in crate::http) trait Caller: Send + Sync {
     /// The state for reading the rest of an accepted response.
@@ -54,6 +58,11 @@ pub(in crate::http) trait Caller: Send + Sync {
 
     /// How `pool` should choose a backend for this request.
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_>;
+
+    /// Inspects the head of the final response once, and may delay [`Caller::on_response`].
+    fn before_response(&self, _: &ResponseHead<'_>) -> Option<ResponseDelay> {
+        None
+    }
 
     /// Consumes the head of the final response. Returns the state for [`Caller::receive_body`], or
     /// `None` if the response is complete.

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 pub(super) use caller::{
     Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest,
-    ReceivedResponse,
+    ReceivedResponse, ResponseDelay,
 };
 use state::{BackendConnection, Fetch, Step};
 pub(super) use state::{FetchOutcome, RetryPolicy};

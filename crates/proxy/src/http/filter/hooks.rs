@@ -4,7 +4,7 @@ use tidegate_base::common::out_of_line::out_of_line;
 
 use super::context::{HeadersContext, RequestContext, RoutingContext};
 use super::response::Response;
-use super::{Filter, RuleFilters, client_cert, grpc, headers, sticky};
+use super::{Filter, RuleFilters, cache, client_cert, grpc, headers, sticky};
 use crate::http::error::ProxyError;
 use crate::http::request::Request;
 use crate::http::response::reply::Reply;
@@ -89,7 +89,7 @@ impl Filter {
             Filter::Headers => headers::on_response(response),
             Filter::ClientCert => client_cert::on_response(response),
             Filter::RewriteResponses(filter) => filter.on_response(request, response),
-            Filter::Cache(filter) => filter.on_response(request, response),
+            Filter::Cache => cache::on_response(request, response),
             Filter::Compression(filter) => filter.on_response(request, response),
             Filter::Cors(filter) => filter.on_response(request, response),
             Filter::AutoBan(filter) => filter.on_response(request, response),

@@ -36,7 +36,6 @@ use access::AccessFilter;
 use alt_svc::AltSvcFilter;
 use auth::AuthFilter;
 use auto_ban::AutoBanFilter;
-use cache::CacheFilter;
 use compression::CompressionFilter;
 #[cfg(test)]
 pub(super) use compression::Compressor;
@@ -62,6 +61,8 @@ pub(super) struct RuleFilters {
     /// Whether any route of the rule matches on `Origin`.
     matches_origin: bool,
     pub(super) cache: Option<RuleCache>,
+    /// Whether any route has a cache with `scope: cluster`.
+    pub(super) has_cluster_cache: bool,
     pub(super) inherited: InheritedLimits,
 }
 
@@ -71,6 +72,8 @@ impl RuleFilters {
         let cors = CorsFilter::new(&plan.options, matches_origin).map(Filter::Cors);
         let auto_ban = AutoBanFilter::new(&plan.options.auto_bans).map(Filter::AutoBan);
         let alt_svc = AltSvcFilter::new(&plan.options, &plan.response_headers).map(Filter::AltSvc);
+        let options = plan.routes.iter().map(|route| &route.options).chain([&plan.options]);
+        let mut caches = options.filter_map(|options| options.cache.as_ref());
         RuleFilters {
             unrouted: cors
                 .into_iter()
@@ -81,6 +84,7 @@ impl RuleFilters {
             preflights: Preflights::new(plan),
             matches_origin,
             cache,
+            has_cluster_cache: caches.any(|cache| cache.has_cluster_scope),
             inherited: InheritedLimits::new(plan),
         }
     }
@@ -96,7 +100,7 @@ pub(super) enum Filter {
     Headers,
     ClientCert,
     RewriteResponses(RewriteResponsesFilter),
-    Cache(CacheFilter),
+    Cache,
     Compression(CompressionFilter),
     Cors(CorsFilter),
     AutoBan(AutoBanFilter),
@@ -132,9 +136,7 @@ impl Filter {
             FilterKind::RewriteResponses => {
                 RewriteResponsesFilter::new(plan).map(Filter::RewriteResponses)
             }
-            FilterKind::Cache => {
-                rule_filters.cache.as_ref().map(CacheFilter::new).map(Filter::Cache)
-            }
+            FilterKind::Cache => rule_filters.cache.is_some().then_some(Filter::Cache),
             FilterKind::Compression => {
                 options.compression.clone().map(CompressionFilter).map(Filter::Compression)
             }

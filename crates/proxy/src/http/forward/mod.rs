@@ -1,5 +1,6 @@
 //! Forwards a client's request to the route's backends, and streams the response back.
 
+mod invalidate;
 mod relay;
 
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use super::downstream::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::fetch::{
     Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest,
-    ReceivedResponse, RetryPolicy, fetch,
+    ReceivedResponse, ResponseDelay, RetryPolicy, fetch,
 };
 use super::filter::{RequestContext, ResponseSource, sticky_pool};
 use super::response::end::{abort, deliver, finish, is_blocked};
@@ -270,6 +271,12 @@ impl Caller for ProxiedRequest<'_, '_> {
             let outgoing = OutgoingResponse::without_body(ResponseSource::Backend(head), true);
             let _ = send_response(task, self.cx, outgoing);
         }
+    }
+
+    #[inline]
+    fn before_response(&self, head: &ResponseHead<'_>) -> Option<ResponseDelay> {
+        let cache = self.cx.http.filters.cache.as_ref()?;
+        invalidate::invalidate(self.cx, self.route, cache, head)
     }
 
     /// Sends the backend's response head to the client, with any body bytes that have arrived. Returns

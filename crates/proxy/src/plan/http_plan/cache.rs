@@ -17,6 +17,8 @@ pub struct CacheSettings {
     pub defaults: Defaults,
     /// Whether a miss is fetched through the node that owns the URL.
     pub is_cluster_wide: bool,
+    /// Whether the route has `scope: cluster`, even if it cannot fetch through other nodes.
+    pub has_cluster_scope: bool,
     /// Whether a request can demand a newer response, or accept a stale one.
     pub honors_client_directives: bool,
     /// With `default_ttl`, the headers by which the rule's rate limits count, joined by commas.

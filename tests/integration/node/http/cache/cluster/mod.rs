@@ -1,6 +1,7 @@
 //! `scope: cluster`, and purges of responses that the data plane has stored.
 
 mod leases;
+mod writes;
 
 use std::pin::pin;
 use std::sync::Arc;

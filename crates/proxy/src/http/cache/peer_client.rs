@@ -1,0 +1,35 @@
+//! Sends a request to another node's `cache_addr`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use rustls::pki_types::ServerName;
+use tidegate_base::auth::PeerKeys;
+use tidegate_base::net::{self, TcpOptions};
+use tidegate_http::cache::peer::PeerStream;
+use tidegate_http::cache::peer::message::Message;
+use tokio_rustls::TlsConnector;
+
+/// Sends `message` on the `idle` or a new connection, and returns that with the first reply.
+pub(super) async fn send(
+    idle: Option<PeerStream>,
+    (peer, tcp): (SocketAddr, &TcpOptions),
+    keys: &PeerKeys,
+    message: &Message,
+) -> io::Result<(PeerStream, Message)> {
+    let exchange = async |mut stream: PeerStream| {
+        message.write(&mut stream).await?;
+        let reply = Message::read(&mut stream).await?;
+        io::Result::Ok((stream, reply))
+    };
+    // An idle connection fails if the peer has closed it or has restarted.
+    if let Some(stream) = idle.filter(|stream| keys.trusts(stream.get_ref().1))
+        && let Ok(accepted) = exchange(stream).await
+    {
+        return Ok(accepted);
+    }
+    let socket = net::connect(peer, tcp).await?;
+    let connector = TlsConnector::from(Arc::clone(&keys.client));
+    exchange(Box::new(connector.connect(ServerName::from(peer.ip()), socket).await?)).await
+}
