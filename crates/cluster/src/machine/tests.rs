@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{BootId, KeyHash, LimitId, time};
-use tidegate_base::traffic::CapKey;
+use tidegate_base::traffic::{CapKey, PermitStore};
 
 use super::*;
 
@@ -50,7 +50,8 @@ impl Simulation {
                 rng_seed: seed * 100 + id,
                 ..Setup::new(actor, name.as_str().into(), address(node))
             };
-            GossipMachine::new(setup, MachineDeps::empty(), now)
+            let permits = Arc::new(PermitStore::default());
+            GossipMachine::new(setup, MachineDeps { permits, ..MachineDeps::empty() }, now)
         };
         let nodes: Vec<_> = (0..nodes).map(node).collect();
         let mut sim = Simulation {
