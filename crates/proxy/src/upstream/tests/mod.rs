@@ -35,6 +35,7 @@ mod failover;
 mod grpc;
 mod idle;
 mod last_resort;
+mod permits;
 mod queue;
 mod reload;
 mod scale;
