@@ -44,8 +44,10 @@ fn check_rows(mut rows: Vec<Row>) {
     rows.retain(|row| filter.is_match(&row.to_string()));
     let (pending, failures) = (Mutex::new(rows.iter()), Mutex::new(Vec::new()));
     let next_row = || pending.lock().next();
+    // The gossip threads of several larger clusters would starve the workers of a small host.
+    let concurrent_rows = if nodes > 3 { 1 } else { CONCURRENT_ROWS };
     thread::scope(|scope| {
-        for _ in 0..CONCURRENT_ROWS {
+        for _ in 0..concurrent_rows {
             scope.spawn(|| {
                 while let Some(row) = next_row() {
                     if let Err(failure) = check_row(row, nodes, seed) {
