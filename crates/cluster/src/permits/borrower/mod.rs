@@ -260,6 +260,8 @@ impl Borrower {
         for _ in 0..free {
             let Some(waiter) = claim.waiting.pop_front() else { break };
             claim.reserved += 1;
+            // A busy worker can miss its reservation, and then finds the permit among the spares.
+            claim.last_arrival = Some(now);
             claim.reserved_until = Some(now + RESERVATION_TIMEOUT);
             result.granted.push(waiter.request);
         }

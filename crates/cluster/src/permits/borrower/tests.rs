@@ -236,3 +236,13 @@ fn better_rank_is_reported_immediately_and_worse_rank_only_on_recall() {
     let report = report_class(&mut borrower, 6).unwrap();
     assert_eq!((report.queue.unwrap().best.class, report.recall_number), (6, Some(7)));
 }
+
+#[test]
+fn uncontended_permit_waits_for_a_busy_worker() {
+    let (mut borrower, now) = (Borrower::default(), time::now());
+    borrower.enqueue_request(now, key(1), 9, RequestId(1));
+    let report = report_to_owner(&mut borrower, now, key(1), usage(0, 0)).unwrap();
+    borrower.receive(now, key(1), OWNER, &grant(&report, 1), &usage(0, 0));
+    let later = now + 5 * RESERVATION_TIMEOUT;
+    assert_eq!(borrower.permits_to_keep(later, key(1), &usage(0, 1), |_| true), None);
+}
