@@ -20,7 +20,7 @@ use crate::outcome::{Outcome, Reason, Side};
 use crate::plan::http_plan::top_level_name;
 
 /// Interval between requests for the permit that the first waiter lacks.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(in crate::http) struct ConcurrencyFilter {
     /// The route's limit comes before its parent's, so that a request in the route's queue does not

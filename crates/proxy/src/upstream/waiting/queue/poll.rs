@@ -19,7 +19,7 @@ use super::{Queue, QueueReply, QueueState, SlotRequest};
 use crate::upstream::backend::PoolBackend;
 
 /// Interval between polls while the queue has no overflow.
-const POLL_INTERVAL: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a poll grows with the pool, which bounds the rate of requests.
 const PAUSE_PER_BACKEND: Duration = Duration::from_micros(250);
 const MAX_CONCURRENT_REQUESTS: usize = 1024;
