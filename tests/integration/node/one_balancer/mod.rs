@@ -24,7 +24,7 @@ use self::row::Row;
 use self::site::Site;
 
 /// Rows spend most of their time waiting for gossip, so several run concurrently.
-const CONCURRENT_ROWS: usize = 4;
+const CONCURRENT_ROWS: usize = 2;
 
 #[test]
 fn cluster_matches_one_node_in_quick_rows() {

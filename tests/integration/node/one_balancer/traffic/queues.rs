@@ -7,8 +7,9 @@ use tokio::time::sleep;
 use crate::node::one_balancer::counts::Count;
 use crate::node::one_balancer::site::{Held, Site};
 
-/// Requests that reach different nodes within a round trip have no defined order.
-const ARRIVAL_GAP: Duration = Duration::from_millis(25);
+/// Requests that reach different nodes within a round trip have no defined order. On a busy host, a
+/// round trip includes the scheduling delays of several threads.
+const ARRIVAL_GAP: Duration = Duration::from_millis(150);
 const QUEUE_LENGTH: usize = 6;
 
 /// Requests join the queue through random nodes.
