@@ -29,6 +29,8 @@ pub(crate) const ALL_VERSIONS: &[NodeVersion] =
 thread_local! {
     /// Replaces the default versions on this thread.
     static SELECTED: Cell<Option<&'static [NodeVersion]>> = const { Cell::new(None) };
+    /// Set by [`keep_first_release`]. Each test has its own thread.
+    static KEEPS_FIRST_RELEASE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The versions to assign to simulated hosts: all three in a mixed-version run, and otherwise only
@@ -49,8 +51,17 @@ pub(crate) fn with_mixed_versions(test: impl FnOnce()) {
 /// Omits the first release from the clusters that `run` creates, for a guarantee that needs later
 /// records or fields. A mixed-version run still includes the future version.
 pub(crate) fn without_first_release<T>(run: impl FnOnce() -> T) -> T {
+    if KEEPS_FIRST_RELEASE.get() {
+        return run();
+    }
     let versions = default_versions();
     with_versions(versions.strip_prefix(&[NodeVersion::Released]).unwrap_or(versions), run)
+}
+
+/// Disables [`without_first_release`] for the calling test. Use it if the test's guarantee holds with
+/// the first release, although other tests with the same fixture need later records.
+pub(crate) fn keep_first_release() {
+    KEEPS_FIRST_RELEASE.set(true);
 }
 
 fn with_versions<T>(versions: &'static [NodeVersion], run: impl FnOnce() -> T) -> T {

@@ -8,7 +8,7 @@ use tidegate_cluster::machine::Input;
 
 use crate::fabric::{Fabric, LAN, Links};
 use crate::size::cases;
-use crate::versions::without_first_release;
+use crate::versions::{keep_first_release, without_first_release};
 use crate::world::{World, plan};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -136,6 +136,7 @@ fn backup_preserves_usage_when_owner_fails() {
 
 #[test]
 fn concurrent_burst_admits_exactly_the_available_tokens() {
+    keep_first_release();
     // Jitter reorders responses and the owner's unsolicited levels.
     let links = Links { jitter: Duration::from_millis(4), ..LAN };
     for nodes in cases([2, 3, 5]) {
