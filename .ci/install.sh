@@ -85,7 +85,9 @@ install_recent_pebble() (
     trap 'rm -rf "$work"' EXIT
     cd "$work"
     mkdir -p lists/partial parts
-    echo 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] http://deb.debian.org/debian forky main' >sources.list
+    source /etc/os-release
+    mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' "Release: $VERSION_CODENAME" | sed -n 1p)
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror forky main" >sources.list
     options=(-q -o "Dir::Etc::SourceList=$work/sources.list" -o "Dir::Etc::SourceParts=$work/parts"
         -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work")
     apt-get "${options[@]}" update
