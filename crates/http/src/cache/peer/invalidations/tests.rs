@@ -53,13 +53,13 @@ fn only_writes_to_uncached_urls_are_batched() {
     for (cached, expected) in [(&[][..], 8), (&[0][..], 500)] {
         let (mut sender, mut waits, mut batches) = (Sender::new(), 0, Vec::new());
         for index in 0..500 {
-            waits += usize::from(sender.post(&format!("/events/{index}")));
+            waits += usize::from(sender.post(&format!("/api/events/{index}")));
             batches.extend(sender.deliver(cached));
         }
         assert_eq!((waits, batches.len()), (expected, expected));
         batches.extend(sender.tick(Duration::ZERO));
         assert_eq!(batches.concat().matches("/events/").count(), 500);
-        assert!(sender.post("/articles/1"), "other classes are not affected");
+        assert!(sender.post("/api/articles/1"), "other classes are not affected");
     }
 }
 

@@ -14,15 +14,16 @@ const BURST: u32 = 8;
 /// The time in which a bucket gains one token.
 const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A hash of a write's rule, method and top-level directory.
+/// A hash of a write's rule, method and path. Segments with a digit are omitted, because they are
+/// usually IDs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteClass(usize);
 
 impl WriteClass {
     pub(super) fn new(rule: &str, method: &str, path: &str) -> Self {
-        let (directory, _) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-        let parts = [rule, method, directory];
-        let hash = parts.iter().fold(0, |hash, part| stable_hash(hash, part.as_bytes()));
+        let segments = path.split('/').filter(|segment| !segment.contains(char::is_numeric));
+        let parts = [rule, method].into_iter().chain(segments);
+        let hash = parts.fold(0, |hash, part| stable_hash(hash, part.as_bytes()));
         WriteClass(hash as usize % CLASSES)
     }
 }
