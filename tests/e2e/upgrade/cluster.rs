@@ -1,8 +1,10 @@
 //! Upgrades of the nodes of a cluster.
 
-use std::net::SocketAddr;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 use std::{fs, thread};
 
 use serde_json::Value;
@@ -33,6 +35,12 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Cluster {
+        Cluster::with_tcp_limit(&format!(
+            "connection_limit: {{ total: {CONNECTIONS}, scope: cluster }}"
+        ))
+    }
+
+    fn with_tcp_limit(tcp_limit: &str) -> Cluster {
         let (backend, dir) = (Backend::http("b"), tempfile::tempdir().unwrap());
         let keys_file = dir.path().join("cluster.keys");
         keys::generate(&keys_file).unwrap();
@@ -49,7 +57,7 @@ rules:
     routes:
       - {{ match: {{ path: /quota }}, backends: ['{backend}'], rate_limit: {{ limit: {QUOTA}, window: 1d, consistency: strict }} }}
       - {{ backends: ['{backend}'], rate_limit: {{ requests_per_second: 100000, on_isolated: deny }} }}
-  - {{ name: tcp, listen: '{}', backends: ['{}'], connection_limit: {{ total: {CONNECTIONS}, scope: cluster }} }}",
+  - {{ name: tcp, listen: '{}', backends: ['{}'], {tcp_limit} }}",
                 NODE_NAMES[index],
                 gossip[index],
                 gossip[0],
@@ -204,6 +212,37 @@ fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
     assert_eq!(excess.into_inner(), 0);
     held.pop();
     wait_for_admission(2);
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn connection_queued_in_the_old_process_is_served_while_another_node_is_busy() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let cluster = Cluster::with_tcp_limit(
+        "backend_connection_limit: { limit: 1, scope: cluster }, backend_queue: { size: 9, timeout: 5m }",
+    );
+    let busy_node = cluster.tcp[1];
+    let held = EchoConnection::open(busy_node).unwrap();
+    let mut queued = TcpStream::connect(cluster.tcp[0]).unwrap();
+    queued.set_read_timeout(Some(TIMEOUT)).unwrap();
+    queued.write_all(b"queued\n").unwrap();
+    let stop = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _stop = SetOnDrop(&stop);
+        for _ in 0..4 {
+            scope.spawn(|| {
+                while !stop.load(SeqCst) {
+                    let _connection = EchoConnection::open(busy_node);
+                    thread::sleep(Duration::from_millis(50));
+                }
+            });
+        }
+        cluster.nodes[0].upgrade();
+        cluster.wait_converged();
+        drop(held);
+        queued.read_exact(&mut [0]).expect("the queued connection was not served");
+        drop(queued);
+    });
 }
 
 #[test]

@@ -67,12 +67,14 @@ pub struct RelativeRank {
 }
 
 impl RelativeRank {
-    fn new(rank: Rank, now: Instant) -> Self {
+    /// Expresses `rank` relative to the time of sending.
+    pub fn new(rank: Rank, now: Instant) -> Self {
         let age = now.saturating_duration_since(rank.since);
         RelativeRank { class: rank.class, age_ms: age.as_millis().try_into().unwrap_or(u32::MAX) }
     }
 
-    fn to_rank(self, now: Instant) -> Rank {
+    /// Returns the rank according to the clock of the recipient.
+    pub fn to_rank(self, now: Instant) -> Rank {
         let age = Duration::from_millis(self.age_ms.into());
         Rank { class: self.class, since: now.checked_sub(age).unwrap_or(now) }
     }

@@ -58,8 +58,13 @@ impl OldProcess {
                     tokio::spawn(grant_token(node, (limit, key, cost.unwrap_or(1)), responder));
                 }
                 Request::Charge(charge) => _ = tokio::spawn(apply_charge(node, charge, responder)),
-                Request::Permit { id, permit } => {
-                    tokio::spawn(node.grant_permit(Arc::clone(self), (id, permit), responder));
+                Request::Permit { id, permit, rank } => {
+                    tokio::spawn(node.grant_permit(
+                        Arc::clone(self),
+                        (id, permit),
+                        rank,
+                        responder,
+                    ));
                 }
                 Request::Commit => {
                     node.enforce_old_process_limit();

@@ -11,6 +11,7 @@ use tidegate_admin::api::connections::ConnectionOperation;
 use tidegate_admin::api::tail::TailRequest;
 use tidegate_base::common::{KeyHash, LimitId, NodeId};
 use tidegate_base::net::socket_registry::SocketDescription;
+use tidegate_cluster::permits::RelativeRank;
 use tidegate_config::ExportedSource;
 use tidegate_proxy::upstream::{Lookups, SavedHealth};
 use tidegate_proxy::{FlowState, QuicRoute};
@@ -85,7 +86,13 @@ pub(super) enum Request {
     Charge(tidegate_base::traffic::cluster_api::DelegatedCharge),
     /// From an old process: acquire a permit of a cluster-wide connection limit. Returns whether
     /// it was granted.
-    Permit { id: u64, permit: KeyPermits },
+    Permit {
+        id: u64,
+        permit: KeyPermits,
+        /// The rank of the best request that is queued for this permit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rank: Option<RelativeRank>,
+    },
     /// From an old process: these are the final metrics. The reply is empty.
     Exit(MetricTotals),
 }

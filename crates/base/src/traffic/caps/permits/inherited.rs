@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::permit_count::PermitCount;
+use super::waitlist::{InheritedWaiter, Rank};
 use super::{CapKey, PermitStore, SharedCap};
 use crate::traffic::caps::inherited::Recount;
 
@@ -54,10 +55,30 @@ impl PermitStore {
         }
         let shared_caps: Vec<_> = self.shared.lock().iter().map(|(_, cap)| cap).collect();
         for shared_cap in shared_caps {
+            // This process no longer gossips, so its rival would never be updated.
+            shared_cap.edit_waitlist(|waitlist| waitlist.rival = None);
             shared_cap.update(|count| count.keep(0));
             add(shared_cap.key, shared_cap.count().held, shared_cap.cap.load(Ordering::Relaxed));
         }
         usage
+    }
+
+    /// Lets a request that is queued in an old process wait for `key` with its `rank`, until the
+    /// result is dropped. Its permit is reserved for [`PermitStore::acquire_inherited`]. Returns
+    /// `None` if another such request is waiting.
+    #[doc(hidden)]
+    pub fn enqueue_inherited(&self, key: CapKey, rank: Rank) -> Option<impl Send + use<>> {
+        let shared_cap = self.find_shared(key)?;
+        let is_first = shared_cap.edit_waitlist(|waitlist| {
+            let is_first = waitlist.inherited.is_none();
+            waitlist.inherited.get_or_insert(InheritedWaiter::Waiting(rank));
+            is_first
+        });
+        if !is_first {
+            return None;
+        }
+        self.agent.mark(key);
+        Some(InheritedEntry(shared_cap))
     }
 
     /// Acquires a free permit for an old process. The next [`PermitStore::set_inherited`] must
@@ -69,8 +90,10 @@ impl PermitStore {
             Some(entry) => entry.shared_cap.clone(),
             None => self.find_shared(key),
         };
-        let is_acquired =
-            shared_cap.as_ref().map_or_else(|| self.acquire(key, cap), |shared| shared.acquire());
+        let is_acquired = match &shared_cap {
+            Some(shared_cap) => take_reserved(shared_cap) || shared_cap.acquire(),
+            None => self.acquire(key, cap),
+        };
         if is_acquired {
             inherited.keys.entry(key).or_insert(InheritedKey { used: 0, shared_cap }).used += 1;
         }
@@ -128,4 +151,28 @@ impl PermitStore {
         }
         Some(Arc::clone(recount))
     }
+}
+
+/// Withdraws the request of an old process on drop, and releases a permit that it has not taken.
+struct InheritedEntry(Arc<SharedCap>);
+
+impl Drop for InheritedEntry {
+    fn drop(&mut self) {
+        let state = self.0.edit_waitlist(|waitlist| waitlist.inherited.take());
+        if state == Some(InheritedWaiter::Reserved) {
+            self.0.release();
+            self.0.notify_queue();
+        }
+    }
+}
+
+/// Takes the permit that is reserved for the request of an old process, if there is one.
+fn take_reserved(shared_cap: &SharedCap) -> bool {
+    shared_cap.edit_waitlist(|waitlist| {
+        let is_reserved = waitlist.inherited == Some(InheritedWaiter::Reserved);
+        if is_reserved {
+            waitlist.inherited = Some(InheritedWaiter::Served);
+        }
+        is_reserved
+    })
 }

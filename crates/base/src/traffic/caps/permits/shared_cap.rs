@@ -20,8 +20,8 @@ pub struct SharedCap {
     /// Called when permits are added.
     on_added: OnceLock<Box<dyn Fn() + Send + Sync>>,
     waitlist: Mutex<Waitlist>,
-    /// Whether `waitlist` has a rival, so that a release normally needs no lock.
-    has_rival: AtomicBool,
+    /// Whether `waitlist` has a request outside this process. If not, a release needs no lock.
+    has_outside_waiters: AtomicBool,
     /// Shared by all keys of the limit.
     handovers: Arc<Mutex<HandoverBudget>>,
 }
@@ -40,7 +40,7 @@ impl SharedCap {
             agent,
             on_added: OnceLock::new(),
             waitlist: Mutex::default(),
-            has_rival: AtomicBool::new(false),
+            has_outside_waiters: AtomicBool::new(false),
             handovers,
         }
     }
@@ -67,15 +67,9 @@ impl SharedCap {
     /// Releases a permit. If the next request in the cluster waits on another node, this node gives
     /// up the permit in the same step, so that no local request can take it.
     pub fn release(&self) {
-        if self.has_rival.load(Ordering::Relaxed)
-            && self.waitlist.lock().is_rival_next()
-            && self.handovers.lock().try_spend()
-        {
-            self.update(|count| count.release().keep(count.held.saturating_sub(1)));
-            self.agent.mark(self.key);
-            return;
+        if !self.has_outside_waiters.load(Ordering::Relaxed) || !self.hand_over() {
+            self.change(|count| Some(count.release()));
         }
-        self.change(|count| Some(count.release()));
     }
 
     /// Publishes the requests in `queue` that wait for this key. The cluster agent fetches permits
@@ -99,15 +93,14 @@ impl SharedCap {
     /// Returns the queued requests on this node that wait for this key.
     #[doc(hidden)]
     pub fn waiters(&self) -> Option<Waiters> {
-        self.waitlist.lock().local
+        self.waitlist.lock().waiters()
     }
 
     /// Sets the rank of the best request that waits for this key on another node.
     #[doc(hidden)]
     pub fn set_rival(&self, now: Instant, rival: Option<Rank>) {
         self.handovers.lock().refill(now);
-        self.waitlist.lock().rival = rival;
-        self.has_rival.store(rival.is_some(), Ordering::Relaxed);
+        self.edit_waitlist(|waitlist| waitlist.rival = rival);
     }
 
     /// Registers a callback for when permits are added. Later calls are ignored.
@@ -132,7 +125,14 @@ impl SharedCap {
 
     /// Adds granted permits, and offers them to the queue.
     pub(super) fn add(&self, permits: u32) {
-        self.update(|count| count.add(permits));
+        let mut waitlist = self.waitlist.lock();
+        let reserved = u32::from(permits > 0 && waitlist.reserve_for_inherited());
+        self.update(|count| PermitCount { used: count.used + reserved, ..count.add(permits) });
+        drop(waitlist);
+        self.notify_queue();
+    }
+
+    pub(super) fn notify_queue(&self) {
         // The queue is called without the lock, because it publishes its remaining waiters.
         let queue = self.waitlist.lock().queue.as_ref().and_then(Weak::upgrade);
         if let Some(queue) = queue {
@@ -141,6 +141,26 @@ impl SharedCap {
         if let Some(on_added) = self.on_added.get() {
             on_added();
         }
+    }
+
+    pub(super) fn edit_waitlist<T>(&self, edit: impl FnOnce(&mut Waitlist) -> T) -> T {
+        let mut waitlist = self.waitlist.lock();
+        let result = edit(&mut waitlist);
+        let has_outside_waiters = waitlist.rival.is_some() || waitlist.inherited.is_some();
+        self.has_outside_waiters.store(has_outside_waiters, Ordering::Relaxed);
+        result
+    }
+
+    /// Passes a used permit to another node or an old process. Returns `false` if neither is next.
+    fn hand_over(&self) -> bool {
+        let mut waitlist = self.waitlist.lock();
+        if waitlist.is_rival_next() && self.handovers.lock().try_spend() {
+            drop(waitlist);
+            self.update(|count| count.release().keep(count.held.saturating_sub(1)));
+            self.agent.mark(self.key);
+            return true;
+        }
+        waitlist.reserve_for_inherited()
     }
 
     pub(super) fn count(&self) -> PermitCount {

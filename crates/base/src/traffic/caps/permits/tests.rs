@@ -232,3 +232,23 @@ fn keys_of_one_limit_share_a_bounded_rate_of_handovers() {
     assert_eq!(handovers(&caps[1], 250), 25);
     assert_eq!(handovers(&caps[2], 250), 100);
 }
+
+#[test]
+fn granted_or_released_permit_is_reserved_for_the_queue_of_an_old_process() {
+    let store = PermitStore::default();
+    let shared_cap = store.shared_cap(key(1), 1);
+    let rank = Rank::fifo(time::now());
+    let abandoned = store.enqueue_inherited(key(1), rank).unwrap();
+    assert_eq!(shared_cap.waiters().unwrap().best, rank);
+    store.add(key(1), 1, 1);
+    assert!(!shared_cap.acquire());
+    drop(abandoned);
+    assert!(shared_cap.acquire());
+
+    let entry = store.enqueue_inherited(key(1), rank).unwrap();
+    shared_cap.release();
+    assert!(!shared_cap.acquire() && store.acquire_inherited(key(1), 1));
+    assert!(!store.acquire_inherited(key(1), 1));
+    drop(entry);
+    assert_eq!((usage(&store, key(1)), shared_cap.waiters()), (Some((1, 1, 1)), None));
+}

@@ -62,12 +62,38 @@ pub(super) struct Waitlist {
     /// The queue that published `local`.
     pub(super) queue: Option<Weak<dyn PermitQueue>>,
     pub(super) rival: Option<Rank>,
+    pub(super) inherited: Option<InheritedWaiter>,
+}
+
+/// The state of a request that is queued in an old process after a binary upgrade. It is ahead of the
+/// queue of the current process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InheritedWaiter {
+    Waiting(Rank),
+    /// A permit counts as used, but the request has not taken it yet.
+    Reserved,
+    Served,
 }
 
 impl Waitlist {
+    /// Returns the waiters of all processes of this node.
+    pub(super) fn waiters(&self) -> Option<Waiters> {
+        let Some(InheritedWaiter::Waiting(best)) = self.inherited else { return self.local };
+        Some(Waiters { count: 1 + self.local.map_or(0, |local| local.count), best })
+    }
+
+    /// Assigns a permit to the request of an old process. Returns whether such a request waited.
+    pub(super) fn reserve_for_inherited(&mut self) -> bool {
+        let is_waiting = matches!(self.inherited, Some(InheritedWaiter::Waiting(_)));
+        if is_waiting {
+            self.inherited = Some(InheritedWaiter::Reserved);
+        }
+        is_waiting
+    }
+
     /// Whether the next request in the cluster waits on another node.
     pub(super) fn is_rival_next(&self) -> bool {
-        self.rival.is_some_and(|rival| self.local.is_none_or(|local| rival < local.best))
+        self.rival.is_some_and(|rival| self.waiters().is_none_or(|local| rival < local.best))
     }
 }
 

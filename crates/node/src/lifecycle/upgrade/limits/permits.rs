@@ -5,10 +5,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidegate_base::common::time;
 use tidegate_base::traffic::{
     CapKey, OwnerClient, OwnerFuture, OwnerReply, OwnerRequest, PermitControl as _, PermitStore,
 };
-use tokio::time::timeout;
+use tidegate_cluster::permits::RelativeRank;
+use tokio::time::{sleep, timeout};
 
 use super::connection_counts::{ConnectionCounts, KeyPermits};
 use super::delegate::TokenDelegate;
@@ -22,6 +24,11 @@ use crate::lifecycle::upgrade::protocol::Request;
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of requests to the key's owner while other connections keep taking the permit.
 const MAX_ATTEMPTS: usize = 50;
+/// How long a request for a queued connection waits in the cluster's order. The old process then
+/// repeats the request, unless its queue is empty.
+const QUEUE_WAIT: Duration = Duration::from_millis(500);
+/// Interval at which such a request checks whether a permit has been reserved for it.
+const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Sends permit requests to the cluster, or to the process that has taken over from this one.
 struct PermitRouter {
@@ -59,9 +66,15 @@ impl Node {
         self: Arc<Self>,
         process: Arc<OldProcess>,
         (id, permit): (u64, KeyPermits),
+        rank: Option<RelativeRank>,
         responder: Responder,
     ) {
         let key = CapKey { limit: permit.limit, key: permit.key };
+        if let Some(rank) = rank
+            && self.wait_in_queue(&process, id, permit, rank).await
+        {
+            return responder.reply(true).await;
+        }
         for _ in 0..MAX_ATTEMPTS {
             // If a handover succeeds, the old process repeats its request to the new process.
             self.wait_until_current().await;
@@ -78,6 +91,28 @@ impl Node {
             }
         }
         responder.reply(false).await;
+    }
+
+    /// Waits for a permit on behalf of the queue of `process`, and returns whether one was acquired.
+    /// Without its rank, that queue would never get a permit while other queues have waiters.
+    async fn wait_in_queue(
+        &self,
+        process: &OldProcess,
+        id: u64,
+        permit: KeyPermits,
+        rank: RelativeRank,
+    ) -> bool {
+        let key = CapKey { limit: permit.limit, key: permit.key };
+        let started_at = time::now();
+        let entry = self.rule_deps.permits.enqueue_inherited(key, rank.to_rank(started_at));
+        while entry.is_some() && time::now() < started_at + QUEUE_WAIT {
+            self.wait_until_current().await;
+            if self.acquire_permit_for(process, id, permit) {
+                return true;
+            }
+            sleep(QUEUE_CHECK_INTERVAL).await;
+        }
+        false
     }
 
     /// Takes a free permit on behalf of `process`, and returns whether there was one. The permit is
@@ -129,8 +164,8 @@ impl PermitRouter {
     /// Requests `permit` from the current process. Returns `None` if there is no longer a link to one.
     async fn delegate(&self, permit: KeyPermits) -> Option<OwnerReply> {
         let pending = PendingRequest::start(&self.requests);
-        let (request, mut links) =
-            (Request::Permit { id: pending.id, permit }, self.delegate.subscribe());
+        let request = Request::Permit { id: pending.id, permit, rank: self.queue_rank(permit) };
+        let mut links = self.delegate.subscribe();
         loop {
             let link = links.borrow_and_update().clone()?;
             let result = tokio::select! {
@@ -149,6 +184,13 @@ impl PermitRouter {
                 }
             });
         }
+    }
+
+    /// Returns the rank of the best request that is queued for `permit` in this process.
+    fn queue_rank(&self, permit: KeyPermits) -> Option<RelativeRank> {
+        let key = CapKey { limit: permit.limit, key: permit.key };
+        let waiters = self.store.upgrade()?.long_lived(key)?.waiters()?;
+        Some(RelativeRank::new(waiters.best, time::now()))
     }
 
     /// Adds a permit that the current process has granted to the local store, and marks its request
