@@ -25,6 +25,8 @@ COPY crates/commit/Cargo.toml crates/commit/
 COPY crates/config/Cargo.toml crates/config/
 COPY crates/http/Cargo.toml crates/http/
 COPY crates/import/Cargo.toml crates/import/
+COPY crates/limits/Cargo.toml crates/limits/
+COPY crates/net/Cargo.toml crates/net/
 COPY crates/node/Cargo.toml crates/node/
 COPY crates/proxy/Cargo.toml crates/proxy/
 COPY tests/features/Cargo.toml tests/features/

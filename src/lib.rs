@@ -18,13 +18,17 @@
 //! `docs/library.md` describes them, and `examples/balancer.rs` is a complete example. Only Linux
 //! is supported.
 
+#![forbid(unsafe_code)]
+
 mod compat;
 
 #[doc(inline)]
 pub use compat::proxy::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
 pub use compat::{base, net, proxy, upstream};
 #[doc(inline)]
-pub use tidegate_base::{balance, health, traffic};
+pub use tidegate_base::{balance, health};
+#[doc(inline)]
+pub use tidegate_limits as traffic;
 
 // The remaining modules have no stable API. The tests, benchmarks and fuzz targets use them.
 #[cfg(feature = "node")]

@@ -1,5 +1,7 @@
 //! The tidegate binary.
 
+#![forbid(unsafe_code)]
+
 mod manual;
 
 use std::process::ExitCode;

@@ -8,7 +8,7 @@ use rcgen::{CertificateParams, CustomExtension, DistinguishedName, DnType, KeyPa
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use tidegate_base::net::tls::{CertInfo, provider};
+use tidegate_net::tls::{CertInfo, provider};
 
 use crate::order::Issued;
 

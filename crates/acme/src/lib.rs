@@ -2,6 +2,8 @@
 //!
 //! This crate knows nothing about listeners or peers. `node::services::acme` connects it to both.
 
+#![forbid(unsafe_code)]
+
 mod ca;
 mod certificates;
 mod dns;

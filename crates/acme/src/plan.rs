@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::tls::Roots;
+use tidegate_net::tls::Roots;
 
 use crate::order::ChallengeKind;
 use crate::secret::Secret;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::file::{may_be_replaced, open, read_text};
 use tidegate_base::common::whole_file::{self, Access};
-use tidegate_base::net::tls::Trust;
+use tidegate_net::tls::Trust;
 
 use crate::client::Client;
 

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::net::tls::Certificate;
 use tidegate_http::cache::Purge;
+use tidegate_net::tls::Certificate;
 use tokio::sync::watch;
 
 use crate::api::commands::{Command, CommandError};

@@ -4,6 +4,8 @@
 //! [`guard`], which authorizes it, and [`routes`], which responds using the node's [`NodeApi`]. The
 //! CLI calls a running node with [`client`] and formats the response with [`tables`].
 
+#![forbid(unsafe_code)]
+
 pub mod access_file;
 pub mod api;
 pub mod api_types;

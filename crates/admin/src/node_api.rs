@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use serde_json::value::RawValue;
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::net::tls::Certificate;
+use tidegate_net::tls::Certificate;
 use tokio::sync::watch;
 
 use crate::api::commands::CommandError;

@@ -1,6 +1,8 @@
-//! The lowest crate of tidegate: shared types, decision logic without I/O, and networking.
+//! The lowest crate of tidegate: shared types, and decision logic without I/O.
 //!
 //! This crate has no stable API. Depend on `tidegate`, which re-exports these modules.
+
+#![forbid(unsafe_code)]
 
 // On other systems the modules are omitted, because their errors would bury this message.
 #[cfg(not(target_os = "linux"))]
@@ -18,10 +20,5 @@ pub mod auth;
 pub mod balance;
 #[cfg(target_os = "linux")]
 pub mod health;
-#[cfg(target_os = "linux")]
-pub mod traffic;
-
-#[cfg(target_os = "linux")]
-pub mod net;
 #[cfg(target_os = "linux")]
 pub mod shared_cache;

@@ -11,7 +11,7 @@ use tidegate_admin::tables::Width;
 use tidegate_admin::{Client, Target, TargetError, access_file, tables};
 use tidegate_base::common::file::{open_typed, read_text};
 use tidegate_base::common::parse_duration;
-use tidegate_base::net::tls::{Roots, Trust};
+use tidegate_net::tls::{Roots, Trust};
 
 use crate::console::{CliError, block_on, failed, print, print_note, terminal_width};
 use crate::operate::old_processes::{outdated_rule_warnings, wait_for_current_rules};

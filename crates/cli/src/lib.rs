@@ -2,6 +2,7 @@
 //!
 //! Exit codes are 0 for success, 2 for invalid usage, and 1 for any other failure.
 
+#![forbid(unsafe_code)]
 // Proving that the future of an HTTP connection is `Send` exceeds the default depth.
 #![recursion_limit = "256"]
 

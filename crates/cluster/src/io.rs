@@ -9,11 +9,11 @@ use tidegate_base::balance::LoadTable;
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{Actor, NodeId, NodeName};
 use tidegate_base::health::{CircuitTable, LocalVerdicts};
-use tidegate_base::net::tls::{TICKET_LIFETIME, TicketKeys};
 use tidegate_base::shared_cache::Owners;
-use tidegate_base::traffic::{
+use tidegate_limits::{
     LevelSink, NoCluster, OwnerReply, OwnerRequest, PacerControl, PermitControl, UsageSource,
 };
+use tidegate_net::tls::{TICKET_LIFETIME, TicketKeys};
 
 use crate::cache::purges::Purges;
 use crate::calls::PeerResponse;

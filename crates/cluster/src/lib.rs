@@ -12,6 +12,8 @@
 //! The [`machine`] does no I/O and reads no clock. [`Cluster`] runs it on a dedicated thread. Each
 //! protocol has its own module and implements the `Protocol` trait.
 
+#![forbid(unsafe_code)]
+
 mod agent;
 mod backends;
 mod bandwidth;

@@ -3,6 +3,8 @@
 //! This is a macro because only the crate that calls it is rebuilt after a commit. A build script
 //! would make Cargo rebuild the package's library too.
 
+#![forbid(unsafe_code)]
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};

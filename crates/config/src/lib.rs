@@ -10,6 +10,8 @@
 //! A value that the schema rejects is removed and checking continues, so that one run reports every
 //! error. Keys and values reserved for a later release are rejected by name, never ignored.
 
+#![forbid(unsafe_code)]
+
 pub mod bundle;
 pub mod effective;
 mod error;

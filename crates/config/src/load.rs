@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use tidegate_base::common::file::{open, open_typed};
-use tidegate_base::net::release_free_memory;
+use tidegate_net::release_free_memory;
 
 use crate::bundle::shared_rules::SharedRules;
 use crate::error::{ConfigError, ConfigErrors, file_error};

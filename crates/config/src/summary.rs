@@ -3,11 +3,9 @@
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
-use tidegate_base::net::HeaderVersion;
-use tidegate_base::net::tls::{TlsMode, TlsPlan, Trust};
-use tidegate_base::traffic::{
-    Algorithm, AuthorizationPlan, LimitKey, LimitPlan, Permission, Quota,
-};
+use tidegate_limits::{Algorithm, AuthorizationPlan, LimitKey, LimitPlan, Permission, Quota};
+use tidegate_net::HeaderVersion;
+use tidegate_net::tls::{TlsMode, TlsPlan, Trust};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::WrittenRates;
 use tidegate_proxy::plan::http_plan::StickyPlan;

@@ -9,6 +9,8 @@
 //! Most HTTP proxy vulnerabilities are disagreements about where a message ends or which path it
 //! names. Both are decided strictly and only in this crate, and other code relies on the result.
 
+#![forbid(unsafe_code)]
+
 pub mod balancing;
 pub mod cache;
 pub mod cache_rules;

@@ -4,6 +4,8 @@
 //! rewrites that list for tidegate's priority rules, and `sites` lays it out. Whatever cannot be
 //! translated becomes a [`Finding`], and closes its route if it might restrict access.
 
+#![forbid(unsafe_code)]
+
 mod directive;
 pub mod haproxy;
 mod matcher;

@@ -10,6 +10,7 @@
 //! Only `run` touches process-wide state (signals and logging), so the demo and the tests can run
 //! several nodes in one process.
 
+#![forbid(unsafe_code)]
 // Proving that the future of an HTTP connection is `Send` exceeds the default depth.
 #![recursion_limit = "256"]
 

@@ -10,6 +10,7 @@
 //! `connection` runs the steps of a connection, which are implemented in `listener`, `tcp` and
 //! `http`. They get their backends from the pools in [`upstream`].
 
+#![forbid(unsafe_code)]
 // Proving that the future of an HTTP connection is `Send` exceeds the default depth.
 #![recursion_limit = "256"]
 

@@ -7,8 +7,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tidegate_base::net::datagram::socket_limit;
-use tidegate_base::traffic::client_network;
+use tidegate_limits::client_network;
+use tidegate_net::datagram::socket_limit;
 
 use crate::memory::pressure::WorkerMemory;
 use crate::stats::mirror::{DropReason, MirrorStats};

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ipnet::IpNet;
-use tidegate_base::traffic::auto_ban::AutoBanPlan;
+use tidegate_limits::auto_ban::AutoBanPlan;
 use tokio::sync::mpsc;
 
 const QUEUE_SIZE: usize = 8192;

@@ -3,8 +3,8 @@
 
 use std::io;
 
-use tidegate_base::net;
-use tidegate_base::traffic::CapReached;
+use tidegate_limits::CapReached;
+use tidegate_net as net;
 
 use crate::upstream::{CutReason, DialError};
 

@@ -8,8 +8,8 @@ use std::{io, thread};
 
 use futures_util::future::join_all;
 use tidegate_base::common::{DrainWatch, ListenAddr, View, time};
-use tidegate_base::traffic::Bans;
 use tidegate_http::cache::Caches;
+use tidegate_limits::Bans;
 use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 

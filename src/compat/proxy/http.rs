@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidegate_base::traffic::request_limits::RequestLimit;
-use tidegate_base::traffic::{ClientPacers, ConnectionCaps};
 use tidegate_http::balancing::sticky_cookie::CookieKeys;
 use tidegate_http::{RequestCounts, RequestStats};
+use tidegate_limits::request_limits::RequestLimit;
+use tidegate_limits::{ClientPacers, ConnectionCaps};
 use tidegate_proxy::http::{self as internal, HttpPlanError, PasswordThreads, ShadowedRoute};
 
 use super::auth_plan::{AuthMethod, AuthPlan};

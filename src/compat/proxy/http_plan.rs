@@ -14,17 +14,15 @@
 
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_base::traffic::Access;
+use tidegate_limits::Access;
 
 use ipnet::IpNet;
-use tidegate_base::traffic::request_limits::RequestLimitPlan;
-use tidegate_base::traffic::{
-    AccessPlan, AuthorizationPlan, BandwidthPlan, CapQueuePlan, CapsPlan,
-};
 use tidegate_http::compression::CompressionPlan;
 use tidegate_http::forward::ForwardedHeaders;
 use tidegate_http::local::error_page::ErrorPages;
 use tidegate_http::retry::RetryPlan;
+use tidegate_limits::request_limits::RequestLimitPlan;
+use tidegate_limits::{AccessPlan, AuthorizationPlan, BandwidthPlan, CapQueuePlan, CapsPlan};
 use tidegate_proxy::plan::http_plan as internal;
 pub use tidegate_proxy::plan::http_plan::{
     CookiePlan, HeaderEdits, PathMatch, RouteMatch, StickyPlan,

@@ -1,7 +1,7 @@
 //! How a session ended.
 
-use tidegate_base::net::RelayEnd;
-use tidegate_base::traffic::CapReached;
+use tidegate_limits::CapReached;
+use tidegate_net::RelayEnd;
 use tidegate_proxy as internal;
 use tidegate_proxy::{Level, Side};
 

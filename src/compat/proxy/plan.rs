@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 use std::time::Duration;
-use tidegate_base::traffic::Access;
+use tidegate_limits::Access;
 
 use ipnet::IpNet;
 use tidegate_base::common::RuleName;
-use tidegate_base::net::tls::TlsPlan;
-use tidegate_base::traffic::{AccessPlan, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
+use tidegate_limits::{AccessPlan, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
+use tidegate_net::tls::TlsPlan;
 use tidegate_proxy::plan as internal;
 pub use tidegate_proxy::plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan};
 

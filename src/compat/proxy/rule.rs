@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use tidegate_base::common::{ListenAddr, View};
-use tidegate_base::net::TcpOptions;
-use tidegate_base::traffic::{Access, Authorization, Bans, ClientPacers, ConnectionCaps, Limiter};
+use tidegate_limits::{Access, Authorization, Bans, ClientPacers, ConnectionCaps, Limiter};
+use tidegate_net::TcpOptions;
 use tidegate_proxy as internal;
 use tidegate_proxy::{AccessLog, RuleStats, RuleTls};
 

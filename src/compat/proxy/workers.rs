@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_base::common::{DrainWatch, ListenAddr, Publisher, View, publish_and_view};
-use tidegate_base::traffic::Bans;
+use tidegate_limits::Bans;
 use tidegate_proxy as internal;
 use tidegate_proxy::{SnapshotSource, SnapshotView, SurveyAim};
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tidegate_base::common::{BackendAddr, BackendSocket, Endpoint};
-use tidegate_base::net::tls::Session;
-use tidegate_base::traffic::Pacer;
+use tidegate_limits::Pacer;
+use tidegate_net::tls::Session;
 use tidegate_proxy::upstream as internal;
 use tokio::net::TcpStream;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tidegate_base::balance::Policy;
 use tidegate_base::common::{Endpoint, LimitId, Ratio, RuleName};
 use tidegate_base::health::{BreakerPlan, CheckPlan, OutlierPlan};
-use tidegate_base::net::HeaderVersion;
-use tidegate_base::net::tls::OriginatePlan;
-use tidegate_base::traffic::Rates;
+use tidegate_limits::Rates;
+use tidegate_net::HeaderVersion;
+use tidegate_net::tls::OriginatePlan;
 use tidegate_proxy::upstream::plan as internal;
 pub use tidegate_proxy::upstream::plan::{BackendProtocol, OnDown, QueuePlan};
 
@@ -58,7 +58,7 @@ pub struct PoolPlan {
     /// The HTTP version used toward backends.
     pub protocol: BackendProtocol,
     /// Socket options for backend connections.
-    pub tcp: tidegate_base::net::TcpOptions,
+    pub tcp: tidegate_net::TcpOptions,
 }
 
 impl PoolPlan {
@@ -85,7 +85,7 @@ impl PoolPlan {
             tls: None,
             send_proxy: None,
             protocol: BackendProtocol::default(),
-            tcp: tidegate_base::net::TcpOptions::default(),
+            tcp: tidegate_net::TcpOptions::default(),
         }
     }
 

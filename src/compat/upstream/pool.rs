@@ -8,8 +8,8 @@ use std::sync::Arc;
 use tidegate_base::balance::LoadTable;
 use tidegate_base::common::{BackendSocket, ClientAddr, Endpoint};
 use tidegate_base::health::{CircuitTable, LocalVerdicts, VoteSource};
-use tidegate_base::net::Resolver;
-use tidegate_base::traffic::{PermitStore, SharedPacers};
+use tidegate_limits::{PermitStore, SharedPacers};
+use tidegate_net::Resolver;
 use tidegate_proxy::upstream::{self as internal, Preamble};
 use tokio::sync::Notify;
 

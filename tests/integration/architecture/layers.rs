@@ -10,6 +10,8 @@ type Layers = &'static [&'static [&'static str]];
 
 const CRATE_LAYERS: Layers = &[
     &["base", "commit"],
+    &["limits"],
+    &["net"],
     &["http", "cluster"],
     &["proxy", "acme"],
     &["config", "admin"],
@@ -22,7 +24,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &str)] = &[("proxy", "cluster"), ("acme",
 
 /// The layers of the top-level modules, by crate.
 const MODULE_LAYERS: &[(&str, Layers)] = &[
-    ("base", &[&["common"], &["auth", "balance", "health", "shared_cache", "traffic"], &["net"]]),
+    ("base", &[&["common"], &["auth", "balance", "health", "shared_cache"]]),
     ("http", &[&["*"], &["cache", "transport"], &["client"]]),
     ("cluster", &[&["crdt"], &["*"]]),
     ("proxy", &[&["upstream"], &["*"]]),

@@ -4,7 +4,7 @@ use super::source::{Source, sources};
 
 /// Modules that contain only decision logic, without sockets or a runtime.
 const PURE_MODULES: &[&str] =
-    &["base::auth", "base::balance", "base::health", "base::traffic", "cluster::crdt", "http"];
+    &["base::auth", "base::balance", "base::health", "limits", "cluster::crdt", "http"];
 
 /// The parts of the `http` crate that are not pure.
 const HTTP_IO_MODULES: &[&str] = &["http::cache", "http::client", "http::transport"];
@@ -19,7 +19,7 @@ fn pure_modules_use_no_runtime_and_no_socket() {
 
 #[test]
 fn pure_modules_do_not_import_networking() {
-    forbid(is_pure, &["tidegate_base::net"]);
+    forbid(is_pure, &["tidegate_net"]);
 }
 
 #[test]
@@ -46,8 +46,13 @@ fn names_are_not_resolved_by_libc() {
 }
 
 #[test]
-fn unsafe_stays_in_one_module() {
-    forbid(|source| !source.is_in(&["base::net"]), &["unsafe {", "unsafe fn", "unsafe impl"]);
+fn every_crate_but_net_forbids_unsafe_code() {
+    for source in sources() {
+        let is_root = source.path.ends_with("src/lib.rs") || source.path == "src/main.rs";
+        if is_root && !source.is_in(&["net"]) {
+            assert!(source.text.contains("#![forbid(unsafe_code)]"), "{}", source.path);
+        }
+    }
 }
 
 fn is_pure(source: &Source) -> bool {

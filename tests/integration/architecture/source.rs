@@ -37,7 +37,7 @@ impl Source {
         module
     }
 
-    /// Whether the file belongs to one of `modules`, such as `proxy` or `base::net`.
+    /// Whether the file belongs to one of `modules`, such as `proxy` or `base::health`.
     pub(super) fn is_in(&self, modules: &[&str]) -> bool {
         let path = self.module().join("::") + "::";
         modules.iter().any(|module| path.starts_with(&format!("{module}::")))

@@ -8,7 +8,7 @@ use instant_acme::{Error, ExternalAccountKey, Key, NewAccount};
 use parking_lot::Mutex;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use tidegate_base::common::time;
-use tidegate_base::net::Resolver;
+use tidegate_net::Resolver;
 
 use super::certificate::renewal_id;
 use super::error::{failed, is_unauthorized, status_of};

@@ -5,7 +5,7 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, Der, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
-use tidegate_base::net::tls::provider;
+use tidegate_net::tls::provider;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 

@@ -15,9 +15,9 @@ use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use parking_lot::Mutex;
 use tidegate_base::common::text::printable;
 use tidegate_base::common::{Endpoint, time};
-use tidegate_base::net::Resolver;
-use tidegate_base::net::tls::{OriginatePlan, Originator, Trust};
 use tidegate_http::client::{self, Connector};
+use tidegate_net::Resolver;
+use tidegate_net::tls::{OriginatePlan, Originator, Trust};
 use tokio::time::timeout;
 
 use super::error::{RequestError, is_bad_nonce, parse_problem};

@@ -8,8 +8,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use tidegate_base::net::system::capabilities::drop_thread_capabilities;
-use tidegate_base::net::system::crash_guard::CrashGuard;
+use tidegate_net::system::capabilities::drop_thread_capabilities;
+use tidegate_net::system::crash_guard::CrashGuard;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

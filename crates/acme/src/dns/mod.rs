@@ -8,7 +8,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64ct::{Base64UrlUnpadded, Encoding as _};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::{DNSClass, Name, RData, Record};
-use tidegate_base::net::Resolver;
+use tidegate_net::Resolver;
 
 pub use self::hook::is_executable;
 use self::primary::Primary;

@@ -2,7 +2,7 @@
 
 use hickory_proto::op::Message;
 use hickory_proto::rr::{Name, RData, RecordType};
-use tidegate_base::net::Resolver;
+use tidegate_net::Resolver;
 
 use super::primary::Primary;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use http::header::{CONNECTION, HOST, USER_AGENT};
 use http::{Request, StatusCode};
 use http_body_util::Full;
-use tidegate_base::net::Resolver;
-use tidegate_base::net::tls::{OriginatePlan, Originator, Trust};
 use tidegate_http::client::{self, Connector};
+use tidegate_net::Resolver;
+use tidegate_net::tls::{OriginatePlan, Originator, Trust};
 
 use crate::plan::AskUrl;
 

@@ -9,9 +9,9 @@ use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use tidegate_base::common::Host;
-use tidegate_base::net::tls::{HandshakeFault, OriginatePlan, Originator};
-use tidegate_base::net::{ResolveError, Resolver};
 use tidegate_http::client::{self, ConnectError, Connector, Stream};
+use tidegate_net::tls::{HandshakeFault, OriginatePlan, Originator};
+use tidegate_net::{ResolveError, Resolver};
 
 use super::{Client, ClientError, ErrorBody};
 use crate::node_api::HANDED_OVER;

@@ -11,7 +11,7 @@ use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tidegate_base::net::tls::Trust;
+use tidegate_net::tls::Trust;
 
 pub use self::error::ClientError;
 pub use self::target::{DEFAULT_URL, Target, TargetError};

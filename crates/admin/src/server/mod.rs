@@ -24,7 +24,7 @@ use hyper::{Method, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use reauthorize::Credentials;
 use tidegate_base::common::{DrainWatch, Draining, time};
-use tidegate_base::net;
+use tidegate_net as net;
 use tls::TerminatorCache;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs;
-use tidegate_base::net::tls::{
+use tidegate_net::tls::{
     Certificate, ServedPlan, SetupError, TerminatePlan, Terminator, TlsVersion,
 };
 use tokio::net::TcpStream;

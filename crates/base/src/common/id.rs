@@ -106,7 +106,6 @@ impl LimitId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyHash(pub u64);
 
-#[cfg(feature = "node")]
 impl KeyHash {
     /// Decodes the big-endian form that cluster messages use.
     #[doc(hidden)]
@@ -124,7 +123,8 @@ pub fn stable_hash(salt: u64, bytes: &[u8]) -> u64 {
 }
 
 /// Applies [`stable_hash`] to an IP address.
-pub(crate) fn address_hash(salt: u64, address: IpAddr) -> u64 {
+#[doc(hidden)]
+pub fn address_hash(salt: u64, address: IpAddr) -> u64 {
     match address {
         IpAddr::V4(ip) => stable_hash(salt, &ip.octets()),
         IpAddr::V6(ip) => stable_hash(salt, &ip.octets()),

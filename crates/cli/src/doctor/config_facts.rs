@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use tidegate_acme::AcmePlan;
 use tidegate_base::common::time;
-use tidegate_base::net::disk_space;
-use tidegate_base::net::tls::Expiring;
 use tidegate_config::{ConfigError, Loaded};
+use tidegate_net::disk_space;
+use tidegate_net::tls::Expiring;
 use tidegate_proxy::AccessLogOutput;
 
 use crate::setup::check::unwritable_path_errors;

@@ -28,7 +28,7 @@ use host::{HostInfo, ProcessInfo, SystemRoot};
 use serde::Serialize;
 use tidegate_admin::api_types::{Backends, FloatingIps, Members, PeerLinks, Status};
 use tidegate_base::common::text::{masked_lines, steers};
-use tidegate_base::net::clock_is_synchronised;
+use tidegate_net::clock_is_synchronised;
 
 /// The input to all checks.
 #[derive(Clone, Debug)]

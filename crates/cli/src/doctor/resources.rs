@@ -1,7 +1,7 @@
 //! Checks of file descriptors, memory, CPU, disk space and the clock.
 
 use tidegate_admin::humanize;
-use tidegate_base::net::connections_for;
+use tidegate_net::connections_for;
 
 use super::{CheckResult, Facts, Finding, shell_quote};
 

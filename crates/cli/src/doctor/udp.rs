@@ -1,6 +1,6 @@
 //! Checks of the resources for UDP rules and HTTP/3: descriptors, local ports and socket buffers.
 
-use tidegate_base::net::socket_registry::UDP_BUFFER_SIZE;
+use tidegate_net::socket_registry::UDP_BUFFER_SIZE;
 
 use super::network::{sysctl_command, widen_range_command};
 use super::{CheckResult, Facts, Finding};

@@ -8,7 +8,7 @@ use tidegate_admin::node_api::NODE_STOPPED;
 use tidegate_admin::operations::GetEvents;
 use tidegate_admin::{Client, ClientError};
 use tidegate_base::common::text::masked;
-use tidegate_base::net::reader_gone;
+use tidegate_net::reader_gone;
 use tokio::time::sleep;
 
 use crate::admin_api::{Format, JsonArgs, NodeArgs, admin_client, parse_duration_arg};

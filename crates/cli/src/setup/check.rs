@@ -6,9 +6,9 @@ use std::path::{Path, absolute};
 use std::process::ExitCode;
 
 use tidegate_base::common::redact::redact_path;
-use tidegate_base::net::is_writable;
 use tidegate_config::bundle::Bundle;
 use tidegate_config::{ConfigError, Plan, is_pipe};
+use tidegate_net::is_writable;
 use tidegate_node::print_failure;
 use tidegate_proxy::AccessLogOutput;
 

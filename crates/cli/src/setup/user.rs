@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tidegate_base::net::switch_user;
+use tidegate_net::switch_user;
 
 /// A user's UID and groups.
 #[derive(Clone, Debug, PartialEq, Eq)]

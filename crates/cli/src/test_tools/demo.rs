@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use tidegate_base::common::{DrainWatch, drain_signal};
-use tidegate_base::net::raise_descriptor_limit;
 use tidegate_config::{LogFormat, LogPlan};
+use tidegate_net::raise_descriptor_limit;
 use tidegate_node::lifecycle::logging;
 use tidegate_node::{Node, StopSignals, control_runtime, print_failure};
 

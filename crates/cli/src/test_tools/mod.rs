@@ -14,8 +14,8 @@ use certs::CertsOptions;
 use clap::Args;
 use client::Credentials;
 use tidegate_base::common::{Endpoint, drain_signal, parse_duration};
-use tidegate_base::net::reader_gone;
-use tidegate_base::net::tls::{CertificateFiles, Terminator};
+use tidegate_net::reader_gone;
+use tidegate_net::tls::{CertificateFiles, Terminator};
 
 use crate::console::{CliError, block_on, failed, print, shutdown_signal};
 

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tidegate_base::common::{Endpoint, Host};
-use tidegate_base::net::{Resolver, has_address};
+use tidegate_net::{Resolver, has_address};
 use tokio::time::timeout;
 
 use super::interfaces::{self, DEFAULT_ROUTE_PROBE, route_source_address};

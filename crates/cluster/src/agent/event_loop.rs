@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::{OwnerReply, OwnerRequest};
+use tidegate_limits::{OwnerReply, OwnerRequest};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;

@@ -24,7 +24,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use status::{AgentStatus, PublishedVotes};
 use tidegate_base::common::{Actor, BootId, KeyHash, LimitId, NodeId, NodeName, Publisher, time};
-use tidegate_base::net::raise_thread_priority;
+use tidegate_net::raise_thread_priority;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::{Notify, oneshot};

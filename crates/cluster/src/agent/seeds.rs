@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::Resolver;
+use tidegate_net::Resolver;
 use tokio::time::timeout;
 
 /// Names that resolve within this time are used without waiting for the others.

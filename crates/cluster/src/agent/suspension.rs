@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use tidegate_base::common::{NodeId, time};
-use tidegate_base::traffic::OwnerReply;
+use tidegate_limits::OwnerReply;
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::oneshot;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate_base::traffic::UsageSource;
+use tidegate_limits::UsageSource;
 use tokio::sync::oneshot;
 
 use crate::limits::sync::Snapshot;

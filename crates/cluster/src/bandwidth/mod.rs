@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::{BandwidthDemand, PacerControl};
+use tidegate_limits::{BandwidthDemand, PacerControl};
 
 use self::shares::{REPORT_INTERVAL, ShareTable};
 use crate::io::{MachineDeps, Setup};

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::{BandwidthDemand, CapKey};
+use tidegate_limits::{BandwidthDemand, CapKey};
 
 /// Interval between a node's reports.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(100);

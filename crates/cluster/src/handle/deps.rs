@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use tidegate_base::common::View;
-use tidegate_base::net::Resolver;
-use tidegate_base::net::socket_registry::SocketRegistry;
+use tidegate_net::Resolver;
+use tidegate_net::socket_registry::SocketRegistry;
 
 use crate::calls::PeerRequestSender;
 use crate::io::MachineDeps;

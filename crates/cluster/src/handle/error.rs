@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use tidegate_base::net::port_in_use_hint;
+use tidegate_net::port_in_use_hint;
 
 use crate::state::DirLockedError;
 

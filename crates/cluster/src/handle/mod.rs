@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidegate_base::common::{GossipAddr, KeyHash, LimitId, NodeId, NodeName};
 use tidegate_base::health::VoteSource;
-use tidegate_base::traffic::OwnerClient;
+use tidegate_limits::OwnerClient;
 use tokio::sync::mpsc::Sender;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;

@@ -9,8 +9,8 @@ use std::sync::{Arc, mpsc};
 
 use parking_lot::Mutex;
 use tidegate_base::common::{NodeId, publish_and_view, time};
-use tidegate_base::net::has_address;
-use tidegate_base::net::socket_registry::{Registration, SocketRegistry};
+use tidegate_net::has_address;
+use tidegate_net::socket_registry::{Registration, SocketRegistry};
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::sync::{Notify, Semaphore};
 

@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
-use tidegate_base::traffic::cluster_api::{TokenOutcome, TokenUse};
-use tidegate_base::traffic::{OwnerReply, UsageReport};
+use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
+use tidegate_limits::{OwnerReply, UsageReport};
 
 use super::requests::RequestId;
 use crate::wire::usage::{ClaimRow, GrantRow};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
+use tidegate_limits::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -125,7 +125,7 @@ impl AgentClock {
 #[cfg(test)]
 mod tests {
     use tidegate_base::common::{KeyHash, LimitId};
-    use tidegate_base::traffic::UsageReport;
+    use tidegate_limits::UsageReport;
     use tokio::time::sleep;
 
     use super::*;

@@ -5,7 +5,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use tidegate_base::traffic::{OwnerReply, OwnerRequest};
+use tidegate_limits::{OwnerReply, OwnerRequest};
 
 /// Maximum number of open requests. Further requests are not sent.
 const MAX_OPEN_REQUESTS: usize = 16_384;
@@ -123,7 +123,7 @@ impl PendingRequests {
 #[cfg(test)]
 mod tests {
     use tidegate_base::common::{KeyHash, LimitId, time};
-    use tidegate_base::traffic::UsageReport;
+    use tidegate_limits::UsageReport;
 
     use super::*;
 

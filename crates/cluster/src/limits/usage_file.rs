@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tidegate_base::common::id::stable_hash;
 use tidegate_base::common::{Actor, BootId, KeyHash, LimitId, NodeId};
-use tidegate_base::traffic::cluster_api::{LevelSink, LimitIdentity, SavedBuckets};
+use tidegate_limits::cluster_api::{LevelSink, LimitIdentity, SavedBuckets};
 
 use crate::wire::encoding::{decode, encode};
 use crate::wire::limits::WireAlgorithm;
@@ -285,7 +285,7 @@ fn age_records(mut records: UsageRecords, elapsed: Duration) -> Option<UsageReco
 mod tests {
     use proptest::prelude::*;
     use tidegate_base::common::{KeyHash, LimitId, time};
-    use tidegate_base::traffic::{Algorithm, Quota};
+    use tidegate_limits::{Algorithm, Quota};
 
     use super::*;
 

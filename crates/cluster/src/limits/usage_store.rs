@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_base::common::{file, time};
-use tidegate_base::traffic::UsageSource;
+use tidegate_limits::UsageSource;
 use tokio::sync::oneshot;
 
 use super::usage_file::UsageFile;
@@ -166,7 +166,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use tidegate_base::traffic::LimiterRegistry;
+    use tidegate_limits::LimiterRegistry;
     use tidegate_test_support::wait::block_until;
 
     use super::*;

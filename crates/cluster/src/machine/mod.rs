@@ -29,7 +29,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tidegate_base::common::{Actor, NodeId};
 use tidegate_base::health::Vote;
-use tidegate_base::traffic::ClusterSize;
+use tidegate_limits::ClusterSize;
 
 use crate::calls::pending::PendingCalls;
 use crate::limits::requests::PendingRequests;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tidegate_base::traffic::CapKey;
+use tidegate_limits::CapKey;
 
 use super::{GossipMachine, MachineDeps, Setup};
 use crate::backends::{circuits, loads, verdicts};

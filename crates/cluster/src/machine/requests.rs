@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use tidegate_base::common::{KeyHash, LimitId};
-use tidegate_base::traffic::{CapKey, OwnerReply, OwnerRequest, UsageReport};
+use tidegate_limits::{CapKey, OwnerReply, OwnerRequest, UsageReport};
 
 use super::{GossipMachine, Output};
 use crate::limits::requests::RequestId;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{BootId, KeyHash, LimitId, time};
-use tidegate_base::traffic::{CapKey, PermitStore};
+use tidegate_limits::{CapKey, PermitStore};
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_base::traffic::{BandwidthDemand, CapKey};
+use tidegate_limits::{BandwidthDemand, CapKey};
 
 use crate::permits::{Grant, HolderReport, QueueReport, RelativeRank};
 use crate::wire::MAX_PAYLOAD;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::CapKey;
+use tidegate_limits::CapKey;
 
 use self::batch::Batch;
 use self::unresponsive::{MIN_SILENCE, UnresponsivePeers};

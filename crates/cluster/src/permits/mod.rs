@@ -33,7 +33,7 @@ mod protocol;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::traffic::Rank;
+use tidegate_limits::Rank;
 
 pub(crate) use self::protocol::PermitProtocol;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::OwnerReply;
+use tidegate_limits::OwnerReply;
 
 use crate::io::{MachineDeps, Output, Setup};
 use crate::limits::owners::Owners;

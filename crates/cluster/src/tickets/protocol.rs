@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidegate_base::net::tls::{TicketKeys, TicketSecret};
+use tidegate_net::tls::{TicketKeys, TicketSecret};
 
 use super::rotation::{GeneratorRank, MergeResult, RandomSource, Rotation, generate, rank};
 use crate::io::{MachineDeps, Setup};

@@ -7,8 +7,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::traffic::limiter::calendar::CALENDAR_MONTH;
-use tidegate_base::traffic::{Algorithm, Quota, UsageReport};
+use tidegate_limits::limiter::calendar::CALENDAR_MONTH;
+use tidegate_limits::{Algorithm, Quota, UsageReport};
 
 /// Maximum rows in one [`Reports`]. A row takes at most 28 bytes.
 pub const MAX_REPORT_ROWS: usize = 39;

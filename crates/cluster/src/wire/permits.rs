@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::CapKey;
+use tidegate_limits::CapKey;
 
 use crate::permits::{Grant, HolderReport, QueueReport, RelativeRank};
 

@@ -9,8 +9,8 @@ use hickory_server::Server;
 use hickory_server::store::in_memory::InMemoryZoneHandler;
 use hickory_server::zone_handler::{AxfrPolicy, Catalog, ZoneType};
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::Resolver;
 use tidegate_cluster::MemberState;
+use tidegate_net::Resolver;
 use tidegate_test_support::wait::block_until;
 use tokio::runtime::Runtime;
 

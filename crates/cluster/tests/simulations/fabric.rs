@@ -19,12 +19,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use tidegate_base::balance::LoadTable;
 use tidegate_base::common::{Actor, BootId, NodeId, time};
 use tidegate_base::health::{CircuitTable, LocalVerdicts};
-use tidegate_base::net::tls::{TICKET_LIFETIME, TicketKeys};
 use tidegate_base::shared_cache::Owners;
-use tidegate_base::traffic::{
-    ClockOrigin, LimitPlan, Limiter, LimiterRegistry, OwnerReply, PermitStore, SharedPacers,
-    UsageSource,
-};
 use tidegate_cluster::cache::purges::{LogLimits, Purges};
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::limits::sync::REPORT_INTERVAL;
@@ -39,6 +34,11 @@ use tidegate_cluster::wire::{
     AssociatedData, DatagramCipher, DatagramHeader, Kind, MAX_PAYLOAD, PLAINTEXT, PlainCodec,
 };
 use tidegate_cluster::{MemberState, PeerResponse, Profile, SyncAddress};
+use tidegate_limits::{
+    ClockOrigin, LimitPlan, Limiter, LimiterRegistry, OwnerReply, PermitStore, SharedPacers,
+    UsageSource,
+};
+use tidegate_net::tls::{TICKET_LIFETIME, TicketKeys};
 
 use crate::purges::model_cache::ModelCache;
 use crate::support::{FakeLimiter, test_keyring};

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use tidegate_base::balance::LoadTable;
 use tidegate_base::common::{BackendKey, Endpoint, Publisher, RuleName, publish_and_view};
 use tidegate_base::health::{LocalVerdicts, Verdict};
-use tidegate_base::net::Resolver;
-use tidegate_base::net::tls::TicketKeys;
 use tidegate_cluster::machine::MachineDeps;
 use tidegate_cluster::{Cluster, ClusterDeps, ClusterError, ClusterPlan, MemberState};
+use tidegate_net::Resolver;
+use tidegate_net::tls::TicketKeys;
 use tidegate_test_support::wait::{TEST_TIMEOUT, block_until};
 
 use crate::ports::free_port;

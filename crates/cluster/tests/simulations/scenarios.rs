@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use tidegate_base::traffic::{Algorithm, LimitPlan, OnPartition, Sharing};
 use tidegate_cluster::Profile;
 use tidegate_cluster::machine::Input;
+use tidegate_limits::{Algorithm, LimitPlan, OnPartition, Sharing};
 
 use crate::fabric::{Fabric, Links};
 use crate::world::{BURST, Counts, RATE, World, even_demand, plan, skewed_demand};

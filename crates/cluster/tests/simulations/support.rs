@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::common::{KeyHash, LimitId};
 use tidegate_base::health::{CheckResult, Verdict};
-use tidegate_base::traffic::limiter::meter::Meter;
-use tidegate_base::traffic::{
+use tidegate_cluster::transport::keyring::{Key, KeyId, Keyring};
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::{
     Algorithm, ClusterSize, LevelSink, LevelUpdate, LimitSpec, Quota, UsageReport, UsageSource,
 };
-use tidegate_cluster::transport::keyring::{Key, KeyId, Keyring};
 
 /// A health check result with `verdict` that practically never expires. Peers that run the same
 /// check are expected to agree within three seconds.

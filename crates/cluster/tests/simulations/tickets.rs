@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidegate_base::common::{Actor, BootId, Endpoint, NodeId};
-use tidegate_base::net::tls::{TICKET_LIFETIME, TicketSecret, TicketSet};
 use tidegate_cluster::Keys;
 use tidegate_cluster::machine::{Input, StreamEvent};
 use tidegate_cluster::wire::records::{Record, TicketRow, TicketsDigest};
 use tidegate_cluster::wire::stream::{StreamHello, stream_halves};
 use tidegate_cluster::wire::{AssociatedData, DatagramCipher, Kind, PlainCodec};
+use tidegate_net::tls::{TICKET_LIFETIME, TicketSecret, TicketSet};
 use tidegate_test_support::wait::block_until;
 
 use crate::fabric::{EPOCH_MS, Fabric, LAN, LOSSY, Links};

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::{
+use tidegate_cluster::limits::requests::RequestId;
+use tidegate_cluster::machine::Input;
+use tidegate_limits::{
     Action, Algorithm, ClockOrigin, Decision, LimitKey, LimitPlan, LimitScope, Limiter,
     OwnerRequest, Quota, Sharing,
 };
-use tidegate_cluster::limits::requests::RequestId;
-use tidegate_cluster::machine::Input;
 
 use crate::fabric::{EPOCH_MS, Fabric, Links};
 

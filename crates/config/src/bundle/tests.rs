@@ -71,7 +71,7 @@ fn unchecked(text: &str) -> Bundle {
 #[test]
 fn strict_sni_is_applied_with_its_rule() {
     let dir = tempfile::tempdir().unwrap();
-    tidegate_base::net::tls::testing::write_self_signed(dir.path(), &["a.test"]);
+    tidegate_net::tls::testing::write_self_signed(dir.path(), &["a.test"]);
     let text = "rules: [{ listen: \"127.0.0.1:8001\", backends: [\"127.0.0.1:1\"], \
                 tls: { cert: cert.pem, key: key.pem, strict_sni: true } }]";
     let texts = vec![(String::new(), text.to_owned())];

@@ -1,6 +1,6 @@
 //! The `authorization:` section.
 
-use tidegate_base::traffic::{self, ShorthandError, parse_short};
+use tidegate_limits::{ShorthandError, parse_short};
 
 use super::*;
 use crate::scalars::BackendName;
@@ -50,8 +50,8 @@ impl TryFrom<RawRule> for AuthorizationRule {
             RawRule::Shorthand(text) => parse_short(&text).map(|rule| AuthorizationRule {
                 identity: Some(rule.identity),
                 action: Some(match rule.action {
-                    traffic::Permission::Allow => Permission::Allow,
-                    traffic::Permission::Deny => Permission::Deny,
+                    tidegate_limits::Permission::Allow => Permission::Allow,
+                    tidegate_limits::Permission::Deny => Permission::Deny,
                 }),
                 backend: rule.backend.map(|backend| Scalar(BackendName(backend))),
                 route: None,

@@ -2,7 +2,7 @@
 
 use tidegate_base::common::Ratio;
 use tidegate_base::health::failover::FailoverPlan;
-use tidegate_base::traffic::request_limits::MAX_COST;
+use tidegate_limits::request_limits::MAX_COST;
 use tidegate_proxy::upstream::PoolPlan;
 
 use super::http::hash_by::HASH_BY;

@@ -8,7 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, SignatureAlgorit
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tidegate_base::common::file::open;
-use tidegate_base::net::tls::CertInfo;
+use tidegate_net::tls::CertInfo;
 
 const PLACEHOLDER_NAME: &str = "substitute.invalid";
 const MAX_CHAIN_BYTES: u64 = 1 << 20;

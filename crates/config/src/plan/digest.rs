@@ -8,7 +8,7 @@ use aws_lc_rs::digest::{SHA256, digest as sha256};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use serde_json::Value;
 use tidegate_base::common::hex;
-use tidegate_base::traffic::request_limits::OverridePlan;
+use tidegate_limits::request_limits::OverridePlan;
 use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan};
 
 use super::Plan;

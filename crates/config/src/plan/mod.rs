@@ -13,11 +13,11 @@ use rule_set::RuleSet;
 use tidegate_acme::AcmePlan;
 use tidegate_base::common::Service;
 pub use tidegate_base::common::file::source_path::SourcePath;
-use tidegate_base::net::TcpOptions;
-use tidegate_base::net::tls::{Certificate, CertificateFiles};
 use tidegate_cluster::ClusterPlan;
 use tidegate_cluster::floating_ips::FloatingIpPlan;
 use tidegate_http::log_options::LogOptions;
+use tidegate_net::TcpOptions;
+use tidegate_net::tls::{Certificate, CertificateFiles};
 use tidegate_proxy::AccessLogPlan;
 use tidegate_proxy::otlp::TracingPlan;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::{iter, slice};
 
 use tidegate_base::common::{LimitId, RuleName};
-use tidegate_base::traffic::{NetworkList, NetworkSet};
+use tidegate_limits::{NetworkList, NetworkSet};
 use tidegate_proxy::AccessLogPlan;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::RouteLog;

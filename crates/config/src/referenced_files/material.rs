@@ -4,14 +4,14 @@ use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::ptr;
 use std::sync::Arc;
-use tidegate_base::traffic::NetworkList;
+use tidegate_limits::NetworkList;
 
 use tidegate_acme::IssuerPlan;
-use tidegate_base::net::tls::{
+use tidegate_http::local::error_page::{ErrorPage, ErrorPages};
+use tidegate_limits::request_limits::OverridePlan;
+use tidegate_net::tls::{
     Certificate, OriginatePlan, RevocationLists, Roots, TlsMode, TlsPlan, Trust,
 };
-use tidegate_base::traffic::request_limits::OverridePlan;
-use tidegate_http::local::error_page::{ErrorPage, ErrorPages};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::jwt_keys::{KeyFile, KeySourcePlan};
 use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan, UserFile};

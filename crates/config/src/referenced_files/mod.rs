@@ -19,16 +19,16 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
-use tidegate_base::traffic::NetworkList;
+use tidegate_limits::NetworkList;
 
 use api_keys::RejectedKeys;
 use material::{Material, read_material, read_rule_material, update_material};
 use saved_copies::Originals;
-use tidegate_base::net::tls::{
+use tidegate_http::local::error_page::ErrorPage;
+use tidegate_limits::request_limits::OverridePlan;
+use tidegate_net::tls::{
     Certificate, CertificateFiles, Expiring, FileRole, MaterialError, RevocationLists, Roots,
 };
-use tidegate_base::traffic::request_limits::OverridePlan;
-use tidegate_http::local::error_page::ErrorPage;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::jwt_keys::{KeyFile, KeyFileFormat};
 use tidegate_proxy::plan::auth_plan::UserFile;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ipnet::IpNet;
 use tidegate_base::common::file::{open, read_text};
-use tidegate_base::traffic::NetworkList;
+use tidegate_limits::NetworkList;
 
 use crate::error::Problem;
 use crate::scalars::ConfigScalar as _;

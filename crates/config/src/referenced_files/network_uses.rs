@@ -5,8 +5,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tidegate_base::traffic::{LimitPlan, NetworkList, NetworkSet};
 use tidegate_http::route::ValueTest;
+use tidegate_limits::{LimitPlan, NetworkList, NetworkSet};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::HttpPlan;
 

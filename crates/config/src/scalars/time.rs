@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidegate_base::common::time::{of_rfc3339, rfc3339};
 use tidegate_base::common::{DurationError, parse_duration};
-use tidegate_base::traffic::limiter::calendar::CALENDAR_MONTH;
+use tidegate_limits::limiter::calendar::CALENDAR_MONTH;
 
 use super::{ConfigScalar, matches_keyword};
 use crate::error::{Problem, quote};

@@ -5,11 +5,11 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tidegate_base::traffic::{check_name, parse_short};
 use tidegate_http::compression::MediaTypes;
 use tidegate_http::forward::ForwardedHeaders;
 use tidegate_http::message::status::LOCAL_ERROR_STATUSES;
 use tidegate_http::route::{HostPattern, ValueRegex};
+use tidegate_limits::{check_name, parse_short};
 
 use crate::error::{Problem, quote};
 use crate::scalars::url::Url;

@@ -29,8 +29,8 @@ use std::time::Duration;
 
 use tidegate_base::balance::Policy;
 use tidegate_base::health::{CheckKind, CheckPlan, OutlierPlan};
-use tidegate_base::net::TcpOptions;
-use tidegate_base::traffic::{Action, Algorithm, LimitKey, LimitScope, Quota};
+use tidegate_limits::{Action, Algorithm, LimitKey, LimitScope, Quota};
+use tidegate_net::TcpOptions;
 
 use crate::file::File;
 use crate::load::parse_with_env;
@@ -79,7 +79,7 @@ fn error_lines(text: &str) -> Vec<String> {
 
 /// Loads a rule whose `rate_limit:` is `extra`, and returns the plan of that limit.
 #[track_caller]
-fn rate_limit_plan(extra: &str) -> tidegate_base::traffic::LimitPlan {
+fn rate_limit_plan(extra: &str) -> tidegate_limits::LimitPlan {
     let loaded = load_valid(&rule(&format!("rate_limit: {extra}")));
     loaded.plan.rules[0].rate_limit.clone().expect("a limit")
 }
@@ -127,9 +127,9 @@ fn basic_example_loads() {
     assert_eq!(limit.algorithm, Algorithm::TokenBucket(Quota { rate: 1000.0, burst: 2000.0 }));
     assert_eq!(limit.scope, LimitScope::Cluster);
     assert_eq!(rule.bandwidth.client.upload.unwrap().get(), 10 << 20);
-    assert_eq!(rule.bandwidth.backend, tidegate_base::traffic::Rates::default());
+    assert_eq!(rule.bandwidth.backend, tidegate_limits::Rates::default());
     let tls = rule.tls.as_ref().unwrap();
-    assert!(matches!(&tls.mode, tidegate_base::net::tls::TlsMode::Terminate(plan)
+    assert!(matches!(&tls.mode, tidegate_net::tls::TlsMode::Terminate(plan)
         if plan.certificates[0].certificate.files.cert == dir.path().join("certs/server.crt")));
     let cluster = plan.node.cluster.unwrap();
     assert_eq!(cluster.peers, ["10.0.0.2:9090".parse().unwrap()]);
@@ -151,7 +151,7 @@ fn omitted_keys_use_documented_defaults() {
     let rule = &plan.rules[0];
     assert_eq!(rule.idle_timeout, Duration::from_secs(600));
     assert_eq!(rule.rate_limit, None);
-    assert_eq!(rule.caps, tidegate_base::traffic::CapsPlan::default());
+    assert_eq!(rule.caps, tidegate_limits::CapsPlan::default());
     let pool = &rule.pool;
     assert_eq!(pool.policy, Policy::WeightedRoundRobin);
     assert_eq!(pool.check, CheckPlan::default());

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use proptest::prelude::*;
-use tidegate_base::traffic::{Access, AccessPlan, NetworkSet};
+use tidegate_limits::{Access, AccessPlan, NetworkSet};
 
 use super::*;
 use crate::schema::Kind;

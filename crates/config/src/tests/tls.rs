@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use rcgen::ExtendedKeyUsagePurpose;
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::HeaderVersion;
-use tidegate_base::net::tls::{TerminatePlan, TlsMode, TlsVersion, Trust};
-use tidegate_base::traffic::Permission;
+use tidegate_limits::Permission;
+use tidegate_net::HeaderVersion;
+use tidegate_net::tls::{TerminatePlan, TlsMode, TlsVersion, Trust};
 use tidegate_proxy::RuleSpec;
 
 use super::certs::{self, CertificateSpec, OTHER_ALGORITHM};

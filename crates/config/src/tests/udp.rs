@@ -1,7 +1,7 @@
 //! UDP rules: defaults, upstreams, conflicts, loops, and the keys that do not apply.
 
 use tidegate_base::health::DatagramCheck;
-use tidegate_base::traffic::Consistency;
+use tidegate_limits::Consistency;
 
 use super::guards::key_sites;
 use super::*;

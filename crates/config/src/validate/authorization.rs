@@ -1,8 +1,8 @@
 //! Validation of `authorization:` rules, in both short and long form.
 
 use tidegate_base::common::{Endpoint, Host};
-use tidegate_base::net::tls::TlsRoute;
-use tidegate_base::traffic::{AuthorizationPlan, AuthorizationRule, Permission, doubtful_sign};
+use tidegate_limits::{AuthorizationPlan, AuthorizationRule, Permission, doubtful_sign};
+use tidegate_net::tls::TlsRoute;
 use tidegate_proxy::upstream::BackendPlan;
 
 use super::Diagnostics;

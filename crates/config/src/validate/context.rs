@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use tidegate_base::common::RuleName;
-use tidegate_base::net::TcpOptions;
-use tidegate_base::traffic::NetworkSet;
+use tidegate_limits::NetworkSet;
+use tidegate_net::TcpOptions;
 
 use crate::file;
 

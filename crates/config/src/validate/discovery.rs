@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use tidegate_base::common::Service;
-use tidegate_base::net::tls::{Certificate, CertificateFiles, FileRole, Roots};
+use tidegate_net::tls::{Certificate, CertificateFiles, FileRole, Roots};
 use tidegate_proxy::RuleSpec;
 
 use super::{Diagnostics, resolve};

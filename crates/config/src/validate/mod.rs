@@ -32,9 +32,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidegate_base::common::file::{open, read_text};
-use tidegate_base::net::tls::Certificate;
-use tidegate_base::net::{Keepalive, TcpOptions};
 use tidegate_cluster::ClusterPlan;
+use tidegate_net::tls::Certificate;
+use tidegate_net::{Keepalive, TcpOptions};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::WrittenRates;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tidegate_base::common::LimitId;
 
-use tidegate_base::traffic::{Access, NetworkList, NetworkSet};
+use tidegate_limits::{Access, NetworkList, NetworkSet};
 
 use super::Diagnostics;
 use crate::error::quote;

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::iter;
 
 use tidegate_base::common::{PoolKey, RuleName};
-use tidegate_base::net::TcpOptions;
-use tidegate_base::traffic::AuthorizationPlan;
-use tidegate_base::traffic::NetworkSet;
+use tidegate_limits::AuthorizationPlan;
+use tidegate_limits::NetworkSet;
+use tidegate_net::TcpOptions;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::HttpPlan;
 use tidegate_proxy::upstream::{BackendProtocol, PoolPlan};

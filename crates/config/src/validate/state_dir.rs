@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use tidegate_base::traffic::Algorithm;
-use tidegate_base::traffic::limiter::calendar::max_length;
-use tidegate_base::traffic::request_limits::RequestLimitPlan;
+use tidegate_limits::Algorithm;
+use tidegate_limits::limiter::calendar::max_length;
+use tidegate_limits::request_limits::RequestLimitPlan;
 
 use super::{Diagnostics, resolve};
 use crate::file::File;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::select_ok;
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::tls::{HandshakeFault, Originator};
-use tidegate_base::net::{ResolveError, Resolver};
+use tidegate_net::tls::{HandshakeFault, Originator};
+use tidegate_net::{ResolveError, Resolver};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -127,7 +127,7 @@ impl<'a> Connector<'a> {
 
 #[cfg(test)]
 mod tests {
-    use tidegate_base::net::tls::{OriginatePlan, Trust};
+    use tidegate_net::tls::{OriginatePlan, Trust};
     use tokio::io::AsyncWriteExt as _;
     use tokio::net::{TcpListener, TcpSocket};
 

@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use tidegate_base::traffic::NetworkSet;
+use tidegate_limits::NetworkSet;
 
 use regex::bytes::Regex;
 

@@ -9,9 +9,9 @@ use tidegate_admin::api::key_usage::{BucketUsage, KeyAction, KeyRequest, KeyUsag
 use tidegate_admin::api::limited_clients::is_limit_of;
 use tidegate_admin::api_types::{MissingNode, NodeResponses};
 use tidegate_base::common::{KeyHash, LimitId, time};
-use tidegate_base::traffic::request_limits::KeyBucket;
-use tidegate_base::traffic::{LevelSink as _, LimitScope, Limiter};
 use tidegate_cluster::MemberState;
+use tidegate_limits::request_limits::KeyBucket;
+use tidegate_limits::{LevelSink as _, LimitScope, Limiter};
 use tidegate_proxy::plan::WrittenRates;
 
 use crate::instance::Node;

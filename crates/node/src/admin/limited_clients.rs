@@ -7,13 +7,13 @@ use tidegate_admin::api::limited_clients::{
     ClientFilter, LimitRejections, LimitedClient, LimitedClients, is_limit_of,
 };
 use tidegate_base::common::{PoolKey, time};
-use tidegate_base::traffic::limiter::calendar::max_length;
-use tidegate_base::traffic::refusals::RefusedClients;
-use tidegate_base::traffic::{
+use tidegate_cluster::MemberState;
+use tidegate_limits::limiter::calendar::max_length;
+use tidegate_limits::refusals::RefusedClients;
+use tidegate_limits::{
     Algorithm, CapReached, ClientPacers, ConnectionCaps, HeldBackClients, LimitKey, LimitScope,
     Limiter,
 };
-use tidegate_cluster::MemberState;
 use tidegate_proxy::Rule;
 
 use crate::instance::Node;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tidegate_admin::api::commands::CommandError::{self, NotFound, Unavailable};
 use tidegate_admin::api::running_config::{ConfigQuery, RunningConfig};
 use tidegate_base::common::time;
-use tidegate_base::net::release_free_memory;
 use tidegate_cluster::overrides::OverrideValue;
 use tidegate_config::effective::{
     BackendChange, Format, OverriddenBackend, ShowOptions, memory_to_show, show_as,
 };
+use tidegate_net::release_free_memory;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 

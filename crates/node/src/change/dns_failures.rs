@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::Resolver;
 use tidegate_config::Plan;
+use tidegate_net::Resolver;
 use tokio::time::timeout;
 
 use crate::instance::Node;

@@ -7,8 +7,8 @@
 use std::net::SocketAddr;
 
 use tidegate_base::common::stable_hash;
-use tidegate_base::net::tls::TlsRoute;
 use tidegate_http::route::{Condition, Subject, ValueTest};
+use tidegate_net::tls::TlsRoute;
 use tidegate_proxy::plan::http_plan::{PathMatch, RouteMatch};
 
 /// Hashes a rule's lowest listen address with the text of a match, which is empty for the default

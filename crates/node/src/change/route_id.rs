@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use tidegate_base::common::{ListenAddr, PoolKey, RuleName, stable_hash};
-use tidegate_base::net::tls::TlsRoute;
 use tidegate_http::route::Condition;
+use tidegate_net::tls::TlsRoute;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::{RouteMatch, RoutePlan};
 

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 
 use tidegate_admin::api_types::RuleChange;
 use tidegate_base::common::RuleName;
-use tidegate_base::net::TcpOptions;
 use tidegate_cluster::ClusterPlan;
 use tidegate_config::effective::diff::{Diff, diff, first_key};
 use tidegate_config::{AdminPlan, LogPlan, Plan};
+use tidegate_net::TcpOptions;
 
 /// Maximum number of setting paths reported per rule. Its top-level keys are always complete.
 const MAX_PATHS: usize = 20;

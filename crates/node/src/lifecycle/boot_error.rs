@@ -1,7 +1,7 @@
 //! The errors of starting a node and of applying a plan.
 
-use tidegate_base::net::{ResolveError, port_in_use_hint};
 use tidegate_cluster::ClusterError;
+use tidegate_net::{ResolveError, port_in_use_hint};
 
 use crate::change::build;
 use crate::change::shared_config::SharedConfigError;

@@ -4,8 +4,8 @@
 use std::io::{self, Write};
 
 use tidegate_base::common::text::escape_controls;
-use tidegate_base::net::system::line_writer::LineWriter;
 use tidegate_config::{LogFormat, LogPlan};
+use tidegate_net::system::line_writer::LineWriter;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;

@@ -7,11 +7,11 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use tidegate_base::common::spawn_supervised;
-use tidegate_base::net::system::line_writer::LineWriter;
-use tidegate_base::net::{connections_for, raise_descriptor_limit, release_free_memory};
 use tidegate_cluster::Keys;
 use tidegate_cluster::transport::keyring;
 use tidegate_config::{FileSetWatcher, FileWatcher, Plan, SourcePath};
+use tidegate_net::system::line_writer::LineWriter;
+use tidegate_net::{connections_for, raise_descriptor_limit, release_free_memory};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::boot::RunLoop;

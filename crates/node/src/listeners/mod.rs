@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use socket2::{Domain, Socket, Type};
 use tidegate_base::common::{DrainWatch, Draining, ListenAddr};
-use tidegate_base::net::socket_registry::{Registration, SocketRegistry, Transport};
-use tidegate_base::net::{TcpOptions, has_address, port_in_use_hint};
 use tidegate_config::Plan;
+use tidegate_net::socket_registry::{Registration, SocketRegistry, Transport};
+use tidegate_net::{TcpOptions, has_address, port_in_use_hint};
 use tidegate_proxy::{QuicRouter, Workers};
 
 pub(crate) use self::quic::quic_addresses;

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tidegate_base::common::ListenAddr;
-use tidegate_base::net::datagram::clear_quic_options;
-use tidegate_base::net::socket_registry::{SocketRegistry, UdpGroup};
 use tidegate_config::Plan;
+use tidegate_net::datagram::clear_quic_options;
+use tidegate_net::socket_registry::{SocketRegistry, UdpGroup};
 use tidegate_proxy::{QuicListener, QuicRouter, Workers};
 
 use super::ListenError;

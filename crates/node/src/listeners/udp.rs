@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, UdpSocket};
 
 use tidegate_base::common::ListenAddr;
-use tidegate_base::net::socket_registry::{Registration, SocketRegistry, Transport, UdpGroup};
 use tidegate_config::Plan;
+use tidegate_net::socket_registry::{Registration, SocketRegistry, Transport, UdpGroup};
 use tidegate_proxy::{UdpSocketId, Workers};
 
 use super::quic::quic_addresses;

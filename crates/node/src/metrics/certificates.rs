@@ -2,7 +2,7 @@
 
 use tidegate_acme::{CertificateStatus, OrderCounts};
 use tidegate_base::common::metrics::{Labels, Sink};
-use tidegate_base::net::tls::{Expiring, ExpiringKind};
+use tidegate_net::tls::{Expiring, ExpiringKind};
 
 /// The error types of RFC 8555 (section 6.7) and its extensions. They bound the `error` label.
 const ERROR_TYPES: &[&str] = &[

@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tidegate_base::common::{Endpoint, PoolKey, RuleName, stable_hash};
-use tidegate_base::net::tls::OriginatePlan;
 use tidegate_cluster::overrides::{
     BackendRef, Override, OverrideKey, OverrideStore, OverrideValue,
 };
 use tidegate_config::Plan;
+use tidegate_net::tls::OriginatePlan;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::upstream::{BackendPlan, PoolPlan};
 

@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use split_overrides::group_weights;
 use tidegate_base::common::time;
-use tidegate_base::traffic::Bans;
 use tidegate_cluster::crdt::Register;
 use tidegate_cluster::overrides::{
     BackendRef, Override, OverrideKey, OverrideStore, OverrideValue, issued_at_ms,
 };
 use tidegate_config::Plan;
+use tidegate_limits::Bans;
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::Source;
 use tokio::sync::Notify;

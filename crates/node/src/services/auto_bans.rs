@@ -10,8 +10,8 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::{LimitId, time};
-use tidegate_base::traffic::Limiter;
-use tidegate_base::traffic::auto_ban::SlidingLog;
+use tidegate_limits::Limiter;
+use tidegate_limits::auto_ban::SlidingLog;
 use tidegate_proxy::offenses::{Offense, OffenseQueue};
 use tokio::sync::mpsc::Receiver;
 

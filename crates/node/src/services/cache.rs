@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use tidegate_base::auth::PeerKeys;
 use tidegate_base::common::ListenAddr;
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::net::socket_registry::{Registration, SocketRegistry};
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_config::Plan;
 use tidegate_http::cache::Caches;
 use tidegate_http::cache::peer::{PROTOCOL, PeerResult};
+use tidegate_net::socket_registry::{Registration, SocketRegistry};
 use tidegate_proxy::{Snapshot, Workers};
 
 use crate::listeners::ListenError;

@@ -14,12 +14,10 @@ use ipnet::IpNet;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
-use tidegate_base::traffic::auto_ban::AutoBanPlan;
-use tidegate_base::traffic::{
-    ClockOrigin, Decision, LimitSubject, Limiter, NetworkSet, OwnerReply,
-};
 use tidegate_cluster::overrides::{AutomaticBan, OverrideKey, format_client};
 use tidegate_config::Plan;
+use tidegate_limits::auto_ban::AutoBanPlan;
+use tidegate_limits::{ClockOrigin, Decision, LimitSubject, Limiter, NetworkSet, OwnerReply};
 use tidegate_proxy::offenses::Offense;
 use tokio::sync::{Semaphore, mpsc};
 

@@ -8,8 +8,8 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use tidegate_base::common::whole_file::{self, Access};
-use tidegate_base::net::tls::TicketSecret;
 use tidegate_cluster::{MemberState, MemberView};
+use tidegate_net::tls::TicketSecret;
 use tidegate_proxy::ResetPolicy;
 
 use crate::instance::Node;

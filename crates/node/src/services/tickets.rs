@@ -4,8 +4,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tidegate_base::net::tls::TicketKeys;
 use tidegate_cluster::tickets::{LocalRotation, system_random};
+use tidegate_net::tls::TicketKeys;
 
 /// Interval between rotation checks, which limits the precision of epoch changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

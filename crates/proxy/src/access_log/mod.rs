@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use tidegate_base::common::time;
-use tidegate_base::net::system::line_writer::LineWriter;
 use tidegate_http::log_options::LogOptions;
+use tidegate_net::system::line_writer::LineWriter;
 
 use crate::plan::{AccessLogOutput, AccessLogPlan};
 

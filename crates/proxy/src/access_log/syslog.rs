@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use socket2::{SockAddr, Socket, Type};
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::resolver::resolve_endpoint;
 use tidegate_http::log_options::SyslogTarget;
+use tidegate_net::resolver::resolve_endpoint;
 use tokio::runtime::{Builder, Runtime};
 
 use super::format::write_line;

@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use tidegate_base::net::{HeaderVersion, MaybeTlsStream};
 use tidegate_http::forward::client::{Connection, Scheme};
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_net::{HeaderVersion, MaybeTlsStream};
 
 use crate::http::{ClientCertificate, ClientInfo, ClientProtocol, HttpClient, ProxyProtocolInfo};
 use crate::listener::client::{Admitted, Authenticated, Client};

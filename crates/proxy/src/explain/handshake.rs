@@ -1,7 +1,7 @@
 //! Predicts the result of a TLS handshake.
 
 use tidegate_base::common::time;
-use tidegate_base::net::tls::{ServedPlan, Terminator, TlsMode};
+use tidegate_net::tls::{ServedPlan, Terminator, TlsMode};
 
 use super::report::{DryRun, Explanation};
 use crate::outcome::Reason;

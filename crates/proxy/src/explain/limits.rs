@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::request_limits::KeyBucket;
-use tidegate_base::traffic::{Action, CapsPlan, LimitScope};
+use tidegate_limits::request_limits::KeyBucket;
+use tidegate_limits::{Action, CapsPlan, LimitScope};
 
 use super::report::{DryRun, Explanation, LimitUse};
 

@@ -15,9 +15,9 @@ pub use report::{
     Verdict,
 };
 use tidegate_base::common::{BackendSocket, ClientAddr, Endpoint, Identity};
-use tidegate_base::net::tls::{TlsRoute, route};
-use tidegate_base::traffic::LimitSubject;
-use tidegate_base::traffic::request_limits::KeyBucket;
+use tidegate_limits::LimitSubject;
+use tidegate_limits::request_limits::KeyBucket;
+use tidegate_net::tls::{TlsRoute, route};
 
 use crate::http::explain_request;
 use crate::listener::client::backend_access::{is_usable_backend, routes_to_backend};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::auth::jwks::KeySet;
-use tidegate_base::net::tls::OriginatePlan;
+use tidegate_net::tls::OriginatePlan;
 
 /// Where the keys of an issuer come from.
 #[derive(Clone, Debug, PartialEq)]

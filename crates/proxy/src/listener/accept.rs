@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tidegate_base::common::{ClientAddr, time};
-use tidegate_base::net::{self, PauseCause};
+use tidegate_net::{self as net, PauseCause};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::sleep;

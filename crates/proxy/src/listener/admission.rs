@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::out_of_line::out_of_line;
 use tidegate_base::common::time;
-use tidegate_base::net::ClientWatch;
-use tidegate_base::traffic::request_limits::{
+use tidegate_limits::request_limits::{
     LimitExceeded, RequestDecision, RequestKeys, RequestLimits, ShadowRejections,
 };
-use tidegate_base::traffic::{
+use tidegate_limits::{
     Action, CapDenial, CapReached, ConnectionCaps, Decision, LimitSubject, Limiter, OwnerReply,
     Permit, QueuePlace, RELEASE_GRACE,
 };
+use tidegate_net::ClientWatch;
 use tokio::time::sleep;
 
 use super::context::HandshakeSlot;
@@ -321,8 +321,8 @@ mod tests {
     use std::num::NonZeroU32;
 
     use tidegate_base::common::LimitId;
-    use tidegate_base::traffic::request_limits::{RequestLimit, RequestLimitPlan};
-    use tidegate_base::traffic::{Algorithm, LimitKey, LimitPlan, LimitScope, Quota, Sharing};
+    use tidegate_limits::request_limits::{RequestLimit, RequestLimitPlan};
+    use tidegate_limits::{Algorithm, LimitKey, LimitPlan, LimitScope, Quota, Sharing};
 
     use super::*;
 

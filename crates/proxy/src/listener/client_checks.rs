@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use tidegate_base::traffic::{Decision, LimitSubject, Limiter, OwnerReply};
+use tidegate_limits::{Decision, LimitSubject, Limiter, OwnerReply};
 
 use crate::outcome::{Outcome, Reason, Side};
 use crate::rule::{Rule, Snapshot};

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use tidegate_base::common::{Identity, time};
-use tidegate_base::net::client_hello::{ClientHello, ClientHelloError, read_hello};
-use tidegate_base::net::proxy_header::{self, Header, HeaderFault};
-use tidegate_base::net::tls::{HandshakeFault, Session, Terminator, respond_to_challenge};
+use tidegate_net::client_hello::{ClientHello, ClientHelloError, read_hello};
+use tidegate_net::proxy_header::{self, Header, HeaderFault};
+use tidegate_net::tls::{HandshakeFault, Session, Terminator, respond_to_challenge};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{timeout, timeout_at};

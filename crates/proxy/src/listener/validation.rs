@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use tidegate_base::net::client_hello::read_hello;
-use tidegate_base::net::tls::ManagedCertificates;
+use tidegate_net::client_hello::read_hello;
+use tidegate_net::tls::ManagedCertificates;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;

@@ -7,8 +7,8 @@ use std::{io, thread};
 
 use tidegate_base::common::redact::SecretNames;
 use tidegate_base::common::time;
-use tidegate_base::net::Resolver;
 use tidegate_http::headers::trace_context::Sampler;
+use tidegate_net::Resolver;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 

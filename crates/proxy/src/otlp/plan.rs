@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use http::{HeaderMap, Uri};
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::tls::OriginatePlan;
 use tidegate_http::headers::trace_context::Sampler;
+use tidegate_net::tls::OriginatePlan;
 
 use super::secret_values::SecretValues;
 

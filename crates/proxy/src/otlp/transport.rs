@@ -7,9 +7,9 @@ use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{Request, Response, request};
 use http_body_util::{Full, LengthLimitError};
 use tidegate_base::common::time;
-use tidegate_base::net::Resolver;
-use tidegate_base::net::tls::Originator;
 use tidegate_http::client::{self, AGENT, Connector, Stream};
+use tidegate_net::Resolver;
+use tidegate_net::tls::Originator;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 

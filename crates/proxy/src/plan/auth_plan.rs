@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tidegate_base::traffic::NetworkSet;
+use tidegate_limits::NetworkSet;
 
 use tidegate_base::auth::Users;
 

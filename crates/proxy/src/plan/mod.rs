@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use http_plan::{HttpPlan, RouteAction};
 use tidegate_base::common::{LimitId, RuleName};
-use tidegate_base::net::tls::TlsPlan;
-use tidegate_base::traffic::NetworkSet;
-use tidegate_base::traffic::{Access, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
+use tidegate_limits::NetworkSet;
+use tidegate_limits::{Access, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
+use tidegate_net::tls::TlsPlan;
 
 use crate::upstream::PoolPlan;
 

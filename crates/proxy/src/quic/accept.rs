@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quinn_proto::{AcceptError, ConnectionId, Incoming, ServerConfig, Transmit};
 use tidegate_base::common::{ClientAddr, time};
-use tidegate_base::net::PauseCause;
+use tidegate_net::PauseCause;
 
 use super::congestion::CongestionControl;
 use super::driver::Driver;

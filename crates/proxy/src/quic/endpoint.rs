@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quinn_proto::{
     ConnectionEvent, ConnectionId, ConnectionIdGenerator, EndpointConfig, ServerConfig, Transmit,
 };
-use tidegate_base::net::datagram::{self, AddressPair, SendGuard};
+use tidegate_net::datagram::{self, AddressPair, SendGuard};
 use tokio::sync::Semaphore;
 
 use super::connection_id::{ID_LENGTH, Issuer, address_tag};
@@ -38,7 +38,7 @@ pub trait QuicSockets: Send + Sync + 'static {
 }
 
 #[cfg(feature = "node")]
-impl QuicSockets for tidegate_base::net::socket_registry::UdpGroup {
+impl QuicSockets for tidegate_net::socket_registry::UdpGroup {
     fn sockets(&self) -> &[UdpSocket] {
         &self.sockets
     }

@@ -8,8 +8,8 @@ use quinn_proto::crypto::rustls::HandshakeData;
 use quinn_proto::{ConnectionError, Event, TransportErrorCode};
 use rustls::AlertDescription as Alert;
 use tidegate_base::common::Identity;
-use tidegate_base::net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
 use tidegate_http::forward::client::{Connection, Scheme};
+use tidegate_net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
 
 use super::connection::QuicConnection;
 use crate::http::{ClientCertificate, ClientInfo, ProxyProtocolInfo};

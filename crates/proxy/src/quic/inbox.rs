@@ -12,7 +12,7 @@ use std::os::unix::net::UnixDatagram;
 
 use bytes::{Buf as _, BufMut as _};
 use socket2::{Domain, Socket, Type};
-use tidegate_base::net::datagram::AddressPair;
+use tidegate_net::datagram::AddressPair;
 
 const ADDRESS_BYTES: usize = 23;
 pub(super) const HEADER_BYTES: usize = 2 * ADDRESS_BYTES;

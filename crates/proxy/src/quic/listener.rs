@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use tidegate_base::common::ListenAddr;
-use tidegate_base::net::datagram::steer_by_connection_id;
+use tidegate_net::datagram::steer_by_connection_id;
 
 use super::LOG_TARGET;
 use super::endpoint::{Endpoint, QuicSockets};

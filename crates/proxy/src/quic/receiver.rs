@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use quinn_proto::DatagramEvent;
 use tidegate_base::common::time;
 use tidegate_base::common::time::timer::Timer;
-use tidegate_base::net::datagram::{AddressPair, BATCH_SIZE, Listener, ReceiveBatch};
+use tidegate_net::datagram::{AddressPair, BATCH_SIZE, Listener, ReceiveBatch};
 use tokio::io::ReadBuf;
 use tokio::net::UnixDatagram;
 

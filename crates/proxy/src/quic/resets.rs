@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
-use tidegate_base::net::tls::TicketSecret;
+use tidegate_net::tls::TicketSecret;
 
 use super::connection_id::{Issuer, address_tag, node_tag};
 

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use quinn_proto::crypto::{CryptoError, HmacKey};
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::ListenAddr;
-use tidegate_base::net::datagram::AddressPair;
+use tidegate_net::datagram::AddressPair;
 
 use super::inbox::{self, InboxSender};
 use super::resets::ResetPolicy;

@@ -10,7 +10,7 @@ use std::task::Poll;
 
 use quinn_proto::VarInt;
 use tidegate_base::common::ClientAddr;
-use tidegate_base::traffic::Permit;
+use tidegate_limits::Permit;
 
 use super::connection::QuicConnection;
 use super::driver::{Driver, H3_NO_ERROR};

@@ -10,7 +10,7 @@ use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{Connection, Dir, ServerConfig, TransportConfig, VarInt};
 use rustls::server::ResolvesServerCertUsingSni;
-use tidegate_base::net::tls::provider;
+use tidegate_net::tls::provider;
 
 use super::congestion::CongestionControl;
 use crate::plan::http_plan::HttpOptions;

@@ -11,12 +11,12 @@ use idle_pools::IdlePools;
 use rustls::server::ProducesTickets;
 use tidegate_base::common::cell::ViewGuard;
 use tidegate_base::common::{ListenAddr, View};
-use tidegate_base::net::TcpOptions;
-use tidegate_base::net::tls::{
+use tidegate_http::log_options::LogOptions;
+use tidegate_limits::{Access, Authorization, Bans, ClientPacers, ConnectionCaps, Limiter};
+use tidegate_net::TcpOptions;
+use tidegate_net::tls::{
     ClientsPlan, SetupError, Terminator, TlsMode, TlsPlan, TlsRoute, TlsVersion,
 };
-use tidegate_base::traffic::{Access, Authorization, Bans, ClientPacers, ConnectionCaps, Limiter};
-use tidegate_http::log_options::LogOptions;
 
 use crate::access_log::AccessLog;
 use crate::http::HttpRule;

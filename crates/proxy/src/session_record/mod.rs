@@ -12,10 +12,10 @@ use once_cell::race::OnceBox;
 use tidegate_base::common::memory::MemoryAccount;
 use tidegate_base::common::redact::{Mask, SecretNames};
 use tidegate_base::common::{BackendSocket, ClientAddr, ListenAddr, time};
-use tidegate_base::net::ByteCounter;
 use tidegate_http::log_options::{AddedFields, LogOptions, VerifiedValues};
 use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::template::Values;
+use tidegate_net::ByteCounter;
 use tokio::net::TcpStream;
 
 use crate::access_log::{BackendNames, Record, TlsDetails};

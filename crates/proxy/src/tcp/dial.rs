@@ -6,7 +6,7 @@ use std::ptr;
 use std::time::Duration;
 
 use tidegate_base::common::{BackendSocket, Endpoint};
-use tidegate_base::net::{ByteCounter as _, HeaderVersion, MaybeTlsStream, write_local};
+use tidegate_net::{ByteCounter as _, HeaderVersion, MaybeTlsStream, write_local};
 
 use super::Connected;
 use crate::access_log::BackendNames;

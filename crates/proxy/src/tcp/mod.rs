@@ -1,8 +1,8 @@
 //! TCP and TLS rules: connect an authenticated client to a backend, then relay bytes until either
 //! side closes.
 
-use tidegate_base::net::MaybeTlsStream;
-use tidegate_base::traffic::{ClientPacer, Permit};
+use tidegate_limits::{ClientPacer, Permit};
+use tidegate_net::MaybeTlsStream;
 
 use crate::upstream::{Lease, Sample};
 

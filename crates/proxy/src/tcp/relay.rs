@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tidegate_base::net::{self, MaybeTlsStream, RelayEnd, RelayOptions};
-use tidegate_base::traffic::{ClientPacer, Permit};
+use tidegate_limits::{ClientPacer, Permit};
+use tidegate_net::{self as net, MaybeTlsStream, RelayEnd, RelayOptions};
 
 use super::Connected;
 use super::session_watch::SessionWatch;

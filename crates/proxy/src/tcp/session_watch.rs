@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::common::time;
 use tidegate_base::health::failover::RequestResult;
-use tidegate_base::net::{ByteCounter, MaybeTlsStream, RelayEnd};
+use tidegate_net::{ByteCounter, MaybeTlsStream, RelayEnd};
 
 use crate::session_record::SessionRecord;
 use crate::survey::live_connection::Activity;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
 use tidegate_base::common::{ListenAddr, time};
-use tidegate_base::traffic::Permit;
+use tidegate_limits::Permit;
 
 use super::clock::{Clock, Timestamp};
 use super::flow::{FlowRecord, Limits, Traffic};

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::ClientAddr;
-use tidegate_base::net::datagram::AddressPair;
-use tidegate_base::traffic::{ClientPacer, Pacer, Permit};
+use tidegate_limits::{ClientPacer, Pacer, Permit};
+use tidegate_net::datagram::AddressPair;
 
 use super::clock::Timestamp;
 use super::table::Stage;
@@ -203,7 +203,7 @@ mod tests {
     use std::time::Duration;
 
     use tidegate_base::common::{KeyHash, LimitId};
-    use tidegate_base::traffic::{CapKey, PacerControl as _, SharedPacers};
+    use tidegate_limits::{CapKey, PacerControl as _, SharedPacers};
 
     use super::*;
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use context::RuleContext;
 use relay::Relay;
 use tidegate_base::common::ListenAddr;
-use tidegate_base::net::datagram::{Listener, Poller};
+use tidegate_net::datagram::{Listener, Poller};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};

@@ -11,7 +11,7 @@ use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use tidegate_base::net::datagram::{self, Poller};
+use tidegate_net::datagram::{self, Poller};
 
 use super::clock::{Clock, Timestamp};
 use super::number_map::NumberMap;

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
-use tidegate_base::net::datagram;
+use tidegate_net::datagram;
 
 use super::clock::{Clock, Timestamp};
 

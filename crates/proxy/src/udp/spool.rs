@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use tidegate_base::net::datagram::{AddressPair, BATCH_SIZE};
+use tidegate_net::datagram::{AddressPair, BATCH_SIZE};
 
 const MAX_BYTES: usize = 16 << 20;
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::failover::ConnectFailure;
-use tidegate_base::net::tls::Session;
-use tidegate_base::net::{self, MaybeTlsStream};
+use tidegate_net::tls::Session;
+use tidegate_net::{self as net, MaybeTlsStream};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

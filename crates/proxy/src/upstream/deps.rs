@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tidegate_base::balance::LoadTable;
 use tidegate_base::common::events::EventSink;
 use tidegate_base::health::{CircuitTable, LocalVerdicts, VoteSource};
-use tidegate_base::net::Resolver;
-use tidegate_base::traffic::{PermitStore, SharedPacers};
+use tidegate_limits::{PermitStore, SharedPacers};
+use tidegate_net::Resolver;
 
 use super::sources::discovery::Discovery;
 

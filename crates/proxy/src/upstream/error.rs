@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::failover::ConnectFailure;
-use tidegate_base::net::is_resource_exhaustion;
+use tidegate_net::is_resource_exhaustion;
 
 /// Why a client could not be connected to a backend.
 #[derive(Debug, thiserror::Error)]

@@ -10,9 +10,9 @@ use tidegate_base::balance::Policy;
 use tidegate_base::common::{Endpoint, LimitId, Ratio, RuleName};
 use tidegate_base::health::failover::FailoverPlan;
 use tidegate_base::health::{BackupPolicy, BreakerPlan, CheckPlan, DatagramCheck, OutlierPlan};
-use tidegate_base::net::HeaderVersion;
-use tidegate_base::net::tls::OriginatePlan;
-use tidegate_base::traffic::Rates;
+use tidegate_limits::Rates;
+use tidegate_net::HeaderVersion;
+use tidegate_net::tls::OriginatePlan;
 
 /// The default [`PoolPlan::panic_threshold`], in percent. It is off because a check that finds a
 /// database's leader fails on most nodes, and these must still receive no traffic.
@@ -93,7 +93,7 @@ pub struct PoolPlan {
     /// The HTTP version used toward backends.
     pub protocol: BackendProtocol,
     /// Socket options for backend connections.
-    pub tcp: tidegate_base::net::TcpOptions,
+    pub tcp: tidegate_net::TcpOptions,
 }
 
 impl PoolPlan {
@@ -131,7 +131,7 @@ impl PoolPlan {
             tls: None,
             send_proxy: None,
             protocol: BackendProtocol::default(),
-            tcp: tidegate_base::net::TcpOptions::default(),
+            tcp: tidegate_net::TcpOptions::default(),
         }
     }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tidegate_base::balance::PickSeed;
 use tidegate_base::common::{BackendSocket, Endpoint, View, publish_and_view, time};
 use tidegate_base::health::CheckKind;
-use tidegate_base::traffic::{PermitStore, RetryBudget};
+use tidegate_limits::{PermitStore, RetryBudget};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce};
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use tidegate_base::net::Pauses;
+use tidegate_net::Pauses;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 

@@ -9,12 +9,12 @@ use tidegate_base::balance::Policy;
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{Endpoint, LimitId, Ratio, RuleName, time};
 use tidegate_base::health::{CheckPlan, LocalVerdicts, NoVotes, OutlierPlan};
-use tidegate_base::net::Resolver;
-use tidegate_base::net::resolver::ResolveError;
-use tidegate_base::traffic::{
+use tidegate_limits::{
     Action, Algorithm, ClientPacers, IPV6_PREFIX, LimitKey, LimitPlan, LimitScope, Limiter,
     MAX_KEYS, Quota, Rates, Sharing,
 };
+use tidegate_net::Resolver;
+use tidegate_net::resolver::ResolveError;
 use tidegate_proxy::upstream::{Pool, PoolDeps, PoolPlan, QueuePlan};
 use tokio::runtime::Handle;
 

@@ -20,8 +20,8 @@ pub use builder::{BalancerBuilder, StartError};
 pub use error::BalanceError;
 use socket2::SockRef;
 use tidegate_base::common::{BackendSocket, ClientAddr, Endpoint, time};
-use tidegate_base::net::{self, ByteCounter, MaybeTlsStream, RelayOptions};
-use tidegate_base::traffic::{ClientPacers, Decision, LimitSubject, Limiter};
+use tidegate_limits::{ClientPacers, Decision, LimitSubject, Limiter};
+use tidegate_net::{self as net, ByteCounter, MaybeTlsStream, RelayOptions};
 use tidegate_proxy::upstream::{Dialed, Lease, Pool, Preamble, WaitContext, WaitingDialError};
 use tidegate_proxy::{PendingClose, check_rate_limit, is_early_backend_close};
 

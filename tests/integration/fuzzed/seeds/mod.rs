@@ -345,8 +345,7 @@ fn operator_inputs() -> Vec<Vec<u8>> {
 
 /// A real ClientHello from the parser's tests, in one record and in two, and a minimal one.
 fn client_hellos() -> Vec<Vec<u8>> {
-    let source =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/base/src/net/client_hello/tests.rs");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/net/src/client_hello/tests.rs");
     let text = fs::read_to_string(source).unwrap().replace("\\\n", "");
     let digits = |literal: &str| literal.split_whitespace().collect::<String>();
     let parses = |bytes: &Vec<u8>| matches!(read_hello(bytes), Ok(Some(_)));

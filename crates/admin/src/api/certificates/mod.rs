@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use tidegate_acme::{CertificateStatus, RenewalSource, ServedCertificate};
 use tidegate_base::common::text::printable;
 use tidegate_base::common::{RuleName, time};
-use tidegate_base::net::tls::{Expiring, ExpiringKind};
+use tidegate_net::tls::{Expiring, ExpiringKind};
 
 use crate::api_types::{
     AcmeProblem, AcmeProblemKind, AcmeStatus, Certificate, CertificateSource, CertificateState,

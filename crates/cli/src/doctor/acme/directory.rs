@@ -8,9 +8,9 @@ use hyper::{Request, Uri};
 use serde_json::Value;
 use tidegate_acme::IssuerPlan;
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::Resolver;
-use tidegate_base::net::tls::{OriginatePlan, Originator, Trust};
 use tidegate_http::client::{self, AGENT, ConnectError, Connector};
+use tidegate_net::Resolver;
+use tidegate_net::tls::{OriginatePlan, Originator, Trust};
 
 /// Maximum size of a directory.
 const MAX_BODY_BYTES: usize = 256 * 1024;

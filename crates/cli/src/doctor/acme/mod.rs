@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use names::{NameProbes, ProbeSettings};
 use tidegate_acme::AcmePlan;
 use tidegate_admin::api_types::{AcmeProblem, AcmeProblemKind};
-use tidegate_base::net::Resolver;
+use tidegate_net::Resolver;
 
 use super::{CheckResult, Facts, Finding};
 use crate::console::block_on;

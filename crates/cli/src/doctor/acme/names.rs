@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use tidegate_acme::{AcmePlan, ChallengeKind, IssuerPlan};
 use tidegate_admin::humanize::short_list;
 use tidegate_base::common::Host;
-use tidegate_base::net::{ResolveError, Resolver};
+use tidegate_net::{ResolveError, Resolver};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 

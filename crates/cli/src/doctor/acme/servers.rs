@@ -10,8 +10,8 @@ use tidegate_acme::{AcmePlan, ChallengeKind, DnsProvider, IssuerPlan, is_executa
 use tidegate_admin::humanize::short_list;
 use tidegate_base::common::Endpoint;
 use tidegate_base::common::text::printable;
-use tidegate_base::net::Resolver;
 use tidegate_http::client::Connector;
+use tidegate_net::Resolver;
 use tokio::time::timeout;
 
 use super::directory::{FetchError, fetch};

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use tidegate_base::net::is_writable;
+use tidegate_net::is_writable;
 
 use crate::doctor::{Finding, shell_quote};
 

@@ -12,7 +12,7 @@ use tidegate_admin::api::tail::{TailBatch, TailFilter, TailRequest};
 use tidegate_admin::operations::Tail;
 use tidegate_base::common::text::escape_controls;
 use tidegate_base::common::time;
-use tidegate_base::net::reader_gone;
+use tidegate_net::reader_gone;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};

@@ -10,8 +10,8 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use futures_util::future::join_all;
 use socket2::{Domain, Socket, Type};
 use tidegate_base::common::{Endpoint, EndpointError};
-use tidegate_base::net::resolver::resolve_endpoint;
 use tidegate_config::STANDARD_INPUT;
+use tidegate_net::resolver::resolve_endpoint;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tidegate_base::net::resolver::resolve_endpoint;
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_cluster::replication::{Request, Response};
 use tidegate_cluster::transport::keyring::file as keys_file;
 use tidegate_config::STANDARD_INPUT;
 use tidegate_config::bundle::REPLICATION_PROTOCOL;
+use tidegate_net::resolver::resolve_endpoint;
 
 use super::{InitOptions, find_keys_file};
 

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use rustls::crypto::aws_lc_rs;
 use tidegate_base::common::{DrainWatch, Draining};
-use tidegate_base::net::proxy_header::{HeaderFault, read_header};
-use tidegate_base::net::tls::{
+use tidegate_net::proxy_header::{HeaderFault, read_header};
+use tidegate_net::tls::{
     Certificate, CertificateFiles, ClientsPlan, HandshakeFault, MaterialError, Roots, ServedPlan,
     SetupError, TerminatePlan, Terminator, TicketKeys, TlsVersion,
 };

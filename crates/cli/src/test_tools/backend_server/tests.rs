@@ -3,7 +3,7 @@
 use std::sync::mpsc::{Receiver, channel};
 
 use tidegate_base::common::drain::{DrainSignal, drain_signal};
-use tidegate_base::net::tls::{OriginatePlan, Originator, Trust};
+use tidegate_net::tls::{OriginatePlan, Originator, Trust};
 
 use super::*;
 use crate::test_tools::certs::{self, CertsOptions};

@@ -10,11 +10,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::raise_descriptor_limit;
-use tidegate_base::net::tls::{
-    Certificate, CertificateFiles, OriginatePlan, Roots, Terminator, Trust,
-};
 use tidegate_config::{Url, parse_size};
+use tidegate_net::raise_descriptor_limit;
+use tidegate_net::tls::{Certificate, CertificateFiles, OriginatePlan, Roots, Terminator, Trust};
 
 use crate::admin_api::{Format, JsonArgs, parse_duration_arg};
 use crate::console::{CliError, block_on, failed, is_dumb_terminal, print, shutdown_signal};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use socket2::SockRef;
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::resolver::resolve_endpoint;
-use tidegate_base::net::tls::Originator;
-use tidegate_base::net::{TcpOptions, connect};
+use tidegate_net::resolver::resolve_endpoint;
+use tidegate_net::tls::Originator;
+use tidegate_net::{TcpOptions, connect};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 

@@ -4,8 +4,8 @@ use std::{fmt, io};
 
 use serde::Serialize;
 use tidegate_base::common::text::masked;
-use tidegate_base::net::tls::HandshakeFault;
-use tidegate_base::net::{is_out_of_ports, is_resource_exhaustion};
+use tidegate_net::tls::HandshakeFault;
+use tidegate_net::{is_out_of_ports, is_resource_exhaustion};
 
 /// A kind of failure. The snake_case variant names appear in the JSON report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tidegate_base::common::time;
-use tidegate_base::net::PreciseTimer;
+use tidegate_net::PreciseTimer;
 use tokio::runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;

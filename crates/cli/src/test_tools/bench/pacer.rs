@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_base::net::PreciseTimer;
+use tidegate_net::PreciseTimer;
 use tokio::sync::Mutex;
 
 use super::schedule::Schedule;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::tls::OriginatePlan;
+use tidegate_net::tls::OriginatePlan;
 
 use super::request::Request;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use socket2::{SockRef, TcpKeepalive};
 use tidegate_admin::humanize;
 use tidegate_base::common::time;
-use tidegate_base::net::tls::Terminator;
+use tidegate_net::tls::Terminator;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

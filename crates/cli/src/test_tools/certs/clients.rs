@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use rcgen::{Issuer, KeyPair};
-use tidegate_base::net::tls::{Certificate, CertificateFiles, MaterialError};
+use tidegate_net::tls::{Certificate, CertificateFiles, MaterialError};
 
 use super::params::{NOT_BEFORE_DAY, ca_params, generate_error};
 use super::set::{CA_NAME_PREFIX, CertSet};

@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};
 use tidegate_base::common::time;
-use tidegate_base::net::tls::{Certificate, CertificateFiles};
+use tidegate_net::tls::{Certificate, CertificateFiles};
 
 use super::*;
 

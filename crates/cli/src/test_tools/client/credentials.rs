@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tidegate_base::net::tls::{
+use tidegate_net::tls::{
     Certificate, CertificateFiles, MaterialError, OriginatePlan, Roots, Trust,
 };
 

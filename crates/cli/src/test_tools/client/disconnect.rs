@@ -3,7 +3,7 @@
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
-use tidegate_base::net::tls::Trust;
+use tidegate_net::tls::Trust;
 
 use super::{CONNECT_TIMEOUT, ClientOptions, REPLY_TIMEOUT};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use parking_lot::Mutex;
 use tidegate_base::common::Host;
 use tidegate_base::common::drain::{DrainSignal, drain_signal};
-use tidegate_base::net::tls::CertificateFiles;
+use tidegate_net::tls::CertificateFiles;
 use tokio::net::TcpListener;
 
 use super::*;

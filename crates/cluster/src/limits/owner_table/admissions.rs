@@ -1,7 +1,7 @@
 //! Admissions under exact limits, and each reporter's share of a key's usage.
 
 use tidegate_base::common::KeyHash;
-use tidegate_base::traffic::limiter::meter::Meter;
+use tidegate_limits::limiter::meter::Meter;
 
 use super::table_time::elapsed_since;
 use super::{KeySlot, OwnerTable, Reporter, Row, TableTime};

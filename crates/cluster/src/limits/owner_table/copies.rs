@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidegate_base::common::KeyHash;
-use tidegate_base::traffic::limiter::meter::{BucketState, Meter};
-use tidegate_base::traffic::limiter::ticks::ticks_of;
+use tidegate_limits::limiter::meter::{BucketState, Meter};
+use tidegate_limits::limiter::ticks::ticks_of;
 
 use super::table_time::elapsed_since;
 use super::{KeySlot, OwnerTable, Reporter, Row, TableTime};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tidegate_base::common::KeyHash;
-use tidegate_base::traffic::limiter::meter::Meter;
+use tidegate_limits::limiter::meter::Meter;
 
 use super::rows::Row;
 use super::table_time::{TableTime, elapsed_since};

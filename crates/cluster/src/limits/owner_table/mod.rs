@@ -33,9 +33,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use tidegate_base::common::KeyHash;
-use tidegate_base::traffic::limiter::evicted::EvictedKeys;
-use tidegate_base::traffic::limiter::meter::{BucketState, Meter};
-use tidegate_base::traffic::limiter::ticks::ticks_of;
+use tidegate_limits::limiter::evicted::EvictedKeys;
+use tidegate_limits::limiter::meter::{BucketState, Meter};
+use tidegate_limits::limiter::ticks::ticks_of;
 
 pub use self::copies::KeyCopy;
 use self::messages::MIN_LEVEL_INTERVAL;

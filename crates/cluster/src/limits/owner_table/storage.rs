@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tidegate_base::common::KeyHash;
 use tidegate_base::common::id::stable_hash;
-use tidegate_base::traffic::limiter::meter::Meter;
-use tidegate_base::traffic::limiter::ticks::duration;
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::limiter::ticks::duration;
 
 use super::messages::LOW_WARNING_INTERVAL;
 use super::rows::{END_OF_LIST, Row};

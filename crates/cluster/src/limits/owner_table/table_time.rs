@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidegate_base::traffic::limiter::ticks::{Ticks, duration};
+use tidegate_limits::limiter::ticks::{Ticks, duration};
 
 /// A point in time, in the units that an owner table uses.
 #[derive(Clone, Copy, Debug)]

@@ -1,7 +1,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
-use tidegate_base::traffic::limiter::ticks::Ticks;
-use tidegate_base::traffic::{Algorithm, Quota};
+use tidegate_limits::limiter::ticks::Ticks;
+use tidegate_limits::{Algorithm, Quota};
 
 use super::storage::{MIN_ROW_CAPACITY, ROWS_PER_KEY, SWEEPS_PER_PASS};
 use super::*;

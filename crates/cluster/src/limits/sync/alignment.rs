@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{KeyHash, LimitId};
-use tidegate_base::traffic::LevelSink;
-use tidegate_base::traffic::limiter::meter::{Meter, Ticks, duration, ticks_of};
+use tidegate_limits::LevelSink;
+use tidegate_limits::limiter::meter::{Meter, Ticks, duration, ticks_of};
 
 use super::LimitSync;
 use crate::wire::usage::{LimitInfo, UsageRecords};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
-use tidegate_base::traffic::LevelSink;
+use tidegate_limits::LevelSink;
 
 use super::LimitSync;
 use super::limit_tables::Resize;

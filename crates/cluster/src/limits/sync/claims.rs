@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::cluster_api::{TokenOutcome, TokenUse};
-use tidegate_base::traffic::{LevelSink, OwnerReply, UsageReport, UsageSource};
+use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
+use tidegate_limits::{LevelSink, OwnerReply, UsageReport, UsageSource};
 
 use super::LimitSync;
 use crate::limits::LimitedKey;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash};
-use tidegate_base::traffic::{LevelSink, UsageSource};
+use tidegate_limits::{LevelSink, UsageSource};
 
 use super::LimitSync;
 use crate::limits::links::{Incoming, SentRequest};

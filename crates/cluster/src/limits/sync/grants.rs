@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::LevelSink;
-use tidegate_base::traffic::limiter::meter::Meter;
+use tidegate_limits::LevelSink;
+use tidegate_limits::limiter::meter::Meter;
 
 use super::LimitSync;
 use crate::crdt::CounterReport;

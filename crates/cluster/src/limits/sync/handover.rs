@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::LevelSink;
+use tidegate_limits::LevelSink;
 
 use super::LimitSync;
 use crate::limits::LimitedKey;

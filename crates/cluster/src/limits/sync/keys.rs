@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use tidegate_base::common::{Actor, BootId, KeyHash, LimitId};
-use tidegate_base::traffic::cluster_api::NodeUsage;
-use tidegate_base::traffic::{Algorithm, LevelSink, Quota};
+use tidegate_limits::cluster_api::NodeUsage;
+use tidegate_limits::{Algorithm, LevelSink, Quota};
 
 use super::LimitSync;
 use crate::limits::owner_table::KeyCopy;

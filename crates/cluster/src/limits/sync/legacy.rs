@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::limiter::meter::Meter;
-use tidegate_base::traffic::{LevelSink, OwnerReply, UsageReport};
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::{LevelSink, OwnerReply, UsageReport};
 
 use super::LimitSync;
 use crate::crdt::CounterReport;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::limiter::meter::Meter;
-use tidegate_base::traffic::{LevelSink, LevelUpdate};
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::{LevelSink, LevelUpdate};
 
 use super::LimitSync;
 use crate::crdt::CounterReport;

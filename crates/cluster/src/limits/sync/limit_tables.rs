@@ -7,10 +7,10 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::limiter::meter::Meter;
-use tidegate_base::traffic::limiter::reload::former_usage::FormerUsage;
-use tidegate_base::traffic::limiter::ticks::ticks_of;
-use tidegate_base::traffic::{LevelSink, LimitSpec};
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::limiter::reload::former_usage::FormerUsage;
+use tidegate_limits::limiter::ticks::ticks_of;
+use tidegate_limits::{LevelSink, LimitSpec};
 
 use super::LimitSync;
 use crate::limits::owner_table::{KeyCopy, OwnerTable, TableTime};

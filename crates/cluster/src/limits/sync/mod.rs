@@ -43,11 +43,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::cluster_api::LimitCatalog;
-use tidegate_base::traffic::limiter::meter::Meter;
-use tidegate_base::traffic::limiter::reload::former_usage::FormerUsage;
-use tidegate_base::traffic::limiter::ticks::ticks;
-use tidegate_base::traffic::{LevelSink, LevelUpdate, UsageReport, UsageSource};
+use tidegate_limits::cluster_api::LimitCatalog;
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::limiter::reload::former_usage::FormerUsage;
+use tidegate_limits::limiter::ticks::ticks;
+use tidegate_limits::{LevelSink, LevelUpdate, UsageReport, UsageSource};
 
 use self::catch_up::CatchUp;
 use self::claims::Claims;

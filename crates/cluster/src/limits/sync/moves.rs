@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{KeyHash, LimitId};
-use tidegate_base::traffic::LevelSink;
-use tidegate_base::traffic::cluster_api::{MovePath, MovedKey, MovedKeys};
+use tidegate_limits::LevelSink;
+use tidegate_limits::cluster_api::{MovePath, MovedKey, MovedKeys};
 
 use super::LimitSync;
 use crate::limits::LimitedKey;

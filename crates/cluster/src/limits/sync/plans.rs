@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tidegate_base::common::{Actor, LimitId};
-use tidegate_base::traffic::LevelSink;
+use tidegate_limits::LevelSink;
 
 use super::LimitSync;
 use crate::limits::LimitedKey;

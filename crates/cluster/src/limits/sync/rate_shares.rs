@@ -6,8 +6,8 @@
 use std::time::Instant;
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::limiter::meter::Meter;
-use tidegate_base::traffic::{ClusterSize, LevelSink};
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::{ClusterSize, LevelSink};
 
 use super::LimitSync;
 

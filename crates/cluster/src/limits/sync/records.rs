@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::LevelSink;
-use tidegate_base::traffic::cluster_api::NoCluster;
-use tidegate_base::traffic::limiter::meter::Meter;
+use tidegate_limits::LevelSink;
+use tidegate_limits::cluster_api::NoCluster;
+use tidegate_limits::limiter::meter::Meter;
 
 use super::LimitSync;
 use super::handover::{MIN_REFILL_TIME, SCAN_STEP};

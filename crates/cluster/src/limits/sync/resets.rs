@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_base::traffic::LevelSink;
-use tidegate_base::traffic::limiter::ticks::duration;
+use tidegate_limits::LevelSink;
+use tidegate_limits::limiter::ticks::duration;
 
 use super::LimitSync;
 use crate::limits::LimitedKey;

@@ -7,8 +7,8 @@
 use std::time::Instant;
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::LevelSink;
-use tidegate_base::traffic::limiter::meter::Meter;
+use tidegate_limits::LevelSink;
+use tidegate_limits::limiter::meter::Meter;
 
 use super::LimitSync;
 use super::limit_tables::Resize;

@@ -1,6 +1,6 @@
 use parking_lot::Mutex;
 use tidegate_base::common::{BootId, NodeId, time};
-use tidegate_base::traffic::{Algorithm, ClusterSize, LimitSpec, Quota};
+use tidegate_limits::{Algorithm, ClusterSize, LimitSpec, Quota};
 
 use super::limit_tables::{
     FOREIGN_SPEC_TIMEOUT, FOREIGN_TABLE_RETENTION, MAX_FOREIGN_LIMITS, MAX_SILENT_FOREIGN_LIMITS,

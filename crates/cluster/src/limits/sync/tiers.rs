@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId, NodeId};
-use tidegate_base::traffic::LevelSink;
-use tidegate_base::traffic::limiter::meter::Meter;
-use tidegate_base::traffic::limiter::tiers::tier_name;
+use tidegate_limits::LevelSink;
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::limiter::tiers::tier_name;
 
 use super::LimitSync;
 use crate::limits::LimitedKey;

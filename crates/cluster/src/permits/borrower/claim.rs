@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::{PermitUsage, Rank, Waiters, spare_permits};
+use tidegate_limits::{PermitUsage, Rank, Waiters, spare_permits};
 
 use crate::limits::requests::RequestId;
 use crate::permits::{HolderReport, RANK_TOLERANCE, RECALL_TIMEOUT};

@@ -9,7 +9,7 @@ use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::{CapKey, PermitUsage, Rank, Waiters};
+use tidegate_limits::{CapKey, PermitUsage, Rank, Waiters};
 
 use self::claim::{Claim, IDLE_RETURN_DELAY, Waiter};
 use super::{CONTENTION_PERIOD, Grant, HolderReport, MAX_SEQ};

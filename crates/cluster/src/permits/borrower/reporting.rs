@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::{CapKey, PermitUsage};
+use tidegate_limits::{CapKey, PermitUsage};
 
 use super::Borrower;
 use super::claim::IDLE_RETURN_DELAY;

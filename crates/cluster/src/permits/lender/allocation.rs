@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::Rank;
+use tidegate_limits::Rank;
 
 use super::holder_row::HolderRow;
 use super::recall::Tick;

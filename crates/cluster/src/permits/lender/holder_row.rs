@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::Rank;
+use tidegate_limits::Rank;
 
 use super::recall::{Recall, Tick};
 use crate::permits::{Grant, HolderReport, QUEUE_REFRESH_INTERVAL};

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::CapKey;
+use tidegate_limits::CapKey;
 
 use self::allocation::Allocation;
 use self::holder_row::HolderRow;

@@ -1,7 +1,7 @@
 //! The holder's side: reports local usage to a key's owners and applies their grants.
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::{CapKey, OwnerReply, PermitUsage};
+use tidegate_limits::{CapKey, OwnerReply, PermitUsage};
 
 use super::{LoopbackMessage, PermitProtocol};
 use crate::limits::requests::RequestId;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::CapKey;
+use tidegate_limits::CapKey;
 
 use super::{LoopbackMessage, PermitProtocol};
 use crate::limits::owners::Owners;

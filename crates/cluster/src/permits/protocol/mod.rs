@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
-use tidegate_base::traffic::{CapKey, PermitControl};
+use tidegate_limits::{CapKey, PermitControl};
 
 use self::lending::LoanPull;
 use super::borrower::Borrower;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use tidegate_base::common::NodeId;
 use tidegate_base::common::id::stable_hash;
-use tidegate_base::net::tls::{TICKET_LIFETIME, TicketSecret, TicketSet};
+use tidegate_net::tls::{TICKET_LIFETIME, TicketSecret, TicketSet};
 
 /// Maximum secrets per epoch. The secrets with the smallest IDs are kept, so all nodes keep the
 /// same set.

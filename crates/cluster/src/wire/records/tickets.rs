@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::net::tls::TicketSecret;
+use tidegate_net::tls::TicketSecret;
 use zeroize::Zeroize as _;
 
 /// Digest of the secrets of three epochs.

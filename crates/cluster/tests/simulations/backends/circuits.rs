@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use tidegate_base::common::{BackendKey, KeyHash, LimitId};
 use tidegate_base::health::SharedCircuit;
-use tidegate_base::traffic::{CapKey, OwnerReply, SharedCap};
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::machine::Input;
 use tidegate_cluster::wire::Kind;
+use tidegate_limits::{CapKey, OwnerReply, SharedCap};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::size::cases;

@@ -10,9 +10,9 @@ use std::fmt::Write as _;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidegate_base::traffic::{Algorithm, Sharing};
 use tidegate_cluster::Profile;
 use tidegate_cluster::limits::sync::REPORT_INTERVAL;
+use tidegate_limits::{Algorithm, Sharing};
 
 use crate::fabric::{LAN, LOSSY, Links};
 use crate::limits::many_keys;

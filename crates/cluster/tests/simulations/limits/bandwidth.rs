@@ -8,9 +8,9 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tidegate_base::common::{KeyHash, LimitId};
-use tidegate_base::traffic::{CapKey, Pacer};
 use tidegate_cluster::limits::owners::Owners;
 use tidegate_cluster::machine::Input;
+use tidegate_limits::{CapKey, Pacer};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::size::cases;

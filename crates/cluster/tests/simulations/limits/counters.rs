@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use tidegate_base::common::KeyHash;
-use tidegate_base::traffic::limiter::meter::Meter;
+use tidegate_limits::limiter::meter::Meter;
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::size::cases;

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use tidegate_base::common::{KeyHash, LimitId};
-use tidegate_base::traffic::{CapKey, OwnerReply, PermitControl, SharedCap};
 use tidegate_cluster::limits::owners::Owners;
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::machine::Input;
+use tidegate_limits::{CapKey, OwnerReply, PermitControl, SharedCap};
 
 use crate::fabric::{Disk, Fabric, LAN, LOSSY, Links};
 use crate::size::cases;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use tidegate_base::traffic::{Consistency, LimitPlan, Sharing};
 use tidegate_cluster::machine::Input;
+use tidegate_limits::{Consistency, LimitPlan, Sharing};
 
 use crate::fabric::{Fabric, LAN, Links};
 use crate::size::cases;

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use rand::RngExt;
-use tidegate_base::traffic::{Consistency, Decision, LimitPlan, OwnerReply, Sharing};
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::machine::Input;
+use tidegate_limits::{Consistency, Decision, LimitPlan, OwnerReply, Sharing};
 
 use crate::fabric::{Fabric, LAN};
 use crate::world::plan;

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use tidegate_base::common::{Actor, BootId, KeyHash, LimitId, NodeId};
-use tidegate_base::traffic::{CapKey, OwnerReply, PermitControl, SharedCap};
 use tidegate_cluster::MemberState;
 use tidegate_cluster::limits::owners::Owners;
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::machine::{Input, Setup};
 use tidegate_cluster::wire::Kind;
+use tidegate_limits::{CapKey, OwnerReply, PermitControl, SharedCap};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::size::cases;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use tidegate_base::common::{KeyHash, LimitId};
-use tidegate_base::traffic::{CapKey, PermitControl, PermitQueue, Rank, SharedCap, Waiters};
 use tidegate_cluster::machine::Input;
+use tidegate_limits::{CapKey, PermitControl, PermitQueue, Rank, SharedCap, Waiters};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::size::cases;

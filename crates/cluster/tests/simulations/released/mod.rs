@@ -14,8 +14,6 @@ use tidegate_base::common::{
     Actor, BackendKey, BootId, KeyHash, LimitId, NodeId, hex, stable_hash, time,
 };
 use tidegate_base::health::{CheckDuty, CheckSharing};
-use tidegate_base::net::tls::TicketSecret;
-use tidegate_base::traffic::{ClockOrigin, LimitKey, LimitPlan, Limiter};
 use tidegate_cluster::limits::owners::Owners;
 use tidegate_cluster::membership::codec::SwimCodec;
 use tidegate_cluster::membership::identity::Identity;
@@ -26,6 +24,8 @@ use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_cluster::wire::records::decode_records;
 use tidegate_cluster::wire::stream::{Frame, HELLO_LEN, StreamHalf, StreamHello, stream_halves};
 use tidegate_cluster::wire::{AssociatedData, DatagramCipher, DatagramHeader, Kind, PlainCodec};
+use tidegate_limits::{ClockOrigin, LimitKey, LimitPlan, Limiter};
+use tidegate_net::tls::TicketSecret;
 
 use self::samples::{
     FAR_FUTURE_MS, LOCAL, PEER, local_identity, peer_identity, sample_records, saved_state,

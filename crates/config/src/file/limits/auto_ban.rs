@@ -1,7 +1,5 @@
 //! The `auto_ban:` section.
 
-use tidegate_base::traffic;
-
 use crate::error::{Problem, quote};
 use crate::file::*;
 use crate::scalars::Statuses;
@@ -13,7 +11,7 @@ section! {
         window: Option<Scalar<Duration>> => required(TIMEOUT);
         duration: Option<Scalar<Duration>> => required(TIMEOUT);
         exempt: NetworkEntries => optional(NETWORKS);
-        ipv6_prefix: u8 = traffic::IPV6_PREFIX => optional(Int(32, 128));
+        ipv6_prefix: u8 = tidegate_limits::IPV6_PREFIX => optional(Int(32, 128));
     }
 }
 

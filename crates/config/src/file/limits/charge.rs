@@ -1,7 +1,7 @@
 //! The `charge:` section of a rate limit.
 
-use tidegate_base::traffic::request_limits::MAX_CHARGE;
 use tidegate_http::cost::{MAX_NAME_LEN, optional_name};
+use tidegate_limits::request_limits::MAX_CHARGE;
 
 use crate::error::{Problem, quote};
 use crate::file::*;

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use tidegate_base::traffic;
-
 use super::plans::{PLAN_SOURCE, PLANS, WrittenPlans};
 use crate::error::{Problem, quote};
 use crate::file::*;
@@ -32,10 +30,10 @@ section! {
         status: Option<u16> => optional(Int(400, 599)), omit_if "Option::is_none";
         delay_queue: Option<u32> => optional(COUNT);
         delay_max: Option<Scalar<Duration>> => optional(TIMEOUT);
-        ipv6_prefix: u8 = traffic::IPV6_PREFIX => optional(Int(1, 128));
+        ipv6_prefix: u8 = tidegate_limits::IPV6_PREFIX => optional(Int(1, 128));
         exempt: NetworkEntries => optional(NETWORKS);
         shadow: bool => optional(Bool);
-        max_keys: u32 = traffic::MAX_KEYS => optional(Int(1, 1 << 26));
+        max_keys: u32 = tidegate_limits::MAX_KEYS => optional(Int(1, 1 << 26));
         headers: bool => optional(Bool), omit_if "is_false";
         charge: Option<Charge> => guard(Section(Charge::KEYS), "requests are counted instead of their cost"),
             omit_if "Option::is_none";

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use tidegate_base::common::text::steers;
-use tidegate_base::traffic::limiter::parse_client;
+use tidegate_limits::limiter::parse_client;
 
 use crate::error::Problem;
 

@@ -23,12 +23,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidegate_base::common::file::{open, read_text};
-use tidegate_base::traffic::limiter::calendar::CALENDAR_MONTH;
-use tidegate_base::traffic::limiter::parse_client;
-use tidegate_base::traffic::request_limits::{
+use tidegate_limits::limiter::calendar::CALENDAR_MONTH;
+use tidegate_limits::limiter::parse_client;
+use tidegate_limits::request_limits::{
     COMBINATION_SEPARATOR, KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax,
 };
-use tidegate_base::traffic::{Algorithm, Quota, client_network};
+use tidegate_limits::{Algorithm, Quota, client_network};
 use tidegate_proxy::plan::http_plan::HttpPlan;
 
 use self::line::{Entries, LINE_HINT};

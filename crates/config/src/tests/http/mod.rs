@@ -169,7 +169,7 @@ fn design_example_loads_without_its_conflicting_keys() {
     let defaults = HttpOptions { sticky, ..HttpOptions::default() };
     assert_eq!(options, defaults, "the example shows the defaults");
     assert_eq!(http.routes[0].name, "api");
-    let tidegate_base::net::tls::TlsMode::Terminate(tls) = &rule.tls.as_ref().unwrap().mode else {
+    let tidegate_net::tls::TlsMode::Terminate(tls) = &rule.tls.as_ref().unwrap().mode else {
         panic!("expected TLS termination")
     };
     assert_eq!(tls.alpn, [&b"h2"[..], b"http/1.1", b"http/1.0"]);

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::NetworkSet;
-use tidegate_base::traffic::auto_ban::AutoBanPlan;
+use tidegate_limits::NetworkSet;
+use tidegate_limits::auto_ban::AutoBanPlan;
 
 use crate::file::{AutoBan, File, Items};
 use crate::scalars::ConfigScalar as _;

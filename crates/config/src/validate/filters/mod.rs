@@ -14,8 +14,8 @@ mod shadowing;
 
 use std::sync::Arc;
 
-use tidegate_base::traffic::NetworkSet;
 use tidegate_http::balancing::hash_by::HashBy;
+use tidegate_limits::NetworkSet;
 use tidegate_proxy::http::filter::sign_in::SignInUrl;
 use tidegate_proxy::plan::http_plan::{
     HeaderEdits, HttpOptions, HttpPlan, RouteAction, RouteMatch,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidegate_base::balance::Policy;
 use tidegate_base::common::{LimitId, PoolKey};
-use tidegate_base::traffic::{BandwidthPlan, Rates};
+use tidegate_limits::{BandwidthPlan, Rates};
 use tidegate_proxy::plan::http_plan::{Group, RouteAction};
 use tidegate_proxy::upstream::PoolPlan;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::net::tls::{OriginatePlan, Trust};
 use tidegate_cluster::transport::keyring::file::is_accessible_to_others;
+use tidegate_net::tls::{OriginatePlan, Trust};
 use tidegate_proxy::jwt_keys::{KeyFileFormat, KeyLocation, KeySourcePlan, RemotePlan};
 
 use crate::file::BackendTls;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidegate_base::common::PoolKey;
 use tidegate_base::common::redact::SecretNames;
-use tidegate_base::net::tls::OriginatePlan;
+use tidegate_net::tls::OriginatePlan;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::{HttpPlan, MirrorPlan};
 use tidegate_proxy::upstream::PoolPlan;

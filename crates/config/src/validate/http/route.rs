@@ -1,8 +1,8 @@
 //! Builds the plan of a route.
 
-use tidegate_base::traffic::request_limits::MAX_REQUEST_LIMITS;
-use tidegate_base::traffic::{AuthorizationPlan, Rates};
 use tidegate_http::uri::path::replace_prefix;
+use tidegate_limits::request_limits::MAX_REQUEST_LIMITS;
+use tidegate_limits::{AuthorizationPlan, Rates};
 use tidegate_proxy::HttpRule;
 use tidegate_proxy::plan::http_plan::{ParentLink, PathMatch, RouteAction, RouteMatch, RoutePlan};
 

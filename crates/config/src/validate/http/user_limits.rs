@@ -1,8 +1,8 @@
 //! Checks that the limit, sticky and hash keys of an HTTP rule fit its authentication and header edits.
 
-use tidegate_base::traffic::request_limits::PlanSource;
 use tidegate_http::balancing::hash_by::HashBy;
 use tidegate_http::message::field_name::is_alias;
+use tidegate_limits::request_limits::PlanSource;
 
 use crate::file::{Auth, Headers, Items, LimitKey, RateLimit, Sticky, StickyBy};
 use crate::validate::Diagnostics;

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use tidegate_base::traffic::Access;
+use tidegate_limits::Access;
 
 use crate::validate::Diagnostics;
 

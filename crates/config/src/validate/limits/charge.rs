@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::traffic::Algorithm;
-use tidegate_base::traffic::request_limits::charge::{ChargePlan, CostSource};
+use tidegate_limits::Algorithm;
+use tidegate_limits::request_limits::charge::{ChargePlan, CostSource};
 
 use crate::file::{self, Protocol};
 use crate::validate::Diagnostics;

@@ -10,9 +10,9 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::limiter::calendar::CALENDAR_MONTH;
-use tidegate_base::traffic::request_limits::RequestLimitPlan;
-use tidegate_base::traffic::{
+use tidegate_limits::limiter::calendar::CALENDAR_MONTH;
+use tidegate_limits::request_limits::RequestLimitPlan;
+use tidegate_limits::{
     Action, Algorithm, BandwidthPlan, CapQueuePlan, CapsPlan, Consistency, LimitKey, LimitPlan,
     LimitScope, OnIsolated, OnPartition, Quota, Rates, Sharing,
 };

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::traffic::Algorithm;
-use tidegate_base::traffic::limiter::calendar::max_length;
-use tidegate_base::traffic::request_limits::{
+use tidegate_limits::Algorithm;
+use tidegate_limits::limiter::calendar::max_length;
+use tidegate_limits::request_limits::{
     MAX_PLANS, OverrideQuota, OverrideSyntax, PlanSource, Plans,
 };
 

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidegate_base::common::{LimitId, RuleName};
-use tidegate_base::traffic::Algorithm;
-use tidegate_base::traffic::request_limits::{MAX_REQUEST_LIMITS, OverridePlan, RequestLimitPlan};
+use tidegate_limits::Algorithm;
+use tidegate_limits::request_limits::{MAX_REQUEST_LIMITS, OverridePlan, RequestLimitPlan};
 use tidegate_proxy::plan::http_plan::{QuotaSettings, SharedLimit};
 
 use super::plans::override_syntax;

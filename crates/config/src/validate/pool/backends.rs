@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use tidegate_base::common::{Endpoint, ServiceError};
-use tidegate_base::net::tls::{OriginatePlan, TlsRoute};
+use tidegate_net::tls::{OriginatePlan, TlsRoute};
 use tidegate_proxy::upstream::BackendPlan;
 
 use crate::error::quote;

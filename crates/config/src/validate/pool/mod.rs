@@ -14,9 +14,9 @@ use std::time::Duration;
 use tidegate_base::balance::Policy;
 use tidegate_base::health::failover::FailoverPlan;
 use tidegate_base::health::{BackupPolicy, BreakerPlan, CheckKind, OutlierPlan, most_out};
-use tidegate_base::net::tls::TlsRoute;
-use tidegate_base::net::{HeaderVersion, TcpOptions};
-use tidegate_base::traffic::BandwidthPlan;
+use tidegate_limits::BandwidthPlan;
+use tidegate_net::tls::TlsRoute;
+use tidegate_net::{HeaderVersion, TcpOptions};
 use tidegate_proxy::upstream::{BackendProtocol, OnDown, PoolPlan, QueuePlan};
 
 use super::context::RuleContext;

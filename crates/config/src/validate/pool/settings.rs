@@ -4,7 +4,7 @@ use std::iter;
 
 use tidegate_base::balance::Policy;
 use tidegate_base::health::CheckKind;
-use tidegate_base::net::tls::TlsMode;
+use tidegate_net::tls::TlsMode;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::RouteAction;
 use tidegate_proxy::upstream::{CheckTls, PoolPlan};

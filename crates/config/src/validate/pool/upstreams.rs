@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tidegate_base::balance::Policy;
 use tidegate_base::common::PoolKey;
-use tidegate_base::net::TcpOptions;
-use tidegate_base::traffic::Rates;
+use tidegate_limits::Rates;
+use tidegate_net::TcpOptions;
 use tidegate_proxy::upstream::PoolPlan;
 
 use super::{backends, settings};

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidegate_base::common::time;
-use tidegate_base::net::tls::{
+use tidegate_cluster::transport::keyring::file::is_accessible_to_others;
+use tidegate_net::tls::{
     Certificate, CertificateFiles, Expiring, ExpiringKind, FileRole, MaterialError,
     RevocationLists, Roots,
 };
-use tidegate_cluster::transport::keyring::file::is_accessible_to_others;
 
 use crate::error::Problem;
 use crate::plan::AdminPlan;

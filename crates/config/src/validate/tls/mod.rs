@@ -7,7 +7,7 @@ pub(super) mod originate;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tidegate_base::net::tls::{
+use tidegate_net::tls::{
     Certificate, ClientsPlan, ServedPlan, TerminatePlan, Terminator, TicketKeys, TlsMode, TlsPlan,
     TlsRoute, TlsVersion,
 };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::tls::{OriginatePlan, Originator, SetupError, Trust};
+use tidegate_net::tls::{OriginatePlan, Originator, SetupError, Trust};
 
 use crate::file;
 use crate::validate::Diagnostics;

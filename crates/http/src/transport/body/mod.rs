@@ -8,11 +8,11 @@ use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-use tidegate_base::net::relay::buffer::with_shared_buffer;
-pub use tidegate_base::net::relay::direction::TransferError;
-use tidegate_base::net::relay::direction::{Direction, YIELD_BUDGET};
-use tidegate_base::net::relay::pace::Pacers;
-use tidegate_base::net::relay::transport::RelayIo as _;
+use tidegate_net::relay::buffer::with_shared_buffer;
+pub use tidegate_net::relay::direction::TransferError;
+use tidegate_net::relay::direction::{Direction, YIELD_BUDGET};
+use tidegate_net::relay::pace::Pacers;
+use tidegate_net::relay::transport::RelayIo as _;
 use tokio::task::yield_now;
 
 use super::message_stream::MessageStream;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::common::time;
 use tidegate_base::common::time::timer::Timer;
-use tidegate_base::net::MaybeTlsStream;
-use tidegate_base::net::relay::transport::RelayIo as _;
+use tidegate_net::MaybeTlsStream;
+use tidegate_net::relay::transport::RelayIo as _;
 use tokio::sync::oneshot;
 
 use super::liveness::{Liveness, LivenessAction, PeerActivity};

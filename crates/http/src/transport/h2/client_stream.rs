@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use tidegate_base::common::memory::MemoryAccount;
 use tidegate_base::common::time;
-use tidegate_base::net::client_watch::CancellableStream;
-use tidegate_base::net::relay::transport::RelayIo;
+use tidegate_net::client_watch::CancellableStream;
+use tidegate_net::relay::transport::RelayIo;
 
 use super::stream_io::{Sending, StreamIo, to_io_error};
 use super::stream_slot::{ClientKey, StreamObserver, StreamSlot};

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidegate_base::common::memory::MemoryAccount;
-use tidegate_base::net::MaybeTlsStream;
+use tidegate_net::MaybeTlsStream;
 
 use super::server_stream::ServerStream;
 use super::socket_io::Transport;

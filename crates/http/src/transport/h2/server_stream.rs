@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
-use tidegate_base::net::client_watch::CancellableStream;
-use tidegate_base::net::relay::transport::RelayIo;
+use tidegate_net::client_watch::CancellableStream;
+use tidegate_net::relay::transport::RelayIo;
 
 use super::stream_io::{Sending, StreamIo, to_io_error};
 use crate::grpc::{GrpcStatus, MessageBoundary};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use socket2::SockRef;
-use tidegate_base::net::{Keepalive, MaybeTlsStream};
+use tidegate_net::{Keepalive, MaybeTlsStream};
 use tokio::sync::oneshot;
 
 use super::client_driver::ClientDriver;

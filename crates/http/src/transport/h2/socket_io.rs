@@ -5,9 +5,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tidegate_base::net::MaybeTlsStream;
-use tidegate_base::net::relay::buffer::with_shared_buffer;
-use tidegate_base::net::relay::transport::RelayIo;
+use tidegate_net::MaybeTlsStream;
+use tidegate_net::relay::buffer::with_shared_buffer;
+use tidegate_net::relay::transport::RelayIo;
 
 use crate::h2::connection::{Connection, Role};
 use crate::transport::body::yield_to_reactor;

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use tidegate_base::common::time;
 use tidegate_base::common::time::timer::Timer;
-use tidegate_base::net::relay::buffer::with_shared_buffer;
-use tidegate_base::net::relay::closing::poll_interval;
-use tidegate_base::net::relay::liveness::is_closed;
-use tidegate_base::net::relay::transport::RelayIo as _;
-use tidegate_base::net::tcp_info::{has_untransmitted_data, unacknowledged_bytes};
+use tidegate_net::relay::buffer::with_shared_buffer;
+use tidegate_net::relay::closing::poll_interval;
+use tidegate_net::relay::liveness::is_closed;
+use tidegate_net::relay::transport::RelayIo as _;
+use tidegate_net::tcp_info::{has_untransmitted_data, unacknowledged_bytes};
 
 use super::MessageStream;
 

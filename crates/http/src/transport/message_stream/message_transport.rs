@@ -4,10 +4,10 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tidegate_base::net::client_watch::{ClientWatch, ReceivedData};
-use tidegate_base::net::relay::corked::poll_write_more;
-use tidegate_base::net::relay::transport::{MaybeTlsStream, RelayIo};
-use tidegate_base::net::tcp_info::unacknowledged_bytes;
+use tidegate_net::client_watch::{ClientWatch, ReceivedData};
+use tidegate_net::relay::corked::poll_write_more;
+use tidegate_net::relay::transport::{MaybeTlsStream, RelayIo};
+use tidegate_net::tcp_info::unacknowledged_bytes;
 use tokio::io::AsyncWrite as _;
 use tokio::net::TcpStream;
 

@@ -16,10 +16,10 @@ use std::time::Instant;
 
 use message_transport::MessageTransport;
 use socket2::SockRef;
-use tidegate_base::net::client_watch::{ClientEvent, ClientWatch};
-use tidegate_base::net::relay::direction::is_reset;
-use tidegate_base::net::relay::transport::{MaybeTlsStream, RelayIo};
-use tidegate_base::net::tls::{MAX_RECORD_SIZE, Session};
+use tidegate_net::client_watch::{ClientEvent, ClientWatch};
+use tidegate_net::relay::direction::is_reset;
+use tidegate_net::relay::transport::{MaybeTlsStream, RelayIo};
+use tidegate_net::tls::{MAX_RECORD_SIZE, Session};
 use tokio::net::TcpStream;
 
 mod delivery;
@@ -123,7 +123,7 @@ impl MessageStream {
     /// truncated data for a complete message. Does nothing for a multiplexed stream.
     pub fn reset_on_close(&self) {
         if let Some(socket) = self.stream.socket() {
-            tidegate_base::net::relay::reset_on_close(socket);
+            tidegate_net::relay::reset_on_close(socket);
         }
     }
 

@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tidegate_base::common::memory::MemoryAccount;
-use tidegate_base::net::client_watch::CancellableStream;
-use tidegate_base::net::relay::transport::RelayIo;
+use tidegate_net::client_watch::CancellableStream;
+use tidegate_net::relay::transport::RelayIo;
 
 use crate::grpc::GrpcStatus;
 use crate::h2::encode::HeadBuilder;

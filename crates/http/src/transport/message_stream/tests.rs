@@ -1,8 +1,8 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
-use tidegate_base::net::relay::test_streams::{TestTransport, random_bytes, stream_pair};
-use tidegate_base::net::relay::{RelayEnd, RelayOptions, relay_or_reset};
+use tidegate_net::relay::test_streams::{TestTransport, random_bytes, stream_pair};
+use tidegate_net::relay::{RelayEnd, RelayOptions, relay_or_reset};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 

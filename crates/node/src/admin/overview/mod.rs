@@ -20,8 +20,8 @@ use tidegate_admin::overview::{
 };
 use tidegate_base::common::time;
 use tidegate_base::health::Verdict;
-use tidegate_base::traffic::ConnectionCaps;
 use tidegate_cluster::calls::MAX_RESPONSE_SIZE;
+use tidegate_limits::ConnectionCaps;
 use tidegate_proxy::upstream::{BackendState, Pool, PoolMemo, PoolStatus};
 use tidegate_proxy::{Level, Reason, RequestCounts, Rule};
 use tokio::sync::watch;

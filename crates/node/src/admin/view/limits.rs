@@ -1,8 +1,8 @@
 //! Connection and request rate limits.
 
 use tidegate_admin::api_types;
-use tidegate_base::traffic::limiter::calendar::max_length;
-use tidegate_base::traffic::{Algorithm, LimitKey, LimitScope, Limiter};
+use tidegate_limits::limiter::calendar::max_length;
+use tidegate_limits::{Algorithm, LimitKey, LimitScope, Limiter};
 use tidegate_proxy::Rule;
 use tidegate_proxy::plan::WrittenRates;
 

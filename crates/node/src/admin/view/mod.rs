@@ -28,7 +28,7 @@ use tidegate_admin::overview::aggregate::LocalViews;
 use tidegate_admin::overview::{Overview, SeriesByName};
 use tidegate_admin::{View, api_types};
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::net::tls::Certificate;
+use tidegate_net::tls::Certificate;
 use tokio::sync::watch;
 
 use super::serve::Serve;

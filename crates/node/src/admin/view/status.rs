@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use tidegate_admin::api::certificates::acme_status;
 use tidegate_admin::api_types;
 use tidegate_base::common::time;
-use tidegate_base::net::tls::Expiring;
 use tidegate_cluster::overrides::OverrideValue;
 use tidegate_cluster::{Cluster, MemberState};
+use tidegate_net::tls::Expiring;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::upstream::{BackendState, PoolMemo, PoolStatus};
 

@@ -5,12 +5,12 @@ use std::slice;
 use std::sync::Arc;
 
 use tidegate_base::common::PoolKey;
-use tidegate_base::net::prefetch;
-use tidegate_base::net::tls::TlsMode;
-use tidegate_base::traffic::request_limits::{
+use tidegate_limits::request_limits::{
     OverridePlan, PreviousLimits, RequestLimit, RequestLimitPlan, load_limits,
 };
-use tidegate_base::traffic::{ClientPacers, ConnectionCaps, Rates};
+use tidegate_limits::{ClientPacers, ConnectionCaps, Rates};
+use tidegate_net::prefetch;
+use tidegate_net::tls::TlsMode;
 use tidegate_proxy::http::{RouteMirror, RuleCache};
 use tidegate_proxy::otlp::SecretValues;
 use tidegate_proxy::plan::http_plan::{HttpPlan, RoutePlan};

@@ -11,16 +11,16 @@ use tidegate_base::common::events::EventSink;
 use tidegate_base::common::redact::SecretNames;
 use tidegate_base::common::{RuleName, time};
 use tidegate_base::health::{CircuitTable, LocalVerdicts, VoteSource};
-use tidegate_base::net::tls::{ManagedCertificates, SetupError, TicketKeys, TlsMode, TlsPlan};
-use tidegate_base::net::{Resolver, prefetch};
-use tidegate_base::traffic::{
-    Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
-    ConnectionCaps, IPV6_PREFIX, Limiter, LimiterRegistry, PermitStore, SharedPacers,
-};
 use tidegate_config::Plan;
 use tidegate_http::balancing::sticky_cookie::CookieKeys;
 use tidegate_http::cache::Caches;
 use tidegate_http::log_options::LogOptions;
+use tidegate_limits::{
+    Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
+    ConnectionCaps, IPV6_PREFIX, Limiter, LimiterRegistry, PermitStore, SharedPacers,
+};
+use tidegate_net::tls::{ManagedCertificates, SetupError, TicketKeys, TlsMode, TlsPlan};
+use tidegate_net::{Resolver, prefetch};
 use tidegate_proxy::jwt_keys::KeyRegistry;
 use tidegate_proxy::plan::http_plan::HttpPlan;
 use tidegate_proxy::upstream::{
@@ -399,7 +399,7 @@ pub(crate) fn limiters(snapshot: &Snapshot) -> Vec<Arc<Limiter>> {
 mod tests {
     use std::path::Path;
 
-    use tidegate_base::traffic::{AuthorizationPlan, Permission};
+    use tidegate_limits::{AuthorizationPlan, Permission};
 
     use super::offline::rule_deps;
     use super::*;
@@ -470,7 +470,7 @@ mod tests {
 
     #[tokio::test]
     async fn certificate_renewal_reuses_terminator() {
-        use tidegate_base::net::tls::testing::{presented_certificate, write_self_signed};
+        use tidegate_net::tls::testing::{presented_certificate, write_self_signed};
 
         let (deps, dir) = (rule_deps(), tempfile::tempdir().unwrap());
         let issue_certificate = |min_version: &str| {

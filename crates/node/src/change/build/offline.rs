@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tidegate_base::common::events::EventSink;
 use tidegate_base::health::NoVotes;
-use tidegate_base::net::Resolver;
 use tidegate_config::Plan;
+use tidegate_net::Resolver;
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{Checker, SharedCarryover};
 

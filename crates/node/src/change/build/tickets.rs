@@ -3,8 +3,8 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use tidegate_base::common::{Endpoint, Host, RuleName};
-use tidegate_base::net::tls::{TerminatePlan, TlsMode, TlsPlan};
-use tidegate_base::traffic::{AuthorizationPlan, AuthorizationRule, Permission};
+use tidegate_limits::{AuthorizationPlan, AuthorizationRule, Permission};
+use tidegate_net::tls::{TerminatePlan, TlsMode, TlsPlan};
 
 /// Hashes every setting that affects whether a session may be resumed. A ticket is valid only in
 /// the context that issued it.

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 
 use tidegate_base::common::PoolKey;
-use tidegate_base::net::tls::TlsRoute;
+use tidegate_net::tls::TlsRoute;
 use tidegate_proxy::{Rule, Snapshot};
 
 use super::availability::{Availability, PoolSummaries};

@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::{LimitId, stable_hash};
-use tidegate_base::traffic::cluster_api::LimitIdentity;
-use tidegate_base::traffic::limiter::calendar::max_length;
-use tidegate_base::traffic::request_limits::{
-    KeyOverride, OverridePlan, RequestLimitPlan, key_name, list_identities,
-};
-use tidegate_base::traffic::{Algorithm, LimitKey, LimitPlan, LimitScope};
 use tidegate_cluster::ClusterPlan;
 use tidegate_config::RuleSet;
+use tidegate_limits::cluster_api::LimitIdentity;
+use tidegate_limits::limiter::calendar::max_length;
+use tidegate_limits::request_limits::{
+    KeyOverride, OverridePlan, RequestLimitPlan, key_name, list_identities,
+};
+use tidegate_limits::{Algorithm, LimitKey, LimitPlan, LimitScope};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::auth_plan::AuthMethod;
 use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan};

@@ -11,15 +11,15 @@ use tidegate_base::common::{
     Actor, BootId, NodeId, drain_signal, publish_and_view, stable_hash, time,
 };
 use tidegate_base::health::NoVotes;
-use tidegate_base::net::Resolver;
-use tidegate_base::net::socket_registry::SocketRegistry;
-use tidegate_base::net::tls::TicketKeys;
-use tidegate_base::traffic::Bans;
 use tidegate_cluster::machine::MachineDeps;
 use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::{Cluster, ClusterDeps, PeerRequest, PeerRequestSender};
 use tidegate_config::{AdminPlan, Plan};
 use tidegate_http::balancing::sticky_cookie::CookieKeys;
+use tidegate_limits::Bans;
+use tidegate_net::Resolver;
+use tidegate_net::socket_registry::SocketRegistry;
+use tidegate_net::tls::TicketKeys;
 use tidegate_proxy::upstream::Checker;
 use tidegate_proxy::{Snapshot, Workers};
 use tokio::sync::mpsc::Receiver;

@@ -10,8 +10,8 @@ use futures_util::future::BoxFuture;
 use tidegate_admin::ServerPlan;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{Draining, spawn_supervised, time};
-use tidegate_base::traffic::LevelSink as _;
 use tidegate_config::{AdminPlan, Plan};
+use tidegate_limits::LevelSink as _;
 use tidegate_proxy::upstream::Carryover;
 
 use self::assemble::{ControlListeners, assemble};

@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidegate_admin::access_file;
 use tidegate_base::common::text::{first_fault, steers};
-use tidegate_base::net::monotonic_clock;
+use tidegate_net::monotonic_clock;
 use tokio::time::{sleep, timeout};
 
 pub use self::address::{NotifyAddress, NotifyAddressError};

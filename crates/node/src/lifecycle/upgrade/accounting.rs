@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::traffic::Recount;
+use tidegate_limits::Recount;
 
 use super::limits::connection_counts::ConnectionCounts;
 use super::link::Link;

@@ -9,7 +9,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use tidegate_base::net::system::fd_passing::{receive_descriptors, send_descriptors};
+use tidegate_net::system::fd_passing::{receive_descriptors, send_descriptors};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 

@@ -18,8 +18,8 @@ use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::first_fault;
 use tidegate_base::common::version::version as local_version;
 use tidegate_base::common::{Draining, time};
-use tidegate_base::net::socket_registry::Transport;
 use tidegate_cluster::{Cluster, SuspendedState};
+use tidegate_net::socket_registry::Transport;
 use tokio::time::timeout;
 
 use super::command_gate::ClosedGate;

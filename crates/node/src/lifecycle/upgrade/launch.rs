@@ -17,7 +17,7 @@ use std::process::{Child, Command, ExitCode};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tidegate_base::net::executed_path;
+use tidegate_net::executed_path;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{sleep, timeout};
 

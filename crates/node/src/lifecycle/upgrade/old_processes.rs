@@ -13,7 +13,7 @@ use tidegate_admin::api::connections::ConnectionOperation;
 use tidegate_admin::api::tail::{TailBatch, TailRequest};
 use tidegate_admin::api_types::DrainingProcess;
 use tidegate_base::common::time;
-use tidegate_base::traffic::Recount;
+use tidegate_limits::Recount;
 use tidegate_proxy::upstream::InheritedLoad;
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use tidegate_admin::api::connections::ConnectionOperation;
 use tidegate_admin::api::tail::TailRequest;
 use tidegate_base::common::{KeyHash, LimitId, NodeId};
-use tidegate_base::net::socket_registry::SocketDescription;
 use tidegate_cluster::permits::RelativeRank;
 use tidegate_config::ExportedSource;
+use tidegate_net::socket_registry::SocketDescription;
 use tidegate_proxy::upstream::{Lookups, SavedHealth};
 use tidegate_proxy::{FlowState, QuicRoute};
 
@@ -83,7 +83,7 @@ pub(super) enum Request {
         cost: Option<u32>,
     },
     /// From an old process: add the cost of a metered request. The reply is empty.
-    Charge(tidegate_base::traffic::cluster_api::DelegatedCharge),
+    Charge(tidegate_limits::cluster_api::DelegatedCharge),
     /// From an old process: acquire a permit of a cluster-wide connection limit. Returns whether
     /// it was granted.
     Permit {

@@ -2,11 +2,11 @@
 //! use the formats of `state_dir`, which every later version reads.
 
 use tidegate_base::common::{NodeId, time};
-use tidegate_base::net::tls::{TicketKeys, TicketSecret, TicketSet};
-use tidegate_base::traffic::LimiterRegistry;
 use tidegate_cluster::limits::usage_file::{self, UsageFile};
 use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::state::{SavedState, State};
+use tidegate_limits::LimiterRegistry;
+use tidegate_net::tls::{TicketKeys, TicketSecret, TicketSet};
 
 use super::protocol::Tickets;
 

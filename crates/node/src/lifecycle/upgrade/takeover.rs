@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_base::common::version::version;
-use tidegate_base::net::datagram::socket_limit;
-use tidegate_base::net::descriptors::grow_descriptor_table;
-use tidegate_base::net::socket_registry::{SocketGroup, SocketRegistry};
-use tidegate_base::net::tls::TicketKeys;
 use tidegate_cluster::InheritedIdentity;
 use tidegate_cluster::overrides::Overrides;
+use tidegate_net::datagram::socket_limit;
+use tidegate_net::descriptors::grow_descriptor_table;
+use tidegate_net::socket_registry::{SocketGroup, SocketRegistry};
+use tidegate_net::tls::TicketKeys;
 use tidegate_proxy::upstream::{Carryover, SharedCarryover};
 
 use super::launch::startup_path;

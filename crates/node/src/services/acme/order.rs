@@ -10,8 +10,8 @@ use tidegate_acme::{
 };
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
-use tidegate_base::net::tls::CertInfo;
 use tidegate_cluster::MemberView;
+use tidegate_net::tls::CertInfo;
 
 use super::job::Job;
 

@@ -17,10 +17,10 @@ use tidegate_acme::{
 };
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{NodeName, time};
-use tidegate_base::net::Resolver;
-use tidegate_base::net::tls::{ChallengeResponses, ManagedCertificates};
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_config::Plan;
+use tidegate_net::Resolver;
+use tidegate_net::tls::{ChallengeResponses, ManagedCertificates};
 use tokio::sync::Notify;
 
 use super::waiting::WaitingHandshakes;

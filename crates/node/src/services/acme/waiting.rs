@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tidegate_acme::{AskGate, DemandOutcome, is_orderable};
 use tidegate_base::common::time;
-use tidegate_base::net::tls::OnDemandSource;
+use tidegate_net::tls::OnDemandSource;
 use tokio::sync::{Notify, watch};
 
 /// Maximum time for which a handshake waits.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidegate_base::common::{Endpoint, time};
-use tidegate_base::net::Resolver;
 use tidegate_cluster::{Cluster, MemberState, resolve_seeds};
+use tidegate_net::Resolver;
 use tokio::time::sleep;
 
 use super::roll::{Entry, Roll};

@@ -9,12 +9,12 @@ use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
 use http::{Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use tidegate_base::net::Resolver;
-use tidegate_base::net::tls::{Certificate, OriginatePlan, Originator, Roots, Trust};
 use tidegate_config::Url;
 use tidegate_config::plan::DiscoveryApi;
 use tidegate_config::referenced_files::discovery_token::read_token;
 use tidegate_http::client::{self, Connector};
+use tidegate_net::Resolver;
+use tidegate_net::tls::{Certificate, OriginatePlan, Originator, Roots, Trust};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::common::{Service, time};
-use tidegate_base::net::Resolver;
 use tidegate_config::plan::DiscoveryApi;
+use tidegate_net::Resolver;
 use tidegate_proxy::upstream::ServiceState;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;

@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use tidegate_base::common::Service;
-use tidegate_base::net::resolver::interface_addresses;
 use tidegate_config::{NodeSettings, Plan};
+use tidegate_net::resolver::interface_addresses;
 
 use super::listing::Listing;
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tidegate_base::common::{Host, time};
-use tidegate_base::net::Resolver;
-use tidegate_base::net::resolver::CacheUse;
+use tidegate_net::Resolver;
+use tidegate_net::resolver::CacheUse;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::common::tasks::spawn_supervised;
 use tidegate_base::common::{Service, time};
-use tidegate_base::net::Resolver;
 use tidegate_config::Plan;
 use tidegate_config::plan::DiscoveryPlan;
+use tidegate_net::Resolver;
 use tidegate_proxy::upstream::{Discovery, ServiceState};
 use tokio::sync::watch;
 

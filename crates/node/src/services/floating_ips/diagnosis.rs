@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tidegate_base::common::NodeName;
-use tidegate_base::net::neighbor::{self, Announcer};
-use tidegate_base::net::netlink::{InterfaceAddress, Link, Netlink};
-use tidegate_base::net::system::capabilities::missing_network_capabilities;
 use tidegate_cluster::floating_ips::FloatingIpPlan;
+use tidegate_net::neighbor::{self, Announcer};
+use tidegate_net::netlink::{InterfaceAddress, Link, Netlink};
+use tidegate_net::system::capabilities::missing_network_capabilities;
 
 use super::schedule::LEASE_SECONDS;
 

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_base::net::raise_thread_priority;
 use tidegate_cluster::floating_ips::{FloatingIpPlan, FloatingIps, HEARTBEAT_INTERVAL};
+use tidegate_net::raise_thread_priority;
 use tokio::time::sleep_until;
 
 use super::context::{Context, Mode};

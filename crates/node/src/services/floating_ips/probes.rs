@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use tidegate_base::common::time;
-use tidegate_base::net::neighbor::Announcer;
-use tidegate_base::net::neighbor::echo::EchoSocket;
-use tidegate_base::net::neighbor::packet::{ALL_NODES, Arp, arp_request};
-use tidegate_base::net::netlink::{InterfaceAddress, Link};
 use tidegate_cluster::floating_ips::{FloatingIps, Hosts, Observation};
+use tidegate_net::neighbor::Announcer;
+use tidegate_net::neighbor::echo::EchoSocket;
+use tidegate_net::neighbor::packet::{ALL_NODES, Arp, arp_request};
+use tidegate_net::netlink::{InterfaceAddress, Link};
 
 use super::probe_targets::{MAX_TARGETS, ProbeTargets};
 

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{NodeName, time};
-use tidegate_base::net::netlink::reset::has_undelivered_data;
 use tidegate_cluster::floating_ips::{
     Fitness, FloatingIpPlan, FloatingIps, HEARTBEAT_INTERVAL, SavedElection,
 };
 use tidegate_config::Plan;
+use tidegate_net::netlink::reset::has_undelivered_data;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
-use tidegate_base::net::neighbor::packet::{inquiry, objection};
-use tidegate_base::net::netlink::Link;
-use tidegate_base::net::netlink::reset::ConnectionReset;
 use tidegate_cluster::floating_ips::{Cause, ElectionView, Fitness, FloatingIpPlan, Holding};
+use tidegate_net::neighbor::packet::{inquiry, objection};
+use tidegate_net::netlink::Link;
+use tidegate_net::netlink::reset::ConnectionReset;
 
 use super::backends::UnreachablePools;
 use super::context::{Context, Status};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tidegate_base::common::text::printable;
-use tidegate_base::net::Resolver;
 use tidegate_config::Url;
+use tidegate_net::Resolver;
 use tidegate_proxy::jwt_keys::RemoteKeys;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -8,10 +8,10 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use tidegate_base::auth::jwks::MAX_BYTES;
 use tidegate_base::common::{Host, text};
-use tidegate_base::net::Resolver;
-use tidegate_base::net::tls::{OriginatePlan, Originator};
 use tidegate_config::Url;
 use tidegate_http::client::{self, AGENT, Connector, Stream};
+use tidegate_net::Resolver;
+use tidegate_net::tls::{OriginatePlan, Originator};
 use tidegate_proxy::jwt_keys::RemotePlan;
 use tokio::time::timeout;
 

@@ -8,8 +8,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::jwks::KeySet;
 use tidegate_base::common::hex;
-use tidegate_base::net::tls::Trust;
 use tidegate_config::Url;
+use tidegate_net::tls::Trust;
 use tidegate_proxy::jwt_keys::{KeyLocation, RemotePlan};
 
 /// A key set in `state_dir` or in an upgrade. The names are a stored format.
@@ -158,7 +158,7 @@ fn publisher_id(kind: &str, url: &str, plan: &RemotePlan) -> String {
 #[cfg(test)]
 mod tests {
     use tidegate_base::common::time;
-    use tidegate_base::net::tls::OriginatePlan;
+    use tidegate_net::tls::OriginatePlan;
 
     use super::*;
 

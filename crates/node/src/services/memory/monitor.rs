@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::{NodeName, time};
-use tidegate_base::net::raise_thread_priority;
 use tidegate_config::MaxMemory;
+use tidegate_net::raise_thread_priority;
 use tidegate_proxy::MemoryPressure::{self, *};
 use tidegate_proxy::{IdleMemory, MemoryControl};
 

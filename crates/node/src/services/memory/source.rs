@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use tidegate_base::net::release_free_memory;
+use tidegate_net::release_free_memory;
 
 /// How often the limits are read again, because a container can be resized while it runs.
 const LIMIT_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -92,7 +92,7 @@ impl SystemMemory {
         for file in &self.limit_files {
             let text = match fs::read_to_string(file) {
                 Ok(text) => text,
-                Err(error) if tidegate_base::net::is_resource_exhaustion(&error) => {
+                Err(error) if tidegate_net::is_resource_exhaustion(&error) => {
                     return Err(error);
                 }
                 Err(_) => continue,

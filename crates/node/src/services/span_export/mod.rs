@@ -8,10 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::net::Resolver;
 use tidegate_config::Plan;
 use tidegate_config::effective::secret_values;
 use tidegate_http::log_options::LogOptions;
+use tidegate_net::Resolver;
 use tidegate_proxy::otlp::{ExportStats, Exporter, SecretValues, Tracer};
 use tokio::time::timeout;
 

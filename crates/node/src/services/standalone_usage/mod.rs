@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::{LimiterRegistry, UsageSource as _};
 use tidegate_cluster::limits::usage_file::{self, UsageFile};
 use tidegate_cluster::limits::usage_store::{self, FILE_NAME, SAVE_INTERVAL};
 use tidegate_config::Plan;
+use tidegate_limits::{LimiterRegistry, UsageSource as _};
 
 use crate::storage::state_file::{self, SaveOutcome, SavePolicy, StateFile, StateSource};
 

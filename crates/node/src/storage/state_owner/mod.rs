@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidegate_base::common::time;
-use tidegate_base::net::Resolver;
 use tidegate_cluster::replication::Revision;
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_cluster::state::StateDir;
 use tidegate_cluster::{ClusterPlan, Quarantine, resolve_seeds};
 use tidegate_config::Plan;
+use tidegate_net::Resolver;
 
 use self::evidence::{Doubt, Evidence};
 pub(crate) use self::monitor::maintain;

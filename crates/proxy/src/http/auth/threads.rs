@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use tidegate_base::net::lower_thread_priority;
+use tidegate_net::lower_thread_priority;
 
 /// Each queued job takes a few hundred bytes. A job whose waiters have timed out is skipped.
 const MAX_QUEUED: usize = 512;

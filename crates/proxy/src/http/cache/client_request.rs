@@ -2,13 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
-use tidegate_base::net::HeaderVersion;
 use tidegate_http::cache::{CacheKey, KeyPrefix, resource_url};
 use tidegate_http::cache_rules::directives::Directives;
 use tidegate_http::cache_rules::request::{Audience, RequestHeaders, Requester, write_url_headers};
 use tidegate_http::cache_rules::status::ForwardReason;
 use tidegate_http::headers::cookie::cookies;
 use tidegate_http::message::Framing;
+use tidegate_net::HeaderVersion;
 
 use super::fill_request::{ClientConnection, FillRequest};
 use crate::http::backend_head::BackendHead;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tidegate_base::net::TcpOptions;
 use tidegate_http::cache::peer::invalidations::Batch;
 use tidegate_http::cache::peer::message::{ChangedUrl, Message};
 use tidegate_http::cache::peer::{PeerStream, Peers};
 use tidegate_http::cache::{Caches, Purge};
+use tidegate_net::TcpOptions;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{MissedTickBehavior, interval, timeout};

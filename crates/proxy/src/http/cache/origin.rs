@@ -8,13 +8,13 @@ use std::time::Instant;
 use tidegate_base::common::memory::MemoryAccount;
 use tidegate_base::common::time;
 use tidegate_base::common::time::timer::Timer;
-use tidegate_base::net::HeaderVersion;
 use tidegate_http::cache_rules::request::is_condition_or_range;
 use tidegate_http::cache_rules::status::CacheResult;
 use tidegate_http::message::body::Frame;
 use tidegate_http::message::{Field, ResponseHead};
 use tidegate_http::transport::body::{BodyTransfer, yield_to_reactor};
 use tidegate_http::transport::h2::ClientKey;
+use tidegate_net::HeaderVersion;
 
 use super::fill_request::FillRequest;
 use super::signed::may_be_signed;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
 use tidegate_base::auth::PeerKeys;
-use tidegate_base::net::{self, TcpOptions};
 use tidegate_http::cache::peer::PeerStream;
 use tidegate_http::cache::peer::message::Message;
+use tidegate_net::{self as net, TcpOptions};
 use tokio_rustls::TlsConnector;
 
 /// Sends `message` on the `idle` or a new connection, and returns that with the first reply.

@@ -9,11 +9,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tidegate_base::common::{ClientAddr, time};
-use tidegate_base::net::{self, PauseCause};
 use tidegate_http::cache::peer::PeerTimeouts;
 use tidegate_http::cache::peer::message::{Message, PeerRequest, StaleUses};
 use tidegate_http::cache::{CacheKey, Caches, KeyPrefix};
 use tidegate_http::transport::h2::ClientKey;
+use tidegate_net::{self as net, PauseCause};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};

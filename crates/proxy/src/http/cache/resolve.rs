@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::Permit;
 use tidegate_http::cache::{
     Coalescing, Entry, Fill, FillOutcome, FillWaiter, Joined, SharedBody, Stored,
 };
@@ -13,6 +12,7 @@ use tidegate_http::cache_rules::directives::Directives;
 use tidegate_http::cache_rules::freshness::Usability;
 use tidegate_http::cache_rules::request::{Audience, Requester};
 use tidegate_http::cache_rules::status::{CacheResult, ForwardReason};
+use tidegate_limits::Permit;
 use tokio::time::timeout;
 
 use super::fill;

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tidegate_base::net::ByteCounter as _;
 use tidegate_http::cache::{Entry, FillWaiter, ReadError};
 use tidegate_http::message::Framing;
 use tidegate_http::message::body::{BodyFilter, Frame};
 use tidegate_http::transport::body::{BodyTransfer, yield_to_reactor};
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_net::ByteCounter as _;
 
 use super::fill_request::FillRequest;
 use super::refetch::Refetch;

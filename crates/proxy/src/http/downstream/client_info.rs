@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use base64ct::{Base64, Encoding as _};
 use tidegate_base::common::Identity;
-use tidegate_base::net::HeaderVersion;
-use tidegate_base::traffic::Permit;
 use tidegate_http::forward::client::Connection;
+use tidegate_limits::Permit;
+use tidegate_net::HeaderVersion;
 
 use crate::upstream::PrivateConnections;
 

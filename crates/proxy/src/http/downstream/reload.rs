@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::ListenAddr;
-use tidegate_base::net::tls::{HandshakeFault, Session, Terminator};
+use tidegate_net::tls::{HandshakeFault, Session, Terminator};
 
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::rule::HttpRule;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use tidegate_base::auth::jwt::TokenError;
 use tidegate_base::common::time;
-use tidegate_base::traffic::request_limits::{RequestKeys, RequestLimits};
-use tidegate_base::traffic::{Action, LimitSubject};
 use tidegate_http::message::sink::FieldSink as _;
+use tidegate_limits::request_limits::{RequestKeys, RequestLimits};
+use tidegate_limits::{Action, LimitSubject};
 
 use crate::explain::limits::add_rate_limit;
 use crate::explain::report::{DryRun, Explanation, LimitUse};

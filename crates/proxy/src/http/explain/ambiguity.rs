@@ -1,9 +1,9 @@
 //! Names the other routes that a backend could read a request as, and the readings that select them.
 
-use tidegate_base::traffic::request_limits::MAX_REQUEST_LIMITS;
 use tidegate_http::message::RequestHead;
 use tidegate_http::route::Reading;
 use tidegate_http::uri::path;
+use tidegate_limits::request_limits::MAX_REQUEST_LIMITS;
 
 use crate::explain::report::Explanation;
 use crate::http::error::RequestReason;

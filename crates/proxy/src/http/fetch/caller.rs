@@ -8,13 +8,13 @@ use std::time::Instant;
 use tidegate_base::common::memory::MemoryAccount;
 use tidegate_base::common::time::timer::Timer;
 use tidegate_base::common::{BackendSocket, Endpoint, Identity};
-use tidegate_base::net::HeaderVersion;
-use tidegate_base::traffic::{Authorization, Destination, Pacer, Permission};
 use tidegate_http::headers::upgrade::UpgradeOffer;
 use tidegate_http::message::head::HeadLimits;
 use tidegate_http::message::{Framing, ResponseHead};
 use tidegate_http::transport::h2::ClientKey;
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_limits::{Authorization, Destination, Pacer, Permission};
+use tidegate_net::HeaderVersion;
 
 use super::upload::Upload;
 use crate::http::error::{ProxyError, RequestReason};

@@ -4,10 +4,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tidegate_base::traffic::Pacer;
 use tidegate_http::h1::chunked::ChunkedError;
 use tidegate_http::message::body::Frame;
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_limits::Pacer;
 use tokio::time::{Sleep, sleep};
 
 use crate::http::error::{ProxyError, RequestReason};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use tidegate_base::traffic::Access;
 use tidegate_http::message::Framing;
+use tidegate_limits::Access;
 
 use super::context::HeadersContext;
 use crate::http::error::{ProxyError, RequestReason};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidegate_base::traffic::auto_ban::AutoBanPlan;
+use tidegate_limits::auto_ban::AutoBanPlan;
 
 use super::response::{Response, ResponseSource};
 use crate::http::error::RequestReason;

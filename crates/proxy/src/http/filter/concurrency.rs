@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidegate_base::common::out_of_line::out_of_line;
 use tidegate_base::common::{PoolKey, time};
-use tidegate_base::traffic::{CapDenial, CapReached, ConnectionCaps, Permit};
+use tidegate_limits::{CapDenial, CapReached, ConnectionCaps, Permit};
 use tokio::time::{sleep, sleep_until};
 
 use super::context::RequestContext;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use tidegate_base::common::time::timer::Timer;
-use tidegate_base::traffic::Permit;
 use tidegate_http::forward::client::Origin;
 use tidegate_http::h1::chunked::ChunkedError;
 use tidegate_http::message::error::HeadError;
 use tidegate_http::message::{Framing, RequestHead};
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_limits::Permit;
 
 use crate::http::downstream::client_info::ClientInfo;
 use crate::http::downstream::disposition::Disposition;

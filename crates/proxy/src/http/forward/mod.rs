@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use tidegate_base::common::memory::MemoryAccount;
 use tidegate_base::common::time;
-use tidegate_base::net::{ByteCounter as _, HeaderVersion};
 use tidegate_http::forward::ClientFraming;
 use tidegate_http::message::head::HeadLimits;
 use tidegate_http::message::{ResponseHead, Version};
 use tidegate_http::transport::h2::ClientKey;
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_net::{ByteCounter as _, HeaderVersion};
 
 use super::downstream::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
-use tidegate_base::net::{self, ByteCounter as _, RelayEnd, RelayOptions, Side};
+use tidegate_net::{self as net, ByteCounter as _, RelayEnd, RelayOptions, Side};
 
 use crate::http::downstream::disposition::Disposition;
 use crate::http::error::ProxyError;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::request_limits::charge::{ChargePlan, ChargeResult, CostSource};
-use tidegate_base::traffic::request_limits::{MAX_CHARGE, Reservation};
 use tidegate_http::cost::{BodyScanner, Cost, announces_trailer, optional_name};
 use tidegate_http::grpc::GrpcStatus;
 use tidegate_http::message::body::Frame;
 use tidegate_http::message::{Field, ResponseHead};
+use tidegate_limits::request_limits::charge::{ChargePlan, ChargeResult, CostSource};
+use tidegate_limits::request_limits::{MAX_CHARGE, Reservation};
 
 use super::BodyKind;
 

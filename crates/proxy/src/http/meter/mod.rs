@@ -19,9 +19,9 @@ use std::time::Instant;
 use charge::Charge;
 use parking_lot::Mutex;
 use tidegate_base::common::time;
-use tidegate_base::traffic::request_limits::Reservation;
 use tidegate_http::message::ResponseHead;
 use tidegate_http::message::body::Frame;
+use tidegate_limits::request_limits::Reservation;
 
 /// A handle to the charges of one request. A cache fill may keep it after the request has ended.
 #[derive(Clone, Default)]

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::memory::{MemoryAccount, MemoryCharge};
 use tidegate_base::common::time;
 use tidegate_base::common::time::timer::Timer;
-use tidegate_base::net::HeaderVersion;
 use tidegate_http::grpc::GrpcStatus;
 use tidegate_http::headers::connection_auth::is_login;
 use tidegate_http::message::Framing;
@@ -16,6 +15,7 @@ use tidegate_http::message::sink::{FieldSink as _, HeadSink as _};
 use tidegate_http::retry::is_idempotent;
 use tidegate_http::transport::body::BodyTransfer;
 use tidegate_http::transport::h2::ClientKey;
+use tidegate_net::HeaderVersion;
 use tokio::time::{sleep, timeout};
 
 use super::copy::RequestCopy;

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::redact::{Mask, SecretNames};
 use tidegate_base::common::{ClientAddr, time};
-use tidegate_base::net::ByteCounter;
 use tidegate_http::cache_rules::status::CacheResult;
 use tidegate_http::compression::ContentEncoding;
 use tidegate_http::grpc::GrpcStatus;
+use tidegate_net::ByteCounter;
 
 use super::error::RequestReason;
 use super::meter::Meter;

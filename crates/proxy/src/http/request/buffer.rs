@@ -5,9 +5,9 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 
 use tidegate_base::common::time;
-use tidegate_base::net::ByteCounter as _;
 use tidegate_http::message::Framing;
 use tidegate_http::transport::body::yield_to_reactor;
+use tidegate_net::ByteCounter as _;
 
 use super::Request;
 use crate::http::error::{ProxyError, RequestReason};

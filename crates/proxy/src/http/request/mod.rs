@@ -14,12 +14,11 @@ use std::num::NonZeroU64;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Instant;
-use tidegate_base::traffic::NetworkSet;
+use tidegate_limits::NetworkSet;
 
 pub(super) use reader::{ReadOutcome, RequestReader};
 use tidegate_base::auth::Credentials;
 use tidegate_base::common::{ClientAddr, time};
-use tidegate_base::traffic::request_limits::RequestKeys;
 use tidegate_http::cache_rules::status::CacheStatus;
 use tidegate_http::compression::ContentEncoding;
 use tidegate_http::forward::client::{Connection, Origin};
@@ -31,6 +30,7 @@ use tidegate_http::retry::is_idempotent;
 use tidegate_http::template::Values;
 use tidegate_http::template::captures::Captures;
 use tidegate_http::transport::h2::ClientKey;
+use tidegate_limits::request_limits::RequestKeys;
 
 use super::auth::AcceptedToken;
 use super::error::ProxyError;

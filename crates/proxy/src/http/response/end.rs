@@ -2,10 +2,10 @@
 
 use std::future::poll_fn;
 
-use tidegate_base::net::RelayIo as _;
 use tidegate_http::forward::ClientFraming;
 use tidegate_http::grpc::GrpcStatus;
 use tidegate_http::message::{Framing, Version};
+use tidegate_net::RelayIo as _;
 
 use crate::http::downstream::disposition::Disposition;
 use crate::http::downstream::graceful_close::{delivery_timeout, flush_stream};

@@ -7,7 +7,6 @@ use std::task::Context;
 use std::time::Instant;
 
 use tidegate_base::common::time;
-use tidegate_base::net::ByteCounter as _;
 use tidegate_http::cache::Content;
 use tidegate_http::compression::ContentEncoding;
 use tidegate_http::forward::{ClientFraming, ResponseHop, write_response};
@@ -19,6 +18,7 @@ use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::message::sink::{EditingSink, FieldSink as _, HeadSink};
 use tidegate_http::message::{Framing, ResponseHead, Version};
 use tidegate_http::rewriting::edits::ValueWriter;
+use tidegate_net::ByteCounter as _;
 
 use super::reply::Reply;
 use crate::http::error::RequestReason;

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use tidegate_base::traffic::request_limits::RequestLimit;
-use tidegate_base::traffic::request_limits::charge::CostSource;
 use tidegate_http::message::authority::Authority;
 use tidegate_http::message::field_name::names_equal;
 use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::route::overrides::PATH_HEADERS;
 use tidegate_http::template::{EditVariable, Template, TemplateError, Values};
 use tidegate_http::uri::path;
+use tidegate_limits::request_limits::RequestLimit;
+use tidegate_limits::request_limits::charge::CostSource;
 
 use crate::http::rule::plan_error::HttpPlanError;
 use crate::plan::auth_plan::AuthMethod;

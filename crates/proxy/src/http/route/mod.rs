@@ -16,13 +16,13 @@ pub(super) use groups::Groups;
 pub(super) use inherited::InheritedLimits;
 pub use parts::{RouteMirror, RouteParts};
 pub use protection::Protections;
-use tidegate_base::traffic::Authorization;
 use tidegate_http::message::field_name::is_alias;
 use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::rewriting::rewrite::Rewrite;
 use tidegate_http::template::Template;
 use tidegate_http::template::captures::CapturePatterns;
 use tidegate_http::uri::path::has_dot_segments;
+use tidegate_limits::Authorization;
 
 use super::filter::{Filter, RuleFilters};
 use super::response::reply::FixedResponse;

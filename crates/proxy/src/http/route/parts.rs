@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use tidegate_base::common::RuleName;
-use tidegate_base::traffic::request_limits::RequestLimit;
-use tidegate_base::traffic::{ClientPacers, ConnectionCaps};
 use tidegate_http::RequestStats;
 use tidegate_http::balancing::sticky_cookie::CookieKeys;
+use tidegate_limits::request_limits::RequestLimit;
+use tidegate_limits::{ClientPacers, ConnectionCaps};
 
 use crate::http::auth::Authenticator;
 use crate::mirror_budget::MirrorBudget;

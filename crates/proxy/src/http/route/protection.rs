@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::request_limits::RequestLimitPlan;
-use tidegate_base::traffic::{Access, AuthorizationPlan};
+use tidegate_limits::request_limits::RequestLimitPlan;
+use tidegate_limits::{Access, AuthorizationPlan};
 
 use super::inherited::InheritedLimits;
 use crate::http::filter::FilterKind;

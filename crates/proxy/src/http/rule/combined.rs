@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidegate_base::traffic::Access;
-use tidegate_base::traffic::request_limits::MAX_REQUEST_LIMITS;
+use tidegate_limits::Access;
+use tidegate_limits::request_limits::MAX_REQUEST_LIMITS;
 
 use super::HttpRule;
 use crate::http::route::Route;

@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use combined::CombinedRoutes;
 use tidegate_base::common::redact::SecretNames;
-use tidegate_base::net::tls::ManagedCertificates;
-use tidegate_base::traffic::NetworkSet;
-use tidegate_base::traffic::request_limits::RequestLimit;
 use tidegate_http::cache::Store;
 use tidegate_http::message::RequestHead;
 use tidegate_http::route::{Alternatives, Router};
 use tidegate_http::{RequestCounts, RequestStats};
+use tidegate_limits::NetworkSet;
+use tidegate_limits::request_limits::RequestLimit;
+use tidegate_net::tls::ManagedCertificates;
 
 use super::filter::RuleFilters;
 use super::route::{Route, RouteEdits, RouteParts, RuleCache};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::{ClientPacer, ClientPacers, Pacer};
+use tidegate_limits::{ClientPacer, ClientPacers, Pacer};
 
 /// The rule's and the route's pacers for a client, at the rates in force when its request arrived.
 pub(in crate::http) struct ClientBandwidth([Option<ClientPacer>; 2]);

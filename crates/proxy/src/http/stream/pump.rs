@@ -2,9 +2,9 @@
 
 use std::task::{Context, Poll, ready};
 
-use tidegate_base::traffic::Pacer;
 use tidegate_http::transport::body::{BodyTransfer, TransferError, yield_to_reactor};
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_limits::Pacer;
 
 use super::reader::{BodyError, BodyReader};
 use super::request_body::RequestBody;

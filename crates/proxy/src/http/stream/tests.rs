@@ -2,12 +2,12 @@ use std::future::poll_fn;
 use std::io::Read as _;
 
 use proptest::prelude::*;
-use tidegate_base::net::MaybeTlsStream;
 use tidegate_http::compression::{ContentEncoding, Encoder};
 use tidegate_http::h1::chunked::{ChunkedBody, Output};
 use tidegate_http::message::Framing;
 use tidegate_http::message::body::BodyFilter;
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_net::MaybeTlsStream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use tidegate_base::common::{BackendSocket, Endpoint, Identity, time};
-use tidegate_base::net::tls::{TlsRoute, route};
-use tidegate_base::net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
-use tidegate_base::traffic::{Destination, Permission};
+use tidegate_limits::{Destination, Permission};
+use tidegate_net::tls::{TlsRoute, route};
+use tidegate_net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
 
 use super::Authenticated;
 use crate::listener::handshake;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::{ClientAddr, time};
-use tidegate_base::net::{ClientWatch, MaybeTlsStream, ReceivedData};
-use tidegate_base::traffic::{
+use tidegate_limits::{
     CapDenial, ClientPacer, ConnectionCaps, Decision, LimitKey, LimitSubject, Limiter, Permit,
 };
+use tidegate_net::{ClientWatch, MaybeTlsStream, ReceivedData};
 use tokio::net::TcpStream;
 
 use super::admission::{self, RateLimitedClient};

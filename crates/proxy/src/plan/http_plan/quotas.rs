@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::request_limits::{OverridePlan, RequestLimitPlan};
+use tidegate_limits::request_limits::{OverridePlan, RequestLimitPlan};
 
 /// How the requests of a rule or route count against rate limits.
 #[derive(Clone, Debug, PartialEq)]

@@ -3,8 +3,8 @@
 
 use std::hash::BuildHasher as _;
 
-use tidegate_base::net::datagram::AddressPair;
-use tidegate_base::traffic::{CapReached, Permit};
+use tidegate_limits::{CapReached, Permit};
+use tidegate_net::datagram::AddressPair;
 
 use super::Relay;
 use crate::listener::client_checks::{AddressRole, check_address, check_rate_locally};

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::RawFd;
 
-use tidegate_base::net::datagram::{BATCH_SIZE, ReceiveBatch, Transmit};
+use tidegate_net::datagram::{BATCH_SIZE, ReceiveBatch, Transmit};
 
 use super::Relay;
 use crate::outcome::{Outcome, Reason, Side};

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tidegate_base::net::datagram::{AddressPair, ReceiveBatch};
+use tidegate_net::datagram::{AddressPair, ReceiveBatch};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tidegate_base::net::datagram::{self, QueuedErrors};
+use tidegate_net::datagram::{self, QueuedErrors};
 
 use super::Relay;
 use crate::stats::udp::DropReason;

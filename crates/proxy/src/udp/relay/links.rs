@@ -3,7 +3,7 @@
 use std::io;
 
 use tidegate_base::common::BackendSocket;
-use tidegate_base::net::is_resource_exhaustion;
+use tidegate_net::is_resource_exhaustion;
 
 use super::Relay;
 use crate::outcome::{Outcome, Reason, Side};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
-use tidegate_base::net::datagram::{self, Listener, Poller, ReceiveBatch, WakeSet};
+use tidegate_net::datagram::{self, Listener, Poller, ReceiveBatch, WakeSet};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};

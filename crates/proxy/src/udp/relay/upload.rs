@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use tidegate_base::common::BackendSocket;
-use tidegate_base::net::datagram::{self, AddressPair, BATCH_SIZE, ReceiveBatch, Transmit};
-use tidegate_base::net::proxy_header::write_datagram_header;
+use tidegate_net::datagram::{self, AddressPair, BATCH_SIZE, ReceiveBatch, Transmit};
+use tidegate_net::proxy_header::write_datagram_header;
 
 use super::Relay;
 use crate::outcome::Outcome;

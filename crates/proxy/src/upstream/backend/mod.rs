@@ -18,9 +18,9 @@ use tidegate_base::balance::BackendLoad;
 use tidegate_base::common::{BackendSocket, Endpoint, time};
 use tidegate_base::health::failover::{Anomaly, Grade};
 use tidegate_base::health::{BreakerPlan, RequestTotals, SharedCircuit};
-use tidegate_base::net::tls::{OriginatePlan, Originator};
-use tidegate_base::traffic::{AdaptiveCap, Pacer, PermitStore, SharedCap};
 use tidegate_http::RequestStats;
+use tidegate_limits::{AdaptiveCap, Pacer, PermitStore, SharedCap};
+use tidegate_net::tls::{OriginatePlan, Originator};
 
 use super::connections::capped_idle::CappedIdle;
 use super::passive_health::activity::Activity;

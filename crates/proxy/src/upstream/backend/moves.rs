@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tidegate_base::traffic::SharedCap;
+use tidegate_limits::SharedCap;
 
 use super::{BackendCounters, PoolBackend};
 use crate::upstream::waiting::request_cap::RequestCap;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tidegate_base::traffic::{OwnerReply, PermitStore};
+use tidegate_limits::{OwnerReply, PermitStore};
 
 use super::{Lease, PoolBackend};
 use crate::upstream::waiting::request_cap::RequestCap;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use socket2::SockRef;
-use tidegate_base::net::MaybeTlsStream;
+use tidegate_net::MaybeTlsStream;
 
 /// Oldest first. The per-thread stores own the connections.
 #[derive(Debug, Default)]

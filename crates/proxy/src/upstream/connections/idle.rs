@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidegate_base::net::MaybeTlsStream;
+use tidegate_net::MaybeTlsStream;
 
 use super::capped_idle::CappedIdle;
 use super::idle_quota::{IdlePermit, IdleQuota};

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::common::time;
-use tidegate_base::net::MaybeTlsStream;
-use tidegate_base::net::tls::OriginatePlan;
 use tidegate_http::transport::h2::SharedConnection;
 use tidegate_http::transport::message_stream::{MessageStream, SharedStream};
+use tidegate_net::MaybeTlsStream;
+use tidegate_net::tls::OriginatePlan;
 
 use super::idle::IdleStream;
 use crate::upstream::backend::{BackendCounters, Lease};

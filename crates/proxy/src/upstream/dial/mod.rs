@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::balance::PickSeed;
 use tidegate_base::common::{BackendSocket, ClientAddr, time};
-use tidegate_base::net::MaybeTlsStream;
-use tidegate_base::net::tls::Session;
 use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_net::MaybeTlsStream;
+use tidegate_net::tls::Session;
 use tokio::net::TcpStream;
 
 use super::backend::Lease;

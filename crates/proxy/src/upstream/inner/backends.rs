@@ -12,9 +12,9 @@ use tidegate_base::common::{
     BackendKey, BackendSocket, Endpoint, KeyHash, id, spawn_supervised, time,
 };
 use tidegate_base::health::BreakerPlan;
-use tidegate_base::net::resolver::SrvRecord;
-use tidegate_base::net::tls::{OriginatePlan, Originator};
-use tidegate_base::traffic::{AdaptiveCap, CapKey, Pacer, SharedCap};
+use tidegate_limits::{AdaptiveCap, CapKey, Pacer, SharedCap};
+use tidegate_net::resolver::SrvRecord;
+use tidegate_net::tls::{OriginatePlan, Originator};
 use tokio::sync::Notify;
 
 use super::previous_entries::PreviousEntries;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::CombinedVerdict;
 use tidegate_base::health::failover::{CheckResponse, CheckScope};
-use tidegate_base::net::tls::Originator;
+use tidegate_net::tls::Originator;
 
 use super::PoolInner;
 use super::backends::new_originator;

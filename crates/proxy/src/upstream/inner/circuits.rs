@@ -12,7 +12,7 @@ use tidegate_base::balance::{Policy, WeightedBackend, belongs_to};
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{KeyHash, LimitId};
 use tidegate_base::health::{BreakerPlan, CombinedVerdict, RequestTotals};
-use tidegate_base::traffic::{CapKey, SharedCap};
+use tidegate_limits::{CapKey, SharedCap};
 
 use super::PoolInner;
 use crate::upstream::backend::{BackendCounters, PoolBackend};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::{Endpoint, time};
-use tidegate_base::net::resolver::{CacheUse, LookupFailure};
+use tidegate_net::resolver::{CacheUse, LookupFailure};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use tidegate_base::common::{Endpoint, Host, time};
-use tidegate_base::net::resolver::{CacheUse, SrvAnswer, SrvError, SrvRecord};
-use tidegate_base::net::{Resolved, Resolver};
+use tidegate_net::resolver::{CacheUse, SrvAnswer, SrvError, SrvRecord};
+use tidegate_net::{Resolved, Resolver};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 

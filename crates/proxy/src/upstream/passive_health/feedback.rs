@@ -7,7 +7,7 @@
 use std::time::Instant;
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::{Ending, Tells};
+use tidegate_limits::{Ending, Tells};
 
 use crate::upstream::backend::Lease;
 

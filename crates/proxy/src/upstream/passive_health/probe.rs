@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::{OwnerReply, PermitStore, SharedCap};
+use tidegate_limits::{OwnerReply, PermitStore, SharedCap};
 use tokio::time::timeout;
 
 use super::probe_permit::ProbePermit;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidegate_base::traffic::SharedCap;
+use tidegate_limits::SharedCap;
 
 /// How long the permit is held after a failed probe, so that peers learn of the failure first.
 const HOLD_AFTER_FAILURE: Duration = Duration::from_secs(1);
@@ -87,7 +87,7 @@ impl ProbePermit {
 #[cfg(test)]
 mod tests {
     use tidegate_base::common::{KeyHash, LimitId, time};
-    use tidegate_base::traffic::{CapKey, PermitControl as _, PermitStore};
+    use tidegate_limits::{CapKey, PermitControl as _, PermitStore};
 
     use super::*;
 

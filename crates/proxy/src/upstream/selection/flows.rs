@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use tidegate_base::common::{BackendSocket, ClientAddr, time};
 use tidegate_base::health::Condition;
-use tidegate_base::traffic::Pacer;
+use tidegate_limits::Pacer;
 
 use super::{SelectionParams, WaitContext};
 use crate::upstream::backend::{Lease, PoolBackend};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_base::net::ClientWatch;
+use tidegate_net::ClientWatch;
 use tokio::time::{sleep, sleep_until};
 
 use super::Selection;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, Endpoint, Service};
-use tidegate_base::net::resolver::SrvRecord;
+use tidegate_net::resolver::SrvRecord;
 
 use super::discovery::{Instance, ServiceState};
 use super::target::Target;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::Endpoint;
-use tidegate_base::net::resolver::SrvRecord;
+use tidegate_net::resolver::SrvRecord;
 
 use super::discovery::{Instance, ServiceState};
 use super::lists::{Source, Sources};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tidegate_base::common::BackendSocket;
-use tidegate_base::net::resolver::SrvRecord;
+use tidegate_net::resolver::SrvRecord;
 
 use super::discovery::Instance;
 use crate::upstream::plan::BackendPlan;

@@ -16,9 +16,9 @@ use tidegate_base::health::{
     CheckDuty, CheckKind, CheckPlan, CheckSharing, Condition, HealthReport, NoVotes, OutlierPlan,
     Verdict, Vote, VoteSource,
 };
-use tidegate_base::net::tls::{OriginatePlan, Trust};
-use tidegate_base::net::{HeaderVersion, Resolver};
-use tidegate_base::traffic::Rates;
+use tidegate_limits::Rates;
+use tidegate_net::tls::{OriginatePlan, Trust};
+use tidegate_net::{HeaderVersion, Resolver};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::future::join_all;
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::{
+use tidegate_limits::{
     CapKey, OwnerClient, OwnerFuture, OwnerReply, OwnerRequest, PermitControl as _, PermitStore,
 };
 

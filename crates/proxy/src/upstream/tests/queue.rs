@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use tidegate_base::common::LimitId;
-use tidegate_base::net::{ClientWatch, ReceivedData};
-use tidegate_base::traffic::{CapKey, PermitControl as _};
+use tidegate_limits::{CapKey, PermitControl as _};
+use tidegate_net::{ClientWatch, ReceivedData};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 use std::time::Instant;
 
-use tidegate_base::net::MaybeTlsStream;
+use tidegate_net::MaybeTlsStream;
 
 use super::*;
 

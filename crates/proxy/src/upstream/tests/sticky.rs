@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use tidegate_base::net::{ClientWatch, ReceivedData};
+use tidegate_net::{ClientWatch, ReceivedData};
 
 use super::*;
 

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::os::fd::RawFd;
 
 use tidegate_base::common::memory::MemoryAccount;
-use tidegate_base::net::socket_memory::{SocketMemory, discard_on_close};
+use tidegate_net::socket_memory::{SocketMemory, discard_on_close};
 
 use super::{CloseReason, ConnectionRegistry, MAX_SCAN_SLOTS, SlotStatus};
 

@@ -1,6 +1,6 @@
 //! Sequences of configuration changes and restarts, after which the usage must be unchanged.
 
-use tidegate_base::traffic::LimitScope;
+use tidegate_limits::LimitScope;
 
 use super::metered::meter;
 use super::plans::configure_plans;

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::LimitId;
-use tidegate_base::traffic::cluster_api::NoCluster;
-use tidegate_base::traffic::request_limits::charge::ChargePlan;
-use tidegate_base::traffic::request_limits::{
-    KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, PendingAdmission, Plans,
-    RequestDecision, RequestKeys, RequestLimit, RequestLimitPlan, RequestLimits, Reservation,
-    load_limits,
-};
-use tidegate_base::traffic::{
-    Algorithm, ClockOrigin, LimitPlan, LimitScope, LimiterRegistry, OwnerRequest, UsageSource as _,
-};
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::limits::sync::Snapshot;
 use tidegate_cluster::limits::usage_file::{UsageFile, restore_locally};
 use tidegate_cluster::machine::Input;
+use tidegate_limits::cluster_api::NoCluster;
+use tidegate_limits::request_limits::charge::ChargePlan;
+use tidegate_limits::request_limits::{
+    KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, PendingAdmission, Plans,
+    RequestDecision, RequestKeys, RequestLimit, RequestLimitPlan, RequestLimits, Reservation,
+    load_limits,
+};
+use tidegate_limits::{
+    Algorithm, ClockOrigin, LimitPlan, LimitScope, LimiterRegistry, OwnerRequest, UsageSource as _,
+};
 
 use super::plans::OnPlan;
 use crate::fabric::{EPOCH_MS, Fabric, Links};

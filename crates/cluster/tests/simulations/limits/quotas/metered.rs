@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tidegate_base::traffic::request_limits::charge::{ChargePlan, CostSource};
-use tidegate_base::traffic::{Consistency, LimitScope};
+use tidegate_limits::request_limits::charge::{ChargePlan, CostSource};
+use tidegate_limits::{Consistency, LimitScope};
 
 use super::plans::set_plans;
 use super::*;

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use tidegate_base::traffic::{Algorithm, LimitPlan, OnPartition};
 use tidegate_cluster::machine::Input;
+use tidegate_limits::{Algorithm, LimitPlan, OnPartition};
 
 use self::harness::{Client, Harness, STEP};
 use crate::fabric::{LAN, LOSSY, Links};

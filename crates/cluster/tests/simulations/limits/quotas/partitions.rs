@@ -1,7 +1,7 @@
 //! Partitions that heal under traffic, after which the usage of both sides must add up.
 
 use rand::seq::SliceRandom as _;
-use tidegate_base::traffic::{Consistency, OnIsolated};
+use tidegate_limits::{Consistency, OnIsolated};
 
 use super::*;
 

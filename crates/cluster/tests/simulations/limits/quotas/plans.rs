@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use tidegate_base::traffic::request_limits::{OverrideQuota, PlanSource, Plans, Principal};
-use tidegate_base::traffic::{Consistency, LimitScope};
+use tidegate_limits::request_limits::{OverrideQuota, PlanSource, Plans, Principal};
+use tidegate_limits::{Consistency, LimitScope};
 
 use super::*;
 use crate::size::cases;

@@ -1,6 +1,6 @@
 //! Edits that move a key between token buckets, one of which is too small for its usage.
 
-use tidegate_base::traffic::LimitScope;
+use tidegate_limits::LimitScope;
 
 use super::changes::{assert_admits, reload_in_turn, start};
 use super::metered::meter;

@@ -1,6 +1,6 @@
 //! Restarts with an edit that changes the ID or the scope of a limit.
 
-use tidegate_base::traffic::LimitScope;
+use tidegate_limits::LimitScope;
 
 use super::changes::{assert_admits, start};
 use super::metered::meter;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tidegate_base::traffic::LimitScope;
-use tidegate_base::traffic::request_limits::charge::{ChargePlan, CostSource};
+use tidegate_limits::LimitScope;
+use tidegate_limits::request_limits::charge::{ChargePlan, CostSource};
 
 use super::changes::{reload_in_turn, start};
 use super::plans::configure_plans;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use tidegate_acme::{ChallengeKind, DnsPlan, EabPlan, IssuerPlan, Secret};
-use tidegate_base::net::tls::{TlsMode, TlsPlan};
+use tidegate_net::tls::{TlsMode, TlsPlan};
 use tidegate_proxy::RuleSpec;
 
 use crate::file::{self, ChallengeType};

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use humantime::format_duration;
-use tidegate_base::traffic::limiter::calendar::{CALENDAR_MONTH, max_length};
-use tidegate_base::traffic::request_limits::find_counterparts;
+use tidegate_limits::limiter::calendar::{CALENDAR_MONTH, max_length};
+use tidegate_limits::request_limits::find_counterparts;
 
 use super::limit_summary::{CountedLimit, LimitSummary, UserSource};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::{KeyHash, LimitId, PoolKey};
-use tidegate_base::traffic::{CapKey, CapUsage, ConnectionCaps, PermitStore, Recount, UsedPermits};
+use tidegate_limits::{CapKey, CapUsage, ConnectionCaps, PermitStore, Recount, UsedPermits};
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::InheritedLoad;
 

@@ -4,8 +4,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use tidegate_base::traffic::cluster_api::DelegatedCharge;
-use tidegate_base::traffic::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
+use tidegate_limits::cluster_api::DelegatedCharge;
+use tidegate_limits::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use tidegate_base::common::{KeyHash, LimitId, time};
-use tidegate_base::traffic::cluster_api::DelegatedCharge;
-use tidegate_base::traffic::request_limits::RequestLimit;
-use tidegate_base::traffic::{Algorithm, OwnerReply};
+use tidegate_limits::cluster_api::DelegatedCharge;
+use tidegate_limits::request_limits::RequestLimit;
+use tidegate_limits::{Algorithm, OwnerReply};
 
 use crate::instance::Node;
 use crate::lifecycle::upgrade::link::Responder;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_base::common::time;
-use tidegate_base::traffic::{
+use tidegate_cluster::permits::RelativeRank;
+use tidegate_limits::{
     CapKey, OwnerClient, OwnerFuture, OwnerReply, OwnerRequest, PermitControl as _, PermitStore,
 };
-use tidegate_cluster::permits::RelativeRank;
 use tokio::time::{sleep, timeout};
 
 use super::connection_counts::{ConnectionCounts, KeyPermits};

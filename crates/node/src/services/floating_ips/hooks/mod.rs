@@ -14,9 +14,9 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::{NodeName, time};
-use tidegate_base::net::system::capabilities::drop_thread_capabilities;
-use tidegate_base::net::system::crash_guard::CrashGuard;
 use tidegate_cluster::floating_ips::{FloatingIpPlan, FloatingIps};
+use tidegate_net::system::capabilities::drop_thread_capabilities;
+use tidegate_net::system::crash_guard::CrashGuard;
 
 const LOG_TARGET: &str = "tidegate::node::floating_ips::hooks";
 

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
-use tidegate_base::traffic::client_network;
+use tidegate_limits::client_network;
 
 const WINDOW: Duration = Duration::from_secs(1);
 const MAX_FAILURES: u32 = 100;

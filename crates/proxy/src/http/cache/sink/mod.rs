@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use body::IncomingBody;
 use tidegate_base::common::time;
-use tidegate_base::traffic::Permit;
 use tidegate_http::cache::peer::CacheNode;
 use tidegate_http::cache::{
     Entry, FetchTimes, FetchedHead, Fill, FillOutcome, FillWaiter, SharedBody, Stored,
@@ -24,6 +23,7 @@ use tidegate_http::cache_rules::storable::Uncacheable;
 use tidegate_http::cache_rules::stored_head::StoredHead;
 use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::message::{Framing, ResponseHead};
+use tidegate_limits::Permit;
 use tokio::sync::{mpsc, oneshot};
 
 use super::fill_request::FillRequest;

@@ -4,8 +4,8 @@ use std::io;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use tidegate_base::net::MaybeTlsStream;
 use tidegate_http::forward::client::{Connection, Scheme};
+use tidegate_net::MaybeTlsStream;
 
 use super::parking::Parking;
 use super::{ClientProtocol, HttpClient, Served};

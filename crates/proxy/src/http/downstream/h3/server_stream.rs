@@ -8,13 +8,13 @@ use std::{fmt, io};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use quinn_proto::StreamId;
-use tidegate_base::net::{CancellableStream, RelayIo};
 use tidegate_http::grpc::{GrpcStatus, MessageBoundary};
 use tidegate_http::h2::encode::{HeadBuilder, emit_trailers};
 use tidegate_http::h3::frame::{self, ErrorCode, kind};
 use tidegate_http::h3::qpack::SectionEncoder;
 use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::transport::message_stream::{InboundStream, SharedStream};
+use tidegate_net::{CancellableStream, RelayIo};
 
 use super::connection::Connection;
 use super::request_stream::RequestStream;

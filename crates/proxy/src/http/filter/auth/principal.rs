@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use tidegate_base::traffic::request_limits::{PlanSource, Principal};
+use tidegate_limits::request_limits::{PlanSource, Principal};
 
 use crate::http::request::Request;
 

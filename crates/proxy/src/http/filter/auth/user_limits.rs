@@ -5,8 +5,8 @@
 //! they are only checked, which keeps a client that is over its limit from trying more passwords.
 
 use tidegate_base::common::time;
-use tidegate_base::traffic::request_limits::{RequestKeys, RequestLimits};
 use tidegate_http::message::header_list::HeaderList;
+use tidegate_limits::request_limits::{RequestKeys, RequestLimits};
 
 use super::AuthFilter;
 use super::principal::Authenticated;

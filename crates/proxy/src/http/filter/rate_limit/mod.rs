@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use tidegate_base::common::out_of_line::out_of_line;
 use tidegate_base::common::time;
-use tidegate_base::traffic::request_limits::{
-    LimitExceeded, RemainingQuota, RequestKeys, RequestLimits, ShadowRejections,
-};
-use tidegate_base::traffic::{Action, LimitKey, LimitSubject};
 use tidegate_http::forward::client::Origin;
 use tidegate_http::key_values::{KeyValues, cookie_values, header_values, query_values};
 use tidegate_http::local::{RateLimit, write_rate_limit_headers};
 use tidegate_http::message::RequestHead;
+use tidegate_limits::request_limits::{
+    LimitExceeded, RemainingQuota, RequestKeys, RequestLimits, ShadowRejections,
+};
+use tidegate_limits::{Action, LimitKey, LimitSubject};
 
 use super::context::{HeadersContext, RequestContext};
 use super::response::{Response, ResponseSource};

@@ -3,9 +3,9 @@
 //! A preflight has no credentials, so a per-user limit would count it by address under the base
 //! quota. Once that quota was used up, the browser would block every call of a paying user.
 
-use tidegate_base::traffic::request_limits::{RequestKeys, RequestLimit};
 use tidegate_http::key_values::{KeyValues, header_values};
 use tidegate_http::message::RequestHead;
+use tidegate_limits::request_limits::{RequestKeys, RequestLimit};
 
 use super::RateLimitFilter;
 use crate::http::filter::cors::is_browser_preflight;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_base::net::MaybeTlsStream;
 use tidegate_http::transport::h2::{ClientKey, SharedConnection};
+use tidegate_net::MaybeTlsStream;
 use tokio::time::{sleep, timeout};
 
 use super::{HTTP1_FALLBACK_TTL, SharedBackend, StreamGrant};

@@ -25,8 +25,8 @@ use connecting::PendingConnect;
 pub(in crate::upstream) use connecting::open_dedicated;
 use parking_lot::Mutex;
 use tidegate_base::common::time;
-use tidegate_base::net::MaybeTlsStream;
 use tidegate_http::transport::h2::{ClientKey, ClientStream, StreamObserver};
+use tidegate_net::MaybeTlsStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::CheckKind;
-use tidegate_base::net::connect::connect_with_delayed_ack;
-use tidegate_base::net::{self, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
+use tidegate_net::connect::connect_with_delayed_ack;
+use tidegate_net::{self as net, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 

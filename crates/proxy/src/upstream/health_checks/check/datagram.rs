@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use tidegate_base::health::DatagramCheck;
-use tidegate_base::net::{self, HeaderVersion, write_local};
+use tidegate_net::{self as net, HeaderVersion, write_local};
 use tokio::net::UdpSocket;
 
 use super::{CheckOutcome, CheckTarget, Millis};

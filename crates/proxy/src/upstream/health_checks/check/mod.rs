@@ -19,9 +19,9 @@ use hyper::{Request, Response, header};
 pub(in crate::upstream) use mysql::MysqlTransport;
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::{CheckKind, CheckPlan, Dialogue, Finding, Step, dialogue};
-use tidegate_base::net::tls::Originator;
-use tidegate_base::net::{self, HeaderVersion, TcpOptions};
 use tidegate_http::client::{self, CloseMode};
+use tidegate_net::tls::Originator;
+use tidegate_net::{self as net, HeaderVersion, TcpOptions};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use self::connection::{Usage, connect};

@@ -5,7 +5,7 @@
 
 use tidegate_base::common::Endpoint;
 use tidegate_base::health::{Finding, MysqlLogin, MysqlTlsRequest};
-use tidegate_base::net::tls::{OriginatePlan, Originator, Trust};
+use tidegate_net::tls::{OriginatePlan, Originator, Trust};
 use tokio::io::AsyncWriteExt as _;
 
 use super::connection::{Usage, connect};

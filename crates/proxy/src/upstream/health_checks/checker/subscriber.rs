@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::failover::CheckScope;
 use tidegate_base::health::{CheckKind, DatagramCheck};
-use tidegate_base::net::HeaderVersion;
-use tidegate_base::net::tls::{OriginatePlan, Originator};
+use tidegate_net::HeaderVersion;
+use tidegate_net::tls::{OriginatePlan, Originator};
 
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::health_checks::check::{

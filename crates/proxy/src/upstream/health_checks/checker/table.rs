@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidegate_base::net::tls::Originator;
+use tidegate_net::tls::Originator;
 use tokio::task::AbortHandle;
 
 use super::subscriber::{Demand, Subscriber};

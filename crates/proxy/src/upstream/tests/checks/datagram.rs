@@ -1,7 +1,7 @@
 //! `dns` and `udp` health checks against scripted servers.
 
 use tidegate_base::health::DatagramCheck;
-use tidegate_base::net::{HeaderVersion, write_local};
+use tidegate_net::{HeaderVersion, write_local};
 use tokio::net::UdpSocket;
 
 use crate::upstream::tests::*;

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use tidegate_base::traffic::{PermitQueue, Rank, Waiters};
+use tidegate_limits::{PermitQueue, Rank, Waiters};
 
 use super::{SlotRequest, Waiter};
 use crate::upstream::backend::PoolBackend;

@@ -29,7 +29,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tidegate_base::balance::PickSeed;
 use tidegate_base::common::{BackendSocket, View, time};
-use tidegate_base::traffic::{PermitQueue, PermitStore, Turnover};
+use tidegate_limits::{PermitQueue, PermitStore, Turnover};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
 

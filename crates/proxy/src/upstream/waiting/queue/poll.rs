@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidegate_base::traffic::{OwnerReply, PermitStore, RELEASE_GRACE};
+use tidegate_limits::{OwnerReply, PermitStore, RELEASE_GRACE};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 

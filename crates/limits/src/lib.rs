@@ -1,0 +1,79 @@
+//! Access control, rate limits, connection caps and bandwidth limits. This code is pure: it takes
+//! `now` as an argument, and uses no sockets or tasks.
+//!
+//! ```text
+//!   client ─ Bans ─ Access ─ ConnectionCaps ─ Limiter ─ relay, paced by Pacer and ClientPacers
+//!            networks        permits          │ meter: token bucket or fixed window
+//!                                             │ table: one slot per key, fixed memory
+//!                                             └ LimiterRegistry: reports out, levels in ─ cluster
+//! ```
+
+#![forbid(unsafe_code)]
+
+pub mod cluster_api;
+pub mod plan;
+
+mod access;
+mod authorization;
+#[doc(hidden)]
+pub mod auto_ban;
+mod bandwidth;
+mod caps;
+mod client_key;
+#[doc(hidden)]
+pub mod limiter;
+mod metrics;
+pub mod refusals;
+mod renamed;
+#[doc(hidden)]
+pub mod request_limits;
+mod retry_budget;
+#[cfg(test)]
+mod test_support;
+mod turnover;
+mod wakeup;
+
+pub use access::Access;
+pub use access::bans::Bans;
+#[doc(hidden)]
+pub use access::{list::NetworkList, set::NetworkSet};
+pub use authorization::{
+    Authorization, AuthorizationPlan, AuthorizationRule, AuthzDecision, Destination, NameFault,
+    Permission, ShorthandError, check_name, doubtful_sign, parse_short,
+};
+pub use bandwidth::client_pacers::{ClientPacer, ClientPacers, HeldBack, HeldBackClients};
+pub use bandwidth::pacer::Pacer;
+pub use bandwidth::shared_pacers::{BandwidthDemand, PacerControl, SharedPacers};
+pub use caps::adaptive::AdaptiveCap;
+#[doc(hidden)]
+pub use caps::inherited::{CapUsage, Recount};
+#[doc(hidden)]
+pub use caps::permits::UsedPermits;
+#[doc(hidden)]
+pub use caps::permits::spare_permits;
+#[doc(hidden)]
+pub use caps::permits::waitlist::{PermitQueue, RELEASE_GRACE, Rank, Waiters};
+pub use caps::permits::{CapKey, PermitControl, PermitStore, PermitUsage, SharedCap};
+pub use caps::queue::{CapQueueEntry, CapQueuePlan};
+pub use caps::window::{Ending, Tells};
+pub use caps::{CapDenial, CapReached, ConnectionCaps, Permit};
+#[doc(hidden)]
+pub use client_key::client_network;
+pub use cluster_api::{
+    ClusterSize, LevelSink, LevelUpdate, LimitSpec, NoCluster, UsageReport, UsageSource,
+};
+pub use limiter::cluster::owner_client::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
+pub use limiter::counts::LimitCounts;
+pub use limiter::queue::QueuePlace;
+pub use limiter::registry::LimiterRegistry;
+pub use limiter::subject::LimitSubject;
+pub use limiter::table::Fetch;
+pub use limiter::{ClockOrigin, Decision, Limiter};
+pub use plan::{
+    AccessPlan, Action, Algorithm, BandwidthPlan, CapsPlan, Consistency, IPV6_PREFIX, LimitKey,
+    LimitPlan, LimitScope, MAX_KEYS, OnIsolated, OnPartition, Quota, Rates, Sharing,
+};
+#[doc(hidden)]
+pub use renamed::*;
+pub use retry_budget::RetryBudget;
+pub use turnover::Turnover;

@@ -1,0 +1,418 @@
+//! Applies the limits of a request's rule and route atomically: either all of them admit the
+//! request, or it takes a token from none.
+//!
+//! Admissions are reported through counters that only increase, so a token cannot be returned. The
+//! shards of all the request's keys are therefore locked and checked before any token is taken.
+//!
+//! ```text
+//!   admit ─ lock a ─ a.check ─ lock b ─ b.check ─┬─ all admit ─ b.take, unlock b ─ a.take, unlock a
+//!                                                ├─ one rejects ─ unlock both
+//!                                                └─ an owner must be queried ─ PendingAdmission
+//! ```
+//!
+//! An exact limit needs a reservation from the key's owner. No lock is held during that query, and
+//! reserved tokens are taken last. If another limit rejects the request, they are released.
+
+mod accounts;
+mod authorization_header;
+pub mod charge;
+mod identity;
+mod key_parts;
+mod limit;
+mod lookup;
+mod pending;
+mod per_user;
+mod plans;
+mod rejections;
+mod reservation;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub use self::identity::{PreviousLimits, key_name, list_identities, load_limits};
+pub use self::key_parts::COMBINATION_SEPARATOR;
+pub use self::limit::overrides::{KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax};
+pub use self::limit::{RequestLimit, RequestLimitPlan};
+pub use self::lookup::KeyBucket;
+pub use self::pending::PendingAdmission;
+use self::plans::PlanIndex;
+pub use self::plans::{MAX_PLANS, PlanSource, Plans, Principal};
+pub use self::rejections::ShadowRejections;
+pub use self::reservation::{MAX_CHARGE, Reservation};
+pub use super::limiter::reload::renames::find_counterparts;
+use super::limiter::table::TableKey;
+use super::limiter::{Decision, Grant, LockedKey, Remaining};
+use super::{Action, LimitSubject, Limiter, OwnerRequest};
+use tidegate_base::common::{KeyHash, LimitId};
+
+/// Maximum number of limits on one request.
+pub const MAX_REQUEST_LIMITS: usize = 8;
+
+/// Maximum number of tokens that one request takes. Peers exchange reservations as 16-bit numbers.
+pub const MAX_COST: u32 = u16::MAX as u32;
+
+/// The wait that a blocked key is given. Only an operator can end a block, so no window predicts it.
+const BLOCKED_RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+/// The limits that a request has to pass.
+#[derive(Clone, Debug)]
+pub struct RequestLimits {
+    /// In the order in which they are locked.
+    limits: Box<[Arc<RequestLimit>]>,
+    /// Whether any limit is advertised in every response.
+    is_advertised: bool,
+    is_metered: bool,
+    /// The tokens that a request takes from each limit.
+    costs: [u32; MAX_REQUEST_LIMITS],
+}
+
+impl Default for RequestLimits {
+    fn default() -> Self {
+        RequestLimits::new([])
+    }
+}
+
+/// A request's key and plan for each of its limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestKeys([Option<TableKey>; MAX_REQUEST_LIMITS], [PlanIndex; MAX_REQUEST_LIMITS]);
+
+impl RequestKeys {
+    /// The keys that differ from those in `other`, or `None` if all are equal. They have no plans.
+    pub fn difference(&self, other: &RequestKeys) -> Option<RequestKeys> {
+        let differing = |index: usize| self.0[index].filter(|key| Some(*key) != other.0[index]);
+        (self.0 != other.0).then(|| RequestKeys(std::array::from_fn(differing), Default::default()))
+    }
+}
+
+/// The decision about a request.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum RequestDecision {
+    /// The request is admitted, and counted by all limits.
+    Admit,
+    /// The request is rejected, and takes no token from any limit.
+    Reject(LimitExceeded),
+    /// A key's owner must be queried. Continue with [`RequestLimits::wait_for_owners`].
+    QueryOwner {
+        /// The limit's index for [`RequestLimits::get`].
+        limit: usize,
+        /// The request to the owner.
+        request: OwnerRequest,
+    },
+}
+
+/// A rejection by a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LimitExceeded {
+    /// The limit with the longest wait, as an index for [`RequestLimits::get`].
+    pub limit: usize,
+    /// The time until all limits would admit the request, if no other request takes the tokens.
+    pub retry_after: Duration,
+}
+
+/// A client's remaining quota, for the `RateLimit-Policy` (`q`, `w`) and `RateLimit` (`r`, `t`)
+/// headers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RemainingQuota {
+    /// The limit's index for [`RequestLimits::get`].
+    pub limit: usize,
+    /// `q`: requests per window, or the size of the bucket.
+    pub quota: u64,
+    /// `w`: the window in seconds, or how long an empty bucket takes to fill.
+    pub window: u64,
+    /// `r`: requests left.
+    pub remaining: u64,
+    /// `t`: seconds until the window ends, or the bucket is full.
+    pub reset: u64,
+}
+
+/// The replies received so far from the owners of a request's keys.
+#[derive(Clone, Copy, Debug, Default)]
+struct OwnerReplies {
+    granted: [Option<Grant>; MAX_REQUEST_LIMITS],
+    /// No owner replied, so the local table decides.
+    no_reply: [bool; MAX_REQUEST_LIMITS],
+}
+
+impl RequestLimits {
+    /// Combines `limits`, given in any order. Duplicates, and any limits beyond
+    /// [`MAX_REQUEST_LIMITS`], are dropped.
+    pub fn new(limits: impl IntoIterator<Item = Arc<RequestLimit>>) -> Self {
+        let mut limits: Vec<_> = limits.into_iter().take(MAX_REQUEST_LIMITS).collect();
+        limits.sort_by_key(|limit| limit.limiter().lock_order());
+        // A duplicate would lock the same shard twice.
+        limits.dedup_by(|a, b| a.limiter().shares_state_with(b.limiter()));
+        let is_advertised = limits.iter().any(|limit| limit.plan().advertise_quota);
+        let is_metered = limits.iter().any(|limit| limit.reserve().is_some());
+        RequestLimits {
+            limits: limits.into(),
+            is_advertised,
+            is_metered,
+            costs: [1; MAX_REQUEST_LIMITS],
+        }
+    }
+
+    /// Makes each request take `cost` tokens from every limit.
+    pub fn with_cost(self, cost: u32) -> Self {
+        RequestLimits { costs: [cost.clamp(1, MAX_COST); MAX_REQUEST_LIMITS], ..self }
+    }
+
+    /// Gives the limits that are listed in `costs` their own cost.
+    #[doc(hidden)]
+    pub fn with_limit_costs(mut self, costs: &BTreeMap<LimitId, u32>) -> Self {
+        for (cost, limit) in self.costs.iter_mut().zip(&self.limits) {
+            if let Some(listed) = costs.get(&limit.plan().limit.id) {
+                *cost = (*listed).clamp(1, MAX_COST);
+            }
+        }
+        self
+    }
+
+    /// The tokens that a request takes from each limit. If the costs differ, this is the highest.
+    pub fn cost(&self) -> u32 {
+        self.costs.into_iter().fold(1, u32::max)
+    }
+
+    /// The tokens that a request needs from the limit at `index`.
+    pub fn cost_of(&self, index: usize) -> u32 {
+        self.get(index).reserve().unwrap_or(self.costs[index])
+    }
+
+    /// Whether responses to admitted requests advertise any of the limits.
+    pub fn any_advertised(&self) -> bool {
+        self.is_advertised
+    }
+
+    /// Whether there are no limits.
+    pub fn is_empty(&self) -> bool {
+        self.limits.is_empty()
+    }
+
+    /// Returns the limit at the index given in a decision.
+    pub fn get(&self, limit: usize) -> &RequestLimit {
+        &self.limits[limit]
+    }
+
+    /// The names of the values that the limits enforced on `client` look up.
+    pub fn enforced_names(&self, client: IpAddr) -> impl Iterator<Item = &str> {
+        let limits = self
+            .limits
+            .iter()
+            .filter(move |limit| !limit.plan().limit.shadow && !limit.limiter().is_exempt(client));
+        limits.flat_map(|limit| limit.value_names())
+    }
+
+    /// Computes the keys of a request from `client`. `header` looks up a header's value by its
+    /// lowercase name, and a cookie or query parameter by `cookie:NAME` or `query:NAME`.
+    pub fn keys<'h>(
+        &self,
+        client: LimitSubject<'_>,
+        header: impl Fn(&str) -> Option<&'h [u8]>,
+    ) -> RequestKeys {
+        let mut keys = [None; MAX_REQUEST_LIMITS];
+        let mut plans = [PlanIndex::default(); MAX_REQUEST_LIMITS];
+        for ((key, plan), limit) in keys.iter_mut().zip(&mut plans).zip(&self.limits) {
+            *key = limit.key(client, &header);
+            if let Some(key) = *key {
+                limit.limiter_for(key).prefetch(key);
+            // An override exempts this key, but its cost is still measured for billing.
+            } else if !limit.exempts(client.address) {
+                plan.mark_unlimited();
+            }
+        }
+        RequestKeys(keys, plans)
+    }
+
+    /// Decides whether to admit the request, taking a token from every limit or from none. Blocks
+    /// only on shard locks, and allocates only when a table grows.
+    pub fn admit(&self, keys: &RequestKeys, now: Instant) -> RequestDecision {
+        self.admit_recording_shadows(keys, now, &mut ShadowRejections::default())
+    }
+
+    /// Like [`RequestLimits::admit`], and records the shadow limits that would have rejected the
+    /// request.
+    pub fn admit_recording_shadows(
+        &self,
+        keys: &RequestKeys,
+        now: Instant,
+        shadow_rejections: &mut ShadowRejections,
+    ) -> RequestDecision {
+        if self.limits.is_empty() {
+            return RequestDecision::Admit;
+        }
+        let decision = self.decide(0, keys, None, (RequestDecision::Admit, shadow_rejections), now);
+        self.finish(decision, keys, now)
+    }
+
+    /// After `RequestDecision::QueryOwner`, returns the state that collects the replies from the
+    /// nodes that own the request's keys, until there is a decision.
+    pub fn wait_for_owners(&self, keys: &RequestKeys, now: Instant) -> PendingAdmission<'_> {
+        PendingAdmission::new(self, *keys, now)
+    }
+
+    /// The client's remaining quota for each limit that it is not exempt from.
+    pub fn quotas(&self, keys: &RequestKeys, now: Instant) -> impl Iterator<Item = RemainingQuota> {
+        let plans = keys.1;
+        let keys = keys.0.into_iter().zip(&self.limits).enumerate();
+        keys.filter_map(move |(limit, (key, request_limit))| {
+            let key = key?;
+            let Remaining { quota, window, tokens, reset } =
+                request_limit.limiter_in_plan(key, plans[limit]).remaining(key, now);
+            if request_limit.is_blocked(key) {
+                let (window, reset) = (ceil_seconds(window), BLOCKED_RETRY_AFTER.as_secs());
+                return Some(RemainingQuota { limit, quota: 0, window, remaining: 0, reset });
+            }
+            let held = request_limit.accounts().map_or(0, |accounts| accounts.lock(key).held());
+            let tokens = tokens.saturating_sub(held);
+            let (window, reset) = (ceil_seconds(window), ceil_seconds(reset));
+            Some(RemainingQuota { limit, quota, window, remaining: tokens, reset })
+        })
+    }
+
+    /// Locks the bucket of `key` in the limit at `index`, for a request with this route's cost.
+    fn lock(&self, keys: &RequestKeys, index: usize, key: TableKey, now: Instant) -> LockedKey<'_> {
+        self.limiter(keys, index, key).lock(key, now).with_cost(self.cost_of(index))
+    }
+
+    /// The limiter that counts `key` in the limit at `index`, under the plan in `keys`.
+    fn limiter(&self, keys: &RequestKeys, index: usize, key: TableKey) -> &Limiter {
+        self.get(index).limiter_in_plan(key, keys.1[index])
+    }
+
+    /// Recursively evaluates the limits from `index` on, given the `decision` of the earlier ones
+    /// and any `replies` from the nodes that own the keys. Each limit stays locked until all have
+    /// decided, and tokens are taken only if the request is admitted. A shadow limit never rejects,
+    /// and is recorded in `shadow_rejections` instead.
+    fn decide(
+        &self,
+        index: usize,
+        keys: &RequestKeys,
+        replies: Option<&OwnerReplies>,
+        (decision, shadow_rejections): (RequestDecision, &mut ShadowRejections),
+        now: Instant,
+    ) -> RequestDecision {
+        let Some(limit) = self.limits.get(index) else { return decision };
+        let Some(key) = keys.0[index] else {
+            return self.decide(index + 1, keys, replies, (decision, shadow_rejections), now);
+        };
+        let (limiter, hash) = (limit.limiter_in_plan(key, keys.1[index]), KeyHash(key.hash()));
+        let is_blocked = limit.is_blocked(key);
+        let mut account = limit.accounts().map(|accounts| accounts.lock(key));
+        let mut key =
+            limiter.lock(key, now).with_cost(limit.reserve().unwrap_or(self.costs[index]));
+        if replies.is_some_and(|replies| replies.no_reply[index]) {
+            key = key.without_owner();
+        }
+        let grant = replies.and_then(|replies| replies.granted[index].as_ref());
+        let limit_decision = match &account {
+            _ if is_blocked => Decision::Refuse { retry_after: BLOCKED_RETRY_AFTER },
+            _ if grant.is_some() => Decision::Admit,
+            Some(account) => key.check_with_holds(account.held()),
+            None => key.check(),
+        };
+        let is_shadow_rejection = limiter.plan().shadow && limit_decision != Decision::Admit;
+        let combined = match (decision, limit_decision) {
+            _ if is_shadow_rejection => decision,
+            // Of two limits that need their owner's reply, the one that refills faster goes first.
+            (RequestDecision::QueryOwner { limit: other, .. }, Decision::Ask(request))
+                if keys.0[other].is_some_and(|other_key| {
+                    limiter.query_order() < self.limiter(keys, other, other_key).query_order()
+                }) =>
+            {
+                RequestDecision::QueryOwner { limit: index, request }
+            }
+            _ => decision.combine(index, limit_decision),
+        };
+        let decision =
+            self.decide(index + 1, keys, replies, (combined, &mut *shadow_rejections), now);
+        if !matches!(decision, RequestDecision::Admit) {
+            return decision;
+        }
+        if is_shadow_rejection {
+            limiter.count_rejection();
+            shadow_rejections.add(index);
+        }
+        // A metered limit only holds tokens for now, because the response determines the cost.
+        if let Some(account) = &mut account
+            && let Some(reserve) = limit.reserve()
+        {
+            account.hold(reserve);
+            key.start_hold(grant);
+        } else if !is_shadow_rejection {
+            match grant {
+                Some(grant) => key.take_granted(grant),
+                None => key.take(),
+            };
+            if account.is_some() || limit.is_outdated() {
+                limit.mirror(limiter, hash, self.costs[index], now);
+            }
+        }
+        decision
+    }
+
+    /// Extends a rejection's `retry_after` to cover every exhausted limit, and counts the rejection
+    /// unless the request may still wait in a queue. Other decisions are returned unchanged.
+    fn finish(
+        &self,
+        mut decision: RequestDecision,
+        keys: &RequestKeys,
+        now: Instant,
+    ) -> RequestDecision {
+        if matches!(decision, RequestDecision::Reject(_)) && self.limits.len() > 1 {
+            // The owners of the other exact limits were not queried. `Retry-After` must still cover
+            // the limits that are known to be exhausted.
+            for (index, (limit, key)) in self.limits.iter().zip(keys.0).enumerate() {
+                if let Some(key) = key
+                    && !limit.plan().limit.shadow
+                {
+                    let cached = self.lock(keys, index, key, now).without_owner().check();
+                    decision = decision.combine(index, cached);
+                }
+            }
+        }
+        if let RequestDecision::Reject(LimitExceeded { limit, .. }) = decision {
+            let limiter = self.get(limit).limiter();
+            if !matches!(limiter.plan().action, Action::Delay { .. }) {
+                limiter.count_rejection();
+            }
+        }
+        decision
+    }
+}
+
+impl RequestDecision {
+    /// Combines this decision with that of `limit`. A rejection takes precedence over an owner
+    /// query, and the longer of two rejections wins.
+    fn combine(self, limit: usize, limit_decision: Decision) -> Self {
+        match (self, limit_decision) {
+            (RequestDecision::Reject(exceeded), Decision::Refuse { retry_after })
+                if exceeded.retry_after >= retry_after =>
+            {
+                self
+            }
+            (_, Decision::Refuse { retry_after }) => {
+                RequestDecision::Reject(LimitExceeded { limit, retry_after })
+            }
+            (RequestDecision::Admit, Decision::Ask(request)) => {
+                RequestDecision::QueryOwner { limit, request }
+            }
+            _ => self,
+        }
+    }
+}
+
+impl LimitExceeded {
+    /// The `Retry-After` value: whole seconds until the request would be admitted.
+    pub fn retry_after_seconds(&self) -> u64 {
+        ceil_seconds(self.retry_after)
+    }
+}
+
+/// Rounds up, so that clients do not retry too early.
+fn ceil_seconds(span: Duration) -> u64 {
+    span.as_secs() + u64::from(span.subsec_nanos() > 0)
+}
+
+#[cfg(test)]
+mod tests;

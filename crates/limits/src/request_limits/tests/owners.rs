@@ -1,0 +1,137 @@
+//! Requests under several exact limits.
+
+use super::*;
+use crate::Consistency;
+use crate::cluster_api::TokenUse;
+
+/// A strict limit that takes a day to refill.
+fn strict_plan(id: u64, key: LimitKey, burst: f64) -> RequestLimitPlan {
+    let mut plan = plan(id, key, bucket(burst / 86_400.0, burst));
+    plan.limit.sharing.consistency = Consistency::Strict;
+    plan
+}
+
+/// Loads `plans` on one node of a 10-node cluster.
+fn clustered_limits(
+    plans: &[RequestLimitPlan],
+    start: Instant,
+) -> (RequestLimits, LimiterRegistry) {
+    let limits = limits(plans.iter().cloned(), start);
+    let registry = LimiterRegistry::new();
+    registry.replace(limits.limits.iter().map(|limit| Arc::clone(limit.limiter())).collect());
+    registry.set_cluster_size(start, ClusterSize { alive: 10, known: 10 });
+    (limits, registry)
+}
+
+/// Decides a request. `reply` supplies the owner's reply for the limit with the given ID.
+fn decide(
+    limits: &RequestLimits,
+    keys: &RequestKeys,
+    now: Instant,
+    mut reply: impl FnMut(u64, OwnerRequest) -> OwnerReply,
+) -> RequestDecision {
+    let mut decision = limits.admit(keys, now);
+    let mut pending = limits.wait_for_owners(keys, now);
+    while let RequestDecision::QueryOwner { limit, request } = decision {
+        let reply = reply(limits.get(limit).plan().limit.id.0, request);
+        decision = pending.apply_reply(limit, request, reply, now);
+    }
+    decision
+}
+
+/// Each limit's token comes from the node that owns its key. No limit counts the request until both
+/// nodes have granted one.
+#[test]
+fn all_owners_grant_before_any_token_is_taken() {
+    let start = time::now();
+    let plans = [strict_plan(1, LimitKey::Rule, 5.0), strict_plan(2, LimitKey::Client, 2.0)];
+    let (limits, _registry) = clustered_limits(&plans, start);
+    let keys = keys(&limits, 1, None);
+    let mut queried = Vec::new();
+    let decision = decide(&limits, &keys, start, |id, _| {
+        queried.push((id, admitted_total(&limits, 1) + admitted_total(&limits, 2)));
+        OwnerReply::Granted { level: 1.0 }
+    });
+    assert_eq!(decision, RequestDecision::Admit);
+    queried.sort_unstable();
+    assert_eq!(queried, [(1, 0), (2, 0)]);
+    assert_eq!((admitted_total(&limits, 1), admitted_total(&limits, 2)), (1, 1));
+}
+
+/// The limit and result of each outcome that was reported to the cluster.
+fn outcomes(registry: &LimiterRegistry) -> Vec<(u64, TokenUse)> {
+    let mut outcomes = Vec::new();
+    registry.take_outcomes(&mut outcomes);
+    outcomes.iter().map(|outcome| (outcome.report.limit.0, outcome.token)).collect()
+}
+
+/// Limit 1 is 100 per day, and limit 2 is 5 per second.
+fn daily_and_per_second() -> [RequestLimitPlan; 2] {
+    let mut per_second = strict_plan(2, LimitKey::Client, 5.0);
+    per_second.limit.algorithm = bucket(5.0, 5.0);
+    [strict_plan(1, LimitKey::Client, 100.0), per_second]
+}
+
+#[test]
+fn fastest_refilling_limit_is_queried_first() {
+    let start = time::now();
+    let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
+    let mut queried = Vec::new();
+    let decision = decide(&limits, &keys(&limits, 1, None), start, |id, _| {
+        queried.push(id);
+        OwnerReply::Refused { level: 0.0 }
+    });
+    assert_eq!((queried, expect_rejection(decision).retry_after), (vec![2], 200 * MS));
+    assert_eq!(outcomes(&registry), []);
+}
+
+#[test]
+fn rejected_request_releases_its_other_tokens() {
+    let start = time::now();
+    let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
+    let decision = decide(&limits, &keys(&limits, 1, None), start, |id, _| match id {
+        2 => OwnerReply::Granted { level: 4.0 },
+        _ => OwnerReply::Refused { level: 0.0 },
+    });
+    assert_eq!(expect_rejection(decision).limit, position(&limits, 1));
+    assert_eq!((admitted_total(&limits, 1), admitted_total(&limits, 2)), (0, 0));
+    assert_eq!(outcomes(&registry), [(2, TokenUse::Released)]);
+}
+
+#[test]
+fn canceled_request_releases_its_tokens() {
+    let start = time::now();
+    let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
+    let keys = keys(&limits, 1, None);
+    let RequestDecision::QueryOwner { limit, request } = limits.admit(&keys, start) else {
+        panic!()
+    };
+    let mut pending = limits.wait_for_owners(&keys, start);
+    let next = pending.apply_reply(limit, request, OwnerReply::Granted { level: 1.0 }, start);
+    assert!(matches!(next, RequestDecision::QueryOwner { .. }));
+    drop(pending);
+    assert_eq!(outcomes(&registry), [(2, TokenUse::Released)]);
+}
+
+/// The per-second limit rejects first, so the daily limit is not queried. `Retry-After` must still
+/// be the 864 s that one of 100 daily tokens takes to refill.
+#[test]
+fn retry_after_covers_an_exhausted_limit_that_was_not_queried() {
+    let start = time::now();
+    let (limits, _registry) = clustered_limits(&daily_and_per_second(), start);
+    let keys = keys(&limits, 1, None);
+    decide(&limits, &keys, start, |_, _| OwnerReply::Granted { level: 0.0 });
+    let decision = decide(&limits, &keys, start, |_, _| OwnerReply::Refused { level: 0.0 });
+    assert_eq!(expect_rejection(decision).retry_after_seconds(), 864);
+}
+
+#[test]
+fn admission_without_owner_is_still_reported() {
+    let start = time::now();
+    let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
+    let decision = decide(&limits, &keys(&limits, 1, None), start, |_, _| OwnerReply::Nobody);
+    assert_eq!(decision, RequestDecision::Admit);
+    let mut reported = outcomes(&registry);
+    reported.sort_by_key(|(limit, _)| *limit);
+    assert_eq!(reported, [(1, TokenUse::Unreserved), (2, TokenUse::Unreserved)]);
+}

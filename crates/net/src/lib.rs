@@ -1,0 +1,83 @@
+//! Networking and other system interfaces: socket options, listeners, relay and splice, TLS and
+//! DNS. This is the only crate that contains `unsafe` code.
+
+pub mod client_hello;
+#[doc(hidden)]
+pub mod client_watch;
+pub mod connect;
+#[doc(hidden)]
+pub mod datagram;
+pub mod descriptors;
+pub mod listener;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod neighbor;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod netlink;
+pub mod options;
+#[cfg(feature = "node")]
+mod port_holder;
+pub mod prefetch;
+pub mod priority;
+pub mod proxy_header;
+pub mod relay;
+mod renamed;
+pub mod resolver;
+#[doc(hidden)]
+pub mod socket_memory;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub mod socket_registry;
+#[doc(hidden)]
+pub mod system;
+#[doc(hidden)]
+pub mod tcp_info;
+pub mod tls;
+#[doc(hidden)]
+pub mod unix;
+mod write_size;
+
+pub use client_hello::{ClientHello, ClientHelloError, read_hello};
+#[doc(hidden)]
+pub use client_watch::{CancellableStream, ClientWatch, ReceivedData};
+pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
+pub use descriptors::{connections_for, raise_descriptor_limit};
+pub use listener::{PauseCause, Pauses, poll_accept};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use options::has_address;
+pub use options::{Keepalive, TcpOptions, bind_listener, bind_listeners, bind_udp};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use port_holder::port_in_use_hint;
+pub use prefetch::prefetch;
+#[doc(hidden)]
+pub use priority::lower_thread_priority;
+pub use priority::raise_thread_priority;
+pub use proxy_header::{
+    Header, HeaderFault, HeaderVersion, ProxyInfo, ProxyTlsInfo, read_header, write_header,
+    write_local,
+};
+#[doc(hidden)]
+pub use relay::transport::RelayIo;
+pub use relay::{ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, relay, relay_legs};
+#[doc(hidden)]
+pub use relay::{close_both, relay_or_reset, relay_paced, reset_on_close};
+#[doc(hidden)]
+pub use renamed::*;
+pub use resolver::{Family, ResolveError, Resolved, Resolver};
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use system::allocator::release_free_memory;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use system::host::{clock_is_synchronised, disk_space, executed_path, monotonic_clock};
+#[cfg(feature = "node")]
+pub use system::reader_gone::reader_gone;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use system::timer::PreciseTimer;
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use system::user::{is_writable, switch_user};

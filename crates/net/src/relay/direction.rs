@@ -1,0 +1,441 @@
+//! One direction of a relay. It reads, writes, and buffers whatever the destination cannot accept
+//! yet.
+//!
+//! ```text
+//! Open ── EOF read ──▶ Ending ── data and EOF forwarded ──▶ Finished
+//! ```
+
+use std::io;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+
+use super::batch::Batching;
+use super::buffer::with_sized_buffer;
+use super::pace::{Pacers, Throttle};
+use super::splice::{self, PIPE_SIZE, Pipe};
+use super::transport::RelayIo;
+use crate::write_size::{DEFAULT_WRITE_SIZE, write_size};
+
+/// Bytes to transfer before yielding to the thread's other connections.
+pub const YIELD_BUDGET: usize = 512 * 1024;
+/// Bytes after which a stream of unknown length may switch to bulk mode.
+const BULK_THRESHOLD: u64 = 1024 * 1024;
+/// Minimum remainder of a body for bulk mode. Below it, `splice` saves little.
+const BULK_MIN_REMAINING: u64 = 64 * 1024;
+/// Minimum read size for switching to bulk mode. Small messages are cheaper to copy.
+const BULK_MIN_READ: usize = 32 * 1024;
+/// Bytes that a direction must transfer before it batches wakeups.
+const BATCHING_THRESHOLD: u64 = 16 * 1024 * 1024;
+/// Minimum remainder of a body for batching wakeups.
+const BATCHING_MIN_REMAINING: u64 = 1024 * 1024;
+/// A splice smaller than this switches back to copying.
+const MIN_SPLICE_LEN: usize = 8 * 1024;
+
+/// The reason that a transfer failed.
+#[derive(Debug)]
+pub enum TransferError {
+    /// Reading from the source failed.
+    Read(io::Error),
+    /// Writing to the destination failed.
+    Write(io::Error),
+    /// The source ended before the expected length. This does not apply to raw relays, where EOF is
+    /// always valid.
+    Truncated,
+}
+
+/// Whether a write error means that the peer reset the connection before closing it. The kernel
+/// reports a reset only once, and later reads look like a clean EOF.
+pub fn is_reset(error: &io::Error) -> bool {
+    !matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::NotConnected)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Open,
+    Ending,
+    Finished,
+}
+
+/// Data that the destination has not accepted yet.
+enum PendingWrite {
+    Bytes { bytes: Box<[u8]>, offset: usize },
+    Piped(Pipe),
+}
+
+/// One direction of a relay.
+pub struct Direction<'a> {
+    stage: Stage,
+    read_eof: bool,
+    /// Whether a write to the source's socket reported a reset.
+    source_reset: bool,
+    /// Whether data is waiting for the destination to become writable.
+    write_blocked: bool,
+    /// Bulk mode: plain sockets are spliced, and other streams are copied in larger chunks.
+    is_bulk: bool,
+    bytes_transferred: u64,
+    pending_write: Option<Box<PendingWrite>>,
+    throttle: Option<Box<Throttle<'a>>>,
+    batching: Option<Box<Batching>>,
+}
+
+impl<'a> Direction<'a> {
+    pub fn new(pacers: Pacers<'a>) -> Self {
+        Direction {
+            stage: Stage::Open,
+            read_eof: false,
+            source_reset: false,
+            write_blocked: false,
+            is_bulk: false,
+            bytes_transferred: 0,
+            pending_write: None,
+            throttle: Throttle::new(pacers).map(Box::new),
+            batching: None,
+        }
+    }
+
+    /// Applies `pacers` and charges them for the bytes transferred so far.
+    pub fn set_pacers(&mut self, pacers: Pacers<'a>) {
+        self.throttle = Throttle::new(pacers).map(Box::new);
+        self.charge(usize::try_from(self.bytes_transferred).unwrap_or(usize::MAX));
+    }
+
+    /// Announces that `length` bytes will follow, so that a large transfer is spliced from the
+    /// start.
+    pub fn expect_length(&mut self, length: u64) {
+        self.is_bulk = length >= BULK_MIN_REMAINING;
+    }
+
+    /// Whether this direction has finished.
+    pub(super) fn is_finished(&self) -> bool {
+        self.stage == Stage::Finished
+    }
+
+    /// Whether EOF has been read from the source.
+    pub(super) fn has_read_eof(&self) -> bool {
+        self.read_eof
+    }
+
+    /// Records that the source was reset, so that a later EOF counts as truncation.
+    pub(super) fn record_reset(&mut self) {
+        self.source_reset = !self.read_eof;
+    }
+
+    /// Whether the source was reset before EOF.
+    pub(super) fn was_reset(&self) -> bool {
+        self.source_reset
+    }
+
+    /// Whether reading is paused because the destination is not writable.
+    pub fn is_write_blocked(&self) -> bool {
+        self.write_blocked
+    }
+
+    /// Returns the number of bytes written to the destination.
+    pub fn bytes_transferred(&self) -> u64 {
+        self.bytes_transferred
+    }
+
+    /// Transfers as much as possible, and sets `active` if there was progress. `is_last` means that
+    /// the other direction finished cleanly, so closing the socket signals EOF and the `shutdown`
+    /// call can be skipped.
+    pub(super) fn poll<F: RelayIo, T: RelayIo>(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut F,
+        to: &mut T,
+        is_last: bool,
+        active: &mut bool,
+    ) -> Poll<Result<(), TransferError>> {
+        let polled = self.poll_transfer(cx, from, to, is_last, active);
+        if polled.is_ready() {
+            self.stage = Stage::Finished;
+            self.pending_write = None;
+        }
+        polled
+    }
+
+    /// Copies from `from` to `to` until EOF, then forwards the EOF. Sets `active` on progress.
+    /// `is_last` means that the other direction is done, so that closing the socket can signal EOF.
+    fn poll_transfer<F: RelayIo, T: RelayIo>(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut F,
+        to: &mut T,
+        is_last: bool,
+        active: &mut bool,
+    ) -> Poll<Result<(), TransferError>> {
+        let mut budget = YIELD_BUDGET;
+        loop {
+            ready!(self.poll_flush(cx, to, active)).map_err(TransferError::Write)?;
+            match self.stage {
+                Stage::Open => {}
+                Stage::Ending if is_last && to.close_signals_end() => return Poll::Ready(Ok(())),
+                Stage::Ending => {
+                    return Poll::Ready(
+                        match ready!(to.poll_end(cx, from.is_input_complete(false))) {
+                            Err(error) if is_reset(&error) => Err(TransferError::Write(error)),
+                            // The destination has disconnected, which the other direction will report.
+                            _ => Ok(()),
+                        },
+                    );
+                }
+                Stage::Finished => return Poll::Ready(Ok(())),
+            }
+            // Yield, so that a fast transfer does not starve the thread's other connections.
+            if budget == 0 {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            let read = ready!(self.poll_transfer_chunk(cx, from, to, None, active))?;
+            budget = budget.saturating_sub(read);
+            // The kernel reports a reset only once, and later reads look like a clean EOF.
+            if read == 0 && self.source_reset && !from.is_input_complete(true) {
+                return Poll::Ready(Err(TransferError::Read(
+                    io::ErrorKind::ConnectionReset.into(),
+                )));
+            }
+            if read == 0 {
+                self.read_eof = true;
+                self.stage = Stage::Ending;
+            }
+        }
+    }
+
+    /// Writes all buffered data to the destination.
+    pub fn poll_flush<T: RelayIo>(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut T,
+        active: &mut bool,
+    ) -> Poll<io::Result<()>> {
+        // The flag stays set if either of the following steps returns early.
+        self.write_blocked = true;
+        if self.pending_write.is_some() {
+            ready!(self.poll_pending_write(cx, to, active))?;
+        }
+        ready!(to.poll_flush(cx))?;
+        self.write_blocked = false;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Transfers the result of one read. Call [`Self::poll_flush`] first. `remaining` is the number of
+    /// bytes remaining, if known. Returns 0 at EOF.
+    pub fn poll_transfer_chunk<F: RelayIo, T: RelayIo>(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut F,
+        to: &mut T,
+        remaining: Option<u64>,
+        active: &mut bool,
+    ) -> Poll<Result<usize, TransferError>> {
+        let max_len = ready!(self.poll_read_quota(cx, active));
+        let max_len = remaining.map_or(max_len, |remaining| {
+            usize::try_from(remaining).map_or(max_len, |n| n.min(max_len))
+        });
+        let read = match (from.plain_socket(), to.plain_socket()) {
+            (Some(from), Some(to)) if self.is_bulk => {
+                ready!(self.poll_splice(cx, from, to, max_len, remaining))?
+            }
+            _ => ready!(self.poll_copy(cx, from, to, max_len, remaining))?,
+        };
+        *active = true;
+        self.charge(read);
+        Poll::Ready(Ok(read))
+    }
+
+    /// Waits until the pacers allow a read, and returns its maximum size.
+    pub fn poll_read_quota(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
+        match &mut self.throttle {
+            None => Poll::Ready(usize::MAX),
+            Some(throttle) => throttle.poll_read_quota(cx, active),
+        }
+    }
+
+    /// Counts `read` bytes against the bandwidth limits, if there are any.
+    pub fn charge(&mut self, read: usize) {
+        if read > 0
+            && let Some(throttle) = &mut self.throttle
+        {
+            throttle.charge(read);
+        }
+    }
+
+    /// Copies through the thread's buffer. Returns 0 at EOF.
+    fn poll_copy<F: RelayIo, T: RelayIo>(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut F,
+        to: &mut T,
+        max_len: usize,
+        remaining: Option<u64>,
+    ) -> Poll<Result<usize, TransferError>> {
+        let max_len = max_len.min(to.preferred_write_len());
+        let buffer_size = match self.is_bulk.then(|| to.socket()).flatten() {
+            // A TLS source needs room for a full record, however small `max_len` is.
+            Some(socket) => write_size(socket, max_len).max(DEFAULT_WRITE_SIZE),
+            None => DEFAULT_WRITE_SIZE,
+        };
+        with_sized_buffer(buffer_size, |buffer| {
+            let read = ready!(from.poll_read(cx, buffer, max_len)).map_err(TransferError::Read)?;
+            if read == 0 {
+                return Poll::Ready(Ok(0));
+            }
+            self.write_or_buffer(cx, to, &buffer[..read]).map_err(TransferError::Write)?;
+            let is_large = match remaining {
+                Some(remaining) => remaining >= read as u64 + BULK_MIN_REMAINING,
+                None => self.bytes_transferred >= BULK_THRESHOLD,
+            };
+            self.is_bulk = is_large && read >= BULK_MIN_READ;
+            Poll::Ready(Ok(read))
+        })
+    }
+
+    /// Writes `bytes` and buffers whatever the destination does not accept. There must be no
+    /// pending write.
+    pub(super) fn write_or_buffer<T: RelayIo>(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut T,
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        let written = match to.poll_write(cx, bytes) {
+            Poll::Ready(written) => written?,
+            Poll::Pending => 0,
+        };
+        self.bytes_transferred += written as u64;
+        if written < bytes.len() {
+            let bytes = bytes[written..].into();
+            self.pending_write = Some(Box::new(PendingWrite::Bytes { bytes, offset: 0 }));
+        }
+        Ok(())
+    }
+
+    /// Transfers bytes through one of the thread's pipes, or falls back to [`Self::poll_copy`] if
+    /// none is available. The pipe is returned as soon as it is empty, so only slow readers hold
+    /// one.
+    fn poll_splice(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: &mut TcpStream,
+        to: &mut TcpStream,
+        max_len: usize,
+        remaining: Option<u64>,
+    ) -> Poll<Result<usize, TransferError>> {
+        loop {
+            match from.poll_read_ready(cx) {
+                Poll::Ready(ready) => ready.map_err(TransferError::Read)?,
+                Poll::Pending => {
+                    if let Some(batching) = &mut self.batching {
+                        batching.poll_timeout(cx, from, self.bytes_transferred);
+                    }
+                    return Poll::Pending;
+                }
+            }
+            let Some(mut pipe) = splice::acquire() else {
+                self.stop_batching(from);
+                return self.poll_copy(cx, from, to, max_len, remaining);
+            };
+            let filled =
+                from.try_io(Interest::READABLE, || pipe.fill_from(from, max_len.min(PIPE_SIZE)));
+            let read = match filled {
+                Ok(0) => {
+                    splice::release(pipe);
+                    return Poll::Ready(Ok(0));
+                }
+                Ok(read) => read,
+                Err(error) => {
+                    splice::release(pipe);
+                    if error.kind() == io::ErrorKind::WouldBlock {
+                        self.maybe_start_batch(from, remaining);
+                        continue;
+                    }
+                    if splice::requires_copy(&error) {
+                        self.stop_batching(from);
+                        return self.poll_copy(cx, from, to, max_len, remaining);
+                    }
+                    return Poll::Ready(Err(TransferError::Read(error)));
+                }
+            };
+            // Small messages are cheaper to copy than to splice.
+            if read < MIN_SPLICE_LEN {
+                self.is_bulk = false;
+                self.stop_batching(from);
+            }
+            match to.try_io(Interest::WRITABLE, || pipe.drain_to(to)) {
+                Ok(written) => self.bytes_transferred += written as u64,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => return Poll::Ready(Err(TransferError::Write(error))),
+            }
+            if pipe.buffered() == 0 {
+                splice::release(pipe);
+            } else {
+                self.pending_write = Some(Box::new(PendingWrite::Piped(pipe)));
+            }
+            return Poll::Ready(Ok(read));
+        }
+    }
+
+    /// Called when the source has no more data. On a long transfer, raises `SO_RCVLOWAT` so that
+    /// the task wakes for large batches only. Bandwidth-limited transfers read too little at a time
+    /// for this.
+    fn maybe_start_batch(&mut self, from: &TcpStream, remaining: Option<u64>) {
+        if remaining.is_some_and(|remaining| remaining < BATCHING_MIN_REMAINING) {
+            // The remaining data may not fill a batch.
+            self.stop_batching(from);
+        } else if self.bytes_transferred >= BATCHING_THRESHOLD && self.throttle.is_none() {
+            let batching = self.batching.get_or_insert_with(|| Box::new(Batching::new()));
+            batching.start_batch(from, self.bytes_transferred);
+        }
+    }
+
+    /// Stops batching, so that any amount of data wakes the task.
+    pub fn stop_batching(&mut self, from: &TcpStream) {
+        if let Some(batching) = &mut self.batching {
+            batching.stop(from, self.bytes_transferred);
+        }
+    }
+
+    /// Writes the pending data. Ready when none is left.
+    fn poll_pending_write<T: RelayIo>(
+        &mut self,
+        cx: &mut Context<'_>,
+        to: &mut T,
+        active: &mut bool,
+    ) -> Poll<io::Result<()>> {
+        while let Some(pending_write) = &mut self.pending_write {
+            let (written, remaining) = match &mut **pending_write {
+                PendingWrite::Bytes { bytes, offset } => {
+                    let written = ready!(to.poll_write(cx, &bytes[*offset..]))?;
+                    if written == 0 {
+                        return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+                    }
+                    *offset += written;
+                    (written, bytes.len() - *offset)
+                }
+                PendingWrite::Piped(pipe) => {
+                    // Pipes are only used with socket destinations.
+                    let Some(to) = to.socket() else {
+                        return Poll::Ready(Err(io::ErrorKind::Unsupported.into()));
+                    };
+                    ready!(to.poll_write_ready(cx))?;
+                    match to.try_io(Interest::WRITABLE, || pipe.drain_to(to)) {
+                        Ok(written) => (written, pipe.buffered()),
+                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+                        Err(error) => return Poll::Ready(Err(error)),
+                    }
+                }
+            };
+            self.bytes_transferred += written as u64;
+            *active = true;
+            if remaining == 0
+                && let Some(flushed) = self.pending_write.take()
+                && let PendingWrite::Piped(pipe) = *flushed
+            {
+                splice::release(pipe);
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
