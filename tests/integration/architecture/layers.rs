@@ -27,7 +27,7 @@ const MODULE_LAYERS: &[(&str, Layers)] = &[
     ("base", &[&["common"], &["auth", "balance", "health", "shared_cache"]]),
     ("http", &[&["*"], &["cache", "transport"], &["client"]]),
     ("cluster", &[&["crdt"], &["*"]]),
-    ("proxy", &[&["upstream"], &["*"]]),
+    ("proxy", &[&["upstream", "jwt_keys"], &["plan"], &["*"]]),
 ];
 
 /// This includes the dependencies of tests, so editing HTTP code rebuilds no test of the cluster.

@@ -19,7 +19,7 @@ mod error;
 mod exchange;
 mod explain;
 mod fetch;
-pub mod filter;
+mod filter;
 mod forward;
 mod meter;
 mod mirror;

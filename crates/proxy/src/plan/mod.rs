@@ -1,8 +1,10 @@
 //! The validated configuration of a rule and of the access log.
 
 pub mod auth_plan;
+pub mod cors;
 pub mod http_plan;
 pub mod jwt_plan;
+pub mod sign_in;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;

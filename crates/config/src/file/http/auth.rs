@@ -1,6 +1,6 @@
 //! The `auth:` section.
 
-use tidegate_proxy::http::filter::sign_in::SignInUrl;
+use tidegate_proxy::plan::sign_in::SignInUrl;
 
 use crate::error::Problem;
 use crate::file::*;

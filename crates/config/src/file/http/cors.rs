@@ -1,6 +1,6 @@
 //! The `cors:` section.
 
-use tidegate_proxy::http::filter::cors::{OriginError, OriginPattern};
+use tidegate_proxy::plan::cors::{OriginError, OriginPattern};
 
 use crate::error::{Problem, quote};
 use crate::file::*;

@@ -1,6 +1,6 @@
 //! `cors` on a rule and on its routes.
 
-use tidegate_proxy::http::filter::cors::AllowedNames;
+use tidegate_proxy::plan::cors::AllowedNames;
 
 use super::errors::errors;
 use super::*;

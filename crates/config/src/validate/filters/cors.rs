@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use tidegate_proxy::http::filter::cors::{
-    AllowedNames, AllowedOrigins, CorsPolicy, is_managed_header,
-};
+use tidegate_proxy::plan::cors::{AllowedNames, AllowedOrigins, CorsPolicy, is_managed_header};
 
 use crate::error::quote;
 use crate::file::{self, Items};

@@ -16,10 +16,10 @@ use std::sync::Arc;
 
 use tidegate_http::balancing::hash_by::HashBy;
 use tidegate_limits::NetworkSet;
-use tidegate_proxy::http::filter::sign_in::SignInUrl;
 use tidegate_proxy::plan::http_plan::{
     HeaderEdits, HttpOptions, HttpPlan, RouteAction, RouteMatch,
 };
+use tidegate_proxy::plan::sign_in::SignInUrl;
 use tidegate_proxy::upstream::PoolPlan;
 
 pub(super) use self::auto_ban::exemptions as ban_exemptions;

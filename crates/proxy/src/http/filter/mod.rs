@@ -21,7 +21,7 @@ mod client_cert;
 mod compression;
 mod concurrency;
 mod context;
-pub mod cors;
+mod cors;
 mod grpc;
 mod headers;
 mod hooks;
@@ -29,7 +29,7 @@ mod kind;
 mod rate_limit;
 mod response;
 mod rewrite_responses;
-pub mod sign_in;
+mod sign_in;
 mod sticky;
 
 use access::AccessFilter;

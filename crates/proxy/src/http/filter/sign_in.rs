@@ -1,117 +1,37 @@
 //! Turns a 401 from the auth service into a redirect to the sign-in page.
 
 use tidegate_http::headers::accept::{Accept, Format};
+use tidegate_http::message::Field;
 use tidegate_http::message::field_name::names_equal;
 use tidegate_http::message::owned_head::OwnedRequestHead;
 use tidegate_http::message::sink::FieldSink as _;
 use tidegate_http::message::status::reason_phrase;
-use tidegate_http::message::{Field, encode};
-use tidegate_http::template::{Template, TemplateError, Values};
+use tidegate_http::template::Values;
 
 use crate::http::response::reply::BufferedResponse;
+use crate::plan::sign_in::SignInUrl;
 
-/// Stands for the requested URL, percent-encoded.
-const URL_PLACEHOLDER: &str = "{url}";
-
-/// The value of `auth.sign_in`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SignInUrl {
-    text: String,
-    /// The part before `{url}`, or the whole URL without that placeholder.
-    start: Template,
-    /// The part after `{url}`.
-    end: Option<Template>,
-}
-
-/// Why a sign-in URL is invalid.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SignInError {
-    /// It is not a valid redirect target.
-    #[error(transparent)]
-    Template(#[from] TemplateError),
-    /// `{url}` could affect the host or the path, or is repeated.
-    #[error("`{{url}}` can appear only once, and only in the query")]
-    MisplacedUrl,
-    /// A `&` in the client's URL would end the parameter.
-    #[error("`{{path}}`, `{{query}}` and nginx variables are not supported here")]
-    Unescaped,
-    /// Routes with different `path_regex` groups can share one `auth` section.
-    #[error("regex captures such as `{{1}}` are not supported here")]
-    Capture,
-}
-
-impl SignInUrl {
-    /// Parses a redirect target whose query may contain `{url}`.
-    ///
-    /// # Errors
-    /// The target is invalid.
-    pub fn parse(text: &str) -> Result<SignInUrl, SignInError> {
-        if ["{path}", "{query}", "$"].iter().any(|unsupported| text.contains(unsupported)) {
-            return Err(SignInError::Unescaped);
-        }
-        let (start, end) = match text.split_once(URL_PLACEHOLDER) {
-            None => (text, None),
-            Some((start, end)) if start.contains('?') && !end.contains(URL_PLACEHOLDER) => {
-                (start, Some(Template::parse(end)?))
-            }
-            Some(_) => return Err(SignInError::MisplacedUrl),
-        };
-        let start = Template::parse_redirect(start)?;
-        if end.iter().chain([&start]).any(|template| template.max_group() > 0) {
-            return Err(SignInError::Capture);
-        }
-        Ok(SignInUrl { text: text.to_owned(), start, end })
+/// Replaces `denial` with a redirect if it is a 401 for a client that can show a sign-in page.
+/// The cookies of the denial are kept, because they may start the login.
+pub(super) fn redirect(
+    url: &SignInUrl,
+    denial: &mut BufferedResponse,
+    head: &OwnedRequestHead,
+    values: &Values<'_>,
+) {
+    if denial.cause.status != 401 || !head.with_head(|head| is_navigation(head.fields)) {
+        return;
     }
-
-    /// The URL as it was configured.
-    pub fn as_str(&self) -> &str {
-        &self.text
-    }
-
-    /// Replaces `denial` with a redirect if it is a 401 for a client that can show a sign-in page.
-    /// The cookies of the denial are kept, because they may start the login.
-    pub(super) fn redirect(
-        &self,
-        denial: &mut BufferedResponse,
-        head: &OwnedRequestHead,
-        values: &Values<'_>,
-    ) {
-        if denial.cause.status != 401 || !head.with_head(|head| is_navigation(head.fields)) {
-            return;
-        }
-        let Some(location) = self.location(values) else { return };
-        // 303 makes every client fetch the page with GET.
-        let status = if matches!(head.method(), "GET" | "HEAD") { 302 } else { 303 };
-        denial.cause.status = status;
-        reason_phrase(status).clone_into(&mut denial.reason_phrase);
-        denial.fields.retain(|name| names_equal(name, "set-cookie"));
-        denial.fields.add("Location", &location);
-        denial.body = Some(Vec::new());
-        denial.hides_failed_login =
-            head.fields().any(|field| field.name.eq_ignore_ascii_case("authorization"));
-    }
-
-    /// The redirect target for a request with these `values`. Returns `None` if the request is for
-    /// the sign-in page itself, which would redirect forever.
-    fn location(&self, values: &Values<'_>) -> Option<Vec<u8>> {
-        let page = format!("{}://{}{}", values.scheme, values.host, values.path);
-        let mut target = Vec::new();
-        self.start.write(&mut target, values);
-        let target_page = target.split(|byte| *byte == b'?').next().unwrap_or_default();
-        if target_page == page.as_bytes() || target_page == values.path.as_bytes() {
-            return None;
-        }
-        if let Some(end) = &self.end {
-            let query = values.query.into_iter().flat_map(|query| ["?", query]);
-            for part in [page.as_str()].into_iter().chain(query) {
-                encode::uri_component(&mut target, part);
-            }
-            end.write(&mut target, values);
-        }
-        let mut location = Vec::with_capacity(target.len());
-        encode::uri(&mut location, &target);
-        Some(location)
-    }
+    let Some(location) = url.location(values) else { return };
+    // 303 makes every client fetch the page with GET.
+    let status = if matches!(head.method(), "GET" | "HEAD") { 302 } else { 303 };
+    denial.cause.status = status;
+    reason_phrase(status).clone_into(&mut denial.reason_phrase);
+    denial.fields.retain(|name| names_equal(name, "set-cookie"));
+    denial.fields.add("Location", &location);
+    denial.body = Some(Vec::new());
+    denial.hides_failed_login =
+        head.fields().any(|field| field.name.eq_ignore_ascii_case("authorization"));
 }
 
 /// Whether a request may be for a page. Scripts and API clients need the 401 itself.
@@ -120,30 +40,5 @@ fn is_navigation(fields: &[Field<'_>]) -> bool {
     match mode {
         Some(mode) => mode.value == b"navigate",
         None => Accept::from_fields(fields).best() != Format::Json,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requested_url_cannot_choose_the_target_or_be_truncated() {
-        for valid in ["/start", "/start?rd={url}&app=1", "https://{host}:8443/?rd={url}"] {
-            assert_eq!(SignInUrl::parse(valid).unwrap().as_str(), valid);
-        }
-        for invalid in [
-            "{url}",
-            "https://{url}",
-            "/{url}?a",
-            "/?a={url}&b={url}",
-            "/?rd={path}{query}",
-            "/?rd=$request_uri",
-            "/?rd={url}{typo}",
-            "/?rd={url}{1}",
-            "login.example.com",
-        ] {
-            assert!(SignInUrl::parse(invalid).is_err(), "{invalid}");
-        }
     }
 }

@@ -47,9 +47,9 @@ use tidegate_limits::request_limits::RequestLimitPlan;
 use tidegate_limits::{Access, AuthorizationPlan, BandwidthPlan, CapQueuePlan, CapsPlan};
 
 use super::auth_plan::AuthPlan;
+use super::cors::CorsPolicy;
 use super::jwt_plan::JwtPlan;
-use crate::http::filter::cors::CorsPolicy;
-use crate::http::filter::sign_in::SignInUrl;
+use super::sign_in::SignInUrl;
 use crate::upstream::PoolPlan;
 
 /// The settings specific to a rule with `protocol: http`. Unrouted requests go to the rule's own

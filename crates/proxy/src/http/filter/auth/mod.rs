@@ -15,10 +15,9 @@ use tidegate_http::message::field_name::names_equal;
 use tidegate_http::message::sink::FieldSink as _;
 
 use super::context::{HeadersContext, RequestContext};
-use super::cors::is_browser_preflight;
 use super::rate_limit::RateLimitFilter;
 use super::response::{Response, ResponseSource};
-use super::sign_in::SignInUrl;
+use super::sign_in;
 use crate::http::auth::{AuthRequest, Authenticator, BasicAuth, Decision, Method, Verdict};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::request::timeouts::Timeouts;
@@ -26,7 +25,9 @@ use crate::http::request::{AuthState, Request};
 use crate::http::response::reply::{BufferedResponse, Reply};
 use crate::http::route::RouteParts;
 use crate::plan::auth_plan::{AuthMethod, AuthPlan, ForwardPlan};
+use crate::plan::cors::is_browser_preflight;
 use crate::plan::http_plan::RoutePlan;
+use crate::plan::sign_in::SignInUrl;
 use crate::upstream::Pool;
 
 /// Headers with which a denial leads the client to log in. The route's edits are meant for its
@@ -194,8 +195,8 @@ async fn query_auth_service(
         Decision::Deny(mut denial) => {
             let request = &*cx.request;
             let follows_redirects = request.grpc.is_none() && request.upgrade.is_none();
-            if follows_redirects && let Some(sign_in) = sign_in {
-                sign_in.redirect(&mut denial, &request.head, &request.template_values(None));
+            if follows_redirects && let Some(url) = sign_in {
+                sign_in::redirect(url, &mut denial, &request.head, &request.template_values(None));
             }
             Err(denial_reply(denial, cx.request))
         }

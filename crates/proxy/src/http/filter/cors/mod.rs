@@ -4,17 +4,11 @@
 //! the CORS headers of every response, including the response to a preflight. The decisions are
 //! made by `CorsPolicy`, which depends only on the request's headers.
 
-mod origin;
-mod policy;
 mod preflight;
 mod vary;
 
 use std::sync::Arc;
 
-pub use origin::{AllowedOrigins, OriginError, OriginPattern};
-use policy::has_cors_prefix;
-pub(super) use policy::is_browser_preflight;
-pub use policy::{AllowedNames, CorsPolicy, is_managed_header};
 pub(super) use preflight::Preflights;
 use tidegate_http::message::Field;
 use tidegate_http::message::field_name::names_equal;
@@ -23,6 +17,7 @@ use tidegate_http::message::sink::FieldSink as _;
 use super::response::{Response, ResponseSource};
 use crate::http::request::Request;
 use crate::http::response::reply::Reply;
+use crate::plan::cors::{CorsPolicy, has_cors_prefix, is_managed_header};
 use crate::plan::http_plan::{HttpOptions, HttpPlan};
 
 pub(in crate::http) struct CorsFilter {

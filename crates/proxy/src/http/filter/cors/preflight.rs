@@ -9,13 +9,13 @@ use std::collections::HashSet;
 use tidegate_http::message::{Field, RequestHead};
 use tidegate_http::route::{ANNOUNCED, Router};
 
-use super::policy::{is_preflight, requested_headers, requested_method};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::filter::access::RouteAccess;
 use crate::http::filter::context::RoutingContext;
 use crate::http::request::Request;
 use crate::http::rule::matches::match_plans;
 use crate::outcome::Reason;
+use crate::plan::cors::{is_preflight, requested_headers, requested_method};
 use crate::plan::http_plan::HttpPlan;
 
 /// The headers that a browser may send without announcing them (Fetch, "CORS-safelisted

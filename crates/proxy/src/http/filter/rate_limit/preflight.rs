@@ -8,8 +8,8 @@ use tidegate_http::message::RequestHead;
 use tidegate_limits::request_limits::{RequestKeys, RequestLimit};
 
 use super::RateLimitFilter;
-use crate::http::filter::cors::is_browser_preflight;
 use crate::plan::auth_plan::{AuthMethod, AuthPlan};
+use crate::plan::cors::is_browser_preflight;
 
 /// Headers that a browser or a proxy adds to a preflight. They do not identify a user.
 const ANONYMOUS_HEADERS: [&str; 5] = ["host", "origin", "referer", "user-agent", "forwarded"];

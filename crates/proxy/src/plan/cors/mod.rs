@@ -1,11 +1,12 @@
-//! Decides which CORS headers a response gets.
+//! The CORS policy of a route, which decides the CORS headers of each response.
 
+mod origin;
+
+pub use origin::{AllowedOrigins, OriginError, OriginPattern};
 use tidegate_http::message::field_name::{is_token, names_equal};
 use tidegate_http::message::sink::FieldSink;
 use tidegate_http::message::{Field, Framing, RequestHead};
 use tidegate_http::route::overrides;
-
-use super::origin::AllowedOrigins;
 
 const PREFIX: &str = "Access-Control-";
 const ALLOW_ORIGIN: &str = "Access-Control-Allow-Origin";
@@ -48,7 +49,7 @@ pub enum AllowedNames {
 
 impl CorsPolicy {
     /// Writes the headers of a response to any request other than a preflight.
-    pub(in crate::http) fn write_response<'f>(
+    pub(crate) fn write_response<'f>(
         &self,
         request: impl Iterator<Item = Field<'f>>,
         out: &mut impl FieldSink,
@@ -61,7 +62,7 @@ impl CorsPolicy {
     /// Writes the headers of a response to a preflight. They name only the requested method and
     /// headers, because browsers cache each name for the URL, and a request with another name may
     /// belong to a route with another policy.
-    pub(in crate::http) fn write_preflight<'f>(
+    pub(crate) fn write_preflight<'f>(
         &self,
         request: impl Iterator<Item = Field<'f>> + Clone,
         out: &mut impl FieldSink,
@@ -84,7 +85,7 @@ impl CorsPolicy {
 
     /// The request headers that a response depends on, even if this request has none of them.
     /// Otherwise a cache could serve a response without CORS headers to an allowed origin.
-    pub(super) fn vary(&self, is_preflight: bool, rule_matches_origin: bool) -> &'static str {
+    pub(crate) fn vary(&self, is_preflight: bool, rule_matches_origin: bool) -> &'static str {
         match (is_preflight, self.origins.is_any() && !rule_matches_origin) {
             (true, _) => "Origin, Access-Control-Request-Method, Access-Control-Request-Headers",
             (false, false) => "Origin",
@@ -139,19 +140,19 @@ pub fn is_managed_header(name: &str) -> bool {
         .any(|managed| names_equal(managed, name))
 }
 
-pub(super) fn has_cors_prefix(name: &str) -> bool {
+pub(crate) fn has_cors_prefix(name: &str) -> bool {
     name.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
 }
 
 /// Whether the request is a preflight, valid or not.
-pub(super) fn is_preflight(method: &str, fields: &[Field<'_>]) -> bool {
+pub(crate) fn is_preflight(method: &str, fields: &[Field<'_>]) -> bool {
     let has_header = |name: &str| fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
     method == "OPTIONS" && has_header("Origin") && has_header(REQUEST_METHOD)
 }
 
 /// Whether the request is a CORS preflight as browsers send it, with neither a body nor credentials
 /// (Fetch, section 4.8).
-pub(in crate::http::filter) fn is_browser_preflight(head: &RequestHead<'_>) -> bool {
+pub(crate) fn is_browser_preflight(head: &RequestHead<'_>) -> bool {
     let has_header =
         |name: &str| head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
     is_preflight(head.method, head.fields)
@@ -162,7 +163,7 @@ pub(in crate::http::filter) fn is_browser_preflight(head: &RequestHead<'_>) -> b
 }
 
 /// The header names that a preflight announces. Invalid names are skipped.
-pub(super) fn requested_headers<'f>(
+pub(crate) fn requested_headers<'f>(
     request: impl Iterator<Item = Field<'f>>,
 ) -> impl Iterator<Item = &'f str> {
     let lists = request.filter(|field| field.name.eq_ignore_ascii_case(REQUEST_HEADERS));
@@ -170,7 +171,7 @@ pub(super) fn requested_headers<'f>(
 }
 
 /// The method that a preflight announces, or `None` if it is empty, repeated or not a token.
-pub(super) fn requested_method<'f>(request: impl Iterator<Item = Field<'f>>) -> Option<&'f str> {
+pub(crate) fn requested_method<'f>(request: impl Iterator<Item = Field<'f>>) -> Option<&'f str> {
     single_value(request, REQUEST_METHOD).and_then(token)
 }
 
@@ -193,7 +194,6 @@ fn add_unless_empty(out: &mut impl FieldSink, name: &str, value: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::origin::OriginPattern;
     use super::*;
 
     const APP: (&str, &str) = ("origin", "https://app.test");
