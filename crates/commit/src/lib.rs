@@ -1,7 +1,8 @@
 //! Embeds the commit from which the binary is built.
 //!
-//! This is a macro because only the crate that calls it is rebuilt after a commit. A build script
-//! would make Cargo rebuild the package's library too.
+//! This is a macro so that a commit rebuilds only the crate that calls it, which is `src/main.rs`.
+//! A build script belongs to the whole package. Each time it ran again, Cargo would also compile
+//! the root library, and compile and link the integration tests, end-to-end tests and benchmarks.
 
 #![forbid(unsafe_code)]
 
