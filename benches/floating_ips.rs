@@ -88,7 +88,7 @@ fn outage(vrrp: Option<(u8, &str)>, failure: Failure) -> Duration {
     let start = |vrrp| (0..3).map(|index| Keepalived::start(&site, index, vrrp)).collect();
     let daemons: Vec<Keepalived> = vrrp.map(start).unwrap_or_default();
     site.wait_holder(V4, |_| true);
-    let client = Client::start(&site.client.host, V4, REQUEST_TIMEOUT);
+    let client = Client::start(&site.client.host(), V4, REQUEST_TIMEOUT);
     // The random part varies the phase between the failure and the heartbeats.
     sleep(Duration::from_millis(1000 + rand::random_range(0..1000)));
     let holder = site.wait_holder(V4, |_| true);
@@ -159,7 +159,7 @@ impl Keepalived {
         command.args(["--dont-fork", "--vrrp", "--no-syslog", "--use-file"]).arg(path("conf"));
         command.arg("--pid").arg(path("pid")).arg("--vrrp_pid").arg(path("vrrp.pid"));
         command.process_group(0).stdout(Stdio::null()).stderr(Stdio::null());
-        Keepalived(site.hosts[index].host.run_inside(|| command.spawn()).expect("keepalived"))
+        Keepalived(site.hosts[index].host().run_inside(|| command.spawn()).expect("keepalived"))
     }
 
     fn signal(&self, signal: i32) {

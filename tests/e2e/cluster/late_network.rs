@@ -64,7 +64,7 @@ fn launch(site: &mut Site, first_has_seeds: bool) {
         if node == 0 && !first_has_seeds {
             config = config.replace("peers:", "# peers:");
         }
-        site.nodes.push(Node::launch(site.hosts[node].host.clone(), &format!("n{node}"), &config));
+        site.nodes.push(Node::launch(site.hosts[node].host(), &format!("n{node}"), &config));
     }
     for node in &site.nodes {
         node.wait_ready();

@@ -25,7 +25,7 @@ fn check_names_each_problem_of_the_host() {
     let check = |mut command: Command, entry: &str| {
         let file = site.dir.path().join("lb.yaml");
         std::fs::write(&file, site.config(0, &format!("{{ address: {entry} }}"))).unwrap();
-        site.hosts[0].host.run_inside(|| run(command.arg("check").arg(file), TIMEOUT))
+        site.hosts[0].host().run_inside(|| run(command.arg("check").arg(file), TIMEOUT))
     };
     for (entry, expected) in [
         ("10.0.0.101", "0 warnings"),

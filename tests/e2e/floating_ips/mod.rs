@@ -37,8 +37,7 @@ fn start_site(count: usize) -> Site {
 fn disable_neighbor_expiry(site: &Site) {
     for family in ["ipv4", "ipv6"] {
         for (key, value) in [("base_reachable_time", "3600"), ("delay_first_probe_time", "3600")] {
-            let path = format!("/proc/sys/net/{family}/neigh/eth0/{key}");
-            site.client.host.run_inside(|| std::fs::write(path, value)).unwrap();
+            site.client.set_sysctl(&format!("{family}/neigh/eth0/{key}"), value);
         }
     }
 }

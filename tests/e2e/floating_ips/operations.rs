@@ -151,7 +151,7 @@ fn upgrades_keep_the_address_under_a_connecting_client() {
     let mut site = Site::new(2);
     let holder = start_with_hook(&mut site);
     let (term, calls) = (site.term(holder), hook_calls(&site));
-    let client = Client::start(&site.client.host, V4, TIMEOUT);
+    let client = Client::start(&site.client.host(), V4, TIMEOUT);
     let (start, mut successors) = (Instant::now(), Vec::new());
     for index in [holder, 1 - holder, holder] {
         let (is_ok, output) = site.cli(index, "upgrade");
@@ -189,7 +189,7 @@ fn failed_upgrade_keeps_the_address() {
     let successor = crate::harness::repo_root().join("tests/e2e/upgrade/crashing_successor.py");
     fs::remove_file(&path).unwrap();
     install_script(&site, "tidegate", &format!("exec python3 {successor:?} 10.0.0.1:9090"));
-    let client = Client::start(&site.client.host, V4, TIMEOUT);
+    let client = Client::start(&site.client.host(), V4, TIMEOUT);
     let (is_ok, output) = site.cli(0, "upgrade");
     assert!(!is_ok && output.contains('7'), "{output}");
     let failed = Instant::now();
@@ -227,13 +227,14 @@ fn holder_repeats_its_hook_after_a_late_call_of_the_previous_holder() {
 fn waiting_clients_are_reset_by_a_move_and_by_a_stop() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
-    let _backend = site.client.host.run_inside(|| TcpListener::bind("10.0.0.50:81")).unwrap();
+    let _backend = site.client.host().run_inside(|| TcpListener::bind("10.0.0.50:81")).unwrap();
     let rules = "rules:\n  - { name: app, listen: '[::]:81', backends: ['10.0.0.50:81'] }";
     site.start_with(&format!("{{ address: {V4} }}, {{ address: '{V6}' }}"), |config| {
         config.replace("rules:", rules)
     });
     for (address, stops) in [(V6, false), (V4, true)] {
-        let mut client = site.client.host.run_inside(|| TcpStream::connect((address, 81))).unwrap();
+        let mut client =
+            site.client.host().run_inside(|| TcpStream::connect((address, 81))).unwrap();
         let holder = site.wait_holder(address, |_| true);
         if stops {
             site.nodes[holder].signal(libc::SIGTERM);
@@ -257,7 +258,7 @@ fn last_node_keeps_the_address_until_the_kernel_has_delivered_a_response() {
     });
     site.wait("the node has the address", || site.hosts[0].has(V4));
     // The response fits into the node's send buffer, but not into the client's receive buffer.
-    let mut client = site.client.host.run_inside(|| {
+    let mut client = site.client.host().run_inside(|| {
         fs::write("/proc/sys/net/ipv4/tcp_rmem", "4096 4096 4096").unwrap();
         TcpStream::connect((V4, 80)).unwrap()
     });

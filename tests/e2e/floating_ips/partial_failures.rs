@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use super::REQUIREMENTS;
 use super::client::Client;
-use super::site::{Namespace, Site, TIMEOUT, V4, V6};
+use super::site::{Site, TIMEOUT, V4, V6};
+use crate::harness::namespace::Namespace;
 use crate::harness::{Requirement, acquire_permit};
 
 const FIREWALL: [Requirement; 3] = [
@@ -64,7 +65,7 @@ fn node_that_only_gossip_reaches_holds_no_address() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
     site.hosts[0]
-        .run(&format!("ip link add eth1 type veth peer name eth1 netns {}", site.hosts[1].path));
+        .run(&format!("ip link add eth1 type veth peer name eth1 netns {}", site.hosts[1].path()));
     for (host, number) in site.hosts.iter().zip(1..) {
         host.run(&format!("ip address add 10.1.0.{number}/24 dev eth1"));
         host.run("ip link set eth1 up");
@@ -94,7 +95,7 @@ fn idle_pool_without_health_checks_does_not_prevent_a_handover() {
     });
     start(&mut site, |config| config.replace("rules:", &format!("rules:{}", rules.concat())));
     site.wait("the failed connects move the address", || {
-        let _client = site.client.host.run_inside(|| TcpStream::connect("10.0.0.1:81"));
+        let _client = site.client.host().run_inside(|| TcpStream::connect("10.0.0.1:81"));
         site.holders(V4) == [1]
     });
 }
@@ -105,7 +106,7 @@ fn holder_that_reaches_no_backend_hands_over() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
     site.client.run("ip address add 10.0.0.51/32 dev eth0");
-    let backend = site.client.host.run_inside(|| TcpListener::bind("10.0.0.51:81")).unwrap();
+    let backend = site.client.host().run_inside(|| TcpListener::bind("10.0.0.51:81")).unwrap();
     // The backlog holds all health checks of the test.
     socket2::SockRef::from(&backend).listen(4096).unwrap();
     let rules = "rules:\n  - { name: app, listen: '[::]:81', backends: ['10.0.0.51:81'], \
@@ -151,7 +152,7 @@ fn rejected_connection_is_not_taken_for_an_exit() {
         );
     }
     site.wait("the connection has closed", || !is_watching());
-    let (closed, client) = (Instant::now(), Client::start(&site.client.host, V4, TIMEOUT));
+    let (closed, client) = (Instant::now(), Client::start(&site.client.host(), V4, TIMEOUT));
     site.wait("the address is served", || client.responses_since(closed).len() > 50);
     assert!(!site.nodes.iter().any(|node| node.log().contains("process exited")));
 }
@@ -167,7 +168,7 @@ fn holder_keeps_the_address_while_its_gossip_thread_is_blocked() {
     site.wait("the holder outlasts its lease", || {
         wait_holder(&site, 0);
         let _blocked = BlockedThread::new(&pid, "gossip");
-        let (since, client) = (Instant::now(), Client::start(&site.client.host, V4, TIMEOUT));
+        let (since, client) = (Instant::now(), Client::start(&site.client.host(), V4, TIMEOUT));
         site.wait("the address is served", || client.responses_since(since).len() > 250);
         client.responses_since(since).iter().all(|node| node == "n0")
     });

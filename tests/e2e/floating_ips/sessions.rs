@@ -35,7 +35,7 @@ fn link_failure_closes_sessions_only_if_a_peer_takes_the_address() {
     let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
     for (has_standby, upgrades) in [(false, false), (true, false), (true, true)] {
         let mut site = Site::new(1 + usize::from(has_standby));
-        let host = site.client.host.clone();
+        let host = site.client.host();
         let backend = host.run_inside(|| TcpListener::bind("10.0.0.50:0")).unwrap();
         let reporter = host.run_inside(|| PathReporter::start("10.0.0.50"));
         let (tcp, udp) = (backend.local_addr().unwrap(), reporter.address());
@@ -77,7 +77,7 @@ fn link_failure_closes_sessions_only_if_a_peer_takes_the_address() {
 fn move_during_download(upgrades: bool) {
     let Some(_permit) = acquire_permit(&[&REAL_TIME[..], &[NGTCP2]].concat()) else { return };
     let (mut site, certs) = (Site::new(2), Certs::generate());
-    let host = site.client.host.clone();
+    let host = site.client.host();
     let backend = host.run_inside(|| TcpListener::bind("10.0.0.50:0")).unwrap();
     let http3 = site_config(([0, 0, 0, 0], 443).into(), &certs, backend.local_addr().unwrap());
     site.start_with(&format!("{{ address: {V4} }}"), |config| {

@@ -1,59 +1,20 @@
 //! Hosts in anonymous network namespaces on a bridge, and a cluster on them. The benchmark shares
 //! this file.
 
-use std::fs::File;
 use std::net::IpAddr;
-use std::os::fd::AsRawFd as _;
 use std::process::Command;
 use std::time::Duration;
-use std::{io, thread};
 
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::host::Host;
+use crate::harness::namespace::Namespace;
 use crate::harness::node::{Node, http_get_within};
 use crate::harness::{binary, paced, run, try_run, wait_until_with_message};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const V4: &str = "10.0.0.100";
 pub(crate) const V6: &str = "fd00::100";
-
-/// A network namespace, which disappears with its last user.
-pub(crate) struct Namespace {
-    pub(crate) host: Host,
-    pub(crate) path: String,
-    _file: File,
-}
-
-impl Namespace {
-    fn new() -> Namespace {
-        let create = || {
-            // SAFETY: unshare takes only flags, and affects only the calling thread.
-            let result = unsafe { libc::unshare(libc::CLONE_NEWNET) };
-            assert_eq!(result, 0, "unshare: {}", io::Error::last_os_error());
-            // A previous holder that forwards packets would hide a missing announcement.
-            std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").unwrap();
-            std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "0").unwrap();
-            File::open("/proc/thread-self/ns/net").unwrap()
-        };
-        let file = thread::spawn(create).join().unwrap();
-        let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-        Namespace { host: Host::from_netns(&path), path, _file: file }
-    }
-
-    /// Runs a command line without quoted arguments, and returns its output.
-    #[track_caller]
-    pub(crate) fn run(&self, line: &str) -> String {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        self.host.run_inside(|| run(Command::new(words[0]).args(&words[1..]), TIMEOUT))
-    }
-
-    /// Whether the kernel has `address` on an interface.
-    pub(crate) fn has(&self, address: &str) -> bool {
-        self.run("ip -brief address").contains(&format!(" {address}/"))
-    }
-}
 
 /// Node `i` is named `n{i}` and has the addresses 10.0.0.`i+1` and fd00::`i+1`.
 pub(crate) struct Site {
@@ -68,13 +29,12 @@ pub(crate) struct Site {
 impl Site {
     /// Creates the hosts and the cluster key, but starts no node.
     pub(crate) fn new(count: usize) -> Site {
-        let switch = Namespace::new();
+        let switch = non_forwarding_host();
         switch.run("ip link add br0 up type bridge mcast_snooping 0");
         let attach = |index: usize| {
-            let (host, number) = (Namespace::new(), index + 1);
-            let peer = format!("peer name eth0 netns {}", host.path);
+            let (host, number) = (non_forwarding_host(), index + 1);
+            let peer = format!("peer name eth0 netns {}", host.path());
             switch.run(&format!("ip link add port{index} master br0 up type veth {peer}"));
-            host.run("ip link set lo up");
             host.run("ip link set eth0 up");
             host.run(&format!("ip address add 10.0.0.{number}/24 dev eth0"));
             host.run(&format!("ip address add fd00::{number}/64 dev eth0 nodad"));
@@ -114,7 +74,7 @@ floating_ips: [{floating_ips}]
     pub(crate) fn start_with(&mut self, floating_ips: &str, edit: impl Fn(String) -> String) {
         for (index, namespace) in self.hosts.iter().enumerate() {
             let config = edit(self.config(index, floating_ips));
-            self.nodes.push(Node::launch(namespace.host.clone(), &format!("n{index}"), &config));
+            self.nodes.push(Node::launch(namespace.host(), &format!("n{index}"), &config));
         }
         self.wait_settled();
     }
@@ -160,7 +120,7 @@ floating_ips: [{floating_ips}]
         let target = (address.parse::<IpAddr>().unwrap(), 80).into();
         // Callers poll, and a request to a frozen or unplugged holder gets no response.
         let get = || http_get_within(Duration::from_secs(2), target, "/");
-        Some(self.client.host.run_inside(get)?.1)
+        Some(self.client.host().run_inside(get)?.1)
     }
 
     #[track_caller]
@@ -198,4 +158,12 @@ floating_ips: [{floating_ips}]
     pub(crate) fn term(&self, index: usize) -> u64 {
         self.nodes[index].api_view("ips")["ips"][0]["term"].as_u64().unwrap()
     }
+}
+
+/// Forwarding is off, because a previous holder that forwards would hide a missing announcement.
+fn non_forwarding_host() -> Namespace {
+    let namespace = Namespace::new();
+    namespace.set_sysctl("ipv4/ip_forward", "0");
+    namespace.set_sysctl("ipv6/conf/all/forwarding", "0");
+    namespace
 }

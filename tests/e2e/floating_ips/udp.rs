@@ -14,7 +14,7 @@ use crate::harness::{acquire_permit, paced, wait_until};
 fn hashed_flows_keep_their_backend_when_the_address_moves() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
-    let reporters = site.client.host.run_inside(|| ["10.0.0.50"; 8].map(PathReporter::start));
+    let reporters = site.client.host().run_inside(|| ["10.0.0.50"; 8].map(PathReporter::start));
     let backends = reporters.each_ref().map(|backend| backend.address().to_string());
     let rule = format!(
         "  - {{ listen: '[::]:53', protocol: udp, balance: consistent_hash, backends: {backends:?} }}"
@@ -24,7 +24,7 @@ fn hashed_flows_keep_their_backend_when_the_address_moves() {
     });
     for address in [V4, V6] {
         let listener = SocketAddr::new(address.parse().unwrap(), 53);
-        let client = site.client.host.run_inside(|| FlowClient::new(listener));
+        let client = site.client.host().run_inside(|| FlowClient::new(listener));
         client.0.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         let [first, second] = [0, 1].map(|node| {
             let source = format!("10.0.0.{}", node + 1);
@@ -44,7 +44,7 @@ fn hashed_flows_keep_their_backend_when_the_address_moves() {
 fn former_holder_closes_its_flows() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
-    let reporter = site.client.host.run_inside(|| PathReporter::start("10.0.0.50"));
+    let reporter = site.client.host().run_inside(|| PathReporter::start("10.0.0.50"));
     let backend = reporter.address();
     let rule = format!(
         "  - {{ listen: '[::]:53', protocol: udp, idle_timeout: 10m, backends: ['{backend}'] }}"
@@ -54,7 +54,7 @@ fn former_holder_closes_its_flows() {
     });
     for address in [V4, V6] {
         let listener = SocketAddr::new(address.parse().unwrap(), 53);
-        let client = site.client.host.run_inside(|| FlowClient::new(listener));
+        let client = site.client.host().run_inside(|| FlowClient::new(listener));
         client.0.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         let move_to = |node: usize| site.cli(node, &format!("ips move {address} n{node}")).0;
         let has_flow = || {

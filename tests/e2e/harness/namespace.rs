@@ -1,6 +1,6 @@
 //! Anonymous network namespaces, which leave nothing behind.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::process::Command;
 use std::time::Duration;
@@ -9,10 +9,13 @@ use std::{io, thread};
 use super::host::Host;
 use super::run;
 
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// A network namespace, which exists as long as its descriptor is open.
 pub(crate) struct Namespace(File);
 
 impl Namespace {
+    /// Creates a namespace whose only interface is loopback.
     pub(crate) fn new() -> Namespace {
         let create = || {
             // SAFETY: unshare takes only flags, and affects only the calling thread.
@@ -33,9 +36,24 @@ impl Namespace {
         Host::from_netns(self.path())
     }
 
+    /// Runs a command line without quoted arguments, and returns its output.
+    #[track_caller]
+    pub(crate) fn run(&self, line: &str) -> String {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        self.host().run_inside(|| run(Command::new(words[0]).args(&words[1..]), COMMAND_TIMEOUT))
+    }
+
     pub(crate) fn ip(&self, arguments: &str) {
-        self.host().run_inside(|| {
-            run(Command::new("ip").args(arguments.split(' ')), Duration::from_secs(120))
-        });
+        self.run(&format!("ip {arguments}"));
+    }
+
+    /// Sets the kernel parameter at the path `key` below `/proc/sys/net`.
+    pub(crate) fn set_sysctl(&self, key: &str, value: &str) {
+        self.host().run_inside(|| fs::write(format!("/proc/sys/net/{key}"), value).unwrap());
+    }
+
+    /// Whether the kernel has `address` on an interface.
+    pub(crate) fn has(&self, address: &str) -> bool {
+        self.run("ip -brief address").contains(&format!(" {address}/"))
     }
 }

@@ -79,17 +79,15 @@ pub(crate) fn lose_datagram(node: &Node, client: &FlowClient, host: &Namespace, 
 
 fn forwarding_host() -> Namespace {
     let namespace = Namespace::new();
-    namespace.host().run_inside(|| {
-        for (name, value) in [
-            ("ipv4/ip_forward", "1"),
-            ("ipv4/conf/all/promote_secondaries", "1"),
-            ("ipv6/conf/all/forwarding", "1"),
-            ("ipv6/conf/default/accept_dad", "0"),
-            ("ipv6/icmp/ratelimit", "0"),
-        ] {
-            std::fs::write(format!("/proc/sys/net/{name}"), value).unwrap();
-        }
-    });
+    for (name, value) in [
+        ("ipv4/ip_forward", "1"),
+        ("ipv4/conf/all/promote_secondaries", "1"),
+        ("ipv6/conf/all/forwarding", "1"),
+        ("ipv6/conf/default/accept_dad", "0"),
+        ("ipv6/icmp/ratelimit", "0"),
+    ] {
+        namespace.set_sysctl(name, value);
+    }
     namespace
 }
 

@@ -1,44 +1,14 @@
 //! Ephemeral port exhaustion by open or recently closed connections, in a network namespace with
 //! only four ports.
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::Command;
 
 use crate::harness::backend::Backend;
-use crate::harness::host::Host;
+use crate::harness::namespace::Namespace;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
-use crate::harness::{Requirement, acquire_permit, run, wait_until};
+use crate::harness::{Requirement, acquire_permit, wait_until};
 use crate::protocols::tls::rule_yaml;
-
-const NAMESPACE: &str = "tge2e-ports";
-
-/// The network namespace, deleted on drop.
-struct Namespace;
-
-impl Namespace {
-    fn new() -> Namespace {
-        let _ = Command::new("ip").args(["netns", "delete", NAMESPACE]).output();
-        run(Command::new("ip").args(["netns", "add", NAMESPACE]), DEFAULT_TIMEOUT);
-        run(Command::new("ip").args(["-n", NAMESPACE, "link", "set", "lo", "up"]), DEFAULT_TIMEOUT);
-        Namespace
-    }
-
-    fn host(&self) -> Host {
-        Host::from_netns(format!("/run/netns/{NAMESPACE}"))
-    }
-
-    fn set_sysctl(&self, key: &str, value: &str) {
-        self.host().run_inside(|| fs::write(format!("/proc/sys/net/{key}"), value).unwrap());
-    }
-}
-
-impl Drop for Namespace {
-    fn drop(&mut self) {
-        let _ = Command::new("ip").args(["netns", "delete", NAMESPACE]).status();
-    }
-}
 
 #[test]
 #[ignore = "makes a network namespace: run with cargo test --test e2e -- --ignored"]

@@ -2,8 +2,6 @@
 //! gossip can be dropped or partitioned, one echo backend, and one rule per limit under test.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,9 +13,9 @@ use super::accuracy::Limit;
 use super::arrivals::Arrival;
 use super::generator::{Attempt, Targets, offer_load};
 use crate::harness::backend::Backend;
-use crate::harness::host::Host;
+use crate::harness::namespace::Namespace;
 use crate::harness::node::Node;
-use crate::harness::{Requirement, run, wait_until};
+use crate::harness::{Requirement, wait_until};
 
 /// The requirements of a `Testbed`.
 pub(crate) const REQUIREMENTS: [Requirement; 4] = [
@@ -27,8 +25,6 @@ pub(crate) const REQUIREMENTS: [Requirement; 4] = [
     Requirement::IdleHost,
 ];
 
-/// The namespace prefix. The process ID is appended so that concurrent runs do not collide.
-const NAMESPACE_PREFIX: &str = "tglimits-";
 const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 const BACKEND_PORT: u16 = 8081;
 const GOSSIP_PORT: u16 = 9090;
@@ -43,46 +39,14 @@ pub(crate) struct Rule {
     pub(crate) extra: &'static str,
 }
 
-/// The network namespace, deleted on drop.
-struct Namespace(String);
-
-impl Namespace {
-    fn new() -> Namespace {
-        // Clean up after previous runs that were killed.
-        let listed = run(Command::new("ip").args(["netns", "list"]), SETUP_TIMEOUT);
-        for name in listed.lines().filter_map(|line| line.split_whitespace().next()) {
-            let owner_pid = name.strip_prefix(NAMESPACE_PREFIX);
-            if owner_pid.is_some_and(|pid| !Path::new("/proc").join(pid).exists()) {
-                let _ = Command::new("ip").args(["netns", "delete", name]).output();
-            }
-        }
-        let namespace = Namespace(format!("{NAMESPACE_PREFIX}{}", std::process::id()));
-        ip(&["netns", "add", &namespace.0]);
-        ip(&["-n", &namespace.0, "link", "set", "lo", "up"]);
-        namespace
-    }
-}
-
-impl Drop for Namespace {
-    fn drop(&mut self) {
-        let _ = Command::new("ip").args(["netns", "delete", &self.0]).output();
-    }
-}
-
-#[track_caller]
-fn ip(arguments: &[&str]) {
-    run(Command::new("ip").args(arguments), SETUP_TIMEOUT);
-}
-
 /// The cluster under test, with its backend and network namespace.
 pub(crate) struct Testbed {
     // Dropped in this order: the namespace goes last.
     pub(crate) nodes: Vec<Node>,
     rules: Vec<(Rule, Arc<Targets>)>,
-    host: Host,
     _backend: Backend,
     _keys: TempDir,
-    _namespace: Namespace,
+    namespace: Namespace,
 }
 
 /// An action on the cluster, with its time in seconds from the start of a run.
@@ -99,7 +63,7 @@ impl Testbed {
     /// Starts the cluster with encrypted gossip and waits until all nodes see each other.
     pub(crate) fn start(nodes: usize, rules: &[Rule]) -> Testbed {
         let namespace = Namespace::new();
-        let host = Host::from_netns(format!("/run/netns/{}", namespace.0));
+        let host = namespace.host();
         let backend =
             Backend::start(host.clone(), node_addr(200, BACKEND_PORT), "b1", &["--greet"]);
         let keys = tempfile::tempdir().unwrap();
@@ -110,10 +74,9 @@ impl Testbed {
         let mut testbed = Testbed {
             nodes: Vec::new(),
             rules: Vec::new(),
-            host: host.clone(),
             _backend: backend,
             _keys: keys,
-            _namespace: namespace,
+            namespace,
         };
         for node in 1..=nodes {
             let mut config = "shutdown_timeout: 1s\nrules:\n".to_owned();
@@ -167,7 +130,7 @@ impl Testbed {
     ) -> RunResult {
         let found = self.rules.iter().find(|(candidate, _)| candidate.name == rule);
         let targets = Arc::clone(&found.expect("a configured rule").1);
-        let host = self.host.clone();
+        let host = self.namespace.host();
         // Allow time for setup before the first arrival.
         let started_at = Instant::now() + Duration::from_millis(100);
         let unix_now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
@@ -238,10 +201,7 @@ impl Testbed {
     }
 
     fn iptables(&self, rule: &str) {
-        self.host.run_inside(|| {
-            let command = format!("-w 5 {rule}");
-            run(Command::new("iptables").args(command.split(' ')), SETUP_TIMEOUT);
-        });
+        self.namespace.run(&format!("iptables -w 5 {rule}"));
     }
 }
 
