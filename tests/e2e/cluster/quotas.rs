@@ -1,21 +1,19 @@
 //! Daily HTTP quotas on real processes, across a kill and a restart of the whole cluster.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
 use crate::harness::backend::Backend;
-use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
-use crate::harness::server::free_loopback_addr;
-use crate::harness::test_cluster::NODE_NAMES;
+use crate::harness::test_cluster::{Gossip, NODE_NAMES, TestCluster};
 use crate::harness::{acquire_permit, wait_until};
 
 const API_KEY_COUNT: usize = 10;
 const QUOTA: usize = 40;
-/// Covers the interval between two saves, and the longest graceful stop.
+/// Covers the interval between two saves.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
@@ -23,29 +21,29 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 fn quotas_stay_exact_across_a_kill_and_a_full_restart() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     avoid_midnight();
-    let mut cluster = Cluster::start(&NODE_NAMES);
+    let mut cluster = start_cluster(3);
     let mut used = 0;
 
     // A killed node loses the admissions that it has not yet reported. Waiting for its periodic
     // save, and then using only the other nodes, leaves none of those.
-    used += cluster.use_quota(&[2, 0, 1], 9, "on a healthy cluster");
+    used += use_quota(&cluster, &[2, 0, 1], 9, "on a healthy cluster");
     let saved = usage_file(&cluster.nodes[2]);
     wait_until("n3 saves its usage", SAVE_TIMEOUT, || saved.exists().then_some(()));
-    used += cluster.use_quota(&[0, 1], 4, "before the kill");
+    used += use_quota(&cluster, &[0, 1], 4, "before the kill");
 
     cluster.nodes[2].kill();
-    used += cluster.use_quota(&[0, 1], 6, "immediately after the kill");
+    used += use_quota(&cluster, &[0, 1], 6, "immediately after the kill");
     let detected = || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
     wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || detected().then_some(()));
-    used += cluster.use_quota(&[0, 1], 4, "after the failure was detected");
+    used += use_quota(&cluster, &[0, 1], 4, "after the failure was detected");
 
     cluster.nodes[2].relaunch();
-    cluster.wait_ready();
-    used += cluster.use_quota(&[0, 1, 2], 6, "after n3 restarted");
+    cluster.wait_ready(DEFAULT_TIMEOUT);
+    used += use_quota(&cluster, &[0, 1, 2], 6, "after n3 restarted");
 
     cluster.stop();
     cluster.relaunch();
-    cluster.use_quota(&[0, 1, 2], QUOTA - used, "after the full restart");
+    use_quota(&cluster, &[0, 1, 2], QUOTA - used, "after the full restart");
     for key in 0..API_KEY_COUNT {
         for (name, address) in NODE_NAMES.iter().zip(&cluster.web) {
             assert_eq!(request(*address, key), 429, "key {key} exceeded its quota on {name}");
@@ -59,8 +57,8 @@ fn corrupt_usage_file_logs_warning_and_node_serves() {
     const WARNING: &str = "cannot restore rate limit usage";
     let Some(_permit) = acquire_permit(&[]) else { return };
     avoid_midnight();
-    let mut cluster = Cluster::start(&NODE_NAMES[..1]);
-    cluster.use_quota(&[0], QUOTA, "before the restart");
+    let mut cluster = start_cluster(1);
+    use_quota(&cluster, &[0], QUOTA, "before the restart");
     cluster.stop();
     assert!(!cluster.nodes[0].log().contains(WARNING), "a missing file needs no warning");
 
@@ -75,29 +73,18 @@ fn corrupt_usage_file_logs_warning_and_node_serves() {
     wait_until("the warning is logged", DEFAULT_TIMEOUT, || {
         node.log().contains(WARNING).then_some(())
     });
-    cluster.use_quota(&[0], 1, "without the saved usage");
+    use_quota(&cluster, &[0], 1, "without the saved usage");
 }
 
-/// Nodes that each have a state directory and the same HTTP rule.
-struct Cluster {
-    nodes: Vec<Node>,
-    /// The address of the rule on each node.
-    web: Vec<SocketAddr>,
-    _backend: Backend,
-}
-
-impl Cluster {
-    fn start(names: &[&str]) -> Cluster {
-        let backend = Backend::http("b1");
-        let upstream = backend.address();
-        let web: Vec<SocketAddr> = names.iter().map(|_| free_loopback_addr()).collect();
-        let gossip: Vec<SocketAddr> = names.iter().map(|_| free_loopback_addr()).collect();
-        let peers: Vec<String> = gossip.iter().map(|address| format!("\"{address}\"")).collect();
-        let peers = peers.join(", ");
-        let mut nodes = Vec::new();
-        for ((name, listen), bind) in names.iter().zip(&web).zip(&gossip) {
-            let body = format!(
-                r#"shutdown_timeout: 3s
+/// Starts nodes that each have a state directory and the same HTTP rule.
+fn start_cluster(size: usize) -> TestCluster {
+    let ips = vec![Ipv4Addr::LOCALHOST; size];
+    let backend = Backend::http("b1");
+    let upstream = backend.address();
+    let mut cluster = TestCluster::without_nodes(&ips, Gossip::Plaintext, vec![backend]);
+    cluster.launch(|listen, cluster_section| {
+        format!(
+            r#"shutdown_timeout: 3s
 rules:
   - name: api
     listen: "{listen}"
@@ -106,60 +93,25 @@ rules:
     rate_limit:
       - {{ requests_per_second: 1000 }}
       - {{ key: "header:X-Api-Key", type: fixed_window, limit: {QUOTA}, window: 1d }}
-cluster:
-  enabled: true
-  node_name: {name}
-  bind_addr: "{bind}"
-  peers: [{peers}]
-  state_dir: state
+{cluster_section}  state_dir: state
 "#
-            );
-            nodes.push(Node::launch(Host::local(), name, &body));
-        }
-        let cluster = Cluster { nodes, web, _backend: backend };
-        cluster.wait_ready();
-        cluster
-    }
+        )
+    });
+    cluster
+}
 
-    /// Waits until all nodes see each other and are ready.
-    fn wait_ready(&self) {
-        let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
-        let formed = || self.nodes.iter().all(|node| node.sees_alive(&names));
-        wait_until("all nodes see each other", DEFAULT_TIMEOUT, || formed().then_some(()));
-        for node in &self.nodes {
-            node.wait_ready();
+/// Sends `count` requests for each key, requires that all are admitted, and returns `count`.
+/// Even keys stay on one of `nodes`, and odd keys rotate through them.
+#[track_caller]
+fn use_quota(cluster: &TestCluster, nodes: &[usize], count: usize, phase: &str) -> usize {
+    for round in 0..count {
+        for key in 0..API_KEY_COUNT {
+            let node = nodes[(key / 2 + key % 2 * round) % nodes.len()];
+            let (status, name) = (request(cluster.web[node], key), NODE_NAMES[node]);
+            assert_eq!(status, 200, "{phase}: request {round} of key {key} on {name}");
         }
     }
-
-    /// Stops all nodes gracefully at the same time.
-    fn stop(&mut self) {
-        for node in &self.nodes {
-            node.signal(libc::SIGTERM);
-        }
-        for node in &mut self.nodes {
-            let (status, _) = node.wait_exit(SAVE_TIMEOUT);
-            assert!(status.success(), "{} exited with {status}", node.name);
-        }
-    }
-
-    fn relaunch(&mut self) {
-        self.nodes.iter_mut().for_each(Node::relaunch);
-        self.wait_ready();
-    }
-
-    /// Sends `count` requests for each key, requires that all are admitted, and returns `count`.
-    /// Even keys stay on one of `nodes`, and odd keys rotate through them.
-    #[track_caller]
-    fn use_quota(&self, nodes: &[usize], count: usize, phase: &str) -> usize {
-        for round in 0..count {
-            for key in 0..API_KEY_COUNT {
-                let node = nodes[(key / 2 + key % 2 * round) % nodes.len()];
-                let (status, name) = (request(self.web[node], key), NODE_NAMES[node]);
-                assert_eq!(status, 200, "{phase}: request {round} of key {key} on {name}");
-            }
-        }
-        count
-    }
+    count
 }
 
 fn usage_file(node: &Node) -> PathBuf {

@@ -8,11 +8,12 @@ use serde_json::json;
 
 use super::{cli, cli_json, wait_for_value};
 use crate::acme::{Ca, CaOptions, Site};
-use crate::harness::signal;
-use crate::upgrade::{UpgradableNode, wait_for_exit};
+use crate::upgrade::{UpgradableNode, stop_together};
 
 const NAMES: [&str; 3] = ["lb1", "lb2", "lb3"];
 
+/// Unlike a `TestCluster`, the nodes run on the hosts of a [`Site`] and require an admin token. They
+/// are set up and queried only with the CLI of their installed release.
 pub(super) struct Cluster {
     pub(super) nodes: [UpgradableNode; 3],
     pub(super) keys_file: String,
@@ -41,10 +42,7 @@ impl Cluster {
 
     /// Stops all nodes together, so that only their files preserve the state.
     pub(super) fn stop(&self) {
-        let pid = |node: &UpgradableNode| cli_json(node, "status")["pid"].as_u64().unwrap() as u32;
-        let pids = self.nodes.each_ref().map(pid);
-        pids.into_iter().for_each(|pid| signal(pid, libc::SIGTERM));
-        pids.into_iter().for_each(wait_for_exit);
+        stop_together(&self.nodes, |node| cli_json(node, "status")["pid"].as_u64().unwrap() as u32);
     }
 
     /// Starts the stopped nodes. The node at `invalid_index` has an invalid file while it starts, so

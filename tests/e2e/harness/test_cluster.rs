@@ -1,5 +1,9 @@
-//! Three nodes on 127.0.0.1, .2 and .3 with one rule `web`, and three HTTP backends.
+//! A cluster of real processes on loopback addresses, with its backends.
+//!
+//! [`TestCluster::start`] suits most tests. A test with other rules or another kind of node begins
+//! with [`TestCluster::without_nodes`], and adds the nodes itself.
 
+use std::borrow::Borrow;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -14,83 +18,131 @@ use super::{free_port, wait_until};
 
 /// The nodes' names, in order.
 pub(crate) const NODE_NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const KEYS_FILE_NAME: &str = "cluster.keys";
 
-/// A three-node cluster with its backends.
-pub(crate) struct TestCluster {
-    pub(crate) nodes: Vec<Node>,
+/// Whether the nodes encrypt their gossip.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Gossip {
+    Encrypted,
+    Plaintext,
+}
+
+/// Up to three nodes of type `N`, which is [`Node`] or a wrapper of it.
+pub(crate) struct TestCluster<N = Node> {
+    pub(crate) nodes: Vec<N>,
     pub(crate) backends: Vec<Backend>,
-    /// The address of the rule `web` on each node.
+    /// The address of the first rule on each node.
     pub(crate) web: Vec<SocketAddr>,
+    /// The gossip address of each node.
+    pub(crate) gossip: Vec<SocketAddr>,
     /// Holds the gossip keys, unless gossip is plaintext.
-    _keys: Option<TempDir>,
+    keys: Option<TempDir>,
+}
+
+impl<N: Borrow<Node>> TestCluster<N> {
+    /// Selects the ports for a node on each of `ips`, and generates any keys.
+    pub(crate) fn without_nodes(ips: &[Ipv4Addr], gossip: Gossip, backends: Vec<Backend>) -> Self {
+        let keys = (gossip == Gossip::Encrypted).then(generate_keys);
+        TestCluster {
+            nodes: Vec::new(),
+            backends,
+            web: free_addresses(ips),
+            gossip: free_addresses(ips),
+            keys,
+        }
+    }
+
+    /// The `cluster` section of a node. The caller may append indented keys.
+    pub(crate) fn cluster_section(&self, index: usize, seeds: &[SocketAddr]) -> String {
+        let mut section = format!(
+            "cluster:\n  enabled: true\n  bind_addr: \"{}\"\n  peers: {}\n  node_name: {}\n",
+            self.gossip[index],
+            yaml_list(seeds.iter().copied()),
+            NODE_NAMES[index]
+        );
+        if let Some(keys) = &self.keys {
+            section += &format!("  keys_file: {:?}\n", keys.path().join(KEYS_FILE_NAME));
+        }
+        section
+    }
+
+    /// Waits until every node sees all members alive, and returns the time taken.
+    #[track_caller]
+    pub(crate) fn wait_converged(&self, timeout: Duration) -> Duration {
+        let names = &NODE_NAMES[..self.gossip.len()];
+        let converged = || self.nodes.iter().all(|node| node.borrow().sees_alive(names));
+        wait_until("all nodes see all members alive", timeout, || converged().then_some(())).1
+    }
+
+    /// Waits up to `timeout` for the cluster to converge, and then until every node is ready.
+    #[track_caller]
+    pub(crate) fn wait_ready(&self, timeout: Duration) {
+        self.wait_converged(timeout);
+        for node in &self.nodes {
+            node.borrow().wait_ready();
+        }
+    }
 }
 
 impl TestCluster {
-    /// Starts a cluster with encrypted gossip and waits until every node sees three members alive.
-    /// `extra_settings` holds additional rule settings, one per line.
+    /// Starts three HTTP backends, and three nodes on 127.0.0.1, .2 and .3 with encrypted gossip and
+    /// the rule `web`. Waits until they are ready. `extra_settings` holds additional rule settings,
+    /// one per line.
     pub(crate) fn start(extra_settings: &[&str]) -> TestCluster {
-        let keys = tempfile::tempdir().unwrap();
-        keys::generate(&keys.path().join("cluster.keys")).unwrap();
-        TestCluster::start_with_keys(extra_settings, Some(keys))
+        TestCluster::start_with(extra_settings, Gossip::Encrypted)
     }
 
     /// Like `start`, with plaintext gossip.
     pub(crate) fn start_plaintext(extra_settings: &[&str]) -> TestCluster {
-        TestCluster::start_with_keys(extra_settings, None)
+        TestCluster::start_with(extra_settings, Gossip::Plaintext)
     }
 
-    /// Starts three backends and three nodes, and waits until the cluster is ready. `keys` is the
-    /// directory that holds `cluster.keys`, or `None` for plaintext gossip.
-    fn start_with_keys(extra_settings: &[&str], keys: Option<TempDir>) -> TestCluster {
-        let keys_setting = keys.as_ref().map(|keys| {
-            format!("  keys_file: \"{}\"\n", keys.path().join("cluster.keys").display())
-        });
-        let keys_setting = keys_setting.unwrap_or_default();
-        let backends: Vec<Backend> = ["b1", "b2", "b3"].map(Backend::http).into();
-        let ip = |index: u8| IpAddr::V4(Ipv4Addr::new(127, 0, 0, index));
-        let web: Vec<SocketAddr> =
-            (1..=3).map(|i| SocketAddr::new(ip(i), free_port(ip(i)))).collect();
-        let gossip: Vec<SocketAddr> =
-            (1..=3).map(|i| SocketAddr::new(ip(i), free_port(ip(i)))).collect();
-        let yaml_list = |addresses: &mut dyn Iterator<Item = SocketAddr>| {
-            addresses.map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ")
-        };
-        let servers = yaml_list(&mut backends.iter().map(Backend::address));
-        let peers = yaml_list(&mut gossip.iter().copied());
+    fn start_with(extra_settings: &[&str], gossip: Gossip) -> TestCluster {
+        let ips = [1, 2, 3].map(|number| Ipv4Addr::new(127, 0, 0, number));
+        let backends = ["b1", "b2", "b3"].map(Backend::http).into();
+        let mut cluster = Self::without_nodes(&ips, gossip, backends);
+        let servers = yaml_list(cluster.backends.iter().map(Backend::address));
         let extra_settings: String =
             extra_settings.iter().map(|line| format!("    {line}\n")).collect();
-        let config_text = |index: usize| {
+        cluster.launch(|listen, cluster_section| {
             format!(
-                "shutdown_timeout: 3s\n\
-                 rules:\n\
-                 \x20 - name: web\n\
-                 \x20   listen: \"{}\"\n\
-                 \x20   backends: [{servers}]\n\
-                 \x20   health_check: {{ type: http, path: /healthz, interval: 500ms, timeout: 5s, rise: 1, fall: 2 }}\n\
-                 {extra_settings}\
-                 cluster:\n\
-                 \x20 enabled: true\n\
-                 \x20 bind_addr: \"{}\"\n\
-                 \x20 peers: [{peers}]\n\
-                 \x20 node_name: {}\n{keys_setting}",
-                web[index], gossip[index], NODE_NAMES[index]
+                r#"shutdown_timeout: 3s
+rules:
+  - name: web
+    listen: "{listen}"
+    backends: {servers}
+    health_check: {{ type: http, path: /healthz, interval: 500ms, timeout: 5s, rise: 1, fall: 2 }}
+{extra_settings}{cluster_section}"#
             )
-        };
-        let nodes =
-            (0..3).map(|i| Node::launch(Host::local(), NODE_NAMES[i], &config_text(i))).collect();
-        let cluster = TestCluster { nodes, backends, web, _keys: keys };
-        cluster.wait_converged(DEFAULT_TIMEOUT);
-        for node in &cluster.nodes {
-            node.wait_ready();
-        }
+        });
         cluster
     }
 
-    /// Waits until every node sees all three members alive, and returns the time taken.
-    #[track_caller]
-    pub(crate) fn wait_converged(&self, timeout: Duration) -> Duration {
-        let converged = || self.nodes.iter().all(|node| node.sees_alive(&NODE_NAMES)).then_some(());
-        wait_until("all nodes see three members alive", timeout, converged).1
+    /// Starts all nodes with each other as seeds, and waits until they are ready. `config` builds a
+    /// node's configuration from its `web` address and its `cluster` section.
+    pub(crate) fn launch(&mut self, config: impl Fn(SocketAddr, &str) -> String) {
+        for (index, listen) in self.web.iter().enumerate() {
+            let config = config(*listen, &self.cluster_section(index, &self.gossip));
+            self.nodes.push(Node::launch(Host::local(), NODE_NAMES[index], &config));
+        }
+        self.wait_ready(DEFAULT_TIMEOUT);
+    }
+
+    /// Stops all nodes gracefully at the same time.
+    pub(crate) fn stop(&mut self) {
+        for node in &self.nodes {
+            node.signal(libc::SIGTERM);
+        }
+        for node in &mut self.nodes {
+            let (status, _) = node.wait_exit(DEFAULT_TIMEOUT);
+            assert!(status.success(), "{} exited with {status}", node.name);
+        }
+    }
+
+    /// Starts all nodes again, and waits until they are ready.
+    pub(crate) fn relaunch(&mut self) {
+        self.nodes.iter_mut().for_each(Node::relaunch);
+        self.wait_ready(DEFAULT_TIMEOUT);
     }
 
     /// Starts four clients on the `web` rule of each of these nodes, each at 50 requests per
@@ -99,4 +151,18 @@ impl TestCluster {
         let targets: Vec<_> = node_indexes.iter().map(|i| (Host::local(), self.web[*i])).collect();
         Load::start(&targets, 4, Duration::from_millis(20))
     }
+}
+
+fn generate_keys() -> TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    keys::generate(&directory.path().join(KEYS_FILE_NAME)).unwrap();
+    directory
+}
+
+fn free_addresses(ips: &[Ipv4Addr]) -> Vec<SocketAddr> {
+    ips.iter().map(|&ip| SocketAddr::from((ip, free_port(IpAddr::V4(ip))))).collect()
+}
+
+fn yaml_list(addresses: impl Iterator<Item = SocketAddr>) -> String {
+    format!("{:?}", Vec::from_iter(addresses.map(|address| address.to_string())))
 }

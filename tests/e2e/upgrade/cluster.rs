@@ -1,55 +1,41 @@
 //! Upgrades of the nodes of a cluster.
 
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 use std::{fs, thread};
 
 use serde_json::Value;
-use tempfile::TempDir;
-use tidegate::cli::setup::keys;
 
 use super::traffic::{SetOnDrop, run_client};
 use super::{HttpConnection, TIMEOUT, UpgradableNode, get, wait_for_exit};
 use crate::harness::backend::Backend;
 use crate::harness::echo_connection::EchoConnection;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::test_cluster::NODE_NAMES;
+use crate::harness::test_cluster::{Gossip, NODE_NAMES, TestCluster};
 use crate::harness::{Requirement, acquire_permit, binary, repo_root, wait_until};
 
 const QUOTA: usize = 30;
 const CONNECTIONS: usize = 6;
 
-/// Three nodes with keys and state directories. `/quota` has an exact daily limit, and all other
-/// paths have a high limit that rejects every request on an isolated node. The `tcp` addresses share
-/// a connection limit.
-struct Cluster {
-    nodes: [UpgradableNode; 3],
-    web: [SocketAddr; 3],
-    tcp: [SocketAddr; 3],
-    gossip: [SocketAddr; 3],
-    _resources: ([Backend; 2], TempDir),
+fn start_cluster() -> (TestCluster<UpgradableNode>, [SocketAddr; 3]) {
+    start_with_tcp_limit(&format!("connection_limit: {{ total: {CONNECTIONS}, scope: cluster }}"))
 }
 
-impl Cluster {
-    fn start() -> Cluster {
-        Cluster::with_tcp_limit(&format!(
-            "connection_limit: {{ total: {CONNECTIONS}, scope: cluster }}"
-        ))
-    }
-
-    fn with_tcp_limit(tcp_limit: &str) -> Cluster {
-        let (backend, dir) = (Backend::http("b"), tempfile::tempdir().unwrap());
-        let keys_file = dir.path().join("cluster.keys");
-        keys::generate(&keys_file).unwrap();
-        let echo = Backend::echo("e");
-        let [web, tcp, gossip] = [(); 3].map(|()| [(); 3].map(|()| free_loopback_addr()));
-        let nodes = [0, 1, 2].map(|index| {
-            let config = format!(
-                "workers: 1
-cluster: {{ node_name: {}, bind_addr: '{}', peers: ['{}'], keys_file: {keys_file:?}, state_dir: state }}
+/// Starts three nodes with keys and state directories. `/quota` has an exact daily limit, and all
+/// other paths have a high limit that rejects every request on an isolated node. Also returns each
+/// node's address of a TCP rule with `tcp_limit`.
+fn start_with_tcp_limit(tcp_limit: &str) -> (TestCluster<UpgradableNode>, [SocketAddr; 3]) {
+    let backends = [Backend::http("b"), Backend::echo("e")];
+    let [backend, echo] = backends.each_ref().map(Backend::address);
+    let mut cluster =
+        TestCluster::without_nodes(&[Ipv4Addr::LOCALHOST; 3], Gossip::Encrypted, backends.into());
+    let tcp = NODE_NAMES.map(|_| free_loopback_addr());
+    for (index, name) in NODE_NAMES.iter().enumerate() {
+        let config = format!(
+            "workers: 1
 rules:
   - name: web
     listen: '{}'
@@ -57,53 +43,48 @@ rules:
     routes:
       - {{ match: {{ path: /quota }}, backends: ['{backend}'], rate_limit: {{ limit: {QUOTA}, window: 1d, consistency: strict }} }}
       - {{ backends: ['{backend}'], rate_limit: {{ requests_per_second: 100000, on_isolated: deny }} }}
-  - {{ name: tcp, listen: '{}', backends: ['{}'], {tcp_limit} }}",
-                NODE_NAMES[index],
-                gossip[index],
-                gossip[0],
-                web[index],
-                tcp[index],
-                echo.address(),
-                backend = backend.address()
-            );
-            UpgradableNode::start(NODE_NAMES[index], &config)
-        });
-        let cluster = Cluster { nodes, web, tcp, gossip, _resources: ([backend, echo], dir) };
-        cluster.wait_converged();
-        cluster
+  - {{ name: tcp, listen: '{}', backends: ['{echo}'], {tcp_limit} }}
+{}  state_dir: state",
+            cluster.web[index],
+            tcp[index],
+            cluster.cluster_section(index, &cluster.gossip[..1])
+        );
+        cluster.nodes.push(UpgradableNode::start(name, &config));
     }
+    wait_for_same_members(&cluster);
+    (cluster, tcp)
+}
 
-    /// Waits until all nodes see the same three processes alive, and returns their node IDs.
-    #[track_caller]
-    fn wait_converged(&self) -> Vec<Value> {
-        let processes = |node: &UpgradableNode| {
-            let mut members = node.api_view("members")["members"].as_array()?.clone();
-            members.sort_by_key(|member| member["name"].to_string());
-            let ids =
-                members.iter().map(|member| (member["node_id"].clone(), member["boot_id"].clone()));
-            (members.len() == 3 && node.sees_alive(&NODE_NAMES)).then(|| ids.collect::<Vec<_>>())
-        };
-        let (processes, _) = wait_until("all nodes see the same members", TIMEOUT, || {
-            let [first, second, third] = self.nodes.each_ref().map(processes);
-            (first == second && second == third).then_some(first?)
-        });
-        assert!(processes.iter().all(|(node, boot)| node.is_string() && boot.is_string()));
-        processes.into_iter().map(|(node, _)| node).collect()
-    }
+/// Waits until all nodes see the same three processes alive, and returns their node IDs.
+#[track_caller]
+fn wait_for_same_members(cluster: &TestCluster<UpgradableNode>) -> Vec<Value> {
+    let processes = |node: &UpgradableNode| {
+        let mut members = node.api_view("members")["members"].as_array()?.clone();
+        members.sort_by_key(|member| member["name"].to_string());
+        let ids =
+            members.iter().map(|member| (member["node_id"].clone(), member["boot_id"].clone()));
+        (members.len() == 3 && node.sees_alive(&NODE_NAMES)).then(|| ids.collect::<Vec<_>>())
+    };
+    let (processes, _) = wait_until("all nodes see the same members", TIMEOUT, || {
+        let [first, second, third] = [0, 1, 2].map(|index| processes(&cluster.nodes[index]));
+        (first == second && second == third).then_some(first?)
+    });
+    assert!(processes.iter().all(|(node, boot)| node.is_string() && boot.is_string()));
+    processes.into_iter().map(|(node, _)| node).collect()
+}
 
-    /// Sends requests to the nodes in turn until one is rejected, and returns the number admitted.
-    fn remaining_quota(&self) -> usize {
-        let requests = self.web.iter().cycle().take(QUOTA + 1);
-        requests.take_while(|web| get(**web, "/quota") == 200).count()
-    }
+/// Sends requests to the nodes in turn until one is rejected, and returns the number admitted.
+fn remaining_quota(cluster: &TestCluster<UpgradableNode>) -> usize {
+    let requests = cluster.web.iter().cycle().take(QUOTA + 1);
+    requests.take_while(|web| get(**web, "/quota") == 200).count()
+}
 
-    #[track_caller]
-    fn assert_no_departures(&self) {
-        for node in &self.nodes {
-            let log = node.log();
-            for message in ["member failed", "member left", "share a node ID", "this node's ID"] {
-                assert!(!log.contains(message), "{} logged `{message}`", node.name);
-            }
+#[track_caller]
+fn assert_no_departures(cluster: &TestCluster<UpgradableNode>) {
+    for node in &cluster.nodes {
+        let log = node.log();
+        for message in ["member failed", "member left", "share a node ID", "this node's ID"] {
+            assert!(!log.contains(message), "{} logged `{message}`", node.name);
         }
     }
 }
@@ -112,25 +93,25 @@ rules:
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn rolling_upgrade_keeps_identity_and_exact_quota_without_any_departure() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
-    let cluster = Cluster::start();
-    let node_ids = cluster.wait_converged();
+    let (cluster, _) = start_cluster();
+    let node_ids = wait_for_same_members(&cluster);
     let (stop, requests) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
         let _stop = SetOnDrop(&stop);
-        for web in cluster.web {
+        for &web in &cluster.web {
             let shared = (&stop, &requests);
             scope.spawn(move || run_client((web, "/"), true, shared));
         }
-        for (node, web) in cluster.nodes.iter().zip(cluster.web).cycle().take(6) {
+        for (node, &web) in cluster.nodes.iter().zip(&cluster.web).cycle().take(6) {
             let mut held = HttpConnection::open(web).unwrap();
             assert_eq!(held.get("/quota").unwrap().status, 200);
             node.upgrade();
             assert_eq!([held.get("/quota").unwrap().status, get(web, "/quota")], [200; 2]);
-            assert_eq!(cluster.wait_converged(), node_ids);
+            assert_eq!(wait_for_same_members(&cluster), node_ids);
         }
     });
-    assert_eq!(cluster.remaining_quota(), QUOTA - 18);
-    cluster.assert_no_departures();
+    assert_eq!(remaining_quota(&cluster), QUOTA - 18);
+    assert_no_departures(&cluster);
 
     // The new process owns the state directory, and keeps it locked.
     let node = &cluster.nodes[0];
@@ -147,8 +128,8 @@ fn rolling_upgrade_keeps_identity_and_exact_quota_without_any_departure() {
 fn crash_during_the_handover_resumes_gossip_in_the_running_process() {
     let requirements = [Requirement::Tool("python3", "python3"), Requirement::IdleHost];
     let Some(_permit) = acquire_permit(&requirements) else { return };
-    let cluster = Cluster::start();
-    let (node, node_ids) = (&cluster.nodes[1], cluster.wait_converged());
+    let (cluster, _) = start_cluster();
+    let (node, node_ids) = (&cluster.nodes[1], wait_for_same_members(&cluster));
     let pid = node.pid();
     assert_eq!(get(cluster.web[1], "/quota"), 200);
     let script = repo_root().join("tests/e2e/upgrade/crashing_successor.py");
@@ -159,10 +140,10 @@ fn crash_during_the_handover_resumes_gossip_in_the_running_process() {
         scope.spawn(|| run_client((cluster.web[1], "/"), true, (&stop, &requests)));
         let error = node.command("upgrade").unwrap_err();
         assert!(error.contains("exited with status 7"), "{error}");
-        assert_eq!((node.pid(), cluster.wait_converged()), (pid, node_ids));
+        assert_eq!((node.pid(), wait_for_same_members(&cluster)), (pid, node_ids));
     });
-    assert_eq!(cluster.remaining_quota(), QUOTA - 1);
-    cluster.assert_no_departures();
+    assert_eq!(remaining_quota(&cluster), QUOTA - 1);
+    assert_no_departures(&cluster);
 
     node.install(&binary());
     wait_for_exit(node.upgrade());
@@ -172,10 +153,9 @@ fn crash_during_the_handover_resumes_gossip_in_the_running_process() {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn node_leaves_the_cluster_if_the_new_configuration_has_none() {
     let Some(_permit) = acquire_permit(&[]) else { return };
-    let mut cluster = Cluster::start();
+    let (mut cluster, _) = start_cluster();
     let node = &mut cluster.nodes[2];
-    let lines = node.config_text().lines().filter(|line| !line.starts_with("cluster:"));
-    let standalone = lines.collect::<Vec<_>>().join("\n");
+    let standalone = node.config_text().split_once("\ncluster:").unwrap().0.to_owned();
     node.replace_config(&standalone);
     node.upgrade();
     assert_eq!(get(cluster.web[2], "/"), 200);
@@ -188,8 +168,8 @@ fn node_leaves_the_cluster_if_the_new_configuration_has_none() {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
-    let cluster = Cluster::start();
-    let open = |index: usize| EchoConnection::open(cluster.tcp[index]).ok();
+    let (cluster, tcp) = start_cluster();
+    let open = |index: usize| EchoConnection::open(tcp[index]).ok();
     let wait_for_admission = |index| wait_until("a permit is free", TIMEOUT, || open(index)).0;
     // The third node stays below its equal share.
     let mut held: Vec<_> = (0..CONNECTIONS).map(|count| wait_for_admission(count % 2)).collect();
@@ -206,7 +186,7 @@ fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
         }
         for node in &cluster.nodes {
             node.upgrade();
-            cluster.wait_converged();
+            wait_for_same_members(&cluster);
         }
     });
     assert_eq!(excess.into_inner(), 0);
@@ -218,12 +198,12 @@ fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn connection_queued_in_the_old_process_is_served_while_another_node_is_busy() {
     let Some(_permit) = acquire_permit(&[]) else { return };
-    let cluster = Cluster::with_tcp_limit(
+    let (cluster, tcp) = start_with_tcp_limit(
         "backend_connection_limit: { limit: 1, scope: cluster }, backend_queue: { size: 9, timeout: 5m }",
     );
-    let busy_node = cluster.tcp[1];
+    let busy_node = tcp[1];
     let held = EchoConnection::open(busy_node).unwrap();
-    let mut queued = TcpStream::connect(cluster.tcp[0]).unwrap();
+    let mut queued = TcpStream::connect(tcp[0]).unwrap();
     queued.set_read_timeout(Some(TIMEOUT)).unwrap();
     queued.write_all(b"queued\n").unwrap();
     let stop = AtomicBool::new(false);
@@ -238,7 +218,7 @@ fn connection_queued_in_the_old_process_is_served_while_another_node_is_busy() {
             });
         }
         cluster.nodes[0].upgrade();
-        cluster.wait_converged();
+        wait_for_same_members(&cluster);
         drop(held);
         queued.read_exact(&mut [0]).expect("the queued connection was not served");
         drop(queued);
@@ -249,8 +229,8 @@ fn connection_queued_in_the_old_process_is_served_while_another_node_is_busy() {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn pending_purges_persist_across_upgrades_restarts_and_crashes() {
     let Some(_permit) = acquire_permit(&[]) else { return };
-    let mut cluster = Cluster::start();
-    let [issuer, peer, other] = &mut cluster.nodes;
+    let (mut cluster, _) = start_cluster();
+    let [issuer, peer, other] = cluster.nodes.get_disjoint_mut([0, 1, 2]).unwrap();
     peer.kill_process_group();
     other.kill_process_group();
     issuer.command("purge /crash").unwrap_err();

@@ -18,6 +18,7 @@ mod state;
 mod traffic;
 mod udp;
 
+use std::borrow::Borrow;
 use std::fs;
 use std::io::{self, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -33,7 +34,7 @@ use tidegate_test_support::response::Response;
 
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::{binary, try_run, wait_until, wait_until_with_message};
+use crate::harness::{binary, signal, try_run, wait_until, wait_until_with_message};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -177,10 +178,26 @@ impl DerefMut for UpgradableNode {
     }
 }
 
+impl Borrow<Node> for UpgradableNode {
+    fn borrow(&self) -> &Node {
+        &self.node
+    }
+}
+
 impl Drop for UpgradableNode {
     fn drop(&mut self) {
         self.kill_process_group();
     }
+}
+
+/// Stops `nodes` gracefully at the same time, so that only their files preserve the state. `pid`
+/// finds the current process of a node.
+pub(crate) fn stop_together(nodes: &[UpgradableNode], pid: impl Fn(&UpgradableNode) -> u32) {
+    let pids: Vec<u32> = nodes.iter().map(pid).collect();
+    for pid in &pids {
+        signal(*pid, libc::SIGTERM);
+    }
+    pids.into_iter().for_each(wait_for_exit);
 }
 
 #[track_caller]
