@@ -172,7 +172,7 @@ enum Command {
     Client(ClientArgs),
     /// Measure throughput and latency. Exits 1 if nothing succeeded
     #[command(subcommand)]
-    Bench(test_tools::bench::command::BenchCommand),
+    Bench(test_tools::bench::args::BenchCommand),
     /// Print a shell completion script
     Completions(CompletionsArgs),
     /// Write man pages for all commands to a directory (for packaging)

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::client::{Connection, Scheme};
 use super::*;
-use crate::message::ResponseHead;
-use crate::message::field_name::folded;
+use crate::message::field_name::{folded, is_always_end_to_end};
+use crate::message::{MAX_FIELDS, ResponseHead};
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 const DATE: &str = "Sun, 06 Nov 1994 08:49:37 GMT";

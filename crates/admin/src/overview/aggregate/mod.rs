@@ -1,9 +1,9 @@
 //! Builds the overview from the queried node's views and the reports of all nodes.
 
 mod absent;
+mod nodes;
 mod rates;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidegate_base::common::{PoolKey, time};
@@ -12,12 +12,11 @@ use super::cache::CacheRow;
 use super::history::{SeriesKey, TrafficRates, round_significant};
 use super::summary::summarize;
 use super::{
-    BackendRow, CertificateRow, LimitRow, NodeReport, NodeRow, Occupancy, Overview, RuleRow,
-    SeriesByName,
+    BackendRow, CertificateRow, LimitRow, NodeReport, Occupancy, Overview, RuleRow, SeriesByName,
 };
 use crate::api::limited_clients::{LimitedClient, LimitedClients};
 use crate::api_types::{
-    Backend, BackendOverride, Backends, Bans, Certificate, CertificateState, Limit, Limits, Member,
+    Backend, BackendOverride, Backends, Bans, Certificate, CertificateState, Limit, Limits,
     Members, Rules, Status,
 };
 use crate::humanize::{self, natural_order};
@@ -83,7 +82,7 @@ pub fn build_overview(views: &LocalViews, responses: &[ReportResponse], now: u64
         backends: backend_rows(views, &reports, now),
         limits: limit_rows(views, &traffic),
         clients: top_limited_clients(&reports),
-        nodes: node_rows(views, responses, now),
+        nodes: nodes::node_rows(views, responses, now),
         bans: views.bans.bans.clone(),
         certificates: certificate_rows(&reports, now),
         acme: views.status.acme.clone(),
@@ -341,97 +340,6 @@ fn top_limited_clients(reports: &[(String, &NodeReport)]) -> Vec<LimitedClient> 
     reports.iter().for_each(|(_, report)| merged.merge(report.limited.clone()));
     merged.retain_top(|_| true, Some(MAX_OVERVIEW_CLIENTS));
     merged.clients
-}
-
-/// Builds a dashboard row for each cluster member. A node drifts if its configuration differs from
-/// that of the majority. `now` is in Unix seconds.
-fn node_rows(views: &LocalViews, responses: &[ReportResponse], now: f64) -> Vec<NodeRow> {
-    let responses: HashMap<&str, &ReportResponse> =
-        responses.iter().map(|response| (response.node.as_str(), response)).collect();
-    let status = &views.status;
-    // A standalone node has no member list, so synthesize its entry.
-    let standalone = Member {
-        name: status.node.clone(),
-        address: String::new(),
-        state: "alive".to_owned(),
-        own: true,
-        config_digest: status.config.digest.clone(),
-        version: status.version.clone(),
-        since_s: status.uptime_s,
-        maintenance: status.maintenance,
-        ..Member::default()
-    };
-    let members = match &views.members.members[..] {
-        [] => std::slice::from_ref(&standalone),
-        members => members,
-    };
-    let mut members: Vec<&Member> = members.iter().collect();
-    members.sort_by(|left, right| natural_order(&left.name, &right.name));
-    let majority = majority_digest(&members);
-    let loaded_at =
-        |member: &Member| responses.get(member.name.as_str())?.report.as_ref().ok()?.config_since;
-    // Use the earliest load time, because other nodes may have restarted since.
-    let majority_since = members
-        .iter()
-        .filter(|member| Some(member.config_digest.as_str()) == majority)
-        .filter_map(|member| loaded_at(member))
-        .reduce(f64::min);
-    let mut rows = Vec::with_capacity(members.len());
-    for &member in &members {
-        let is_gone = ["failed", "left"].contains(&member.state.as_str());
-        let response = responses.get(member.name.as_str());
-        let report = response.and_then(|response| response.report.as_ref().ok());
-        let query_error = match response {
-            _ if is_gone => None,
-            Some(response) => response.report.as_ref().err().map(String::as_str),
-            None => Some("has not responded yet"),
-        };
-        let not_ready =
-            report.map(|report| report.not_ready.join(", ")).filter(|reason| !reason.is_empty());
-        let drift = !is_gone
-            && !member.config_digest.is_empty()
-            && majority.is_some_and(|majority| majority != member.config_digest);
-        let drift_since = if drift && let Some(since) = loaded_at(member) {
-            // The drift began when the later of the two configurations was loaded.
-            Some(majority_since.unwrap_or(since).max(since).round())
-        } else {
-            None
-        };
-        rows.push(NodeRow {
-            name: member.name.clone(),
-            address: member.address.clone(),
-            own: member.own,
-            state: member.state.clone(),
-            since: (now - member.since_s).round(),
-            since_s: member.since_s,
-            // A node that does not respond to this query may still be serving traffic.
-            ready: !is_gone && !member.maintenance && not_ready.is_none(),
-            maintenance: member.maintenance,
-            why: not_ready.or_else(|| query_error.map(str::to_owned)),
-            connections: report.map(|report| report.connections),
-            round_trip_ms: member.round_trip_ms,
-            config: member.config_digest.clone(),
-            drift,
-            drift_since,
-            shared_config: report.and_then(|report| report.shared_config.clone()),
-            floating_ips: report.map(|report| report.floating_ips.clone()).unwrap_or_default(),
-            version: member.version.clone(),
-            ..NodeRow::default()
-        });
-    }
-    rows
-}
-
-/// The digest that most active members have. Ties go to the first member, so that all nodes flag
-/// the same members as drifting.
-fn majority_digest<'a>(members: &[&'a Member]) -> Option<&'a str> {
-    let mut counts: HashMap<&str, (usize, Reverse<usize>)> = HashMap::new();
-    let alive =
-        members.iter().filter(|member| ["alive", "suspect"].contains(&member.state.as_str()));
-    for (index, member) in alive.filter(|member| !member.config_digest.is_empty()).enumerate() {
-        counts.entry(&member.config_digest).or_insert((0, Reverse(index))).0 += 1;
-    }
-    counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(digest, _)| digest)
 }
 
 /// Builds one row per distinct certificate, with the nodes that use it, earliest expiry first.

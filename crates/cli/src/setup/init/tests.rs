@@ -1,3 +1,4 @@
+use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use tidegate_config::bundle::Bundle;

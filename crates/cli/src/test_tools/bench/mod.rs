@@ -9,6 +9,7 @@
 //! Threads share no state, so that the load generator does not become the bottleneck. [`server`]
 //! provides the server for the echo and bulk benchmarks.
 
+pub(crate) mod args;
 pub(crate) mod command;
 mod connector;
 mod exchange;

@@ -1,24 +1,19 @@
-//! Cluster-wide operator commands and their request bodies.
-//!
-//! Every backend command can also select a route: `"route": "api"`, or `"api#2"` for its second
-//! group. Clients omit the field if it is unset, because older nodes reject it. The same applies
-//! to `"upstream": "app"`, which selects a named upstream instead of a rule.
-//!
-//! With `"keep_last": true`, `drain`, `remove` and `weight` are rejected if they would leave a rule
-//! or route without a usable backend. The default is false, for older clients.
+//! Cluster-wide operator commands and their validation.
+
+pub(crate) mod bodies;
 
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use bodies::{
+    AddBody, BackendBody, BanBody, DrainBody, ForgetBody, RemoveBody, RenewBody, UnbanBody,
+    WeightBody,
+};
 use ipnet::IpNet;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tidegate_base::common::text::steers;
 use tidegate_base::common::{Endpoint, parse_duration};
-
-#[cfg(test)]
-use crate::schema_types;
 
 /// Maximum size of a request body, in bytes.
 pub const MAX_BODY_BYTES: usize = 4096;
@@ -188,141 +183,6 @@ impl CommandError {
             }
         }
     }
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "BanRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct BanBody {
-    /// Address or network.
-    client: String,
-    /// Duration from `1s` to one year. Without it, the ban lasts until it is lifted.
-    #[serde(rename = "for")]
-    length: Option<String>,
-    /// Also close the live connections.
-    #[serde(default)]
-    cut: bool,
-    /// Allow a prefix shorter than /8 for IPv4 or /16 for IPv6.
-    #[serde(default)]
-    wide: bool,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "UnbanRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct UnbanBody {
-    /// Address or network.
-    client: String,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "UndrainRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct BackendBody {
-    /// The backend's name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address
-    /// that it resolves to.
-    backend: String,
-    /// Defaults to every rule that has the backend, or to the only rule.
-    rule: Option<String>,
-    /// A route of the rule. `api#2` is the second group of `api`, and an empty string means the
-    /// rule's own backends.
-    route: Option<String>,
-    /// A named upstream. It excludes `rule` and `route`.
-    upstream: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "DrainRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct DrainBody {
-    /// The backend's name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address
-    /// that it resolves to.
-    backend: String,
-    /// Defaults to every rule that has the backend, or to the only rule.
-    rule: Option<String>,
-    /// A route of the rule. `api#2` is the second group of `api`, and an empty string means the
-    /// rule's own backends.
-    route: Option<String>,
-    /// A named upstream. It excludes `rule` and `route`.
-    upstream: Option<String>,
-    /// Return 409 instead of taking the last usable backend out of a rule or route.
-    #[serde(default)]
-    keep_last: bool,
-    /// Also close the live connections.
-    #[serde(default)]
-    cut: bool,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "RemoveRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct RemoveBody {
-    /// The backend's name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address
-    /// that it resolves to.
-    backend: String,
-    /// Defaults to every rule that has the backend, or to the only rule.
-    rule: Option<String>,
-    /// A route of the rule. `api#2` is the second group of `api`, and an empty string means the
-    /// rule's own backends.
-    route: Option<String>,
-    /// A named upstream. It excludes `rule` and `route`.
-    upstream: Option<String>,
-    /// Return 409 instead of taking the last usable backend out of a rule or route.
-    #[serde(default)]
-    keep_last: bool,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "AddRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct AddBody {
-    /// `host:port` or `srv:NAME`. A name or `unix:PATH` only restores a configured backend.
-    backend: String,
-    /// Required unless there is only one rule.
-    rule: Option<String>,
-    /// Defaults to the rule's own backends.
-    route: Option<String>,
-    /// A named upstream. It excludes `rule` and `route`.
-    upstream: Option<String>,
-    #[cfg_attr(test, schemars(with = "Option<schema_types::Weight>"))]
-    weight: Option<u32>,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "WeightRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct WeightBody {
-    /// The backend's name, its `host:port`, `unix:PATH` or `srv:NAME` as configured, or an address
-    /// that it resolves to.
-    backend: String,
-    /// Defaults to every rule that has the backend, or to the only rule.
-    rule: Option<String>,
-    /// A route of the rule. `api#2` is the second group of `api`, and an empty string means the
-    /// rule's own backends.
-    route: Option<String>,
-    /// A named upstream. It excludes `rule` and `route`.
-    upstream: Option<String>,
-    #[cfg_attr(test, schemars(with = "schema_types::Weight"))]
-    weight: Option<u32>,
-    /// Return 409 instead of taking the last usable backend out of a rule or route.
-    #[serde(default)]
-    keep_last: bool,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ForgetRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ForgetBody {
-    /// Name, gossip address or node ID.
-    node: String,
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "RenewRequest"))]
-#[serde(deny_unknown_fields)]
-pub(crate) struct RenewBody {
-    /// The name of an ACME certificate.
-    name: String,
 }
 
 impl CommandKind {
