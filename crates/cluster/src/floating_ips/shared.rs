@@ -315,6 +315,9 @@ impl FloatingIps {
     }
 
     /// Continues an election of the process that this one replaces.
+    ///
+    /// `expects_reroute` means that the old process still expected to repeat its hook because of a
+    /// peer's hook. This process may never learn when that hook ends, so it repeats on a schedule.
     pub fn restore(&self, now: Instant, saved: &SavedElection, expects_reroute: bool) {
         self.update_election(saved.address, |election| {
             election.restore(now, saved);

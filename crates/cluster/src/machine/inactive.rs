@@ -88,6 +88,10 @@ impl GossipMachine {
     /// Decides whether to keep the failed or departed members that were restored from disk but that
     /// a completed state exchange did not confirm. They are dropped as outdated if the peer has
     /// been running longer than this node and lists different members.
+    ///
+    /// For example, this node saved `lb3` as failed and then stopped for a while. If a peer that
+    /// kept running no longer lists `lb3`, the row is dropped. A peer that started after this node
+    /// has no better knowledge, so the row then stays.
     pub(super) fn reconcile_restored(&mut self, now: Instant, state: &StreamState) {
         let Some(remote) = state.inactive_digest() else { return };
         let peer = state.session.peer.and_then(|peer| self.roster.row(peer));

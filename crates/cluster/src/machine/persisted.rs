@@ -26,6 +26,9 @@ impl PersistedState {
 /// Returns the initial generation. It exceeds the saved one, so that peers do not ignore this node
 /// after its clock is set back. A saved generation beyond what peers accept came from a wrong clock
 /// and is discarded, because it would lock this node out until that date.
+///
+/// For example, a saved generation that is an hour ahead of the clock is continued, and one that is
+/// a year ahead is replaced by the current time.
 pub(super) fn initial_generation(unix_ms: u64, state: &State) -> u64 {
     let is_plausible = state.generation <= max_generation(unix_ms);
     next_generation(unix_ms, if is_plausible { state.generation } else { 0 })
@@ -54,6 +57,9 @@ impl GossipMachine {
     /// Prepares to continue from the state of a suspended agent. The peers that were live then
     /// still hold their permits, so lending pauses until they are members again or a timeout
     /// passes.
+    ///
+    /// For example, a peer holds 60 of 100 permits during an upgrade of this node. The new process
+    /// sees no members at first, and would otherwise treat those 60 as free.
     pub fn resume(&mut self, now: Instant) {
         // `GossipMachine::state` gives the same time to the live peers and to the departed members.
         let State { peers, departed, .. } = &self.setup.state;

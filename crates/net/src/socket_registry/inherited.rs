@@ -2,6 +2,10 @@
 //!
 //! The sockets are reused rather than bound again, because closing a listener resets the connections
 //! in its accept queue. The predecessor keeps using them until the upgrade is complete.
+//!
+//! An upgrade may also change an address, for example from `0.0.0.0:80` to `10.0.0.1:80`. The new
+//! socket is bound early, so that an error can still cancel the upgrade. It stays inactive until the
+//! handover, because the kernel would immediately send it the clients of 10.0.0.1.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -138,6 +142,9 @@ impl InheritedSockets {
         Ok(socket.into())
     }
 
+    /// Claims the first group that was configured with `address` or is bound to it. For example, a
+    /// listener on port 0 that was given port 41000 keeps that port, whether the new configuration
+    /// says 0 or 41000.
     pub(super) fn take(
         &mut self,
         transport: Transport,

@@ -50,6 +50,16 @@ enum Source {
     Inbox,
 }
 
+/// The result of routing a datagram from the socket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Routing {
+    /// This endpoint handles the datagram. For an unknown connection, it may send a stateless reset.
+    Local,
+    /// The datagram went to the endpoint that owns its connection.
+    Forwarded,
+    Dropped,
+}
+
 struct Dispatcher {
     endpoint: Arc<Endpoint>,
     acceptor: Acceptor,
@@ -115,7 +125,7 @@ impl Dispatcher {
             (0..MAX_BATCHES_PER_TURN).all(|_| {
                 let has_more = listener.receive_or_wait(cx, batch);
                 for (addresses, datagram) in batch.addressed() {
-                    if self.route(addresses, datagram) {
+                    if self.route(addresses, datagram) == Routing::Local {
                         self.deliver(*addresses, datagram, Source::Socket);
                     }
                 }
@@ -137,22 +147,36 @@ impl Dispatcher {
         true
     }
 
-    /// Forwards or drops the datagrams of other endpoints. Returns whether this endpoint handles the
-    /// datagram, which for an unknown connection means a stateless reset.
-    fn route(&self, addresses: &AddressPair, datagram: &[u8]) -> bool {
-        let (endpoint, router) = (&self.endpoint, &self.endpoint.router);
-        match Issuer::of_packet(datagram) {
-            _ if datagram.len() > MAX_DATAGRAM_BYTES => false,
-            Some(issuer) if issuer.endpoint == endpoint.number => true,
-            Some(issuer) if router.forward(issuer.endpoint, addresses, datagram) => false,
-            // A handshake packet with an unknown ID may start a new connection.
-            _ if has_long_header(datagram) => true,
-            // An old process does not know the endpoints of its successors.
-            Some(issuer) if endpoint.is_accepting() => {
-                router.resets.read().allows_reset(issuer, addresses.local.ip())
-            }
-            _ => false,
+    /// Finds the endpoint that issued the datagram's connection ID, and forwards the datagram if that
+    /// is another endpoint. After an upgrade, for example, the new process reads the socket, and
+    /// forwards the datagrams of existing connections to the old process.
+    fn route(&self, addresses: &AddressPair, datagram: &[u8]) -> Routing {
+        if datagram.len() > MAX_DATAGRAM_BYTES {
+            return Routing::Dropped;
         }
+        let router = &self.endpoint.router;
+        let issuer = Issuer::of_packet(datagram);
+        if let Some(issuer) = &issuer {
+            if issuer.endpoint == self.endpoint.number {
+                return Routing::Local;
+            }
+            if router.forward(issuer.endpoint, addresses, datagram) {
+                return Routing::Forwarded;
+            }
+        }
+        // A handshake packet with an unknown ID may start a new connection.
+        if has_long_header(datagram) {
+            return Routing::Local;
+        }
+        // An old process sends no reset, because the connection may belong to one of its successors,
+        // whose endpoints it does not know.
+        if let Some(issuer) = issuer
+            && self.endpoint.is_accepting()
+            && router.resets.read().allows_reset(issuer, addresses.local.ip())
+        {
+            return Routing::Local;
+        }
+        Routing::Dropped
     }
 
     /// Passes a datagram to this QUIC endpoint, which queues it for its connection, starts a new

@@ -100,6 +100,9 @@ impl QuicRouter {
 
     /// Passes a new client to the wildcard listener that has replaced `closed`, if there is one. The
     /// kernel prefers the specific address for as long as its connections drain.
+    ///
+    /// For example, after a reload from `10.0.0.1:443` to `0.0.0.0:443`, handshakes for 10.0.0.1
+    /// still arrive at the closed listener, which would refuse them.
     pub(super) fn forward_to_replacement(
         &self,
         closed: ListenAddr,

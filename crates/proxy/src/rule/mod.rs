@@ -97,7 +97,12 @@ impl Rule {
     }
 
     /// Whether this rule can serve the HTTP connections that `previous` accepted.
+    ///
+    /// It can unless it needs something from the handshake, which cannot be repeated. For example,
+    /// new routes or a renewed server certificate keep the connections. A new client CA or minimum
+    /// TLS version does not, and neither does starting to forward client certificates.
     pub fn can_succeed(&self, previous: &Rule) -> bool {
+        // An open connection stays counted in the statistics of the rule that accepted it.
         Arc::ptr_eq(&self.stats, &previous.stats)
             && self.plan.name == previous.plan.name
             && self.http.is_some()
@@ -299,10 +304,20 @@ impl From<View<Snapshot>> for SnapshotView {
     }
 }
 
-/// The client certificates and the minimum TLS version that a rule requires.
-fn client_requirements(plan: &RuleSpec) -> Option<(Option<&ClientsPlan>, TlsVersion)> {
+/// The conditions that a client's TLS handshake must meet.
+#[derive(PartialEq)]
+struct ClientRequirements<'a> {
+    certificates: Option<&'a ClientsPlan>,
+    min_version: TlsVersion,
+}
+
+/// Returns `None` if the rule does not terminate TLS.
+fn client_requirements(plan: &RuleSpec) -> Option<ClientRequirements<'_>> {
     match &plan.tls.as_ref()?.mode {
-        TlsMode::Terminate(plan) => Some((plan.clients.as_ref(), plan.min_version)),
+        TlsMode::Terminate(plan) => Some(ClientRequirements {
+            certificates: plan.clients.as_ref(),
+            min_version: plan.min_version,
+        }),
         TlsMode::Passthrough => None,
     }
 }

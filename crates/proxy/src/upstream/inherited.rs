@@ -1,5 +1,8 @@
 //! Counts the backend connections of old processes after a binary upgrade, so that connection
 //! limits, least connections and the reports to peers include them.
+//!
+//! For example, if a backend has a limit of 100 and the old process still has 70 connections to it,
+//! the new process may open 30. It gains a slot for each connection that the old process closes.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;

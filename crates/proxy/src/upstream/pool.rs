@@ -144,7 +144,9 @@ impl Pool {
             previous.map_or_else(InheritedState::default, |old| old.inherited_state(&plan));
         for old in moved_from {
             for (address, backend) in old.inherited_state(&plan).by_address {
-                // Prefer a pool that ran the same health check.
+                // Prefer a pool that ran the same health check. If a pool with a TCP check and one
+                // that checks `/healthz` merge into a pool that checks `/healthz`, only the second
+                // pool's results still apply.
                 if !backend.health.has_new_check || !inherited.by_address.contains_key(&address) {
                     inherited.by_address.insert(address, backend);
                 }
@@ -420,6 +422,9 @@ impl Pool {
     }
 
     /// The state that the replacement pool, which will run `next`, starts with.
+    ///
+    /// Check results stay valid while the check sends the same probe. For example, a new `interval`
+    /// keeps them. After a new `path` or port, the first result decides the health.
     fn inherited_state(&self, next: &PoolPlan) -> InheritedState {
         let old = self.plan();
         // Renewed TLS files do not make it a different check.

@@ -339,6 +339,10 @@ impl Election {
     }
 
     /// Continues the election of the process that this one replaces.
+    ///
+    /// A holder keeps the address and its term, so peers see no move. A standby allows the holder
+    /// `UPGRADE_TIMEOUT` to be heard. Otherwise, upgrading a standby would look like a failure of
+    /// the holder, and the standby would claim the address.
     pub(super) fn restore(&mut self, now: Instant, saved: &SavedElection) {
         (self.term, self.last_run, self.last_alive) = (saved.term, now, now);
         // The holder's heartbeats reach this process only after it has rejoined the cluster.

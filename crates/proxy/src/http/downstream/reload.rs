@@ -61,6 +61,9 @@ pub(in crate::http) struct Replacement {
 
 /// Finds the rule that now listens on `address`, or else `rule` at its new address. The caller must
 /// pass the result to [`readmit`] before it serves a request.
+///
+/// For example, if a reload renames `web` to `site`, `site` serves the last requests. If it moves
+/// `web` from port 80 to port 8080 and leaves port 80 unused, the new `web` serves them.
 pub(super) fn find_replacement(
     snapshot: &Snapshot,
     address: ListenAddr,

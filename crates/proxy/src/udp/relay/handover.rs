@@ -1,4 +1,9 @@
 //! Exports and imports flows with their backend sockets, so that backends see no change.
+//!
+//! 1. The previous owner of the listener exports its flows in batches.
+//! 2. The new owner imports them, and meanwhile buffers all client datagrams in the spool. A datagram
+//!    that overtook its flow would otherwise start a second flow, perhaps to another backend.
+//! 3. After the last batch, the new owner replays the spool in order.
 
 use std::hash::BuildHasher as _;
 use std::net::UdpSocket;
@@ -70,6 +75,9 @@ impl Relay {
 
     /// Relays some of the datagrams that were buffered while flows were imported. The pace follows
     /// their arrival rate, so that the backlog does not overload the backends.
+    ///
+    /// For example, an import of 200 ms at 1,000 datagrams per second leaves 200 in the spool. The
+    /// backends then receive about 1,500 per second for 400 ms.
     pub(super) fn shrink_spool(&mut self) {
         if self.inherited.is_none() && !self.spool.is_empty() {
             // After the last read, the timer also stands in for the arrivals.
@@ -140,6 +148,7 @@ impl Relay {
             is_shadow_rejected: state.is_shadow_rejected,
             ..FlowRecord::new(addresses, self.context.clock.ago(state.age))
         };
+        // The connect state is not exported. A young flow without a response counts as connecting.
         let is_new = state.down.datagrams == 0 && state.age < RETRY_WINDOW;
         self.context.stats().record_import();
         let id = self.insert(key, record);

@@ -1,4 +1,8 @@
 //! Counts the open connections of a removed pool in the pools that its backends moved to.
+//!
+//! For example, a reload moves a backend with 8 open connections and a limit of 10 from a rule into a
+//! named upstream. The new pool starts with a count of 8, so it admits 2 more connections instead of
+//! 10. The count falls as the old connections close.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -26,7 +30,8 @@ impl PoolBackend {
     pub(in crate::upstream) fn adopt_connections(&self, old: &Arc<BackendCounters>) {
         self.counters.moves.predecessors.lock().retain(|earlier| earlier.strong_count() > 0);
         // Link earlier pools directly. Otherwise, a pool that is split and merged again would have
-        // its connections counted several times.
+        // its connections counted several times: after A → B and C → D, D would count the
+        // connections of A through both B and C.
         for earlier in old.predecessors() {
             self.link_to(&earlier);
             let replaced = earlier.moves.successors.lock().remove(&Arc::as_ptr(old).addr());
