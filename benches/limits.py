@@ -1,0 +1,115 @@
+#!/usr/bin/env python3
+"""Compares tidegate's cluster-wide rate limits with Redis and with HAProxy's peers.
+
+Each scenario sends the same seeded traffic to three fleets at the same time:
+
+  tidegate  default settings, encrypted gossip, one worker per node
+  redis     nginx nodes that run an atomic token bucket in one Redis, which never fails
+  haproxy   stick tables shared by `peers`; HAProxy has no token bucket, so it allows `burst`
+            requests per sliding refill period, and part of its error is due to that algorithm
+
+The columns compare each fleet with an ideal single bucket per key:
+
+  ideal     requests that the ideal bucket admits at the times when they were sent
+  +wrong    admissions above the ideal, summed over the keys
+  -wrong    admissions below the ideal (wrongly rejected requests), summed over the keys
+  misled    429s for a client that did what Retry-After or RateLimit told it
+  p50..max  response times in ms; subtract the row `no limit` to get the added latency
+
+A decision falls between a request and its response. The ideal bucket is therefore replayed with both
+sets of times, and only a count outside both results is wrong. Redis is the control: if its
+row has errors, the host was too busy. On a busy host, the raised priority of the gossip thread favors
+tidegate. To remove it, as a container does, run under `setpriv --bounding-set -sys_nice`.
+
+The scenario `scale` runs only on request, and measures what tidegate's cluster itself costs.
+
+  benches/limits.py target/release/tidegate --nodes 3,10 --json limits.json
+  benches/limits.py target/release/tidegate --only scale --nodes 3,10,30,60
+
+The script creates its own network namespaces. It needs root, Python 3.11, and the Debian packages
+iproute2, nginx, libnginx-mod-http-lua, lua-nginx-redis, redis-server and haproxy.
+"""
+
+import argparse
+import asyncio
+import json
+import os
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from harness.bench import prepare_process
+from limits_lab.cluster_cost import scale
+from limits_lab.comparison import FLEETS, Trial, compare
+from limits_lab.model import Row
+from limits_lab.network import enter_new_namespace
+from limits_lab.scenarios import SCENARIOS
+
+
+def print_table(title: str, rows: list[Row]) -> None:
+    columns = list(dict.fromkeys(name for row in rows for name in row))
+    lines = [columns, *([str(row.get(name, "-")) for name in columns] for row in rows)]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    print(f"\n{title}")
+    for line in lines:
+        print("  ".join(map(str.ljust, line, widths)).rstrip(), flush=True)
+
+
+def parse_arguments() -> argparse.Namespace:
+    def names_from(known: Iterable[str]) -> Callable[[str], list[str]]:
+        def parse(text: str) -> list[str]:
+            if not set(text.split(",")) <= set(known):
+                raise argparse.ArgumentTypeError(f"choose from {', '.join(known)}")
+            return text.split(",")
+
+        return parse
+
+    def sizes(text: str) -> list[int]:
+        return [int(size) for size in text.split(",")]
+
+    parser = argparse.ArgumentParser(
+        description=__doc__,
+        epilog="\n".join(f"{name:16} {scenario.__doc__}" for name, scenario in SCENARIOS.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("binary", type=Path, help="the tidegate binary to measure")
+    add("--only", type=names_from([*SCENARIOS, "scale"]), default=[*SCENARIOS], help="scenarios")
+    add("--fleets", type=names_from(FLEETS), default=[*FLEETS], help="fleets to compare")
+    add("--nodes", type=sizes, default=[3], help="cluster sizes, such as 3,10")
+    add("--rtt", type=int, help="round trip between two regions in ms (80 for `regions`, else 0)")
+    add("--seed", type=int, default=1, help="select the arrivals and their nodes")
+    add("--json", type=Path, metavar="FILE", help="also write the rows to this file")
+    arguments = parser.parse_args()
+    if not arguments.binary.is_file():
+        parser.error("pass the path of a tidegate binary")
+    if min(arguments.nodes) < 1:
+        parser.error("--nodes must be at least 1")
+    if 1 in arguments.nodes and {"rolling_restart", "kill", "slow_node"} & set(arguments.only):
+        parser.error("rolling_restart, kill and slow_node need at least 2 nodes")
+    return arguments
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    binary = arguments.binary.resolve()
+    prepare_process()
+    os.umask(0o077)
+    enter_new_namespace()
+    results: list[Row] = []
+    for size in arguments.nodes:
+        for name in arguments.only:
+            if name == "scale":
+                rtt_ms, rows = 0, asyncio.run(scale(binary, size, arguments.seed))
+            else:
+                rtt_ms = arguments.rtt or (80 if name == "regions" else 0)
+                rows = compare(Trial(binary, name, size, rtt_ms, arguments.seed), arguments.fleets)
+            load = round(os.getloadavg()[0], 1)
+            print_table(f"{name}: {size} nodes, round trip {rtt_ms} ms, host load {load}", rows)
+            setting: Row = {"scenario": name, "nodes": size, "rtt_ms": rtt_ms, "host_load": load}
+            results += (setting | row for row in rows)
+            if arguments.json:
+                arguments.json.write_text(json.dumps(results, indent=1) + "\n")
+
+
+if __name__ == "__main__":
+    main()

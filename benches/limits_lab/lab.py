@@ -1,0 +1,65 @@
+"""Runs the backends and the servers of one fleet in their regions."""
+
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from harness.bench import Bench
+from harness.node import Server, run_server
+
+from .network import BACKENDS, add_second_region
+
+Command = list[str | Path]
+
+
+def nginx_config(name: str, http: str, modules: Iterable[str] = ()) -> str:
+    loads = "".join(f"load_module /usr/lib/nginx/modules/{module}.so;" for module in modules)
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    paths = "".join(f"{kind}_temp_path {kind};" for kind in kinds)
+    return f"""{loads} daemon off; master_process off; pid {name}.pid; error_log stderr;
+        events {{ worker_connections 4096; }}
+        http {{ access_log off; keepalive_requests 1000000; {paths} {http} }}"""
+
+
+@dataclass
+class Lab:
+    """The files, processes and network of one scenario."""
+
+    bench: Bench
+    rtt_ms: int
+    # The command prefix that runs a program in each region.
+    regions: dict[int, list[str]] = field(default_factory=lambda: {1: []})
+
+    def log_file(self, name: str) -> Path:
+        return self.bench.directory / f"{name}.log"
+
+    def spawn(self, name: str, command: Command, region: int = 1) -> Server:
+        """Starts a server without waiting for it, so that the traffic to other nodes continues."""
+        server = run_server(self.log_file(name), *self.regions[region], *command)
+        return self.bench.stack.enter_context(server)
+
+    def nginx_command(self, name: str, http: str, modules: Iterable[str] = ()) -> Command:
+        config = self.bench.write(f"{name}.conf", nginx_config(name, http, modules))
+        return ["nginx", "-e", "stderr", "-p", self.bench.directory, "-c", config]
+
+    def start_backends(self) -> None:
+        listens = "".join(f"listen {backend};" for backend in BACKENDS)
+        server = f"""server {{ {listens} location / {{ return 200 ok; }}
+            location /healthz {{ access_log checks.log; return 200 ok; }} }}"""
+        self.spawn("backend", self.nginx_command("backend", server))
+
+    def health_checks(self) -> int:
+        return self.log_file("checks").read_bytes().count(b"\n")
+
+
+@contextmanager
+def open_lab(binary: Path, rtt_ms: int = 0) -> Iterator[Lab]:
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        bench = Bench(binary, rounds=1, seconds=0, directory=Path(directory), stack=stack)
+        lab = Lab(bench, rtt_ms)
+        if rtt_ms:
+            lab.regions[2] = add_second_region(stack, rtt_ms)
+        lab.start_backends()
+        yield lab
