@@ -131,6 +131,7 @@ impl HttpOptions {
             error_pages: Arc::clone(&self.error_pages),
             disclosure: self.disclosure,
             retries: self.retries.clone(),
+            resends_after_reset: false,
             compression: self.compression.clone(),
             sticky: self.sticky.clone(),
             auth: self.auth.as_ref().map(|auth| Arc::new(auth.to_internal())),

@@ -65,6 +65,13 @@ impl HashBy {
         Some(HashBy(parts))
     }
 
+    /// Whether the values can identify a user, whose session may exist on only one backend.
+    pub fn identifies_client(&self) -> bool {
+        self.0.iter().any(|part| {
+            matches!(part, Part::Client | Part::Parameter(_) | Part::Header(_) | Part::Cookie(_))
+        })
+    }
+
     /// The highest `path_regex` group in use, or 0.
     pub fn max_group(&self) -> usize {
         let group = |part: &Part| if let Part::Capture(group) = part { *group } else { 0 };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidegate_base::balance::Policy;
+use tidegate_base::health::failover::Affinity;
 
 use super::backend::PoolBackend;
 use super::selection::order::SelectionOrder;
@@ -64,14 +65,15 @@ impl BackendSet {
         &self,
         filter: BackendFilter<'_>,
         policy: Policy,
+        affinity: Affinity,
         start: u64,
     ) -> Subset {
-        self.subsets.get_or_insert(&self.inputs, filter, policy, start)
+        self.subsets.get_or_insert(&self.inputs, filter, policy, affinity, start)
     }
 
     #[cfg(test)]
     pub(super) fn subset(&self, filter: BackendFilter<'_>, start: u64) -> Subset {
-        self.ordered_subset(filter, self.inputs.policy, start)
+        self.ordered_subset(filter, self.inputs.policy, Affinity::Free, start)
     }
 
     /// Returns the selection order of `subset`, or of all backends if there is no subset. Returns

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, time};
@@ -81,6 +82,9 @@ impl Pool {
                 return Err(DialError::Deadline);
             }
             backend.close_excess_idle();
+            if backend.counters.is_suspended.load(Ordering::Relaxed) {
+                self.inner().connecting_while_suspended(&backend.counters, started_at);
+            }
             let attempt_timeout = plan.connect_timeout.min(remaining);
             let result = if let BackendSocket::Tcp(address) = &backend.counters.address
                 && preamble.is_empty()
@@ -124,6 +128,9 @@ impl Pool {
         let (counters, failure) = (&backend.counters, error.connect_failure());
         if failure != ConnectFailure::Other {
             counters.activity.record_unreachable(counters.age(started_at));
+        }
+        if failure == ConnectFailure::Refused {
+            self.inner().record_refusal(counters, time::now());
         }
         // A backend that still responds to other requests is only overloaded. It gets less traffic,
         // but the timeout does not count toward its ejection.

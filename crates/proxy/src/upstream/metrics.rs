@@ -68,6 +68,8 @@ fn collect_backend(backend: &BackendStatus, pool: &str, is_http: bool, out: &mut
     out.counter("tidegate_backend_connections_total", help, labels, backend.connections);
     let help = "Failed connection attempts to the backend.";
     out.counter("tidegate_backend_connect_failures_total", help, labels, backend.connect_failures);
+    let help = "Times that this node has ejected the backend.";
+    out.counter("tidegate_backend_ejections_total", help, labels, backend.ejections);
 
     if is_http {
         let help = "Requests sent to the backend, by status class. A request without a response \
@@ -111,6 +113,8 @@ mod tests {
             votes: Vec::new(),
             checked_here: true,
             circuit: Some(CircuitStatus::Closed),
+            ejection: None,
+            ejections: 2,
         }
     }
 
@@ -128,6 +132,7 @@ mod tests {
             "tidegate_backend_connections_active{rule=web,backend=a:80} 7",
             "tidegate_backend_cluster_connections_active{rule=web,backend=a:80} 21",
             "tidegate_backend_connect_failures_total{rule=web,backend=b:80} 4",
+            "tidegate_backend_ejections_total{rule=web,backend=b:80} 2",
             "tidegate_backend_requests_total{rule=web,backend=a:80,code=5xx} 0",
             "tidegate_backend_states{rule=web,state=down} 1",
             "tidegate_backend_states{rule=web,state=ejected} 0",

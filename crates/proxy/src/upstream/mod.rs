@@ -76,7 +76,7 @@ pub(crate) use selection::{FlowBackend, FlowBackends, SelectionParams};
 pub use sources::discovery::{Discovery, Instance, ServiceState};
 pub use sources::lists::Source;
 pub use sources::lookups::Lookups;
-pub use status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
+pub use status::{BackendState, BackendStatus, CircuitStatus, EjectionStatus, PoolStatus};
 pub(crate) use waiting::queue::QueueEntry;
 pub(crate) use waiting::restart_wait::FailedRound;
 

@@ -140,6 +140,13 @@ impl PoolPlan {
         (self.policy, self.protocol, self.send_proxy)
     }
 
+    /// Whether an ejected backend keeps its tied clients and outranks the backups at first. An
+    /// explicit `outlier.failures` or a circuit breaker states how much evidence is enough.
+    pub(super) fn protects_sessions(&self) -> bool {
+        (self.failover.has_default_ejection || self.outlier.failures == 0)
+            && !self.breaker.is_some_and(|breaker| breaker.opens())
+    }
+
     /// The separate port on which `backend` is checked, if any. A Unix socket has none.
     pub fn check_port(&self, backend: &Endpoint) -> Option<u16> {
         if backend.unix_path().is_some() {

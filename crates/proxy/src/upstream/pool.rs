@@ -22,7 +22,7 @@ use super::carryover::{SavedHealth, SharedCarryover};
 use super::deps::PoolDeps;
 use super::error::DialError;
 use super::health_checks::checker::Checker;
-use super::inner::{Maintenance, PoolInner};
+use super::inner::{Evidence, Maintenance, PoolInner};
 use super::passive_health::sampler::Sampler;
 use super::passive_health::session_health::CutReason;
 use super::plan::{BackendPlan, PoolPlan};
@@ -135,6 +135,7 @@ impl Pool {
             backends: Arc::from([]),
             order_keys: Vec::new(),
             eligibility: Vec::new(),
+            tied_eligibility: None,
             standings: Vec::new(),
             unresolved: Vec::new(),
             relies_on_unlisted: false,
@@ -176,6 +177,7 @@ impl Pool {
             probe_due: AtomicBool::new(false),
             open_circuits: AtomicU32::new(0),
             retryable_seen: AtomicBool::new(false),
+            has_tied_clients: AtomicBool::new(false),
             request_cap,
             zone_demand,
             maintenance: Maintenance::default(),
@@ -539,12 +541,14 @@ impl Pool {
             self.inner.take_over_checks(counters, now);
         }
         self.inner.state.lock().refresh_name_of(&counters.address);
-        self.inner.eject_if_failing(
-            counters,
-            "connection attempts failed",
-            consecutive_failures,
-            now,
-        );
+        // Refusals cost a backend its clients by their duration, and other failures by their number.
+        let is_conclusive = !counters.activity.may_be_restarting(counters.age(now));
+        let evidence = Evidence {
+            reason: "connection attempts failed",
+            failures: consecutive_failures,
+            is_conclusive,
+        };
+        self.inner.eject_if_failing(counters, evidence, now);
     }
 }
 

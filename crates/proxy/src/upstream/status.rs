@@ -1,6 +1,6 @@
 //! The status of a pool, for the admin API and metrics.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, Endpoint};
 use tidegate_base::health::{CircuitState, HealthReport, Vote};
@@ -64,6 +64,21 @@ pub struct BackendStatus {
     pub checked_here: bool,
     /// The state of the backend's circuit; `None` without a circuit breaker.
     pub circuit: Option<CircuitStatus>,
+    /// The current ejection. An open circuit does not count as one.
+    pub ejection: Option<EjectionStatus>,
+    /// Ejections by this node since the backend was added.
+    pub ejections: u64,
+}
+
+/// Why and since when a backend is ejected.
+#[derive(Clone, Debug)]
+pub struct EjectionStatus {
+    /// A description of the failures.
+    pub reason: String,
+    /// When the backend left the rotation.
+    pub since: Instant,
+    /// The backend still serves its tied clients, and outranks the backups.
+    pub keeps_clients: bool,
 }
 
 /// The state of a backend's circuit.

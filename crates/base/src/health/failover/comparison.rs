@@ -55,6 +55,8 @@ pub enum Cause {
     Errors,
     /// Its responses are late or missing.
     Delays,
+    /// It refuses or drops connections. The comparison never reports this cause.
+    Restart,
 }
 
 /// How a request ended.
@@ -149,8 +151,11 @@ impl Comparison {
         result: RequestResult,
         now: Instant,
     ) -> Grade {
+        if result == RequestResult::Served {
+            self.errors.record_good(origin);
+            return ticket.map_or(Grade::Prompt, |ticket| self.record_timing(origin, ticket, now));
+        }
         self.advance(now);
-        // `advance` has removed the late samples, so a sample that is still pending is on time.
         let is_timely = ticket.is_some_and(|ticket| self.remove_pending(ticket));
         if result == RequestResult::Failed {
             let thresholds = Thresholds { length: self.min_streak, duration: MIN_ERROR_DURATION };
@@ -160,18 +165,21 @@ impl Comparison {
         }
         // A 4xx response ends this backend's streaks, but does not prove that it can serve
         // requests. It is therefore not recorded as a good result or as a latency.
-        if result == RequestResult::Rejected {
-            self.errors.end(origin.backend);
-            if is_timely {
-                self.delays.end(origin.backend);
-            }
-            return if is_timely || ticket.is_none() { Grade::Prompt } else { Grade::Slow };
-        }
-        self.errors.record_good(origin);
+        self.errors.end(origin.backend);
         if is_timely {
+            self.delays.end(origin.backend);
+        }
+        if is_timely || ticket.is_none() { Grade::Prompt } else { Grade::Slow }
+    }
+
+    /// Records that the response to a sample has started. If its result is still unknown, it follows
+    /// in [`Comparison::record_result`] without a ticket.
+    pub fn record_timing(&mut self, origin: Origin, ticket: Ticket, now: Instant) -> Grade {
+        self.advance(now);
+        // `advance` has removed the late samples, so a sample that is still pending is on time.
+        if self.remove_pending(ticket) {
             self.delays.record_good(origin);
         }
-        let Some(ticket) = ticket else { return Grade::Prompt };
         let latency = now.saturating_duration_since(ticket.sent_at);
         let is_slow = self.late_after.is_some_and(|limit| latency > limit.mul_f64(TRIAL_MARGIN));
         self.record_latency(latency);

@@ -8,12 +8,14 @@
 //! | Does a client wait after all backends have refused? | [`RestartWait`] |
 //! | Does a backend do far worse than its peers? | [`Comparison`] |
 //! | May a failing backend leave the rotation? | [`Exclusions`] and [`EjectionSlot`] |
-//! | When does an outlier get its share back? | [`Suspension`] |
+//! | Does it also lose its sessions, or yield to a backup? | [`FailureRun`] and [`RefusalRun`] |
+//! | When does an ejected backend get its share back? | [`Suspension`] |
 //! | When is a down backend checked again, and may it be tried meanwhile? | [`CheckHistory`] |
 
 mod check_history;
 mod comparison;
 mod ejection_slot;
+mod evidence;
 mod exclusions;
 mod preference;
 mod restart_wait;
@@ -26,8 +28,9 @@ use std::time::Duration;
 pub use check_history::{CheckHistory, CheckResponse, CheckScope};
 pub use comparison::{Anomaly, Cause, Comparison, Grade, RequestResult, Ticket, sample_spacing};
 pub use ejection_slot::EjectionSlot;
+pub use evidence::{FailureRun, RefusalRun, replacement_rank};
 pub use exclusions::{EjectionRuling, Exclusions, FAILURE_MEMORY};
-pub use preference::{Candidate, Preference, PreferenceTier, Standing};
+pub use preference::{Affinity, Candidate, Preference, PreferenceTier, Standing};
 pub use restart_wait::{MAX_WAITERS, ROUND_SPACING, RestartWait};
 pub use round::{ConnectFailure, Round};
 pub use streaks::Origin;
@@ -39,8 +42,9 @@ pub use suspension::Suspension;
 pub struct FailoverPlan {
     /// A refused connection does not count toward `connect_attempts`.
     pub refusals_are_free: bool,
-    /// A single refusal ejects a backend if another backend then accepts the client.
-    pub ejects_on_refusal: bool,
+    /// `outlier.failures` is not set, so the evidence for a move depends on its cost. One refusal
+    /// shifts stateless requests, and only lasting trouble moves sessions or activates a backup.
+    pub has_default_ejection: bool,
     /// How long a client keeps trying after all backends have refused.
     pub retry_for: Duration,
     /// A backend whose HTTP or gRPC check has stopped responding may be a last resort.
@@ -55,7 +59,7 @@ impl FailoverPlan {
     /// The settings of a rule whose configuration sets none of them.
     pub const NODE: FailoverPlan = FailoverPlan {
         refusals_are_free: true,
-        ejects_on_refusal: true,
+        has_default_ejection: true,
         retry_for: Duration::from_secs(3),
         fails_open: true,
         serves_only_http: false,

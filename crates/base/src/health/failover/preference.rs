@@ -8,9 +8,20 @@
 //! Within each class, primaries come before backups, and a slow backend comes after the other
 //! backends of its rank. The first class that has a backend is in service. A client reaches the later
 //! classes only after all earlier backends have failed for it.
+//!
+//! An ejected backend that keeps its clients also stays ahead of the healthy backups.
 
 use crate::common::Ratio;
 use crate::health::{BackupPolicy, CombinedVerdict, Eligibility, select};
+
+/// Whether a client depends on reaching the same backend every time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Affinity {
+    /// Any primary can serve the client.
+    Free,
+    /// A sticky cookie or a hash of the client selects the backend, which may have its session.
+    Tied,
+}
 
 /// The position of a backend in the order, beyond what its [`Eligibility`] determines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,6 +63,8 @@ pub struct Candidate {
     pub standing: Standing,
     /// 0 for a primary.
     pub rank: u32,
+    /// The backend serves its tied clients, even if it is ejected.
+    pub keeps_clients: bool,
 }
 
 /// Backends that are equally preferred. The balancing algorithm chooses among them.
@@ -82,7 +95,8 @@ pub struct Preference {
 struct TierKey {
     class: Standing,
     precedence: (u32, usize),
-    is_slow: bool,
+    /// Orders the backends of one class and precedence.
+    standing: Standing,
 }
 
 impl Preference {
@@ -100,18 +114,28 @@ impl Preference {
         for (index, weight) in selection.first.into_iter().chain(selection.then) {
             selected_weights[index] = Some(weight);
         }
+        let precedence_of = |index: usize| backup_policy.precedence(candidates[index].rank, index);
+        let selected = (0..candidates.len()).filter(|index| selected_weights[*index].is_some());
+        let last_selected = selected.map(precedence_of).max();
         let mut keyed = Vec::with_capacity(candidates.len());
         for (index, candidate) in candidates.iter().enumerate() {
-            let Candidate { eligibility, standing, rank } = *candidate;
-            let (class, weight) = match selected_weights[index] {
-                Some(weight) => (Standing::Healthy, weight),
-                None if eligibility.weight == 0 || standing == Standing::Barred => continue,
-                // Effective weights are in hundredths.
-                None => (standing, eligibility.weight.saturating_mul(100)),
+            let Candidate { eligibility, standing, keeps_clients, .. } = *candidate;
+            let precedence = precedence_of(index);
+            let (class, standing) = match selected_weights[index] {
+                Some(_) if standing == Standing::Slow && !keeps_slow => {
+                    (Standing::Healthy, standing)
+                }
+                Some(_) => (Standing::Healthy, Standing::Healthy),
+                None if eligibility.weight == 0 => continue,
+                None if keeps_clients && Some(precedence) < last_selected => {
+                    (Standing::Healthy, Standing::Ejected)
+                }
+                None if standing == Standing::Barred => continue,
+                None => (standing, standing),
             };
-            let precedence = backup_policy.precedence(rank, index);
-            let is_slow = standing == Standing::Slow && !keeps_slow;
-            keyed.push((TierKey { class, precedence, is_slow }, (index, weight)));
+            // Effective weights are in hundredths.
+            let weight = selected_weights[index].unwrap_or(eligibility.weight.saturating_mul(100));
+            keyed.push((TierKey { class, precedence, standing }, (index, weight)));
         }
         keyed.sort_by_key(|(key, _)| *key);
         if backup_policy == BackupPolicy::First {
@@ -140,7 +164,8 @@ impl Preference {
             preference.in_service += usize::from(key.class == best);
             preference.tiers.push(PreferenceTier {
                 backends: tier.iter().map(|(_, backend)| *backend).collect(),
-                extends_previous: previous == Some(TierKey { is_slow: false, ..key }),
+                extends_previous: key.standing == Standing::Slow
+                    && previous == Some(TierKey { standing: Standing::Healthy, ..key }),
             });
             previous = Some(key);
         }
@@ -164,6 +189,7 @@ mod tests {
             eligibility: Eligibility { weight: 1, backup: rank > 0, condition },
             standing,
             rank,
+            keeps_clients: false,
         }
     }
 
@@ -194,6 +220,18 @@ mod tests {
         assert_eq!((order.in_service, order.is_last_resort), (4, false));
         let extending: Vec<_> = order.tiers.iter().map(|tier| tier.extends_previous).collect();
         assert_eq!(extending, [false, true, false, false, false, false, false]);
+    }
+
+    #[test]
+    fn ejected_backend_that_keeps_its_clients_is_in_service_only_ahead_of_a_backup() {
+        let mut candidates = [(0, Ejected), (0, Healthy), (1, Healthy)].each_ref().map(candidate);
+        candidates[0].keeps_clients = true;
+        let order =
+            |candidates| Preference::new(candidates, Ratio::percent(0.0), BackupPolicy::All, false);
+        let with_backup = order(&candidates[..]);
+        assert_eq!(indexes(&with_backup), [[1], [0], [2]]);
+        assert!(!with_backup.tiers[1].extends_previous, "a full primary must not overflow into it");
+        assert_eq!((with_backup.in_service, order(&candidates[..2]).in_service), (3, 1));
     }
 
     #[test]

@@ -22,8 +22,10 @@ pub enum ConnectFailure {
 impl From<ErrorKind> for ConnectFailure {
     fn from(kind: ErrorKind) -> Self {
         match kind {
-            // A server removes its Unix socket while it restarts, which gives `NotFound`.
+            // A server removes its Unix socket while it restarts, which gives `NotFound`. A
+            // listener that closes resets the connections in its queue.
             ErrorKind::ConnectionRefused
+            | ErrorKind::ConnectionReset
             | ErrorKind::HostUnreachable
             | ErrorKind::NetworkUnreachable
             | ErrorKind::NotFound => ConnectFailure::Refused,
@@ -50,6 +52,11 @@ impl Round {
             ConnectFailure::Other => &mut self.others,
         };
         *count = count.saturating_add(1);
+    }
+
+    /// Takes back the refusal of a backend that the client tries again.
+    pub fn forget_refusal(&mut self) {
+        self.refusals = self.refusals.saturating_sub(1);
     }
 
     /// Whether any backend has refused the client.

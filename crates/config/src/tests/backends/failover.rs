@@ -20,7 +20,7 @@ fn written_default_keeps_its_released_meaning_and_digest() {
     let digest = |keys| load_valid(&rule(keys)).plan.digest.clone();
     for (keys, expected) in [
         ("connect_attempts: 3", FailoverPlan { refusals_are_free: false, ..NODE }),
-        ("outlier: { failures: 5 }", FailoverPlan { ejects_on_refusal: false, ..NODE }),
+        ("outlier: { failures: 5 }", FailoverPlan { has_default_ejection: false, ..NODE }),
         ("outlier: { eject_for: 10s }", NODE),
         ("panic_threshold: 0%", FailoverPlan { fails_open: false, ..NODE }),
         ("connect_retry_for: 3s\ndns_expire_after: 30s", NODE),

@@ -54,6 +54,7 @@ impl OptionsPlanner {
         options.auth =
             auth::plan(rule.auth.as_deref(), None, self.user_sources, context, diagnostics);
         options.http3 = http3::plan(context, diagnostics);
+        options.resends_after_reset = rule.retries.is_none();
         options.retries = retries::plan(rule.retries.as_ref(), &options, context, diagnostics);
         options.compression =
             compression::plan(rule.compression.as_ref(), &options, context, diagnostics);
@@ -94,6 +95,7 @@ impl OptionsPlanner {
         auth::check_headers(&config.request_headers, options.auth.as_ref(), context, diagnostics);
         options.error_pages =
             pages::plan(&config.error_pages, &base.error_pages, context, diagnostics);
+        options.resends_after_reset &= config.retries.is_none();
         options.retries = retries::plan(config.retries.as_ref(), &options, context, diagnostics);
         options.compression =
             compression::plan(config.compression.as_ref(), &options, context, diagnostics);

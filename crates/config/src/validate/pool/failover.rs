@@ -22,7 +22,7 @@ pub(in crate::validate) fn apply(
         failover.refusals_are_free = false;
     }
     if settings.outlier.is_some() {
-        failover.ejects_on_refusal = !is_written("outlier.failures");
+        failover.has_default_ejection = !is_written("outlier.failures");
     }
     if let Some(threshold) = settings.panic_threshold
         && is_written("panic_threshold")

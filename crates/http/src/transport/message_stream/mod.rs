@@ -332,6 +332,11 @@ impl MessageStream {
         self.stream.closed_before_receiving(sent, self.was_reset)
     }
 
+    /// Whether a write has found the connection reset. A later read then reports only its end.
+    pub fn was_reset(&self) -> bool {
+        self.was_reset
+    }
+
     /// Whether the peer refused only this stream, without processing it. See
     /// [`SharedStream::was_refused_for_overload`].
     pub fn was_refused_for_overload(&self) -> bool {

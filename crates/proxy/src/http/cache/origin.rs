@@ -168,6 +168,10 @@ impl Caller for FillCaller<'_> {
         !self.sink.has_stale_cover()
     }
 
+    fn resends_after_reset(&self) -> bool {
+        self.request.route.options.resends_after_reset
+    }
+
     fn io(&mut self) -> CallerIo<'_> {
         CallerIo { timer: &mut self.timer, client: None, body: None }
     }
@@ -192,7 +196,7 @@ impl Caller for FillCaller<'_> {
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
         let mut choice = pool.selection_params(self.request.client);
         if let Some(hash_key) = self.request.hash_key {
-            choice.hash_key = u64::from(hash_key);
+            choice.set_hash_key(hash_key, self.request.route.options.hash_by.as_deref());
         }
         match self.binding() {
             Some(binding) => binding.apply(choice),

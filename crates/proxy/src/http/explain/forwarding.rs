@@ -35,7 +35,7 @@ pub(super) fn describe(
     let is_allowed = |name: &Endpoint, address: &BackendSocket| policy.allows(name, address);
     let mut params = SelectionParams::for_client(request.client);
     if let Some(hash_key) = request.hash_key {
-        params.hash_key = u64::from(hash_key);
+        params.set_hash_key(hash_key, route.options.hash_by.as_deref());
     }
     if policy.is_restrictive() {
         params.filter = Some(&is_allowed);

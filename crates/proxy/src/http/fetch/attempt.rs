@@ -4,6 +4,7 @@
 //! has ended.
 
 use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ use tidegate_http::transport::message_stream::RequestRejection;
 use super::caller::{
     Attempt, BodyEnd, Caller, CallerIo, FetchEvent, ReceivedResponse, ResponseDelay,
 };
-use super::report::ResponseTiming;
+use super::report::{HeadReport, ResponseTiming};
 use super::samples::result_of_status;
 use super::state::{AttemptError, BackendConnection, CompletedAttempt, Fetch, ReuseInfo};
 use super::upload::{Upload, UploadError};
@@ -110,11 +111,10 @@ impl<C: Caller> Fetch<'_, C> {
         let accepted = accepted.await;
         // This also applies after an error, because a retry may set the connection aside.
         connection.must_close |= wait.must_close;
-        let sample = wait.sample.take();
         let AcceptedHead { status, received_at, reuse, finishes_upload, body } = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                if let Some(sample) = sample {
+                if let Some(sample) = wait.sample.take() {
                     self.finish_failed_sample(*sample, &error);
                 }
                 return Err(error);
@@ -127,8 +127,13 @@ impl<C: Caller> Fetch<'_, C> {
             timed_since: connection.measures_latency.then_some(connection.connected_at),
             sent_at: (!attempt.upload.state.has_streamed).then_some(connection.connected_at),
         };
-        let result = result_of_status(self.health_status(&timing));
-        attempt.lease.report_to_comparison(sample, result, (connection.connected_at, received_at));
+        if self.awaits_trailers(&attempt, &timing) {
+            attempt.lease.report_pending_result(wait.sample.as_deref_mut(), received_at);
+        } else {
+            let result = result_of_status(self.health_status(&timing));
+            let times = (connection.connected_at, received_at);
+            attempt.lease.report_to_comparison(wait.sample.take(), result, times);
+        }
         let report = self.report_head(&attempt, &timing, connection.has_response);
         // No retry follows, so the rest of the request body is not buffered.
         attempt.upload.state.is_replayable = false;
@@ -136,10 +141,20 @@ impl<C: Caller> Fetch<'_, C> {
         let mut result = Ok(BodyEnd::Complete);
         if let Some(body) = body {
             // Most bodies arrive with their head.
-            result = out_of_line(|| self.caller.receive_body(body, &mut attempt)).await;
+            result = if wait.sample.is_none() {
+                out_of_line(|| self.caller.receive_body(body, &mut attempt)).await
+            } else {
+                out_of_line(|| self.receive_sampled_stream(body, &mut attempt, &mut wait.sample))
+                    .await
+            };
             completed.completed_at = time::now();
         }
         self.report_body(&attempt, &timing, report, result.err());
+        if matches!(report, HeadReport::Deferred) {
+            let result = result_of_status(self.health_status(&timing));
+            let times = (connection.connected_at, completed.completed_at);
+            attempt.lease.report_to_comparison(wait.sample.take(), result, times);
+        }
         if result.map_err(AttemptError::Body)? == BodyEnd::Abandoned {
             completed.reuse = None;
         } else if finishes_upload {
@@ -312,12 +327,14 @@ impl<C: Caller> Fetch<'_, C> {
                 Poll::Ready(_) if wait.has_interim || attempt.backend.has_read_ahead() => {
                     AttemptError::bad_gateway(Reason::AnswerTruncated)
                 }
-                Poll::Ready(result) => match classify_close(attempt, result.is_ok()) {
-                    AttemptError::Closed if self.was_rejected_as_non_grpc(attempt) => {
-                        AttemptError::RejectedStream
+                Poll::Ready(result) => {
+                    match classify_close(attempt, result.err().map(|error| error.kind())) {
+                        AttemptError::Closed if self.was_rejected_as_non_grpc(attempt) => {
+                            AttemptError::RejectedStream
+                        }
+                        error => error,
                     }
-                    error => error,
-                },
+                }
             };
             return Poll::Ready(Err(error));
         }
@@ -552,10 +569,12 @@ fn header<'h>(head: &ResponseHead<'h>, name: &str) -> Option<&'h [u8]> {
 }
 
 /// The error for a backend that ended the connection or the stream without sending anything, in an
-/// orderly way if `is_clean`. If the request provably went unprocessed and can be replayed, this is
-/// `StaleConnection`, `RefusedStream` or `Http1Required`, which are safe to resend.
+/// orderly way unless there is an `error`. If the request provably went unprocessed and can be replayed,
+/// this is `StaleConnection`, `RefusedStream` or `Http1Required`, which are safe to resend.
 #[cold]
-fn classify_close(attempt: &mut Attempt<'_>, is_clean: bool) -> AttemptError {
+fn classify_close(attempt: &mut Attempt<'_>, error: Option<ErrorKind>) -> AttemptError {
+    attempt.upload.state.was_reset = !attempt.backend.is_multiplexed()
+        && (error == Some(ErrorKind::ConnectionReset) || attempt.backend.was_reset());
     let state = &attempt.upload.state;
     let written = usize::try_from(state.writer.written()).unwrap_or(usize::MAX);
     let stream = attempt.backend.outbound();
@@ -566,7 +585,7 @@ fn classify_close(attempt: &mut Attempt<'_>, is_clean: bool) -> AttemptError {
         };
     }
     let is_safe_to_resend =
-        is_clean && state.is_replayable && attempt.backend.closed_before_receiving(written);
+        error.is_none() && state.is_replayable && attempt.backend.closed_before_receiving(written);
     if !is_safe_to_resend {
         AttemptError::Closed
     } else if attempt.backend.was_refused_for_overload() {

@@ -144,6 +144,11 @@ pub(in crate::http) trait Caller: Send + Sync {
         true
     }
 
+    /// Whether a GET or HEAD may go to another backend if its new connection is reset.
+    fn resends_after_reset(&self) -> bool {
+        false
+    }
+
     /// The pool to continue with after a reload replaced the one for which the request was waiting.
     fn follow_reload(&mut self) -> Option<Arc<Pool>> {
         None

@@ -7,11 +7,10 @@ use tidegate_http::grpc::{GrpcStatus, is_grpc};
 use tidegate_http::message::Field;
 
 use super::caller::{Attempt, Caller, FetchEvent};
-use super::state::{AttemptError, BackendConnection, Fetch, RetryPolicy};
+use super::state::{AttemptError, BackendConnection, Fetch};
 use crate::http::error::ProxyError;
 use crate::outcome::{Reason, Side};
 use crate::stats::retry_counts::RetryResult;
-use crate::upstream::BackendProtocol;
 
 /// The status of an accepted response, and the times from which its latency is measured.
 pub(super) struct ResponseTiming {
@@ -34,16 +33,10 @@ pub(super) enum HeadReport {
 }
 
 impl<C: Caller> Fetch<'_, C> {
-    /// Counts the request toward the pool's retry budget. Without retries, only refused HTTP/2
-    /// streams use the budget.
+    /// Counts the request toward the pool's retry budget.
     #[inline]
     pub(super) fn count_request(&self) {
-        let uses_budget = match self.policy {
-            RetryPolicy::Never => self.pool.plan().protocol != BackendProtocol::Http1,
-            RetryPolicy::Configured(_) => true,
-            RetryPolicy::Failover { .. } => false,
-        };
-        if uses_budget {
+        if !self.is_internal() {
             let request = self.caller.request();
             self.pool
                 .retry_budget()
@@ -64,11 +57,7 @@ impl<C: Caller> Fetch<'_, C> {
         if self.is_internal() {
             return HeadReport::Success;
         }
-        // A circuit breaker's probe has to end, and a stream may not, so its head is enough.
-        let is_deferred = self.caller.request().grpc.is_some_and(|call| call.status().is_none())
-            && timing.status == 200
-            && !attempt.lease.is_probe();
-        if is_deferred {
+        if self.awaits_trailers(attempt, timing) {
             if !was_parked {
                 attempt.lease.report_response_started(timing.received_at, timing.timed_since);
             }
@@ -83,6 +72,15 @@ impl<C: Caller> Fetch<'_, C> {
             );
         }
         self.report_response(attempt, timing)
+    }
+
+    /// Whether the response is a gRPC stream whose result is reported at its end.
+    #[inline]
+    pub(super) fn awaits_trailers(&self, attempt: &Attempt<'_>, timing: &ResponseTiming) -> bool {
+        // A circuit breaker's probe has to end, and a stream may not, so its head is enough.
+        self.caller.request().grpc.is_some_and(|call| call.status().is_none())
+            && timing.status == 200
+            && !attempt.lease.is_probe()
     }
 
     /// Reports the end of an accepted response to its backend's statistics: a deferred gRPC result,
@@ -176,6 +174,7 @@ impl<C: Caller> Fetch<'_, C> {
                     false => !connection.is_reused,
                 };
                 if is_failure {
+                    lease.report_dropped_connection();
                     let reason = "connection closed without a response";
                     self.report_missing_response(lease, connection.started_at, reason, false);
                 } else if !backend.is_multiplexed() {

@@ -4,6 +4,7 @@ use std::hint::cold_path;
 use std::time::Duration;
 
 use tidegate_base::common::time;
+use tidegate_http::message::Framing;
 use tidegate_http::retry::{Failure, RetryPlan};
 
 use super::caller::{Caller, FetchEvent};
@@ -142,6 +143,9 @@ impl<C: Caller> Fetch<'_, C> {
         if !self.is_exhausted && self.may_resend(&error, &mut connection) {
             return Step::Select;
         }
+        if self.prepare_resend_after_reset(error, &connection) {
+            return Step::Select;
+        }
         let stream = connection.backend.outbound();
         // After an earlier attempt, some backend may have processed the request.
         if stream.is_some_and(|stream| stream.was_excluded())
@@ -186,7 +190,7 @@ impl<C: Caller> Fetch<'_, C> {
         let is_unprocessed = self.resend_cost < MAX_RESEND_COST
             && match error {
                 AttemptError::StaleConnection => is_http2,
-                AttemptError::RefusedStream => self.take_budget_for_refused_stream(),
+                AttemptError::RefusedStream => self.take_budget_for_resend(),
                 _ => false,
             };
         if is_unprocessed {
@@ -222,9 +226,42 @@ impl<C: Caller> Fetch<'_, C> {
         true
     }
 
-    /// Takes a token from the pool's retry budget to resend an HTTP/2 stream that an overloaded
-    /// backend refused. Returns whether a token was available.
-    fn take_budget_for_refused_stream(&mut self) -> bool {
+    /// Directs a GET or HEAD to one other backend if its new connection was reset without a response.
+    /// A server that stops does this to the connections in its listen queue, which it has never read.
+    /// Returns whether the request is resent.
+    fn prepare_resend_after_reset(
+        &mut self,
+        error: AttemptError,
+        connection: &BackendConnection,
+    ) -> bool {
+        let was_reset = connection.upload.was_reset && !connection.is_reused;
+        let is_safe = matches!(self.caller.method(), "GET" | "HEAD")
+            && self.caller.request().framing == Framing::None;
+        let is_allowed = self.retry_plan().is_none()
+            && self.caller.resends_after_reset()
+            && self.failures == 0
+            && !self.is_exhausted;
+        if !(was_reset && is_safe && is_allowed) {
+            return false;
+        }
+        let params = self.caller.selection_params(self.pool);
+        let Some(excluded) = self.pool.exclusions_for_cheap_move(&params, &connection.lease) else {
+            return false;
+        };
+        if !self.take_budget_for_resend() {
+            return false;
+        }
+        self.tried.extend(excluded);
+        self.failures += 1;
+        self.last_error = Some(error);
+        // A pooled connection could be stale, and would need yet another attempt.
+        self.may_reuse = false;
+        true
+    }
+
+    /// Takes a token from the pool's retry budget for a resend that `retries` does not control.
+    /// Returns whether a token was available.
+    fn take_budget_for_resend(&mut self) -> bool {
         let budget =
             self.retry_plan().map_or_else(|| RetryPlan::default().budget, |plan| plan.budget);
         let is_granted = self.pool.retry_budget().take(budget, time::now());
@@ -273,6 +310,10 @@ impl<C: Caller> Fetch<'_, C> {
     /// resumes it, unless the client is gone or the request was rejected. Otherwise it fails with
     /// `error`.
     fn give_up(&mut self, error: AttemptError) -> Step {
+        // With a plan, `retry` has counted the result.
+        if self.failures > 0 && self.retry_plan().is_none() {
+            self.caller.observe(FetchEvent::Retried(RetryResult::Failed));
+        }
         self.is_exhausted = true;
         let is_wanted = !matches!(error, AttemptError::ClientGone | AttemptError::Rejected(_));
         match self.parked.last() {

@@ -1,15 +1,21 @@
 //! Reports attempts to the comparison of a pool's backends, and decides whether a failure counts
 //! against its backend.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use tidegate_base::balance::Policy;
 use tidegate_base::common::{ClientAddr, id, time};
 use tidegate_base::health::failover::RequestResult;
+use tokio::time::timeout;
 
-use super::caller::Caller;
+use super::caller::{Attempt, BodyEnd, Caller};
 use super::state::{AttemptError, Fetch};
+use crate::http::error::ProxyError;
 use crate::upstream::{Lease, Sample, SelectionParams, is_failure_status};
+
+/// A gRPC stream that stays open for this long counts as served, because it may never end.
+const ESTABLISHED_STREAM_AGE: Duration = Duration::from_secs(5);
 
 #[inline]
 pub(super) fn result_of_status(status: u16) -> RequestResult {
@@ -35,6 +41,23 @@ impl<C: Caller> Fetch<'_, C> {
             return Some(SelectionParams::for_client(client).hash_key as u32);
         }
         (self.pool.plan().policy == Policy::ConsistentHash).then_some(params.hash_key as u32)
+    }
+
+    /// Receives a gRPC response whose `sample` awaits the status in the trailers.
+    pub(super) async fn receive_sampled_stream(
+        &mut self,
+        body: C::Body,
+        attempt: &mut Attempt<'_>,
+        sample: &mut Option<Box<Sample>>,
+    ) -> Result<BodyEnd, ProxyError> {
+        let mut receiving = pin!(self.caller.receive_body(body, attempt));
+        if let Ok(result) = timeout(ESTABLISHED_STREAM_AGE, &mut receiving).await {
+            return result;
+        }
+        if let Some(sample) = sample.take() {
+            sample.finish(RequestResult::Served, time::now());
+        }
+        receiving.await
     }
 
     /// Ends the sample of an attempt that produced no response for the caller.

@@ -18,7 +18,7 @@ use crate::upstream::{CutReason, Lease, Pool};
 /// stale or its HTTP/2 stream was refused, provided that resending is safe.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::http) enum RetryPolicy<'a> {
-    /// No other failure is retried.
+    /// No other failure is retried, except as [`Caller::resends_after_reset`] allows.
     Never,
     /// The route's `retries`.
     Configured(&'a RetryPlan),

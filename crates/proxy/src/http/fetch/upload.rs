@@ -27,6 +27,8 @@ pub(super) struct UploadState {
     /// Bytes of content that were reported by [`Upload::take_progress`].
     reported_bytes: u64,
     pub(super) has_sent_head: bool,
+    /// The backend reset the HTTP/1 connection before the first byte of a response.
+    pub(super) was_reset: bool,
     pub(super) is_complete: bool,
     /// Everything that was sent is still buffered, so the request can be retried.
     pub(super) is_replayable: bool,

@@ -252,11 +252,17 @@ impl Caller for ProxiedRequest<'_, '_> {
     #[inline]
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
         let mut choice = pool.selection_params(self.cx.request.client);
-        choice.hash_key = self.cx.request.hash_key.map_or(choice.hash_key, u64::from);
+        if let Some(hash_key) = self.cx.request.hash_key {
+            choice.set_hash_key(hash_key, self.route.options.hash_by.as_deref());
+        }
         match &self.cx.request.binding {
             Some(binding) => binding.apply(choice),
             None => choice,
         }
+    }
+
+    fn resends_after_reset(&self) -> bool {
+        self.route.options.resends_after_reset
     }
 
     /// Forwards a 1xx response: a 100 only if the client is waiting for it, and any other only to

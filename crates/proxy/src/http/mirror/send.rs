@@ -195,7 +195,9 @@ impl Caller for MirrorCaller<'_> {
 
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
         let mut params = pool.selection_params(self.copy.client);
-        params.hash_key = self.copy.hash_key.map_or(params.hash_key, u64::from);
+        if let Some(hash_key) = self.copy.hash_key {
+            params.set_hash_key(hash_key, None);
+        }
         params
     }
 

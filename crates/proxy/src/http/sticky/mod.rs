@@ -23,6 +23,7 @@ use application::{Application, SessionChanges, SessionCookie};
 use fingerprint::{Fingerprint, Fingerprints};
 pub(super) use split::SplitCookies;
 use tidegate_base::common::id::stable_hash;
+use tidegate_base::health::failover::Affinity;
 use tidegate_http::balancing::sticky_cookie::{CookieKeys, CookieNonce, Placement};
 use tidegate_http::headers::cookie::{Attributes, cookies, write_set_cookie};
 use tidegate_http::message::sink::FieldSink;
@@ -397,13 +398,12 @@ impl Binding {
     /// Makes backend selection follow the sticky session, by setting the hash key or the preferred
     /// backend in `choice`.
     pub(super) fn apply<'a>(&'a self, choice: SelectionParams<'a>) -> SelectionParams<'a> {
-        match self {
-            Binding::Hash(key) => SelectionParams { hash_key: *key, ..choice },
-            Binding::Cookie(cookie) => SelectionParams {
-                sticky: cookie.current.as_ref().map(|found| &found.backend),
-                hash_key: cookie.session_hash.unwrap_or(choice.hash_key),
-                ..choice
-            },
+        let sticky = self.placement().map(|(backend, _)| backend);
+        match self.hash() {
+            Some(hash_key) => {
+                SelectionParams { sticky, hash_key, affinity: Affinity::Tied, ..choice }
+            }
+            None => SelectionParams { sticky, ..choice },
         }
     }
 

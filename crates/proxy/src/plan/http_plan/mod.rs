@@ -213,6 +213,9 @@ pub struct HttpOptions {
     pub disclosure: ForwardedHeaders,
     /// The retry policy. `None` disables retries.
     pub retries: Option<Arc<RetryPlan>>,
+    /// A GET or HEAD goes to one other backend if its new connection is reset. Any `retries` section
+    /// replaces this default.
+    pub resends_after_reset: bool,
     /// Response compression. `None` disables it.
     pub compression: Option<Arc<CompressionPlan>>,
     /// Sticky sessions. `None` disables them.
@@ -273,6 +276,7 @@ impl Default for HttpOptions {
             error_pages: Arc::default(),
             disclosure: ForwardedHeaders::default(),
             retries: None,
+            resends_after_reset: true,
             compression: None,
             sticky: None,
             hash_by: None,

@@ -28,6 +28,7 @@ use super::passive_health::delivery::DeliveryWatch;
 use super::passive_health::probe_permit::ProbePermit;
 use super::passive_health::sampler::Sampler;
 use super::passive_health::session_health::{CutReason, LastCut, SilentCloses};
+use super::passive_health::trouble::Trouble;
 use super::waiting::request_cap::RequestCap;
 
 /// Notified when a slot is released. Implemented by the backend queue.
@@ -49,6 +50,9 @@ pub(super) trait FailureObserver: Send + Sync {
     /// Called when the backend has closed the sessions of `client_count` different clients
     /// immediately and without data, and has responded to no other client in between.
     fn sessions_closed_silently(&self, backend: &BackendCounters, client_count: u32);
+
+    /// Called while the backend has had only failures for long enough to lose its clients.
+    fn failures_lasted(&self, backend: &BackendCounters, failures: u32, now: Instant);
 
     /// Called when the comparison has found backends whose samples are unusually bad.
     fn anomalies_found(&self, anomalies: &[Anomaly], now: Instant);
@@ -94,7 +98,8 @@ pub(super) struct BackendCounters {
     /// truncated.
     previous_streak: AtomicU32,
     pub(super) activity: Activity,
-    /// The backend does far worse than its peers, so the pool needs the results of its samples.
+    pub(super) trouble: Trouble,
+    /// The backend returns after a successful trial, so the pool needs the results of its samples.
     pub(super) is_suspended: AtomicBool,
     /// The backend's age in milliseconds when it last sent a datagram to a UDP flow.
     pub(super) last_datagram_ms: AtomicU64,
@@ -150,6 +155,7 @@ impl BackendCounters {
             consecutive_failures: AtomicU32::new(0),
             previous_streak: AtomicU32::new(0),
             activity: Activity::default(),
+            trouble: Trouble::default(),
             is_suspended: AtomicBool::new(false),
             last_datagram_ms: AtomicU64::new(0),
             delivery: Mutex::default(),
@@ -208,6 +214,7 @@ impl BackendCounters {
 
     /// Restores the failure streak after a response that first counted as a success has failed.
     fn revert_success(&self) {
+        self.trouble.revert_success();
         let failures = self.previous_streak.swap(0, Ordering::Relaxed);
         self.consecutive_failures.fetch_max(failures, Ordering::Relaxed);
     }

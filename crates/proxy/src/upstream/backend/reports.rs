@@ -7,8 +7,31 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
+use tidegate_base::health::failover::RequestResult;
 
-use super::Lease;
+use super::{Lease, PoolBackend};
+
+impl PoolBackend {
+    /// Extends or ends the backend's run of failures.
+    #[inline]
+    pub(in crate::upstream) fn track_result(&self, result: RequestResult, now: Instant) {
+        match result {
+            RequestResult::Failed => self.track_failure(now),
+            RequestResult::Served | RequestResult::Rejected => {
+                self.counters.trouble.record_success()
+            }
+        }
+    }
+
+    #[cold]
+    fn track_failure(&self, now: Instant) {
+        if let Some(failures) = self.counters.trouble.record_failure(now)
+            && let Some(pool) = self.pool.upgrade()
+        {
+            pool.failures_lasted(&self.counters, failures, now);
+        }
+    }
+}
 
 impl Lease {
     /// Reports the result of the connection, or of one request on it. `Err` describes a failure of
@@ -26,6 +49,7 @@ impl Lease {
                 if let Some(pool) = self.0.pool.upgrade() {
                     pool.request_failed(counters, reason, consecutive_failures);
                 }
+                self.0.track_failure(time::now());
             }
         }
     }
@@ -146,6 +170,12 @@ impl Lease {
         counters.activity.record_early_close(counters.age(time::now()));
     }
 
+    /// Reports that the backend closed a connection without a response, as it does when it stops.
+    pub(crate) fn report_dropped_connection(&self) {
+        let counters = self.counters();
+        counters.activity.record_drop(counters.age(time::now()));
+    }
+
     /// Counts a request whose client disconnected before the response, as status 499.
     pub(crate) fn record_client_abort(&self, (worker, started_at): (usize, Instant)) {
         self.record_request_stats((worker, started_at), (499, Duration::ZERO));
@@ -155,7 +185,9 @@ impl Lease {
     /// counts as a success: a backend can keep serving old sessions while it drops all new ones.
     pub fn report_data_received(&self, is_first: bool) {
         let counters = self.counters();
-        counters.silent_closes.clear();
+        if counters.silent_closes.clear() {
+            counters.trouble.record_success();
+        }
         if is_first {
             counters.load.failures.succeeded(|| counters.age(time::now()));
         }
@@ -168,6 +200,8 @@ impl Lease {
     pub fn report_silent_close(&self, client: IpAddr) {
         let counters = self.counters();
         counters.record_balancer_failure();
+        self.report_dropped_connection();
+        self.0.track_failure(time::now());
         let Some(client_count) = counters.silent_closes.add(client) else { return };
         if let Some(pool) = self.0.pool.upgrade() {
             pool.sessions_closed_silently(counters, client_count);

@@ -180,7 +180,7 @@ impl Pool {
     ) -> impl Future<Output = Result<Dialed, E>> + use<'a, E> {
         async move {
             let deadline = self.dial_deadline(&wait_context, time::now());
-            let params = SelectionParams { filter, ..SelectionParams::for_client(client) };
+            let params = SelectionParams { filter, ..self.selection_params(client) };
             let mut selection = self.select(params, wait_context)?;
             let no_idle = |_: &Lease, _| None::<Infallible>;
             let (lease, ConnectionSource::New(connection), connect) =
@@ -215,7 +215,7 @@ impl Pool {
                 if let Some(connection) = take_idle(&lease, selection.queue_time() + connect_time) {
                     return Ok((lease, ConnectionSource::Idle(connection), connect_time));
                 }
-                match self.connect(&lease, preamble, deadline).await {
+                match self.connect(&lease, preamble, selection.extend_deadline(deadline)).await {
                     Ok(connection) => {
                         let total = connect_time + connection.connect_time;
                         return Ok((lease, ConnectionSource::New(connection), total));

@@ -32,7 +32,7 @@ impl Pool {
         let mut connect_time = Duration::ZERO;
         loop {
             let lease = selection.next_attempt().await?;
-            let started_at = time::now();
+            let (started_at, deadline) = (time::now(), selection.extend_deadline(deadline));
             let grant = match find(&lease, started_at) {
                 ConnectionLookup::Ready { stream, reused } => {
                     return Ok((lease, stream, reused, connect_time));

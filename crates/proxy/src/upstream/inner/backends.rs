@@ -300,7 +300,7 @@ impl PoolInner {
                     health.checks.adopt_positive();
                 }
                 if added_at_runtime && checks_disabled {
-                    health.slow_start.begin(now);
+                    health.begin_slow_start(now);
                 }
                 (None, Box::new(health))
             }

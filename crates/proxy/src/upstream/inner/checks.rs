@@ -126,6 +126,15 @@ impl PoolInner {
             }
         }
         let checks = &mut entry.health.checks;
+        // A backend that was not ready for its last trial may be ready now.
+        if response == CheckResponse::Positive
+            && !checks.was_positive()
+            && scope != CheckScope::Connect
+            && entry.health.suspension.cause().is_some()
+        {
+            entry.health.suspension.record_restart_progress(now);
+            self.maintenance.wake();
+        }
         let was_last_resort = checks.allows_last_resort(scope, &self.plan.failover);
         checks.record(response, now);
         checks.allows_last_resort(scope, &self.plan.failover) != was_last_resort

@@ -185,7 +185,7 @@ impl PoolInner {
                 tracing::warn!(target: LOG_TARGET, %rule, %address, label, reason = opened.reason, "backend circuit opened");
             }
             (true, None) => {
-                entry.health.slow_start.begin(now);
+                entry.health.begin_slow_start(now);
                 entry.health.error_rate.reset();
                 entry.backend.counters.circuit_closed(now);
                 let description =

@@ -1,8 +1,8 @@
-//! Takes failing backends out of the rotation, and puts them back.
+//! Takes failing backends out of the rotation.
 //!
 //! Consecutive failures *eject* a backend for a fixed time. A backend that does far worse than its
-//! peers is *suspended* until a trial succeeds. Operators see both as `ejected`, and both count
-//! toward `max_ejected`. Neither lasts once no backend in use works any better.
+//! peers is *suspended* until a trial succeeds. A restarting backend is both, and returns when either
+//! ends. Operators see all of them as `ejected`, and all count toward `max_ejected`.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -11,6 +11,7 @@ use std::time::Instant;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::failover::{Anomaly, Cause, EjectionRuling, Grade};
+use tidegate_base::health::{Ejection, OutlierPlan};
 
 use super::{LOG_TARGET, PoolInner};
 use crate::upstream::backend::{BackendCounters, FailureObserver};
@@ -20,57 +21,83 @@ use crate::upstream::state::{BackendEntry, PoolState};
 /// This keeps a storm of failures from making workers contend for the pool's lock.
 const EJECTION_RETRY_FAILURES: u32 = 64;
 
+/// The failures for which a backend is ejected.
+#[derive(Clone, Copy)]
+pub(in crate::upstream) struct Evidence<'a> {
+    pub(in crate::upstream) reason: &'a str,
+    /// The number of consecutive failures.
+    pub(in crate::upstream) failures: u32,
+    /// The failures also justify moving sessions and activating backups.
+    pub(in crate::upstream) is_conclusive: bool,
+}
+
+impl<'a> Evidence<'a> {
+    /// Failures that justify only a shift of stateless requests.
+    fn brief(reason: &'a str, failures: u32) -> Self {
+        Evidence { reason, failures, is_conclusive: false }
+    }
+}
+
 impl PoolInner {
     /// Opens the backend's circuit or ejects it, if it has enough consecutive failures and the
     /// settings allow it.
     pub(in crate::upstream) fn eject_if_failing(
         &self,
         counters: &BackendCounters,
-        reason: &str,
-        consecutive_failures: u32,
+        evidence: Evidence<'_>,
         now: Instant,
     ) {
-        if self.open_circuit_if_failing(counters, reason, consecutive_failures, now) {
+        if self.open_circuit_if_failing(counters, evidence.reason, evidence.failures, now) {
             return;
         }
         let threshold = self.plan.outlier.failures;
-        if threshold > 0 && consecutive_failures >= threshold {
-            self.eject(&counters.address, reason, consecutive_failures, now);
+        if threshold > 0 && evidence.failures >= threshold {
+            self.eject(&mut self.state.lock(), &counters.address, evidence, now);
         }
     }
 
     /// Ejects the backends that have refused a client whom another backend then accepted. Such a
     /// backend is usually restarting, and may accept connections well before it can serve them.
     pub(in crate::upstream) fn eject_refusing(&self, refusing: &[BackendSocket]) {
-        if self.plan.failover.ejects_on_refusal && self.sampler.is_some() {
+        if self.has_default_ejection() {
             for address in refusing {
-                self.eject(address, "connection refused", 1, time::now());
+                let evidence = Evidence::brief("connection refused", 1);
+                self.eject(&mut self.state.lock(), address, evidence, time::now());
             }
         }
     }
 
-    /// Ends the ejections and suspensions whose time is up.
-    pub(super) fn readmit_expired(&self, state: &mut PoolState, now: Instant) {
-        for entry in state.backends_mut() {
-            let has_expired = entry.health.suspension.has_expired(&self.plan.outlier, now);
-            if entry.health.ejection.readmit(now) || has_expired && entry.end_suspension(now) {
-                self.announce_readmission(entry, "after its ejection", now);
-            }
-        }
+    fn has_default_ejection(&self) -> bool {
+        self.plan.failover.has_default_ejection && self.sampler.is_some()
     }
 
-    /// Ejects the backend at `address` for a fixed time, if the pool can spare it, and reports
-    /// that. `failures` is the length of its failure streak.
-    fn eject(&self, address: &BackendSocket, reason: &str, failures: u32, now: Instant) {
-        let mut state = self.state.lock();
-        if !self.reserve_ejection(&mut state, address, now) {
+    /// Ejects the backend at `address` for a fixed time, if the pool can spare it, and reports that.
+    fn eject(
+        &self,
+        state: &mut PoolState,
+        address: &BackendSocket,
+        evidence: Evidence<'_>,
+        now: Instant,
+    ) {
+        let Evidence { reason, failures, is_conclusive } = evidence;
+        if is_conclusive {
+            self.move_clients(state, address, reason, now);
+        }
+        if !self.reserve_ejection(state, address, now) {
             return;
         }
         let Some(entry) = state.find(address) else { return };
         // A timed ejection replaces any suspension.
         entry.end_suspension(now);
+        entry.record_ejection(reason, is_conclusive, now);
         let duration = entry.health.ejection.eject(&self.plan.outlier, now);
-        entry.health.slot.take(now);
+        // An operator who has chosen an ejection time gets all of it.
+        let may_end_early = self.has_default_ejection()
+            && self.plan.outlier.eject_for == OutlierPlan::default().eject_for;
+        let counters = &entry.backend.counters;
+        if may_end_early && counters.activity.may_be_restarting(counters.age(now)) {
+            entry.begin_suspension(Cause::Restart, &self.plan, now);
+        }
         entry.backend.counters.consecutive_failures.store(0, Ordering::Relaxed);
         entry.backend.counters.silent_closes.clear();
         self.forget_samples(entry);
@@ -86,7 +113,28 @@ impl PoolInner {
             seconds = duration.as_secs_f64(),
             "backend is ejected: {reason}"
         );
-        self.backend_changed(&mut state, now);
+        self.backend_changed(state, now);
+    }
+
+    /// Takes the tied clients from the backend at `address`, if it is ejected for failures and has
+    /// kept them so far.
+    fn move_clients(
+        &self,
+        state: &mut PoolState,
+        address: &BackendSocket,
+        reason: &str,
+        now: Instant,
+    ) {
+        let Some(entry) = state.find(address) else { return };
+        if !entry.is_ejected_for_failures() || !entry.keeps_clients(&self.plan) {
+            return;
+        }
+        entry.record_ejection(reason, true, now);
+        let description = format!("is ejected for all clients: {reason}");
+        self.emit_event(EventKind::BackendEjected, entry, &description);
+        let (rule, label) = (&self.plan.rule, entry.backend.label.as_deref());
+        tracing::warn!(target: LOG_TARGET, %rule, %address, label, reason, "ejection now applies to all clients");
+        self.backend_changed(state, now);
     }
 
     /// Whether the backend at `address` may leave the rotation. If so, the caller must take it out.
@@ -107,35 +155,6 @@ impl PoolInner {
         false
     }
 
-    /// Ends all ejections and suspensions, because the remaining backends fail too.
-    fn readmit_all(&self, state: &mut PoolState, now: Instant) {
-        if state.exclusions.is_some_and(|counts| counts.ejected == 0) {
-            // A large pool counts only once per batch, and must notice when backends work again.
-            if state.is_batched() {
-                self.maintenance.wake();
-            }
-            return;
-        }
-        for entry in state.backends_mut() {
-            if entry.health.ejection.cancel(now) || entry.end_suspension(now) {
-                self.announce_readmission(entry, "because the other backends fail too", now);
-            }
-        }
-        state.exclusions = None;
-        self.backend_changed(state, now);
-    }
-
-    /// Starts the slow start of a backend that returns to service, and reports that in an event and
-    /// in the log.
-    fn announce_readmission(&self, entry: &mut BackendEntry, reason: &str, now: Instant) {
-        entry.health.slow_start.begin(now);
-        let description = format!("is back in service {reason}");
-        self.emit_event(EventKind::BackendReadmitted, entry, &description);
-        let (rule, address) = (&self.plan.rule, entry.address());
-        let label = entry.backend.label.as_deref();
-        tracing::info!(target: LOG_TARGET, %rule, %address, label, reason, "backend ejection ended");
-    }
-
     /// Handles a backend with unusually many errors or delays. It is suspended only if it does
     /// worse than its peers and the pool can spare it.
     fn apply_anomaly(&self, state: &mut PoolState, anomaly: &Anomaly, now: Instant) {
@@ -143,9 +162,9 @@ impl PoolInner {
         else {
             return;
         };
-        // Only errors add to a suspension, because they also move the sticky clients.
-        let current = entry.health.suspension.cause();
-        if current == Some(anomaly.cause) || current == Some(Cause::Errors) {
+        // Errors replace a suspension for slowness, under which the backend still takes overflow.
+        if entry.is_ejected_for_failures() || entry.health.suspension.cause() == Some(anomaly.cause)
+        {
             return;
         }
         entry.health.anomaly_at = Some(now);
@@ -160,56 +179,50 @@ impl PoolInner {
         if anomaly.cause == Cause::Delays && state.keeps_share_if_slow(&address, &self.plan, now) {
             return;
         }
-        if state.lacks_ejection_slot(&address, &self.plan, now) {
-            self.make_room(state, anomaly.cause, now);
-        }
-        if self.reserve_ejection(state, &address, now) {
-            self.suspend(state, &address, anomaly, now);
-        }
+        let reason = match (anomaly.cause, &self.sampler) {
+            (Cause::Delays, Some(sampler)) => {
+                let (limit, _) = sampler.update(|comparison| comparison.late_after());
+                format!("no response within {} ms, unlike other backends", limit.as_millis())
+            }
+            _ => "requests fail that succeed at other backends".to_owned(),
+        };
+        self.suspend(
+            state,
+            &address,
+            anomaly.cause,
+            Evidence::brief(&reason, anomaly.samples),
+            now,
+        );
     }
 
-    /// Readmits the backend that has been out longest, so that an outlier with `cause` can leave.
-    fn make_room(&self, state: &mut PoolState, cause: Cause, now: Instant) {
-        let offers = state.backends_mut().filter(|entry| entry.is_ejected()).filter_map(|entry| {
-            let held_for = entry.health.suspension.cause();
-            Some((entry.health.slot.offer(held_for, cause, &self.plan.outlier, now)?, entry))
-        });
-        let Some((_, entry)) = offers.min_by_key(|(since, _)| *since) else { return };
-        entry.health.slot.give_up(now);
-        entry.health.ejection.cancel(now);
-        entry.end_suspension(now);
-        self.announce_readmission(entry, "because another backend is failing now", now);
-        state.exclusions = None;
-        self.backend_changed(state, now);
-    }
-
-    /// Takes the backend at `address` out of the rotation until a trial request succeeds, and
-    /// reports that as an ejection. The caller has checked that the pool can spare it.
+    /// Takes the backend at `address` out of the rotation until a trial request succeeds, if the pool
+    /// can spare it, and reports that as an ejection.
     fn suspend(
         &self,
         state: &mut PoolState,
         address: &BackendSocket,
-        &Anomaly { cause, samples, .. }: &Anomaly,
+        cause: Cause,
+        Evidence { reason, failures, is_conclusive }: Evidence<'_>,
         now: Instant,
     ) {
-        let (Some(entry), Some(sampler)) = (state.find(address), &self.sampler) else { return };
+        if state.lacks_ejection_slot(address, &self.plan, now) {
+            self.make_room(state, cause, now);
+        }
+        if !self.reserve_ejection(state, address, now) {
+            return;
+        }
+        let Some(entry) = state.find(address) else { return };
+        entry.record_ejection(reason, is_conclusive, now);
         entry.begin_suspension(cause, &self.plan, now);
         self.forget_samples(entry);
-        let reason = match cause {
-            Cause::Errors => "requests fail that succeed at other backends".to_owned(),
-            Cause::Delays => {
-                let (limit, _) = sampler.update(|comparison| comparison.late_after());
-                format!("no response within {} ms, unlike other backends", limit.as_millis())
-            }
-        };
-        let description = format!("is ejected until it recovers: {reason}, {samples} in a row");
+        let description = format!("is ejected until it recovers: {reason}, {failures} in a row");
         self.emit_event(EventKind::BackendEjected, entry, &description);
         tracing::warn!(
             target: LOG_TARGET,
             rule = %self.plan.rule,
             %address,
             label = entry.backend.label.as_deref(),
-            failures = samples,
+            failures,
             reason,
             "backend is ejected: it does far worse than its peers"
         );
@@ -239,13 +252,45 @@ impl FailureObserver for PoolInner {
         let excess = consecutive_failures.checked_sub(self.failure_threshold());
         if excess.is_some_and(|excess| excess.is_multiple_of(EJECTION_RETRY_FAILURES)) {
             let reason = format!("requests failed ({reason})");
-            self.eject_if_failing(backend, &reason, consecutive_failures, time::now());
+            self.eject_if_failing(
+                backend,
+                Evidence::brief(&reason, consecutive_failures),
+                time::now(),
+            );
         }
     }
 
     fn sessions_closed_silently(&self, backend: &BackendCounters, client_count: u32) {
         let reason = "sessions closed immediately without data";
-        self.eject_if_failing(backend, reason, client_count, time::now());
+        self.eject_if_failing(backend, Evidence::brief(reason, client_count), time::now());
+    }
+
+    fn failures_lasted(&self, backend: &BackendCounters, failures: u32, now: Instant) {
+        if !self.has_default_ejection() {
+            return;
+        }
+        let (state, address) = (&mut *self.state.lock(), &backend.address);
+        let Some(replacement_rank) = state.replacement_rank(address, &self.plan, now) else {
+            // Otherwise, the last backend to recover from a shared failure would lose its clients.
+            return backend.trouble.restart_failure_run(now);
+        };
+        let Some(entry) = state.find(address) else { return };
+        let reason = "all requests have failed for 10 s";
+        if entry.is_ejected_for_failures() {
+            return self.move_clients(state, address, reason, now);
+        }
+        // Among stateless primaries, the comparison decides, because it recognizes a broken URL.
+        if replacement_rank <= entry.order_key.rank
+            && !self.has_tied_clients.load(Ordering::Relaxed)
+        {
+            return;
+        }
+        let evidence = Evidence { reason, failures, is_conclusive: true };
+        if backend.activity.may_be_restarting(backend.age(now)) {
+            self.eject(state, address, evidence, now);
+        } else {
+            self.suspend(state, address, Cause::Errors, evidence, now);
+        }
     }
 
     fn anomalies_found(&self, anomalies: &[Anomaly], now: Instant) {
@@ -258,7 +303,7 @@ impl FailureObserver for PoolInner {
     fn sampled_while_suspended(&self, backend: &BackendCounters, now: Instant) {
         let mut state = self.state.lock();
         let Some(entry) = state.find(&backend.address) else { return };
-        if entry.health.suspension.start_trial(&self.plan.outlier, now) {
+        if entry.start_trial(&self.plan, now) {
             self.backend_changed(&mut state, now);
         }
     }
@@ -273,9 +318,10 @@ impl FailureObserver for PoolInner {
         let mut state = self.state.lock();
         let Some(entry) = state.find(&backend.address) else { return };
         if entry.health.suspension.record_result(started_at, grade, now) {
-            entry.end_suspension(now);
             self.forget_samples(entry);
-            self.announce_readmission(entry, "after a successful trial", now);
+            self.readmit(entry, "after a successful trial", now);
+            // Routine restarts must not lengthen a later ejection.
+            entry.health.ejection = Ejection::default();
         }
         self.backend_changed(&mut state, now);
     }

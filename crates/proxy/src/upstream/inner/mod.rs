@@ -14,6 +14,7 @@ use tidegate_base::balance::ZoneDemand;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::weak_map::WeakMap;
 use tidegate_base::common::{BackendSocket, Publisher};
+use tidegate_base::health::failover::Affinity;
 use tidegate_base::health::{Transition, Verdict};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce};
@@ -40,10 +41,12 @@ mod ejections;
 mod fast_checks;
 mod maintenance;
 mod previous_entries;
+mod readmission;
 mod service;
 mod srv;
 
 pub(super) use circuits::{ProbeRequest, StartedProbe};
+pub(super) use ejections::Evidence;
 pub(super) use maintenance::Maintenance;
 
 /// The log target, which `log.level` filters can name.
@@ -71,6 +74,8 @@ pub(super) struct PoolInner {
     pub(super) open_circuits: AtomicU32,
     /// A retryable request has arrived since the last maintenance tick.
     pub(super) retryable_seen: AtomicBool,
+    /// A sticky cookie or a hash of a client has selected one of the backends.
+    pub(super) has_tied_clients: AtomicBool,
     /// Set if the backends are compared with each other.
     pub(super) sampler: Option<Arc<Sampler>>,
     pub(super) waiting_room: WaitingRoom,
@@ -108,13 +113,12 @@ impl PoolInner {
     ) {
         let Transition { verdict, first } = transition;
         if verdict == Verdict::Up && (!first || entry.health.added_at_runtime) {
-            entry.health.slow_start.begin(now);
+            entry.health.begin_slow_start(now);
         }
         // The backend went down and came back, probably by restarting. The cause of its ejection is
         // gone, so the ejection ends early.
         if verdict == Verdict::Up && !first {
-            entry.health.ejection.cancel(now);
-            entry.end_suspension(now);
+            entry.end_ejection(now);
             entry.make_probe_due(now);
         }
         let (rule, name) = (&self.plan.rule, &entry.backend.name);
@@ -174,6 +178,10 @@ impl PoolInner {
     /// Records that a backend has accepted a connection, which may end the wait of other clients.
     pub(super) fn record_reachable(&self, counters: &BackendCounters) {
         if counters.activity.record_reachable() {
+            if counters.trouble.end_refusals() {
+                // The next backend set returns the backend's tied clients to it.
+                self.maintenance.wake();
+            }
             self.waiting_room.announce_change();
         }
     }
@@ -283,11 +291,13 @@ impl PoolInner {
     /// Builds a new backend set, publishes it to the workers, and wakes waiting clients. Does
     /// nothing if neither the list (`backends_changed`) nor any backend's availability has changed.
     fn publish_set(&self, state: &mut PoolState, now: Instant, backends_changed: bool) {
-        let eligibility = state.eligibility(&self.plan, now);
+        let eligibility = state.eligibility(&self.plan, Affinity::Free, now);
+        let tied_eligibility = state.tied_eligibility(&self.plan, &eligibility, now);
         let standings = state.standings(&self.plan, &eligibility, now);
         let previous = self.publisher.current();
         if !backends_changed
             && eligibility == state.eligibility
+            && tied_eligibility == previous.inputs().tied_eligibility
             && standings == previous.inputs().standings
         {
             return;
@@ -299,6 +309,7 @@ impl PoolInner {
             backends: state.map_backends(|entry| Arc::clone(&entry.backend)).into(),
             order_keys: state.map_backends(|entry| entry.order_key),
             eligibility: eligibility.clone(),
+            tied_eligibility,
             standings,
             unresolved: state.unresolved_names(),
             relies_on_unlisted: state.relies_on_unlisted(&eligibility),

@@ -12,6 +12,8 @@ const EARLY_CLOSE_MEMORY: Duration = Duration::from_secs(60);
 /// Minimum time between two replacements of idle connections to one backend. It bounds their cost in
 /// handshakes and local ports.
 const REPLACEMENT_SPACING: Duration = Duration::from_millis(10);
+/// An ejection within this time of a refused or dropped connection is attributed to a restart.
+const DROP_MEMORY: Duration = Duration::from_secs(1);
 
 /// The recent events at one address. While nothing fails, a request writes at most once per
 /// millisecond, so the workers keep sharing the cache line.
@@ -22,6 +24,8 @@ pub(in crate::upstream) struct Activity {
     last_failure: Mark,
     /// The first failed connection attempt since one succeeded.
     unreachable_since: Mark,
+    /// When the backend last refused a connection, or closed one without a response.
+    last_drop: Mark,
     next_sample: Mark,
     /// When the backend was last found to have closed an idle connection without notice.
     last_early_close: Mark,
@@ -71,6 +75,15 @@ impl Activity {
     /// For how long no connection attempt has succeeded, counted from the first failure.
     pub(in crate::upstream) fn downtime(&self, age: Duration) -> Duration {
         self.unreachable_since.get().map_or(Duration::ZERO, |since| age.saturating_sub(since))
+    }
+
+    pub(in crate::upstream) fn record_drop(&self, age: Duration) {
+        self.last_drop.set(age);
+    }
+
+    /// Whether the backend has just refused or dropped a connection.
+    pub(in crate::upstream) fn may_be_restarting(&self, age: Duration) -> bool {
+        self.last_drop.get().is_some_and(|at| age < at + DROP_MEMORY)
     }
 
     pub(in crate::upstream) fn record_early_close(&self, age: Duration) {

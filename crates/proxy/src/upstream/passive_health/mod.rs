@@ -8,3 +8,4 @@ pub(super) mod probe_permit;
 pub(super) mod sampler;
 pub(super) mod sampling;
 pub(super) mod session_health;
+pub(super) mod trouble;

@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use tidegate_base::common::time;
-use tidegate_base::health::failover::{Comparison, Origin, RequestResult, Ticket, sample_spacing};
+use tidegate_base::health::failover::{
+    Comparison, Grade, Origin, RequestResult, Ticket, sample_spacing,
+};
 
 use super::sampler::Sampler;
 use crate::upstream::backend::{Lease, PoolBackend};
@@ -19,6 +21,8 @@ pub(crate) struct Sample {
     origin: Origin,
     started_at: Instant,
     ticket: Option<Ticket>,
+    /// The response started late, and its result is still unknown.
+    was_slow: bool,
 }
 
 impl Lease {
@@ -54,8 +58,24 @@ impl Lease {
         counters.activity.record_response(counters.age(now));
         if let Some(sample) = sample {
             sample.finish(result, now);
-        } else if result != RequestResult::Failed && sampler.has_streaks() {
+            return;
+        }
+        self.backend().track_result(result, now);
+        if result != RequestResult::Failed && sampler.has_streaks() {
             sampler.record_other_success(self.backend().id, now.saturating_duration_since(sent_at));
+        }
+    }
+
+    /// Reports the start of a response whose result follows in [`Lease::report_to_comparison`].
+    pub(crate) fn report_pending_result(&self, sample: Option<&mut Sample>, now: Instant) {
+        let counters = self.counters();
+        counters.activity.record_response(counters.age(now));
+        if let Some(sample) = sample
+            && let Some(ticket) = sample.ticket.take()
+        {
+            let grade =
+                sample.update(|comparison| comparison.record_timing(sample.origin, ticket, now));
+            sample.was_slow = grade == Some(Grade::Slow);
         }
     }
 
@@ -84,7 +104,7 @@ impl Lease {
             pool.sampled_while_suspended(counters, now);
         }
         let origin = Origin { backend: backend.id, request, tied_client };
-        Box::new(Sample { backend, origin, started_at: now, ticket: None })
+        Box::new(Sample { backend, origin, started_at: now, ticket: None, was_slow: false })
     }
 }
 
@@ -109,8 +129,10 @@ impl Sample {
         if counters.is_suspended.load(Relaxed)
             && let (Some(grade), Some(pool)) = (grade, self.backend.pool.upgrade())
         {
+            let grade = if self.was_slow && grade == Grade::Prompt { Grade::Slow } else { grade };
             pool.graded_while_suspended(counters, self.started_at, grade, now);
         }
+        self.backend.track_result(result, now);
     }
 
     /// Runs `change` on the comparison, and passes any anomalies to the pool.

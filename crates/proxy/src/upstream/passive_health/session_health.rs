@@ -89,12 +89,15 @@ impl SilentCloses {
         Some(clients.len() as u32)
     }
 
-    /// Resets the list after the backend has responded. Costs one read if the list is empty.
-    pub(in crate::upstream) fn clear(&self) {
-        if self.has_clients.load(Ordering::Relaxed) {
+    /// Resets the list after the backend has responded, and returns whether it had clients. Costs one
+    /// read if the list is empty.
+    pub(in crate::upstream) fn clear(&self) -> bool {
+        let had_clients = self.has_clients.load(Ordering::Relaxed);
+        if had_clients {
             self.has_clients.store(false, Ordering::Relaxed);
             self.clients.lock().clear();
         }
+        had_clients
     }
 }
 

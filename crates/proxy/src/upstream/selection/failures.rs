@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::failover::{ConnectFailure, Round};
 
+use super::costly_moves::GraceWait;
 use super::{Selection, WaitingDialError};
 use crate::upstream::backend::{BackendCounters, Lease};
 use crate::upstream::connect;
@@ -13,7 +14,7 @@ use crate::upstream::error::DialError;
 use crate::upstream::waiting::restart_wait::FailedRound;
 
 /// The failed attempts of a selection.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Failures {
     round: Round,
     /// The error to report if no other backend succeeds.
@@ -22,6 +23,7 @@ pub(super) struct Failures {
     /// A backend has become unreachable so recently that it may be restarting.
     may_be_restarting: bool,
     connect_time: Duration,
+    grace_wait: GraceWait,
 }
 
 impl Selection<'_> {
@@ -30,15 +32,42 @@ impl Selection<'_> {
     /// # Errors
     /// No backend is left to try. The last attempt's error is preferred to "no backend".
     pub(in crate::upstream) async fn next_attempt(&mut self) -> Result<Lease, WaitingDialError> {
-        let plan = self.pool.plan();
-        if let Some(failures) = &self.failures
-            && !failures.round.may_continue(&plan.failover, plan.connect_attempts)
-        {
-            return Err(self.give_up(DialError::NoBackend));
+        if self.failures.is_some() {
+            // Boxed, so that rare failures do not enlarge every dial future.
+            Box::pin(self.prepare_further_attempt()).await?;
         }
         match self.next().await {
             Err(WaitingDialError::Failed(error)) => Err(self.give_up(error)),
             result => result,
+        }
+    }
+
+    /// Waits for a restarting backend if that avoids a costly move, and applies the limit on attempts.
+    async fn prepare_further_attempt(&mut self) -> Result<(), WaitingDialError> {
+        let Some(mut failures) = self.failures.take() else { return Ok(()) };
+        for backend in self.pause_before_costly_move(&mut failures.grace_wait).await? {
+            let is_other = |address: &BackendSocket| *address != backend.counters.address;
+            self.excluded.retain(is_other);
+            failures.refusing.retain(is_other);
+            failures.round.forget_refusal();
+        }
+        let plan = self.pool.plan();
+        if self.failures.insert(failures).round.may_continue(&plan.failover, plan.connect_attempts)
+        {
+            Ok(())
+        } else {
+            Err(self.give_up(DialError::NoBackend))
+        }
+    }
+
+    /// Extends the dial's `deadline` by the time that the client may spend waiting for a restart.
+    #[inline]
+    pub(in crate::upstream) fn extend_deadline(&self, deadline: Instant) -> Instant {
+        match &self.failures {
+            Some(failures) if failures.grace_wait.has_started() => {
+                deadline + self.pool.plan().failover.restart_grace()
+            }
+            _ => deadline,
         }
     }
 
@@ -69,14 +98,16 @@ impl Selection<'_> {
         let failure = error.connect_failure();
         let may_be_restarting = failure != ConnectFailure::Other
             && self.is_within_restart_window(lease.counters(), time::now());
-        let failures = self.failures.get_or_insert_default();
+        let mut failures = self.failures.take().unwrap_or_default();
         failures.round.record(failure);
         failures.connect_time = connect_time;
         failures.last_error = Some(if confirms_check { DialError::NoBackend } else { error });
         if failure == ConnectFailure::Refused {
             failures.refusing.push(lease.address());
+            self.consider_waiting(lease.backend(), &mut failures.grace_wait);
         }
         failures.may_be_restarting |= may_be_restarting;
+        self.failures = Some(failures);
         self.mark_failed(lease);
         Ok(())
     }

@@ -7,10 +7,13 @@
 //! ```
 
 use std::net::IpAddr;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use tidegate_base::balance::{PickSeed, Policy};
 use tidegate_base::common::{BackendSocket, ClientAddr, id};
+use tidegate_base::health::failover::Affinity;
+use tidegate_http::balancing::hash_by::HashBy;
 
 use self::failures::Failures;
 use super::backend::Lease;
@@ -20,6 +23,7 @@ use super::selection::order::{SelectionOrder, SlotResult};
 use super::selection::sticky_backend::StickyBackend;
 use super::selection::subset::{BackendFilter, Subset};
 
+mod costly_moves;
 mod failures;
 mod flows;
 pub(super) mod order;
@@ -43,6 +47,8 @@ const ALL_BACKENDS: BackendFilter<'static> = &|_, _| true;
 pub(crate) struct SelectionParams<'a> {
     /// The key for consistent hashing. Equal keys get the same backend on every node.
     pub(crate) hash_key: u64,
+    /// `Tied` if `hash_key` identifies the client rather than the content that it requests.
+    pub(crate) affinity: Affinity,
     /// The allowed backends; `None` allows all.
     pub(crate) filter: Option<BackendFilter<'a>>,
     /// Backends to exclude because the request was already sent to them.
@@ -62,6 +68,7 @@ impl SelectionParams<'_> {
     /// Any backend, with no hash key.
     const ANY: Self = SelectionParams {
         hash_key: 0,
+        affinity: Affinity::Tied,
         filter: None,
         tried: &[],
         may_queue: true,
@@ -75,14 +82,24 @@ impl SelectionParams<'_> {
         let hash_key = client_key(client);
         SelectionParams { hash_key, ..SelectionParams::ANY }
     }
+
+    /// Replaces the hash key with `key`, which `hash_by` has computed.
+    pub(crate) fn set_hash_key(&mut self, key: NonZeroU64, hash_by: Option<&HashBy>) {
+        self.hash_key = key.get();
+        if !hash_by.is_some_and(HashBy::identifies_client) {
+            self.affinity = Affinity::Free;
+        }
+    }
 }
 
 /// A selection in progress.
 pub(crate) struct Selection<'a> {
     pool: &'a Pool,
     wait_context: WaitContext<'a>,
-    /// The client's sticky backend, until it has been tried.
+    /// The client's sticky backend, unless the client has given up waiting for a slot there.
     sticky: Option<&'a StickyBackend>,
+    /// `Tied` if a hash of the client selects the backend.
+    affinity: Affinity,
     seed: PickSeed,
     filter: Option<BackendFilter<'a>>,
     /// The backends that `filter` allows in the most recently read backend set.
@@ -129,13 +146,30 @@ impl Pool {
     #[inline(always)]
     pub(crate) fn select<'a>(
         &'a self,
-        SelectionParams { hash_key, filter, tried, may_queue, sticky, retryable, resume_seed }: SelectionParams<'a>,
+        SelectionParams {
+            hash_key,
+            affinity,
+            filter,
+            tried,
+            may_queue,
+            sticky,
+            retryable,
+            resume_seed,
+        }: SelectionParams<'a>,
         wait_context: WaitContext<'a>,
     ) -> Result<Selection<'a>, DialError> {
-        // A variant with another policy needs its own selection order, which a subset provides.
-        let has_other_policy = self.plan().policy != self.inner().plan.policy;
+        let policy = self.plan().policy;
+        let is_hashed = policy == Policy::ConsistentHash;
+        let affinity = if is_hashed { affinity } else { Affinity::Free };
+        if affinity == Affinity::Tied || sticky.is_some() {
+            self.record_tied_client();
+        }
+        // A subset provides another selection order. A variant with another policy needs one, and so
+        // does a hash of the content while an ejected backend keeps its tied clients.
+        let needs_other_order = policy != self.inner().plan.policy
+            || is_hashed && affinity == Affinity::Free && self.treats_tied_clients_differently();
         let filter = match filter {
-            None if has_other_policy => Some(ALL_BACKENDS),
+            None if needs_other_order => Some(ALL_BACKENDS),
             filter => filter,
         };
         // Sticky requests never serve as probes.
@@ -155,7 +189,7 @@ impl Pool {
             None => (self.next_seed(hash_key), None),
             Some(filter) => {
                 let initial_seed = base_seed();
-                let subset = self.find_subset(initial_seed, filter)?;
+                let subset = self.find_subset(initial_seed, filter, affinity)?;
                 let subset_seed = if skip_round_robin {
                     initial_seed
                 } else {
@@ -169,6 +203,7 @@ impl Pool {
             pool: self,
             wait_context,
             sticky,
+            affinity,
             seed: selection_seed,
             filter,
             subset,
@@ -184,9 +219,14 @@ impl Pool {
     /// Returns the backends that `filter` allows. If there are none, the error is `NoBackend` when
     /// an allowed host name is merely unresolved, and `NotAllowed` otherwise.
     #[inline(never)]
-    fn find_subset(&self, seed: PickSeed, filter: BackendFilter<'_>) -> Result<Subset, DialError> {
+    fn find_subset(
+        &self,
+        seed: PickSeed,
+        filter: BackendFilter<'_>,
+        affinity: Affinity,
+    ) -> Result<Subset, DialError> {
         let set = self.view().load();
-        let subset = set.ordered_subset(filter, self.plan().policy, seed.noise);
+        let subset = set.ordered_subset(filter, self.plan().policy, affinity, seed.noise);
         if subset.is_empty() {
             // An unresolved name is not in the set, but the filter may still allow it.
             let allows_unresolved =
@@ -227,7 +267,9 @@ impl Selection<'_> {
             if let Some(lease) = self.next_sticky().await? {
                 return Ok(lease);
             }
-            self.advance_round_robin();
+            if self.failure_count() == 0 {
+                self.advance_round_robin();
+            }
         }
         // A request that has already failed once is not used as a probe.
         if self.pool.is_probe_due()
@@ -339,8 +381,9 @@ impl Selection<'_> {
         let (seed, excluded) = (self.seed, &self.excluded);
         let Some(filter) = self.filter else { return read(set.order(), seed, excluded) };
         let subset = self.subset.take().filter(|subset| subset.belongs_to(set.inputs()));
-        let subset = subset
-            .unwrap_or_else(|| set.ordered_subset(filter, self.pool.plan().policy, seed.noise));
+        let subset = subset.unwrap_or_else(|| {
+            set.ordered_subset(filter, self.pool.plan().policy, self.affinity, seed.noise)
+        });
         read(self.subset.insert(subset).order().unwrap_or(set.order()), seed, excluded)
     }
 

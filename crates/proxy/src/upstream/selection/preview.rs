@@ -2,7 +2,6 @@
 
 use tidegate_base::balance::{PickSeed, Policy};
 use tidegate_base::common::BackendSocket;
-use tidegate_base::health::{Condition, Eligibility};
 
 use super::{ALL_BACKENDS, SelectionParams};
 use crate::upstream::error::DialError;
@@ -28,15 +27,12 @@ impl Pool {
         let backends = &set.inputs().backends;
         let is_allowed =
             |index: usize| filter(&backends[index].name, &backends[index].counters.address);
-        let order = set.inputs().order_where(policy, is_allowed);
+        let order = set.inputs().order_where(policy, params.affinity, is_allowed);
         let sticky = params.sticky.and_then(|sticky| set.find(sticky));
         if let Some(index) = sticky.filter(|index| is_allowed(*index)) {
             let address = &backends[index].counters.address;
-            let Eligibility { backup, condition, .. } = set.inputs().eligibility[index];
-            // A backup or unhealthy backend keeps its sticky clients only while it is in the first
-            // tier.
-            if !backup && condition != Condition::Out
-                || !order.last_resort && order.is_in_first_tier(address)
+            if set.inputs().is_sticky_primary(index)
+                || !order.last_resort && set.inputs().is_sticky_fallback(index, &order, &[])
             {
                 return Ok(Some(address.clone()));
             }

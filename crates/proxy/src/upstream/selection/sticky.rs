@@ -6,15 +6,18 @@
 //! | Drained, or weight 0 | Stay, so that their sessions can end; no new clients are added |
 //! | Full | Wait if there is a queue, then move to another backend |
 //! | Backup | Stay while backups are in use |
-//! | Down, ejected, drained with a cut, already tried, or not allowed | Move to another backend |
+//! | Ejected | Stay until the failures have lasted |
+//! | Down, drained with a cut, already tried, or not allowed | Move to another backend |
 
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidegate_base::common::{BackendSocket, Endpoint, time};
-use tidegate_base::health::{Condition, Eligibility};
+use tidegate_base::health::failover::Affinity;
+use tidegate_base::health::{BackupPolicy, Condition, Eligibility};
 
+use super::order::SelectionOrder;
 use super::{Selection, WaitContext, WaitingDialError};
 use crate::upstream::backend::{Lease, PoolBackend};
 use crate::upstream::error::DialError;
@@ -30,6 +33,30 @@ enum StickySlot {
     Unavailable,
 }
 
+impl SetInputs {
+    /// Whether the backend at `index` is a primary that serves its sticky clients.
+    pub(super) fn is_sticky_primary(&self, index: usize) -> bool {
+        let Eligibility { backup, condition, .. } = self.eligibility_for(Affinity::Tied)[index];
+        !backup && condition != Condition::Out
+    }
+
+    /// Whether the backup or unhealthy backend at `index` serves its sticky clients, because `order`
+    /// has no better backend outside `excluded`.
+    pub(super) fn is_sticky_fallback(
+        &self,
+        index: usize,
+        order: &SelectionOrder,
+        excluded: &[BackendSocket],
+    ) -> bool {
+        let backend = &self.backends[index];
+        order.is_in_first_tier(&backend.counters.address)
+            || self.backup_policy == BackupPolicy::All
+                && self.eligibility[index].weight > 0
+                && self.keeps_clients(index)
+                && order.next_rank(excluded) == Some(backend.rank)
+    }
+}
+
 impl Pool {
     /// Whether `sticky` is one of the pool's backends, in any state.
     pub(crate) fn contains(&self, sticky: &StickyBackend) -> bool {
@@ -43,7 +70,8 @@ impl Pool {
             let changed = self.queue().changed();
             let usable = {
                 let set = self.view().load();
-                let SetInputs { backends, eligibility, .. } = &**set.inputs();
+                let backends = &set.inputs().backends;
+                let eligibility = set.inputs().eligibility_for(Affinity::Tied);
                 let index =
                     backends.iter().position(|backend| backend.counters.address == *sticky_address);
                 index.is_some_and(|index| eligibility[index].condition != Condition::Out)
@@ -58,16 +86,19 @@ impl Pool {
 }
 
 impl Selection<'_> {
-    /// Takes a slot at the sticky backend, which is tried only once. Returns `None` if there is
-    /// none or it is unavailable.
+    /// Takes a slot at the sticky backend. Returns `None` if there is none or it is unavailable.
     pub(super) async fn next_sticky(&mut self) -> Result<Option<Lease>, WaitingDialError> {
-        let Some(sticky) = self.sticky.take() else { return Ok(None) };
+        let Some(sticky) = self.sticky else { return Ok(None) };
         let waiting = match self.try_acquire_sticky_slot(sticky) {
             StickySlot::Free(lease) => return Ok(Some(lease)),
             // Boxed, so that rare queuing does not enlarge every dial future.
-            StickySlot::Full(backend) => {
-                Box::pin(async move { self.wait_for_sticky_slot(&backend).await })
-            }
+            StickySlot::Full(backend) => Box::pin(async move {
+                let lease = self.wait_for_sticky_slot(&backend).await?;
+                if lease.is_none() {
+                    self.sticky = None;
+                }
+                Ok(lease.map(keep_idle_connections))
+            }),
             StickySlot::Unavailable => return Ok(None),
         };
         waiting.await
@@ -91,10 +122,10 @@ impl Selection<'_> {
         let backend = &set.inputs().backends[index];
         let address = &backend.counters.address;
         let allowed = self.filter.is_none_or(|filter| filter(&backend.name, address));
-        let Eligibility { backup, condition, .. } = set.inputs().eligibility[index];
-        // A backup or unhealthy backend qualifies only while it is in the first tier.
-        let healthy = !backup && condition != Condition::Out;
-        let usable = healthy || self.with_order(|order, _, _| order.is_in_first_tier(address));
+        let usable = set.inputs().is_sticky_primary(index)
+            || self.with_order(|order, _, excluded| {
+                set.inputs().is_sticky_fallback(index, order, excluded)
+            });
         if !allowed || !usable || self.excluded.contains(address) {
             return StickySlot::Unavailable;
         }
@@ -117,13 +148,6 @@ impl Selection<'_> {
         &mut self,
         backend: &Arc<PoolBackend>,
     ) -> Result<Option<Lease>, WaitingDialError> {
-        // A drained backend is in no selection order, so its permit is requested directly.
-        if backend.shared_cap.is_some()
-            && self.wait_context.entry.is_none()
-            && let Some(lease) = self.acquire_slot_at(backend).await?
-        {
-            return Ok(Some(keep_idle_connections(lease)));
-        }
         let sticky_address = &backend.counters.address;
         let client_filter = self.filter;
         let sticky_filter = |name: &Endpoint, address: &BackendSocket| {
@@ -135,6 +159,7 @@ impl Selection<'_> {
             pool: self.pool,
             wait_context,
             sticky: None,
+            affinity: self.affinity,
             seed: self.seed,
             filter: Some(&sticky_filter),
             subset: None,
@@ -148,7 +173,7 @@ impl Selection<'_> {
         let started_at = time::now();
         let result = tokio::select! {
             biased;
-            result = sticky_selection.next_by_policy() => result,
+            result = sticky_selection.next_at(backend) => result,
             () = self.pool.wait_until_unusable(sticky_address) => {
                 let waited_ms = time::now().saturating_duration_since(started_at).as_millis() as u32;
                 sticky_selection.queued_ms = sticky_selection.queued_ms.saturating_add(waited_ms);
@@ -162,6 +187,18 @@ impl Selection<'_> {
             Err(WaitingDialError::Failed(_)) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Takes a slot at `backend`, which is the only backend that this selection allows.
+    async fn next_at(&mut self, backend: &Arc<PoolBackend>) -> Result<Lease, WaitingDialError> {
+        // A drained backend is in no selection order, so its permit is requested directly.
+        if backend.shared_cap.is_some()
+            && self.wait_context.entry.is_none()
+            && self.with_order(|order, _, excluded| order.is_exhausted(excluded))
+        {
+            return self.acquire_slot_at(backend).await?.ok_or(DialError::Full.into());
+        }
+        self.next_by_policy().await
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tidegate_base::balance::{Policy, ZoneDemand};
 use tidegate_base::common::{BackendSocket, Endpoint, Ratio};
-use tidegate_base::health::failover::{Candidate, Preference, Standing};
+use tidegate_base::health::failover::{Affinity, Candidate, Preference, Standing};
 use tidegate_base::health::{BackupPolicy, Condition, Eligibility};
 
 use super::order::{OrderKey, SelectionOrder};
@@ -36,6 +36,8 @@ pub(in crate::upstream) struct SetInputs {
     pub(in crate::upstream) order_keys: Vec<OrderKey>,
     /// Indexed like `backends`.
     pub(in crate::upstream) eligibility: Vec<Eligibility>,
+    /// Replaces `eligibility` for tied clients, while an ejection has left them with their backend.
+    pub(in crate::upstream) tied_eligibility: Option<Vec<Eligibility>>,
     /// Indexed like `backends`.
     pub(in crate::upstream) standings: Vec<Standing>,
     /// Listed host names that have no backend in this set.
@@ -53,33 +55,45 @@ impl SetInputs {
         weighted.any(|eligibility| eligibility.condition != Condition::Out)
     }
 
-    /// The selection order of all backends.
+    /// The eligibility of each backend for the clients with `affinity`.
+    pub(super) fn eligibility_for(&self, affinity: Affinity) -> &[Eligibility] {
+        match (&self.tied_eligibility, affinity) {
+            (Some(tied), Affinity::Tied) => tied,
+            _ => &self.eligibility,
+        }
+    }
+
+    /// Whether the backend at `index` passes its check, and no ejection has taken its tied clients.
+    pub(super) fn keeps_clients(&self, index: usize) -> bool {
+        matches!(self.eligibility_for(Affinity::Tied)[index].condition, Condition::Usable { .. })
+    }
+
+    /// The selection order of all backends. With consistent hashing, it is the order for tied clients.
     pub(in crate::upstream) fn order(&self) -> SelectionOrder {
-        self.order_where(self.policy, |_| true)
+        self.order_where(self.policy, Affinity::Tied, |_| true)
     }
 
-    /// The order of the backends that `mask` allows.
-    fn order_for_mask(&self, policy: Policy, mask: &Mask) -> SelectionOrder {
-        self.order_where(policy, |index| mask.allows(index))
-    }
-
-    /// The order of the backends whose index `allows` accepts.
+    /// The order of the backends whose index `allows` accepts. `affinity` describes the hash key, so
+    /// it matters only with consistent hashing.
     pub(super) fn order_where(
         &self,
         policy: Policy,
+        affinity: Affinity,
         allows: impl Fn(usize) -> bool,
     ) -> SelectionOrder {
         let mut allowed: Vec<usize> = (0..self.backends.len()).collect();
         allowed.retain(|index| allows(*index));
+        let is_hashed = policy == Policy::ConsistentHash;
+        let eligibility = self.eligibility_for(if is_hashed { affinity } else { Affinity::Free });
         let candidate = |index: usize| Candidate {
-            eligibility: self.eligibility[index],
+            eligibility: eligibility[index],
+            keeps_clients: self.keeps_clients(index),
             standing: self.standings[index],
             rank: self.order_keys[index].rank,
         };
         let candidates: Vec<_> = allowed.iter().copied().map(candidate).collect();
-        let keeps_slow = policy == Policy::ConsistentHash;
         let mut preference =
-            Preference::new(&candidates, self.panic_threshold, self.backup_policy, keeps_slow);
+            Preference::new(&candidates, self.panic_threshold, self.backup_policy, is_hashed);
         // The preference numbers only the allowed backends.
         for (index, _) in preference.tiers.iter_mut().flat_map(|tier| &mut tier.backends) {
             *index = allowed[*index];
@@ -124,7 +138,9 @@ impl Mask {
 
 /// The subsets that have been requested so far.
 #[derive(Debug, Default)]
-pub(in crate::upstream) struct SubsetCache(Mutex<HashMap<(Discriminant<Policy>, Mask), Subset>>);
+pub(in crate::upstream) struct SubsetCache(Mutex<HashMap<SubsetKey, Subset>>);
+
+type SubsetKey = (Discriminant<Policy>, Affinity, Mask);
 
 impl SubsetCache {
     /// The subset of `inputs` that `filter` allows. A new subset starts round robin at the random
@@ -135,9 +151,10 @@ impl SubsetCache {
         inputs: &Arc<SetInputs>,
         filter: BackendFilter<'_>,
         policy: Policy,
+        affinity: Affinity,
         start: u64,
     ) -> Subset {
-        let key = (discriminant(&policy), Mask::new(&inputs.backends, filter));
+        let key = (discriminant(&policy), affinity, Mask::new(&inputs.backends, filter));
         // Build under the lock, so that two threads cannot create separate counters for one subset.
         let mut cache = self.0.lock();
         if let Some(subset) = cache.get(&key) {
@@ -146,11 +163,13 @@ impl SubsetCache {
         if cache.len() >= MAX_CACHED_SUBSETS {
             cache.clear();
         }
-        let (_, mask) = &key;
+        let (.., mask) = &key;
         let count = mask.count();
-        let needs_order = count < inputs.backends.len() || policy != inputs.policy;
+        let needs_order = count < inputs.backends.len()
+            || policy != inputs.policy
+            || policy == Policy::ConsistentHash && affinity == Affinity::Free;
         let restricted = needs_order.then(|| SubsetOrder {
-            order: inputs.order_for_mask(policy, mask),
+            order: inputs.order_where(policy, affinity, |index| mask.allows(index)),
             dial_counter: AtomicU64::new(start),
         });
         let inner = SubsetInner { inputs: Arc::clone(inputs), restricted, is_empty: count == 0 };

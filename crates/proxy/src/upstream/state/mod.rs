@@ -1,6 +1,7 @@
 //! The mutable state from which a pool's backend set is computed. [`super::inner`] owns the lock
 //! and publishes the result.
 
+mod ejection;
 mod rotation;
 mod unlisted;
 
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, Endpoint};
 use tidegate_base::health::failover::{
-    CheckHistory, CheckScope, EjectionSlot, Exclusions, Suspension,
+    Affinity, CheckHistory, CheckScope, EjectionSlot, Exclusions, Suspension,
 };
 use tidegate_base::health::{
     BreakerPlan, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
@@ -27,7 +28,7 @@ use super::passive_health::probe_permit::ProbePermit;
 use super::plan::{BackendPlan, PoolPlan};
 use super::selection::order::OrderKey;
 use super::sources::lists::{Aliases, Sources};
-use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
+use super::status::{BackendState, BackendStatus, CircuitStatus, EjectionStatus, PoolStatus};
 
 /// A pool with more backends publishes changes in batches, because each new backend set takes time
 /// in proportion to the size of the pool.
@@ -102,9 +103,15 @@ pub(super) struct BackendHealth {
     pub(super) ejection: Ejection,
     pub(super) suspension: Suspension,
     pub(super) slot: EjectionSlot,
+    /// Describes the current ejection or suspension. Read it with `BackendEntry::ejection_status`.
+    pub(super) ejection_record: Option<Box<EjectionStatus>>,
+    pub(super) ejection_count: u64,
     /// When the comparison last found the backend's samples to be unusually bad.
     pub(super) anomaly_at: Option<Instant>,
     pub(super) slow_start: SlowStart,
+    /// The slow start for tied clients. It does not follow an ejection in which they stayed, because
+    /// a lower weight would hash them to other backends.
+    pub(super) tied_slow_start: SlowStart,
     /// The backend's circuit is open, and the pool has applied that change.
     pub(super) circuit_open: bool,
     /// The circuit opened while the backend accepted no connections, as during a restart.
@@ -120,6 +127,14 @@ pub(super) struct BackendHealth {
     /// The verdict from the carryover, until the first check has finished.
     pub(super) was_healthy: Option<bool>,
     pub(super) last_check: String,
+}
+
+impl BackendHealth {
+    /// Starts the slow start for all clients.
+    pub(super) fn begin_slow_start(&mut self, now: Instant) {
+        self.slow_start.begin(now);
+        self.tied_slow_start.begin(now);
+    }
 }
 
 /// The task that follows one host name or service.
@@ -209,6 +224,8 @@ impl BackendEntry {
             votes: tracker.votes().to_vec(),
             checked_here: plan.check.kind.is_some() && !tracker.delegated(),
             circuit: self.circuit_status(plan, now),
+            ejection: self.ejection_status(plan),
+            ejections: self.health.ejection_count,
         }
     }
 
@@ -392,10 +409,12 @@ impl PoolState {
                     votes: Vec::new(),
                     checked_here: false,
                     circuit: None,
+                    ejection: None,
+                    ejections: 0,
                 });
             }
         }
-        let eligibility = self.eligibility(plan, now);
+        let eligibility = self.eligibility(plan, Affinity::Free, now);
         let is_usable = |(candidate, entry): &(&Eligibility, &BackendEntry)| {
             matches!(candidate.condition, Condition::Usable { .. }) && !self.is_drained(entry)
         };

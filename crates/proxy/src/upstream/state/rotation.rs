@@ -1,13 +1,12 @@
 //! Which backends are in the rotation, which are held in reserve, and whether another may leave.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tidegate_base::balance::Policy;
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::failover::{
-    Cause, EjectionRuling, Exclusions, FAILURE_MEMORY, Standing,
+    Affinity, Cause, EjectionRuling, Exclusions, FAILURE_MEMORY, Standing, replacement_rank,
 };
 use tidegate_base::health::{CombinedVerdict, Condition, Eligibility, may_eject, most_out};
 
@@ -19,44 +18,20 @@ use crate::upstream::status::BackendState;
 const FROZEN_AFTER: Duration = Duration::from_secs(1);
 
 impl BackendEntry {
-    /// Marks the backend as suspended for `cause`, and makes its next request a sample that can
-    /// show a recovery.
-    pub(in crate::upstream) fn begin_suspension(
-        &mut self,
-        cause: Cause,
-        plan: &PoolPlan,
-        now: Instant,
-    ) {
-        self.health.suspension.begin(cause, &plan.outlier, now);
-        self.health.slot.take(now);
-        let counters = &self.backend.counters;
-        counters.is_suspended.store(true, Ordering::Relaxed);
-        counters.activity.schedule_sample(counters.age(now));
-    }
-
-    /// Ends the backend's suspension, and returns whether it was suspended.
-    pub(in crate::upstream) fn end_suspension(&mut self, now: Instant) -> bool {
-        self.backend.counters.is_suspended.store(false, Ordering::Relaxed);
-        self.health.suspension.end(now)
-    }
-
-    /// Whether the backend is ejected or suspended.
-    pub(in crate::upstream) fn is_ejected(&self) -> bool {
-        self.health.ejection.until().is_some() || self.health.suspension.cause().is_some()
-    }
-
-    /// Whether failures of real traffic keep even sticky clients away from the backend.
-    fn is_withheld(&self, now: Instant) -> bool {
-        self.health.ejection.until().is_some()
-            || self.health.circuit_open
-            || self.health.suspension.withheld_for(now) == Some(Cause::Errors)
-    }
-
     /// Whether, and at what percentage of its weight, the backend may receive traffic according to
     /// health checks and slow start alone. The weight is halved if most peers report it down
     /// (`Doubted`).
-    fn condition_from_checks(&self, plan: &PoolPlan, now: Instant) -> Condition {
-        let percent = self.health.slow_start.percent(plan.slow_start, now);
+    fn condition_from_checks(
+        &self,
+        plan: &PoolPlan,
+        affinity: Affinity,
+        now: Instant,
+    ) -> Condition {
+        let slow_start = match affinity {
+            Affinity::Free => self.health.slow_start,
+            Affinity::Tied => self.health.tied_slow_start,
+        };
+        let percent = slow_start.percent(plan.slow_start, now);
         match self.combined_verdict(plan) {
             CombinedVerdict::Good => Condition::Usable { percent },
             CombinedVerdict::Doubted => Condition::Usable { percent: percent / 2 },
@@ -68,7 +43,7 @@ impl BackendEntry {
     /// Classifies the backend for the order in which backends are tried. With
     /// `are_ejections_final`, an ejected backend is not used even as a last resort.
     fn standing(&self, plan: &PoolPlan, are_ejections_final: bool, now: Instant) -> Standing {
-        let is_withheld = self.is_withheld(now);
+        let is_withheld = self.is_withheld(plan, Affinity::Free, now);
         let verdict = self.combined_verdict(plan);
         // A circuit that opened for bad responses admits only probes, unless the backend is down
         // and may have been restarted since.
@@ -101,9 +76,11 @@ impl PoolState {
     pub(in crate::upstream) fn eligibility(
         &self,
         plan: &PoolPlan,
+        affinity: Affinity,
         now: Instant,
     ) -> Vec<Eligibility> {
-        let mut eligibilities = self.map_backends(|entry| self.eligibility_of(entry, plan, now));
+        let mut eligibilities =
+            self.map_backends(|entry| self.eligibility_of(entry, plan, affinity, now));
         let mut weighted = eligibilities.iter().filter(|eligibility| eligibility.weight > 0);
         if weighted.all(|eligibility| eligibility.condition == Condition::Out)
             && !are_ejections_final(plan, &eligibilities)
@@ -111,7 +88,7 @@ impl PoolState {
             // No other backend is left since these were ejected, so use the ejected ones.
             for (eligibility, entry) in eligibilities.iter_mut().zip(self.backends()) {
                 if eligibility.weight > 0 {
-                    eligibility.condition = entry.condition_from_checks(plan, now);
+                    eligibility.condition = entry.condition_from_checks(plan, affinity, now);
                     entry.make_probe_due(now);
                 }
             }
@@ -120,19 +97,58 @@ impl PoolState {
         eligibilities
     }
 
+    /// The eligibility for tied clients, or `None` if it equals `free`, which applies to the others.
+    pub(in crate::upstream) fn tied_eligibility(
+        &self,
+        plan: &PoolPlan,
+        free: &[Eligibility],
+        now: Instant,
+    ) -> Option<Vec<Eligibility>> {
+        // This spares a large, healthy pool the second pass.
+        if free.iter().all(|backend| backend.condition == Condition::Usable { percent: 100 }) {
+            return None;
+        }
+        Some(self.eligibility(plan, Affinity::Tied, now)).filter(|tied| tied != free)
+    }
+
+    /// The [`replacement_rank`] for the failing backend at `address`.
+    pub(in crate::upstream) fn replacement_rank(
+        &self,
+        address: &BackendSocket,
+        plan: &PoolPlan,
+        now: Instant,
+    ) -> Option<u32> {
+        let (mut peers, mut undrained) = (Vec::new(), 0);
+        for entry in self.backends() {
+            undrained += usize::from(!self.is_drained(entry));
+            let Eligibility { weight, condition, .. } =
+                self.eligibility_of(entry, plan, Affinity::Tied, now);
+            if weight > 0 && condition != Condition::Out && entry.address() != address {
+                peers.push((entry.order_key.rank, entry.backend.counters.trouble.is_failing(now)));
+            }
+        }
+        replacement_rank(&peers, most_out(&plan.outlier, undrained))
+    }
+
     /// The backend's weight and usability for load balancing. A drained backend gets weight 0, but
     /// stays usable for its sticky clients unless these were dismissed too.
-    fn eligibility_of(&self, entry: &BackendEntry, plan: &PoolPlan, now: Instant) -> Eligibility {
+    fn eligibility_of(
+        &self,
+        entry: &BackendEntry,
+        plan: &PoolPlan,
+        affinity: Affinity,
+        now: Instant,
+    ) -> Eligibility {
         let is_drained = self.is_drained(entry);
         let is_dismissed = is_drained && self.is_listed(&self.dismissed, entry);
         Eligibility {
             // Weight 0 excludes it even in panic mode, and from the healthy share.
             weight: if is_drained { 0 } else { entry.order_key.weight },
             backup: entry.order_key.rank > 0,
-            condition: if is_dismissed || entry.is_withheld(now) {
+            condition: if is_dismissed || entry.is_withheld(plan, affinity, now) {
                 Condition::Out
             } else {
-                entry.condition_from_checks(plan, now)
+                entry.condition_from_checks(plan, affinity, now)
             },
         }
     }

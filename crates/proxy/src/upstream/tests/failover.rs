@@ -119,3 +119,23 @@ async fn backend_with_slow_checks_stays_a_last_resort_across_an_upgrade() {
     wait_until("the check has timed out again", || is_down(&new)).await;
     assert!(new.is_last_resort());
 }
+
+#[tokio::test]
+async fn lasting_failures_move_no_session_if_all_backends_share_them() {
+    let servers = [Server::start().await, Server::start().await];
+    let addresses = servers.each_ref().map(|server| server.address);
+    let pool = start_pool(PoolPlan { policy: Policy::ConsistentHash, ..node_plan(&addresses) });
+    let [first, second] = addresses.map(|wanted| {
+        pool.try_lease(client(), Some(&|_, address| address.tcp() == Some(wanted))).unwrap()
+    });
+    let start = time::now();
+    let ejected_at = (0..60).find(|seconds| {
+        let now = start + Duration::from_secs(*seconds);
+        let result = if *seconds <= 20 { RequestResult::Failed } else { RequestResult::Served };
+        second.report_to_comparison(None, result, (now, now));
+        first.report_to_comparison(None, RequestResult::Failed, (now, now));
+        pool.snapshot().backends.iter().any(|backend| backend.ejections > 0)
+    });
+    assert_eq!(ejected_at, Some(30), "ten seconds after the second backend has recovered");
+    assert!(!backend_status(&pool, addresses[0]).ejection.unwrap().keeps_clients);
+}

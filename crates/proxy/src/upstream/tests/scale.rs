@@ -11,6 +11,7 @@ use super::*;
 use crate::upstream::health_checks::check::CheckOutcome;
 use crate::upstream::health_checks::check_slots::{CheckSlots, SLOTS};
 use crate::upstream::health_checks::checker::CheckedPool as _;
+use crate::upstream::inner::Evidence;
 
 const COUNT: usize = 200;
 
@@ -68,7 +69,11 @@ async fn ejections_and_open_circuits_are_published_together_within_max_ejected()
             let backend = Arc::clone(
                 &pool.inner().state.lock().find(&BackendSocket::Tcp(address)).unwrap().backend,
             );
-            pool.inner().eject_if_failing(&backend.counters, "failed", 5, time::now());
+            pool.inner().eject_if_failing(
+                &backend.counters,
+                Evidence { reason: "failed", failures: 5, is_conclusive: true },
+                time::now(),
+            );
         };
         assert_eq!(count_publications(&pool, fail), 1);
         assert_eq!(selectable_count(&pool), COUNT / 2);

@@ -19,6 +19,8 @@ pub(super) enum Mode {
     Status(u16),
     /// The request waits until the mode changes.
     Frozen,
+    /// The connection is reset, like one in the listen queue of a server that stops.
+    Reset,
 }
 
 pub(super) const WORKING: Mode = Mode::Status(200);
@@ -89,6 +91,7 @@ async fn serve(mut stream: TcpStream, state: Arc<State>) {
     let mode = *modes.wait_for(|mode| *mode != Mode::Frozen).await.unwrap();
     let status = match (path, mode) {
         ("/crash", _) | (_, Mode::Frozen) => return,
+        (_, Mode::Reset) => return stream.set_zero_linger().unwrap(),
         ("/broken", _) => 500,
         (_, Mode::Status(status)) => status,
     };

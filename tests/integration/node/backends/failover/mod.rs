@@ -3,11 +3,14 @@
 mod app;
 mod checks;
 mod outliers;
+mod resets;
 mod restarts;
+mod sessions;
 
 use tidegate::admin::api_types::{Backend, Backends};
 
 use self::app::App;
+use crate::node::cluster::start_cluster;
 use crate::node::http::raw_http::{send, status};
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 
@@ -23,6 +26,23 @@ fn rule_keys(apps: &[&App], keys: &str) -> String {
 async fn start_node(apps: &[&App], keys: &str) -> TestNode {
     let host = unique_host();
     TestNode::start(host, &web_rule(host, &rule_keys(apps, keys))).await
+}
+
+/// Like [`rule_keys`], for a primary and its backup.
+fn backup_keys(primary: &App, backup: &App, keys: &str) -> String {
+    format!(
+        "backends: ['{}', {{ address: '{}', backup: true }}], {keys}",
+        primary.address, backup.address
+    )
+}
+
+/// Starts a standalone node or a cluster, whose rule has `keys`.
+async fn start_nodes(count: usize, keys: &str) -> Vec<TestNode> {
+    if count > 1 {
+        return start_cluster(count, keys).await;
+    }
+    let host = unique_host();
+    vec![TestNode::start(host, &web_rule(host, keys)).await]
 }
 
 /// The status of a request for `/`, or 0 if the connection was closed.

@@ -29,9 +29,11 @@ async fn one_refusal_ejects_a_backend_unless_failures_is_set() {
         let (dead, live) = (App::stopped(), App::running().await);
         let keys = format!("protocol: http, health_check: {{ type: none }}, {keys}");
         let node = start_node(&[&dead, &live], &keys).await;
-        for _ in 0..12 {
+        wait_until("the backend is ejected", || async {
             assert_eq!(get(&node).await, 200);
-        }
+            backend_of(&node, &dead).await.state == "ejected"
+        })
+        .await;
         assert_eq!(backend_of(&node, &dead).await.connect_failures, refusals, "{keys}");
     }
 }
@@ -125,4 +127,25 @@ async fn another_group_is_preferred_to_waiting() {
         dead.address, live.address
     );
     assert_eq!(get(&TestNode::start(host, &web_rule(host, &keys)).await).await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_backend_returns_after_its_first_response() {
+    for (node_count, protocol) in [(1, "tcp"), (1, "http"), (3, "http")] {
+        let (mut app, other) = (App::running().await, App::running().await);
+        let keys = format!("protocol: {protocol}, {NO_FURTHER_CHECKS}");
+        let nodes = start_nodes(node_count, &rule_keys(&[&app, &other], &keys)).await;
+        for node in &nodes {
+            let reaches = async |app: &App, state: &str| {
+                assert_eq!(get(node).await, 200);
+                backend_of(node, app).await.state == state
+            };
+            app.stop().await;
+            wait_until("the backend is ejected", || reaches(&app, "ejected")).await;
+            app.start().await;
+            let earlier = app.page_count();
+            wait_until("the backend is back", || reaches(&app, "up")).await;
+            assert!(app.page_count() > earlier, "{protocol}");
+        }
+    }
 }

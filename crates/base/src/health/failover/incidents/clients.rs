@@ -44,7 +44,7 @@ struct Simulation {
 /// Plays `incident` against `node_count` nodes, which share its requests.
 pub(super) fn play(incident: &Incident<'_>, node_count: usize, seed: u64) -> Outcome {
     let mut simulation = Simulation {
-        nodes: (0..node_count).map(|_| Node::new(incident.backends)).collect(),
+        nodes: (0..node_count).map(|_| Node::new(incident.backends, node_count as u32)).collect(),
         rng: StdRng::seed_from_u64(seed),
         outcome: Outcome { final_shares: vec![0; incident.backends], ..Outcome::default() },
         is_final_period: false,

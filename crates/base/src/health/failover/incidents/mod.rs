@@ -115,14 +115,26 @@ fn long_restart_fails_only_the_requests_that_cannot_wait() {
 }
 
 #[test]
-fn backend_that_is_not_ready_after_a_restart_gets_no_requests() {
+fn backend_that_is_not_ready_after_a_restart_gets_only_trials() {
     for unready in [Fails, FROZEN, TEN_TIMES_SLOWER] {
         let behavior = |seconds, backend, _| match seconds {
             ..1.0 => when(backend == 0, Refuses),
             _ => when(backend == 0 && seconds < 6.0, unready),
         };
-        Incident::new(3, 8.0, &behavior).assert(|run| run.failed + run.slow == 0);
+        Incident::new(3, 8.0, &behavior).assert(|run| run.failed <= 3 && run.slow <= 15);
     }
+}
+
+#[test]
+fn restarted_backend_gets_its_share_back_immediately() {
+    Incident::new(3, 5.5, &|seconds, backend, _| when(backend == 0 && seconds < 3.0, Refuses))
+        .assert(|run| run.failed == 0 && run.has_recovered());
+}
+
+#[test]
+fn backend_that_stays_slow_gets_traffic_to_warm_up() {
+    Incident::new(3, 20.0, &|_, backend, _| when(backend == 0, Takes(Duration::from_millis(600))))
+        .assert(|run| run.final_shares[0] >= 7);
 }
 
 #[test]

@@ -36,6 +36,7 @@ pub(super) struct Node {
     comparison: Comparison,
     outlier: OutlierPlan,
     position: usize,
+    cluster_size: u32,
     pub(super) ejections: u32,
 }
 
@@ -48,13 +49,14 @@ pub(super) struct Exchange {
 }
 
 impl Node {
-    pub(super) fn new(backend_count: usize) -> Self {
+    pub(super) fn new(backend_count: usize, cluster_size: u32) -> Self {
         let outlier = OutlierPlan::default();
         Node {
             backends: (0..backend_count).map(|_| Health::default()).collect(),
             comparison: Comparison::new(&outlier),
             outlier,
             position: 0,
+            cluster_size,
             ejections: 0,
         }
     }
@@ -64,7 +66,9 @@ impl Node {
         let plan = CheckPlan::default();
         let is_starved = has_waiters || self.backends.iter().all(Health::is_down);
         for (index, health) in self.backends.iter_mut().enumerate() {
-            health.ejection.readmit(now);
+            if health.ejection.readmit(now) {
+                health.suspension.end(now);
+            }
             if let Some((response, _)) = health.running_check.take_if(|(_, end)| now >= *end) {
                 health.checks.record(response, now);
                 health.has_refused_check = response == CheckResponse::Refused;
@@ -103,6 +107,7 @@ impl Node {
             }
             round.record(ConnectFailure::Refused);
             self.backends[backend].troubled_at = Some(now);
+            self.backends[backend].suspension.record_restart_progress(now);
             refusing.push(backend);
         }
         // A client also waits for a backend that may not be tried until it passes a check.
@@ -158,7 +163,7 @@ impl Node {
             return Exchange { backend, sent_at: now, sample: None };
         }
         health.next_sample = Some(now + spacing);
-        health.suspension.start_trial(&self.outlier, now);
+        health.suspension.start_trial(&self.outlier, self.cluster_size, now);
         let origin = Origin { backend: backend as u64, request: url, tied_client: None };
         let ticket = self.comparison.request_sent(origin, now);
         self.apply_anomalies(now);
@@ -195,6 +200,7 @@ impl Node {
         match self.rule_on(index, now) {
             EjectionRuling::Eject => {
                 self.backends[index].ejection.eject(&self.outlier, now);
+                self.backends[index].suspension.begin(Cause::Restart, &self.outlier, now);
                 self.backends[index].slot.take(now);
                 self.ejections += 1;
             }
@@ -241,7 +247,7 @@ impl Health {
 
     fn candidate(&self, now: Instant) -> Candidate {
         let cause = self.suspension.withheld_for(now);
-        let is_withheld = self.ejection.until().is_some() || cause == Some(Cause::Errors);
+        let is_withheld = matches!(cause, Some(Cause::Errors | Cause::Restart));
         let verdict = if self.is_down() { CombinedVerdict::Bad } else { CombinedVerdict::Good };
         let is_last_resort = self.checks.allows_last_resort(CheckScope::Request, &PLAN);
         let (standing, condition) = match Standing::of(verdict, is_withheld, is_last_resort) {
@@ -255,6 +261,7 @@ impl Health {
             eligibility: Eligibility { weight: 1, backup: false, condition },
             standing,
             rank: 0,
+            keeps_clients: false,
         }
     }
 

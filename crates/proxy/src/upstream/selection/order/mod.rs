@@ -225,6 +225,12 @@ impl SelectionOrder {
         backends.any(|backend| backend.counters.address == *address)
     }
 
+    /// The rank of the first backend in service that is not in `excluded`.
+    pub(super) fn next_rank(&self, excluded: &[BackendSocket]) -> Option<u32> {
+        let next = self.backends().find(|backend| !excluded.contains(&backend.counters.address));
+        next.map(|backend| backend.rank)
+    }
+
     /// Whether every backend in service is in `excluded`.
     pub(super) fn is_exhausted(&self, excluded: &[BackendSocket]) -> bool {
         self.backends().all(|backend| excluded.contains(&backend.counters.address))

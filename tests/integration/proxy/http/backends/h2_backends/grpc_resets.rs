@@ -1,4 +1,4 @@
-//! Streams that a gRPC backend resets.
+//! Streams that a gRPC backend resets or ends with an error.
 
 use std::time::Duration;
 
@@ -180,4 +180,32 @@ async fn backend_that_does_not_read_a_large_message_fails_at_the_deadline() {
     })
     .await;
     assert!(opens_circuit(&backend, "4S", vec![0; 1 << 20].into()).await);
+}
+
+#[tokio::test]
+async fn errors_in_trailers_eject_a_backend() {
+    let start_backend = |status: &'static str| {
+        H2Backend::start(Builder::new(), move |_, mut respond| async move {
+            let mut stream = respond.send_response(Response::new(()), false).unwrap();
+            // The proxy must see the headers before the status is known.
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let mut trailers = HeaderMap::new();
+            trailers.insert("grpc-status", status.parse().unwrap());
+            stream.send_trailers(trailers).unwrap();
+        })
+    };
+    let (broken, working) = (start_backend("13").await, start_backend("0").await);
+    let mut plan = h2_plan(&[broken.address, working.address]);
+    plan.pool.outlier = OutlierPlan::default();
+    let proxy = Proxy::start(plan).await;
+    let mut client = H2Client::connect(&proxy).await;
+    let load = async {
+        while proxy.snapshot.current().rules[0].pool.snapshot().backends[0].state
+            != BackendState::Ejected
+        {
+            let call = Request::post("http://a/a.B/C").header("content-type", "application/grpc");
+            client.request(call.body(()).unwrap()).await.unwrap();
+        }
+    };
+    timeout(TEST_TIMEOUT, load).await.expect("the backend was not ejected");
 }

@@ -1,0 +1,164 @@
+//! The evidence that it takes to move a session or to activate a backup.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+
+use super::app::{Mode, WORKING};
+use super::*;
+use crate::node::http::raw_http::header;
+
+const COOKIE: &str = "protocol: http, sticky: cookie";
+const HASH: &str = "protocol: http, sticky: client";
+/// The status of the backend that the user does not belong to.
+const MOVED: u16 = 202;
+
+/// Two backends, and a user whose requests go to `home`.
+struct Site {
+    nodes: Vec<TestNode>,
+    home: App,
+    other: App,
+    cookie: String,
+}
+
+impl Site {
+    async fn start(node_count: usize, keys: &str, has_backup: bool) -> Site {
+        let (first, second) = (App::running().await, App::running().await);
+        let keys = format!("{keys}, {NO_FURTHER_CHECKS}");
+        let keys = if has_backup {
+            backup_keys(&first, &second, &keys)
+        } else {
+            rule_keys(&[&first, &second], &keys)
+        };
+        let nodes = start_nodes(node_count, &keys).await;
+        let response = send(&nodes[0], 1, "GET /", &[]).await;
+        let cookie = header(&response, "set-cookie").unwrap_or("a=b").split(';').next().unwrap();
+        let (home, other) = if first.page_count() == 1 { (first, second) } else { (second, first) };
+        other.set_pages(Mode::Status(MOVED));
+        Site { nodes, home, other, cookie: format!("Cookie: {cookie}") }
+    }
+
+    /// Whether the user gets `expected` through every node.
+    async fn user_gets(&self, expected: u16) -> bool {
+        visit(&self.nodes, &self.cookie).await.iter().all(|status| *status == expected)
+    }
+
+    /// Sends requests of other clients until every node has ejected `home`.
+    async fn load_until_ejected(&self) {
+        let load = async |node: &TestNode| {
+            let request = format!("GET /{}", self.home.page_count() + self.other.page_count());
+            let client = 2 + (self.home.page_count() + self.other.page_count()) % 250;
+            send(node, client as u8, &request, &[]).await;
+            backend_of(node, &self.home).await.state == "ejected"
+        };
+        wait_until("all nodes have ejected the backend", || async {
+            !join_all(self.nodes.iter().map(&load)).await.contains(&false)
+        })
+        .await;
+    }
+}
+
+/// The status of the user's request through each node.
+async fn visit(nodes: &[TestNode], cookie: &str) -> Vec<u16> {
+    join_all(nodes.iter().map(async |node| status(&send(node, 1, "GET /", &[cookie]).await))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ejection_for_brief_errors_moves_no_session() {
+    let play = async |node_count, keys: &str, mode, has_backup| {
+        let site = Site::start(node_count, &format!("{keys}, slow_start: 1h"), has_backup).await;
+        site.home.set_pages(mode);
+        site.load_until_ejected().await;
+        let ejection = backend_of(&site.nodes[0], &site.home).await.ejection.unwrap();
+        assert!(ejection.keeps_clients && ejection.reason.contains("fail"), "{ejection:?}");
+        let series =
+            format!("ejections_total{{rule=\"web\",backend=\"{}\"}} 1\n", site.home.address);
+        assert!(site.nodes[0].metrics().await.contains(&series));
+        site.home.set_pages(WORKING);
+        wait_until("the backend is back", || async {
+            assert!(site.user_gets(200).await, "{keys}");
+            backend_of(&site.nodes[0], &site.home).await.state == "up"
+        })
+        .await;
+        assert!(site.user_gets(200).await, "slow start must not move the user: {keys}");
+    };
+    for node_count in [1, 3] {
+        tokio::join!(
+            play(node_count, COOKIE, Mode::Status(500), false),
+            play(node_count, HASH, Mode::Status(500), false),
+            play(node_count, "protocol: http", Mode::Reset, true),
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn path_hash_and_explicit_settings_move_clients_with_the_ejection() {
+    for keys in [
+        "balance: consistent_hash, hash_by: path",
+        "sticky: cookie, outlier: { failures: 5 }",
+        "sticky: cookie, circuit_breaker: {}",
+    ] {
+        let site = Site::start(1, &format!("protocol: http, {keys}"), false).await;
+        site.home.set_pages(Mode::Status(500));
+        site.load_until_ejected().await;
+        assert!(site.user_gets(MOVED).await, "{keys}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for ten seconds of failures"]
+async fn lasting_errors_of_one_client_move_it() {
+    let play = async |(node_count, keys, mode, has_backup): (usize, &str, Mode, bool)| {
+        let site = Site::start(node_count, keys, has_backup).await;
+        let started_at = Instant::now();
+        site.home.set_pages(mode);
+        while !site.user_gets(MOVED).await {
+            assert!(started_at.elapsed() < Duration::from_secs(60), "{keys}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(started_at.elapsed() >= Duration::from_secs(10), "{keys}");
+    };
+    let errors = Mode::Status(500);
+    let cases = [1, 3].into_iter().flat_map(|nodes| {
+        [
+            (nodes, COOKIE, errors, false),
+            (nodes, HASH, errors, false),
+            (nodes, "protocol: http", errors, true),
+            (nodes, "protocol: tcp", Mode::Reset, true),
+        ]
+    });
+    join_all(cases.map(&play)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_waits_for_a_short_restart_and_moves_after_a_long_one() {
+    let play = async |node_count, keys: &str, has_backup| {
+        let mut site = Site::start(node_count, keys, has_backup).await;
+        site.home.stop().await;
+        let restart = async {
+            wait_for_rounds(&site.nodes[0], &site.home).await;
+            site.home.start().await;
+        };
+        let (statuses, ()) = tokio::join!(visit(&site.nodes, &site.cookie), restart);
+        assert_eq!(statuses, vec![200; node_count], "{keys}");
+        site.home.stop().await;
+        assert!(site.user_gets(MOVED).await, "{keys}");
+    };
+    for node_count in [1, 3] {
+        tokio::join!(
+            play(node_count, COOKIE, false),
+            play(node_count, HASH, false),
+            play(node_count, "protocol: tcp, connect_timeout: 300ms", true),
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explicit_settings_turn_off_the_wait_for_a_short_restart() {
+    for keys in ["connect_attempts: 3", "connect_retry_for: 0", "outlier: { failures: 5 }"] {
+        let mut site = Site::start(1, &format!("{COOKIE}, {keys}"), false).await;
+        site.home.stop().await;
+        assert!(site.user_gets(MOVED).await, "{keys}");
+        assert_eq!(backend_of(&site.nodes[0], &site.home).await.connect_failures, 1, "{keys}");
+    }
+}
