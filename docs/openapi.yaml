@@ -1515,6 +1515,7 @@ components:
         cluster_active: {type: "integer", description: "Active connections from all nodes, using each peer's last report."}
         connect_failures: {type: "integer", description: "Failed connection attempts."}
         connections: {type: "integer", description: "Connections from this node since startup."}
+        ejection: {$ref: "#/components/schemas/Ejection", description: "Set while this node has ejected the backend. An open circuit appears in `circuit` instead."}
         errors: {type: "integer", description: "Requests with a 5xx status (except `respond: 503`), an equivalent gRPC status or a truncated response."}
         grpc_statuses: {type: "object", additionalProperties: {type: "integer"}, description: "gRPC calls by status name; omitted if there are none."}
         label: {type: "string", description: "The backend's `name` in the configuration."}
@@ -1879,6 +1880,15 @@ components:
         pid: {type: "integer", description: "Process ID."}
         replaced_at: {type: "string", format: "date-time", description: "When it was replaced, RFC 3339 UTC."}
         version: {type: "string", description: "Version of the binary."}
+
+    Ejection:
+      type: "object"
+      required: ["keeps_clients", "reason", "since_s"]
+      description: "Why and since when a backend is ejected."
+      properties:
+        keeps_clients: {type: "boolean", description: "Whether the backend still serves its sticky clients and outranks the backups."}
+        reason: {type: "string", description: "A description of the failures."}
+        since_s: {type: "number", description: "Seconds since the backend was ejected."}
 
     Event:
       type: "object"

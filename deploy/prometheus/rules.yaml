@@ -189,6 +189,20 @@ groups:
           summary: "{{ $value }} backend(s) of {{ $labels.rule }} down"
           description: "The remaining backends carry the traffic. Drained backends are not counted."
           runbook_url: docs/runbook.md#tidegatebackenddown
+      # The average bridges the moments between two ejections. TidegateCircuitOpen covers the pools with open circuits.
+      - alert: TidegateBackendEjected
+        expr: |
+          max by (job, rule) (
+            avg_over_time(tidegate_backend_states{state="ejected"}[5m])
+              unless on (job, instance, rule) max_over_time(tidegate_breaker_open[5m]) == 1
+              unless on (job, instance) tidegate_maintenance == 1
+          ) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A backend of {{ $labels.rule }} remains ejected"
+          description: "It passes its health check, but real requests fail or are slow. `tidegate backends` shows the cause."
+          runbook_url: docs/runbook.md#tidegatebackendejected
       # Covers a backend that always recovers before TidegateBackendDown fires. A few restarts per hour are tolerated.
       - alert: TidegateBackendFlaps
         expr: max by (job, rule, backend) (changes(tidegate_backend_up[1h]) unless on (job, instance) tidegate_maintenance == 1) > 9

@@ -255,6 +255,7 @@ fn backend(ip: &str, state: &str, active: u64, connect_failures: u64) -> Backend
             ("n2".into(), check_result("up", 61.0)),
         ]),
         checked_here: true,
+        ejection: None,
         zone: None,
         circuit: Some(Circuit { state: "closed".into(), ..Circuit::default() }),
     }

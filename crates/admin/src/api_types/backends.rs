@@ -103,9 +103,18 @@ pub struct Backend {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "Circuit"))]
     pub circuit: Option<Circuit>,
+    /// Set while this node has ejected the backend. An open circuit appears in `circuit` instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Ejection"))]
+    pub ejection: Option<Ejection>,
 }
 
 impl Backend {
+    /// The ejection, unless a drain determines the state.
+    pub(crate) fn shown_ejection(&self) -> Option<&Ejection> {
+        if self.state == "ejected" { self.ejection.as_ref() } else { None }
+    }
+
     /// Seconds for which the backend has been in the state `verdict` (`up` or `down`). Returns the
     /// longest duration that a majority of the nodes with that health check result support.
     ///
@@ -126,6 +135,18 @@ impl Backend {
         };
         matching_results().map(|result| result.since_s).filter(has_majority).max_by(f64::total_cmp)
     }
+}
+
+/// Why and since when a backend is ejected.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Ejection {
+    /// A description of the failures.
+    pub reason: String,
+    /// Seconds since the backend was ejected.
+    pub since_s: f64,
+    /// Whether the backend still serves its sticky clients and outranks the backups.
+    pub keeps_clients: bool,
 }
 
 /// The circuit breaker of a backend.

@@ -16,7 +16,7 @@ mod status;
 mod upgrade;
 
 pub use all_nodes::{MissingNode, NodeResponse, NodeResponses};
-pub use backends::{Backend, Backends, CheckResult, Circuit, DiscoveredService};
+pub use backends::{Backend, Backends, CheckResult, Circuit, DiscoveredService, Ejection};
 pub use cache::{
     CacheExplanation, CacheStats, RuleExplanation, StoredEncoding, StoredVariant, UnstoredResponse,
     UrlOwner, UrlState, VariantFreshness,

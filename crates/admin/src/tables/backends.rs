@@ -54,10 +54,7 @@ pub fn render_backends(view: &Backends, width: Width) -> String {
             } else {
                 format!("{up}/{} up", backend.votes.len())
             },
-            match backend.circuit.as_ref().and_then(|circuit| circuit.reason.as_ref()) {
-                Some(reason) => format!("circuit open: {reason}"),
-                None => backend.last_check.clone(),
-            },
+            state_details(backend),
         ];
         if has_zones {
             row.insert(
@@ -107,9 +104,23 @@ fn address_cell(backend: &Backend, hostname: Option<&str>) -> String {
     }
 }
 
-/// Returns the seconds since the backend's circuit opened or, without an open circuit, since its
-/// health checks reached the current state.
+/// The reason for an open circuit or an ejection, or else the result of the last health check.
+fn state_details(backend: &Backend) -> String {
+    if let Some(reason) = backend.circuit.as_ref().and_then(|circuit| circuit.reason.as_ref()) {
+        return format!("circuit open: {reason}");
+    }
+    match backend.shown_ejection() {
+        Some(ejection) => format!("ejected: {}", ejection.reason),
+        None => backend.last_check.clone(),
+    }
+}
+
+/// Returns the seconds since the backend was ejected or its circuit opened, or else since its health
+/// checks reached the current state.
 fn seconds_in_state(backend: &Backend) -> Option<f64> {
+    if let Some(ejection) = backend.shown_ejection() {
+        return Some(ejection.since_s);
+    }
     if let Some(open) = backend.circuit.as_ref().and_then(|circuit| circuit.open_s) {
         return Some(open);
     }
@@ -119,7 +130,7 @@ fn seconds_in_state(backend: &Backend) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api_types::{CheckResult, Circuit, Latency, Requests};
+    use crate::api_types::{CheckResult, Circuit, Ejection, Latency, Requests};
     use crate::fake::FakeNode;
 
     #[test]
@@ -190,6 +201,16 @@ web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up
         let line = text.lines().last().unwrap();
         assert!(line.contains("  ejected ") && line.contains("  12s "), "{line}");
         assert!(line.ends_with("circuit open: status 500, 5 in a row"), "{line}");
+    }
+
+    #[test]
+    fn ejection_shows_reason_and_duration() {
+        let mut view = FakeNode::sample().backends;
+        view.backends[1].state = "ejected".into();
+        view.backends[1].ejection =
+            Some(Ejection { reason: "requests failed".into(), since_s: 12.0, keeps_clients: true });
+        let text = render_backends(&view, None);
+        assert!(text.contains("  12s ") && text.ends_with("ejected: requests failed\n"), "{text}");
     }
 
     #[test]

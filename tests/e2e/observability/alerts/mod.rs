@@ -51,6 +51,7 @@ scenarios! {
         r#"TidegateRequestsFail{rule="http"}"#,
         r#"TidegateCircuitOpen{rule="http"}"#,
     ];
+    traffic::backend_stays_ejected [] => [r#"TidegateBackendEjected{rule="tcp"}"#];
     traffic::quiet_route_fails [] => [r#"TidegateRouteFails{rule="site",route="blog"}"#];
     traffic::grpc_calls_fail [CURL] => [r#"TidegateRequestsFail{rule="grpc"}"#];
     traffic::backend_restarts_in_a_loop [] => [r#"TidegateBackendFlaps{rule="tcp"}"#];

@@ -72,6 +72,22 @@ pub(super) fn backend_returns_errors() -> Replay {
     timeline.finish_repeating(&[&node], || send_failing_requests(http, "/status/503"))
 }
 
+/// Alert scenario: one of two backends refuses connections, and no health check marks it down.
+pub(super) fn backend_stays_ejected() -> Replay {
+    let backend = Backend::http("b");
+    let (tcp, live, closed) = (free_loopback_addr(), backend.address(), free_loopback_addr());
+    let config = format!(
+        r#"rules: [{{ name: tcp, listen: "{tcp}", backends: ["{live}", "{closed}"], outlier: {{ eject_for: 1h }}, {NO_CHECK} }}]"#
+    );
+    let node = start_node("n", &config);
+    let timeline = Timeline::from_healthy(&[&node]);
+    for _ in 0..2 {
+        send_request(tcp, "/").unwrap();
+    }
+    wait_for_metric(&node, "tidegate_backend_ejections_total", &[], |count| count == 1.0);
+    timeline.finish_steady(&[&node])
+}
+
 /// Alert scenario: a route fails its one request per minute, next to a busy and healthy route.
 pub(super) fn quiet_route_fails() -> Replay {
     let backend = Backend::http("b");

@@ -251,7 +251,6 @@ fn backend_rows(
             "down" => {
                 down_reasons.get(&(&*backend.rule, &*backend.address)).copied().map(str::to_owned)
             }
-            "ejected" => Some("too many failed connections or requests".to_owned()),
             "up" if last_check_failed => Some(format!("last health check failed: {last_check}")),
             _ => None,
         };
@@ -276,12 +275,14 @@ fn backend_row(
     let agreeing = backend.opinions.values().filter(|opinion| opinion.verdict == verdict);
     let open_circuit = backend.circuit.as_ref().filter(|circuit| circuit.state != "closed");
     let is_disabled = backend.state == "drain" || backend.weight == 0;
-    // An operator's override explains the state first, then an open circuit, then the health check.
+    // An operator's override explains the state first, then failed traffic, then the health check.
     let (elapsed, reason) = if is_disabled && let Some(applied) = applied {
         let since = time::of_rfc3339(&applied.since).map(|ms| now - ms as f64 / 1000.0);
         (since, Some(format!("override issued on {}", applied.by)))
     } else if let Some(circuit) = open_circuit {
         (circuit.open_s, circuit.reason.clone().or(failure))
+    } else if let Some(ejection) = backend.shown_ejection() {
+        (Some(ejection.since_s), Some(ejection.reason.clone()))
     } else if failure.is_none() && backend.state == "down" {
         (None, Some(backend.last_check.clone()))
     } else {

@@ -128,7 +128,9 @@ fn incident_problem(
         let prefix = if addresses.len() == 1 { "Backend " } else { "" };
         let text = format!("{prefix}{description} in {}{reason}", join_names(&degraded));
         let since = failed.iter().filter_map(|backend| backend.since).reduce(f64::min);
-        return Problem::new(Severity::Warn, text, since, "backends", "TidegateBackendDown");
+        let alert =
+            if first.state == "ejected" { "TidegateBackendEjected" } else { "TidegateBackendDown" };
+        return Problem::new(Severity::Warn, text, since, "backends", alert);
     }
     let mut text = format!("{}: {description}{reason}", no_backend_text(&down));
     if !degraded.is_empty() {

@@ -77,6 +77,11 @@ fn api_backend(node: &Node, listed: ListedPool<'_>, backend: BackendStatus) -> a
         opinions: check_results,
         checked_here: backend.checked_here,
         circuit: backend.circuit.map(|status| api_circuit(status, now)),
+        ejection: backend.ejection.map(|ejection| api_types::Ejection {
+            reason: ejection.reason,
+            since_s: now.saturating_duration_since(ejection.since).as_secs_f64(),
+            keeps_clients: ejection.keeps_clients,
+        }),
     }
 }
 
