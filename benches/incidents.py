@@ -2,12 +2,13 @@
 """Compares how well tidegate, HAProxy and nginx hide everyday backend incidents from clients.
 
 Each incident runs against the three proxies concurrently. Each proxy has its own simulated backends and gets the same
-open-loop load. A cell shows: failed requests / successes slower than 1 s / POSTs executed twice. Requests for the
-broken URL of a `url-*` incident count only if they are executed twice.
+open-loop load. A cell shows: failed requests / successes slower than 1 s / POSTs executed twice / sessions lost /
+requests misdirected to a backup. Requests for the broken URL of a `url-*` incident count only if they are executed twice.
 
 The targets: tidegate fails at most 1.25 times as many requests as the better peer, plus five, and runs no POST twice.
 If one HTTP backend is frozen or returns errors, it fails at most a fifth as many. If one is slow, it has at most half as
-many slow requests.
+many slow requests. With sticky sessions or a backup, the only peer is HAProxy, and tidegate must not lose more sessions
+or misdirect more requests.
 
 Needs root, Python 3.11, $TG_BIN, haproxy, nginx with its stream module, nft and unshare. The script enters network and
 mount namespaces of its own, so several copies can run concurrently.
@@ -47,7 +48,8 @@ async def wait_for(node: str, log: Path) -> None:
 
 async def measure(run: Run, number: int, nodes: int, folder: Path) -> Measurement:
     """Plays one incident for all proxies, prints its row and returns it."""
-    sites = {name: Site(f"127.{1 + number % 250}.{number // 250 * len(PROXIES) + index}", run.incident.backends, nodes if name == "tidegate" else 1)
+    sites = {name: Site(f"127.{1 + number % 250}.{number // 250 * len(PROXIES) + index}", run.incident.backends,
+                        nodes if name == "tidegate" else 1, run.incident.state)
              for index, name in enumerate(PROXIES)}
     folder.mkdir()
     with contextlib.ExitStack() as cleanup:
@@ -61,6 +63,7 @@ async def measure(run: Run, number: int, nodes: int, folder: Path) -> Measuremen
                 cleanup.callback(cleanup.enter_context(Popen(command, cwd=folder, stdout=log, stderr=log)).kill)
         await asyncio.gather(*(wait_for(node, folder / f"{name}.log") for name in sites for node in sites[name].nodes))
         await sleep(3 if nodes > 1 else 0)  # The cluster forms.
+        await asyncio.gather(*(site.log_in() for site in sites.values()))
         seed, lead, stall = random.getrandbits(32), random.uniform(1, 4), 0.0  # `lead` varies the phase of the checks.
         loads = asyncio.gather(*(site.load(seed) for site in sites.values()))
 

@@ -17,15 +17,20 @@ class Run(NamedTuple):
     is_typical: bool
     extra: str  # More keys for tidegate's rule.
 
-    def servers(self, site: Site) -> list[str]:
+    def servers(self, site: Site, backup_format: str = "{} backup") -> list[str]:
         hosts = [site.name] if self.incident.ttl else [backend.address for backend in site.backends]
-        return [f"{host}:{BACKEND_PORT}" for host in hosts]
+        servers = [f"{host}:{BACKEND_PORT}" for host in hosts]
+        if site.state == "backup":
+            servers[-1] = backup_format.format(servers[-1])
+        return servers
 
 
 def tidegate(run: Run, site: Site, folder: Path) -> list[list[str]]:
     """Like `haproxy` and `nginx`, writes the configuration and returns the commands that run it."""
     has_check = run.is_typical and "health_check" not in run.extra
-    keys = f"backends: {run.servers(site)}, {'health_check: { type: http, path: /healthz },' * has_check} {run.extra}"
+    backends = ", ".join(run.servers(site, "{{ address: {}, backup: true }}"))
+    sticky = {"cookie": "sticky: cookie,", "client": "balance: consistent_hash,"}.get(site.state, "")
+    keys = f"backends: [{backends}], {sticky} {'health_check: { type: http, path: /healthz },' * has_check} {run.extra}"
     for node in site.nodes:
         cluster = (f"cluster: {{ node_name: n{node}, bind_addr: '{node}:9090', keys_file: ../cluster.keys,"
                    f" state_dir: ./state{node}, peers: {[f'{peer}:9090' for peer in site.nodes]} }}")
@@ -41,6 +46,10 @@ def haproxy(run: Run, site: Site, folder: Path) -> list[list[str]]:
     if run.is_typical:  # The connect timeout is tidegate's default. The common 5 s would outlast the clients.
         lines += ["timeout connect 2s", "timeout client 60s", "timeout server 60s", "retries 3", "option redispatch",
                   "option httpchk GET /healthz", "default-server check"]
+    if site.state == "cookie":
+        lines += ["cookie server insert indirect dynamic", "dynamic-cookie-key lab"]
+    elif site.state == "client":
+        lines += ["balance source", "hash-type consistent"]
     if run.is_typical and run.incident.ttl:
         lines += [f"server-template s {len(site.backends) // 2} {run.servers(site)[0]} resolvers dns init-addr none",
                   "resolvers dns", "parse-resolv-conf"]
@@ -52,6 +61,8 @@ def haproxy(run: Run, site: Site, folder: Path) -> list[list[str]]:
 
 def nginx(run: Run, site: Site, folder: Path) -> list[list[str]]:
     upstream = "".join(f"server {server}; " for server in run.servers(site))
+    if site.has_sessions:  # Open source nginx 1.22 has no sticky cookie.
+        upstream = "hash $remote_addr consistent; " + upstream
     proxy = "proxy_pass http://app;" if run.mode == "http" else "proxy_pass app;"
     if run.is_typical and run.incident.ttl:
         proxy = f"resolver {NAME_SERVER} valid=5s; set $app {run.servers(site)[0]}; proxy_pass http://$app;"

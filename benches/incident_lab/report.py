@@ -3,8 +3,10 @@ from statistics import median_low
 from typing import Literal, NamedTuple, TypedDict
 
 from .site import Result
+from .stories import INCIDENTS
 
-Count = Literal["failed", "slow", "twice"]
+Count = Literal["failed", "slow", "twice", "lost", "misdirected"]
+STATEFUL = {incident.name for incident in INCIDENTS if incident.state != "none"}
 # In HTTP mode, tidegate must stay below this share of the better peer's count.
 STRICT_TARGETS: dict[str, tuple[Count, float]] = {
     "frozen": ("failed", 0.2), "one-500": ("failed", 0.2), "one-503": ("failed", 0.2), "one-slow": ("slow", 0.5)}
@@ -41,19 +43,21 @@ class Row(NamedTuple):
         >>> Row("spike", "http", "minimal", runs).excess("failed", 1.25, 5)
         -20.0
         """
-        return median_low(run["tidegate"][count] - share * min(run["haproxy"][count], run["nginx"][count]) - allowance
+        # nginx avoids failures by giving up sessions, so it sets no target for a site with state.
+        peers = ["haproxy"] if self.incident in STATEFUL else ["haproxy", "nginx"]
+        return median_low(run["tidegate"][count] - share * min(run[peer][count] for peer in peers) - allowance
                           for run in self.runs)
 
     def misses(self) -> list[str]:
         """Describes each target that tidegate misses."""
-        targets: list[tuple[Count, float, int]] = [("failed", 1.25, 5)]
+        targets: list[tuple[Count, float, int]] = [("failed", 1.25, 5), ("lost", 1, 0), ("misdirected", 1, 0)]
         if self.mode == "http" and self.incident in STRICT_TARGETS:
             targets.append((*STRICT_TARGETS[self.incident], 0))
         misses = []
         for count, share, allowance in targets:
             excess = self.excess(count, share, allowance)
             if excess > 0:
-                misses.append(f"{excess:.1f} more {count} requests than the limit in the median run")
+                misses.append(f"{excess:.1f} more {count} than the limit in the median run")
         if any(run["tidegate"]["twice"] for run in self.runs):
             misses.append("a POST ran twice")
         return [f"{self.incident} ({self.mode}, {self.level}): {miss}" for miss in misses]
@@ -68,10 +72,11 @@ def group(measurements: list[Measurement]) -> list[Row]:
 
 
 def print_heading(proxies: list[str]) -> None:
-    print(f"{'failed/slow/twice':28}" + "".join(f"{name:>14}" for name in proxies))
+    print("failed/slow/twice/lost/misdirected\n" + " " * 28 + "".join(f"{name:>21}" for name in proxies))
 
 
 def print_row(row: Row, note: str = "") -> None:
     cells = (f"{row.median(proxy, 'failed'):>8}/{row.median(proxy, 'slow'):>3}/{row.median(proxy, 'twice')}"
+             f"/{row.median(proxy, 'lost'):>2}/{row.median(proxy, 'misdirected'):>3}"
              for proxy in row.runs[0])
     print(f"{row.incident:15}{row.mode:5}{row.level:8}{''.join(cells)}{note}", flush=True)

@@ -5,13 +5,17 @@ import socket
 import struct
 from asyncio import sleep
 from collections import Counter
+from dataclasses import dataclass, field
 from time import monotonic
-from typing import TypedDict
+from typing import Literal, TypedDict
 
 NAME_SERVER, PROXY_PORT, BACKEND_PORT = "127.0.0.53", 8080, 8000
 RATE, POST_SHARE, KEEP_ALIVE_SHARE, CLIENT_TIMEOUT, SLOW = 40.0, 0.2, 0.5, 5.0, 1.0
 LATENCY = 0.03  # Mean service time of a healthy backend.
 CLOSE_DELAY = 0.003  # Time for a FIN to cross a network. Loopback would hide races with a close.
+USERS_PER_BACKEND = 20
+# Where a site keeps state: nowhere, in sessions that stick by cookie or by address, or in a primary with a backup.
+State = Literal["none", "cookie", "client", "backup"]
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 ZONE: dict[str, tuple[int, list["Backend"]]] = {}  # The TTL and targets of each DNS name.
 
@@ -22,8 +26,26 @@ class Result(TypedDict):
     failed: int
     slow: int
     twice: int
+    lost: int  # Sessions that reached more than one backend.
+    misdirected: int  # Requests that the backup served.
     errors: Counter[str]
     failed_by_second: Counter[int]
+
+
+@dataclass
+class User:
+    """A browser with a session."""
+    address: str
+    cookie: str = ""
+    backends: set[str] = field(default_factory=set)
+
+    def read_response(self, head: str) -> None:
+        for line in head.splitlines():
+            name, _, value = line.partition(": ")
+            if name.lower() == "set-cookie":
+                self.cookie = value.partition(";")[0]
+            elif name.lower() == "x-backend":
+                self.backends.add(value)
 
 
 class Backend:
@@ -33,7 +55,7 @@ class Backend:
         self.address, self.executed = address, executed
         self.status, self.health, self.latency = 200, 200, LATENCY
         self.idle_timeout: float | None = None
-        self.recycle_after = self.served = 0
+        self.recycle_after = self.served = self.pages = 0
         self.max_connections, self.keeps_alive = 1000, True
         self.workers, self.awake = asyncio.Semaphore(1000), asyncio.Event()
         self.listener: socket.socket | None = None
@@ -84,8 +106,8 @@ class Backend:
                 self.is_idle[task] = False
                 status = await self.execute(head, await reader.readexactly(8) if head.startswith(b"post") else b"")
                 keep = bool(self.listener and self.keeps_alive) and b"http/1.0" not in head and b": close" not in head
-                writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 2\r\n%s\r\nok"
-                             % (status, b"" if keep else b"Connection: close\r\n"))
+                writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 2\r\nX-Backend: %s\r\n%s\r\nok"
+                             % (status, self.address.encode(), b"" if keep else b"Connection: close\r\n"))
                 self.served += 1
                 if self.recycle_after and self.served % self.recycle_after == 0:
                     self.close_connections(busy_too=False)
@@ -102,6 +124,7 @@ class Backend:
                 self.executed[order] += 1
             if (path := head.split()[1]) == b"/crash":
                 raise ConnectionAbortedError
+            self.pages += path == b"/"
             if path[1:].isdigit():
                 return int(path[1:])
             await sleep(30 if path == b"/slow" else self.latency * random.uniform(0.8, 1.2))
@@ -111,7 +134,10 @@ class Backend:
 class Site:
     """One proxy's backends, clients and results. Its addresses are `network`.x."""
 
-    def __init__(self, network: str, backends: int, nodes: int) -> None:
+    def __init__(self, network: str, backends: int, nodes: int, state: State) -> None:
+        self.state = state
+        self.has_sessions = state in ("cookie", "client")
+        self.users: list[User] = []
         self.name = f"app-{network.replace('.', '-')}.test"
         self.nodes = [f"{network}.{1 + number}" for number in range(nodes)]
         self.executed: Counter[bytes] = Counter()
@@ -119,6 +145,15 @@ class Site:
         self.rate, self.broken_url, self.broken_share, self.is_loaded = RATE, "", 0.0, True
         self.pools: dict[str, list[Connection]] = {node: [] for node in self.nodes}
         self.outcomes: list[tuple[float, str, str, float]] = []  # Start, method, status or error, duration.
+
+    async def log_in(self) -> None:
+        """Gives each backend the same number of users, so that an incident affects the same requests at every proxy."""
+        if not self.has_sessions:
+            return
+        users = [User(f"127.254.{number}.1") for number in range(250)]
+        await asyncio.gather(*(self.request(0, self.nodes[0], "GET", "/login", False, 0, user) for user in users))
+        for backend in self.backends:
+            self.users += [user for user in users if backend.address in user.backends][:USERS_PER_BACKEND]
 
     async def load(self, seed: int) -> None:
         rng, start, due, number = random.Random(seed), monotonic(), 0.0, 0
@@ -129,10 +164,14 @@ class Site:
                 method = "POST" if rng.random() < POST_SHARE else "GET"
                 path = f"/{self.broken_url}" if rng.random() < self.broken_share else "/"
                 node, keep = rng.choice(self.nodes), rng.random() < KEEP_ALIVE_SHARE
-                requests.create_task(self.request(due, node, method, path, keep, number))
+                # Users have their own addresses, so they cannot share connections.
+                user = rng.choice(self.users) if self.users else None
+                requests.create_task(self.request(due, node, method, path, keep and not user, number, user))
 
-    async def request(self, due: float, node: str, method: str, path: str, keep: bool, number: int) -> None:
+    async def request(self, due: float, node: str, method: str, path: str, keep: bool, number: int, user: User | None) -> None:
         message = f"{method} {path} HTTP/1.1\r\nHost: app.test\r\n" + ("" if keep else "Connection: close\r\n")
+        if user and user.cookie:
+            message += f"Cookie: {user.cookie}\r\n"
         message += f"Content-Length: 8\r\n\r\n{number:08}" if method == "POST" else "\r\n"
         start, pool, outcome = monotonic(), self.pools[node] if keep else None, "closed"
         try:
@@ -143,8 +182,9 @@ class Site:
                     outcome = await exchange(reused, message, pool)
                 # Like common clients, repeat a GET if a reused connection closes without a response.
                 if not reused or (outcome == "closed" and method == "GET"):
-                    new = await asyncio.open_connection(node, PROXY_PORT, local_addr=(f"127.255.0.{number % 250}", 0))
-                    outcome = await exchange(new, message, pool)
+                    address = user.address if user else f"127.255.0.{number % 250}"
+                    new = await asyncio.open_connection(node, PROXY_PORT, local_addr=(address, 0))
+                    outcome = await exchange(new, message, pool, user)
         except OSError as error:
             outcome = "timeout" if isinstance(error, TimeoutError) else "closed"
         if path == "/":
@@ -155,16 +195,21 @@ class Site:
         return {"sent": len(self.outcomes), "failed": len(failed),
                 "slow": sum(outcome == "200" and took > SLOW for _, _, outcome, took in self.outcomes),
                 "twice": sum(count > 1 for count in self.executed.values()),
+                "lost": sum(len(user.backends) > 1 for user in self.users),
+                "misdirected": self.backends[-1].pages if self.state == "backup" else 0,
                 "errors": Counter(kind for _, kind in failed),
                 "failed_by_second": Counter(sorted(int(due) for due, _ in failed))}
 
 
-async def exchange(connection: Connection, message: str, pool: list[Connection] | None) -> str:
+async def exchange(connection: Connection, message: str, pool: list[Connection] | None, user: User | None = None) -> str:
     """Sends a request and returns the status. Puts the connection into `pool` if it can be reused."""
     (reader, writer), is_reusable = connection, False
     try:
         writer.write(message.encode())
-        head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
+        head = (await reader.readuntil(b"\r\n\r\n")).decode()
+        if user:
+            user.read_response(head)
+        head = head.lower()
         await reader.readexactly(int(head.partition("content-length:")[2].partition("\r")[0] or 0))
         is_reusable = "connection: close" not in head
         return head.split()[1]

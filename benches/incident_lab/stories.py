@@ -6,7 +6,7 @@ from functools import partial
 from subprocess import check_call
 from typing import NamedTuple
 
-from .site import LATENCY, RATE, ZONE, Site
+from .site import LATENCY, RATE, ZONE, Site, State
 
 BOTH = ("http", "tcp")
 
@@ -86,6 +86,18 @@ class Incident(NamedTuple):
     aftermath: float = 4  # Seconds of load after the story.
     modes: tuple[str, ...] = ("http",)
     ttl: int = 0  # If set, the proxies know the backends only by a DNS name with this TTL.
+    state: State = "none"  # With "backup", the last backend is the backup.
+
+
+def brief_incidents(name: str, backends: int, setup: str, state: State) -> list[Incident]:
+    """Trouble at the first backend that must neither move a session nor activate a backup."""
+    return [
+        Incident(f"{name}-blip", backends, f"{setup}; 500 for 1 s", lambda s: upset(s, 1, 1, status=500), state=state),
+        Incident(f"{name}-500", backends, f"{setup}; 500 for 9 s", lambda s: upset(s, 9, 1, status=500), state=state),
+        # At this pace, no two consecutive health checks fail, so no proxy marks the backend down.
+        Incident(f"{name}-restart", backends, f"{setup}; three restarts of 0.8 s", lambda s: roll(s, down=0.8, gap=3.7, repeat=3),
+                 2, ("http",) if state == "cookie" else BOTH, state=state),
+    ]
 
 
 INCIDENTS = [
@@ -121,4 +133,7 @@ INCIDENTS = [
     Incident("spike", 2, "a spike of 4 s fills the listen backlogs", spike, 12),
     Incident("dns-switch", 4, "blue/green by DNS; blue stops after the TTL", lambda s: move(s, overlap=6), 5, ttl=5),
     Incident("dns-replace", 2, "a container's address changes; long TTL", lambda s: move(s, overlap=0), 15, ttl=600),
+    *brief_incidents("cookie", 3, "sticky by cookie", "cookie"),
+    *brief_incidents("client", 3, "sticky by address", "client"),
+    *brief_incidents("backup", 2, "a primary and a backup", "backup"),
 ]
