@@ -166,7 +166,7 @@ fn design_example_loads_without_its_conflicting_keys() {
     let sticky = plan("backends: [\"b:1\"]\nsticky: {}").options.sticky.clone();
     assert_eq!(http.options.compression.as_deref(), Some(&CompressionPlan::default()));
     let options = HttpOptions { retries: None, compression: None, ..(*http.options).clone() };
-    let defaults = HttpOptions { sticky, ..HttpOptions::default() };
+    let defaults = HttpOptions { sticky, resends_after_reset: false, ..HttpOptions::default() };
     assert_eq!(options, defaults, "the example shows the defaults");
     assert_eq!(http.routes[0].name, "api");
     let tidegate_net::tls::TlsMode::Terminate(tls) = &rule.tls.as_ref().unwrap().mode else {
@@ -214,6 +214,7 @@ fn every_key_reaches_the_plan() {
         request_timeout: Duration::from_secs(5),
         first_byte_timeout: Duration::from_secs(1),
         disclosure: ForwardedHeaders::NONE,
+        resends_after_reset: false,
         retries: Some(Arc::new(RetryPlan {
             connect: false,
             refused: true,
