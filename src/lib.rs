@@ -36,7 +36,7 @@ pub use tidegate_limits as traffic;
 pub use {
     tidegate_acme as acme, tidegate_admin as admin, tidegate_cli as cli,
     tidegate_cluster as cluster, tidegate_cluster::crdt, tidegate_config as config,
-    tidegate_import as import, tidegate_node as node,
+    tidegate_discovery as discovery, tidegate_import as import, tidegate_node as node,
 };
 #[doc(hidden)]
 pub use {tidegate_base::auth, tidegate_http as http, tidegate_http::cache};

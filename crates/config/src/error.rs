@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::watch::file_set::FileFingerprints;
+use crate::watch::fingerprints::FileFingerprints;
 
 /// A configuration error or warning.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -44,6 +44,7 @@ pub use load::{Loaded, STANDARD_INPUT, base_dir, display_name, is_pipe, load, pa
 pub use offline::OfflinePlan;
 pub use plan::rule_set::RuleSet;
 pub use plan::{AdminPlan, LogFormat, LogPlan, NodeSettings, Plan, SourcePath};
+pub use referenced_files::refresh::{FileError, FileKind, Refresh};
 use scalars::ConfigScalar as _;
 pub use scalars::max_memory::MaxMemory;
 pub use scalars::url::Url;
@@ -52,8 +53,8 @@ pub use source::{FileCopies, Source};
 pub use summary::summary;
 pub use validate::is_loop;
 pub use validate::secret_files::permissions_hint;
-pub use watch::file_set::{FileFingerprints, FileSetWatcher};
-pub use watch::file_watch::FileWatcher;
+pub use watch::fingerprints::FileFingerprints;
+pub use watch::watcher::FileWatcher;
 pub use written::{ExportedSource, PlanSource};
 
 /// Parses a command-line size in configuration syntax, such as `64KiB` or `1.5MiB`.

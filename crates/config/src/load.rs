@@ -15,7 +15,7 @@ use crate::syntax::documents::{self, FileTexts, OpenFn};
 use crate::syntax::positions::Positions;
 use crate::syntax::variables::{self, Environment};
 use crate::syntax::yaml;
-use crate::watch::file_set::FileFingerprints;
+use crate::watch::fingerprints::FileFingerprints;
 use crate::written::PlanSource;
 use crate::{schema_check, validate};
 

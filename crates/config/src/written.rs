@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bundle::shared_rules::{SharedRules, is_shared_field};
 use crate::source::{FileCopies, Source};
-use crate::watch::file_set::FileFingerprints;
-use crate::watch::file_watch::FileWatcher;
+use crate::watch::fingerprints::FileFingerprints;
 
 /// The SHA-256 hash of a referenced file.
 pub(crate) type ContentHash = Vec<u8>;
@@ -132,11 +131,6 @@ impl PlanSource {
     /// Fails if a file cannot be read.
     pub fn contents(&self) -> io::Result<Option<BTreeMap<PathBuf, Vec<u8>>>> {
         self.fingerprints.contents()
-    }
-
-    /// Watches a referenced file for changes since it was loaded.
-    pub fn watch(&self, file: &Path) -> FileWatcher {
-        self.fingerprints.watch(file)
     }
 }
 

@@ -18,13 +18,13 @@ use tidegate_net::tls::{Certificate, OriginatePlan, Originator, Roots, Trust};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::listing::MAX_RESPONSE_BYTES;
+use crate::listing::MAX_RESPONSE_BYTES;
 
 /// The time that a request may take in addition to the wait that it specifies.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A server with the credentials that were current when they were loaded.
-pub(super) struct Client {
+pub(crate) struct Client {
     resolver: Resolver,
     server: Url,
     tls: Option<Originator>,
@@ -33,7 +33,7 @@ pub(super) struct Client {
 
 impl Client {
     /// Reads the token and the TLS files. They rotate, so callers load a client for each query.
-    pub(super) async fn load(api: &DiscoveryApi, resolver: &Resolver) -> Result<Client, String> {
+    pub(crate) async fn load(api: &DiscoveryApi, resolver: &Resolver) -> Result<Client, String> {
         let (api, resolver) = (api.clone(), resolver.clone());
         run_blocking(move || {
             let server = api.server.map_or_else(server_from_environment, Ok)?;
@@ -52,7 +52,7 @@ impl Client {
     }
 
     /// Returns a complete response, which the server may delay by `wait`.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         &self,
         target: &str,
         wait: Duration,
@@ -67,7 +67,7 @@ impl Client {
 
     /// Passes the response to `read`. The server must end it after `wait`, which reveals a
     /// connection that has stalled silently.
-    pub(super) async fn stream<T, F: Future<Output = Result<T, String>>>(
+    pub(crate) async fn stream<T, F: Future<Output = Result<T, String>>>(
         &self,
         target: &str,
         wait: Duration,
@@ -98,7 +98,7 @@ impl Client {
 }
 
 /// Keeps file access and the parsing of large responses away from the health checks' thread.
-pub(super) async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     task: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     spawn_blocking(task).await.map_err(|error| error.to_string())?

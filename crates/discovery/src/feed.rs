@@ -14,39 +14,38 @@ use tidegate_proxy::upstream::ServiceState;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 
-use super::filter::AddressFilter;
-use super::hosts::Hosts;
-use super::listing::Listing;
-use super::overlap::Overlap;
-use super::tracker::Tracker;
-use super::watch_health::WatchOutcome;
-use crate::storage::state_file::StateFile;
+use crate::filter::AddressFilter;
+use crate::hosts::Hosts;
+use crate::listing::Listing;
+use crate::overlap::Overlap;
+use crate::tracker::Tracker;
+use crate::watch_health::WatchOutcome;
 
 const LOG_TARGET: &str = "tidegate::node::discovery::feed";
 
 /// The states of services by name.
-pub(crate) type ServiceStates = HashMap<String, Arc<ServiceState>>;
+pub type ServiceStates = HashMap<String, Arc<ServiceState>>;
 
 /// The resources that all feeds of a node share.
-pub(super) struct FeedDeps {
-    pub(super) resolver: Resolver,
-    pub(super) filter: AddressFilter,
-    pub(super) overlap: Overlap,
-    pub(super) file: Arc<StateFile>,
-    pub(super) state_changed: watch::Sender<()>,
+pub(crate) struct FeedDeps {
+    pub(crate) resolver: Resolver,
+    pub(crate) filter: AddressFilter,
+    pub(crate) overlap: Overlap,
+    pub(crate) on_list_change: Box<dyn Fn() + Send + Sync>,
+    pub(crate) state_changed: watch::Sender<()>,
     /// In an old process, the states that the current process has sent.
-    pub(super) relayed: watch::Sender<ServiceStates>,
+    pub(crate) relayed: watch::Sender<ServiceStates>,
     /// This is the new process of an upgrade, and it has not imported the lists yet.
-    pub(super) awaits_handover: AtomicBool,
+    pub(crate) awaits_handover: AtomicBool,
 }
 
-pub(super) struct Feed {
-    pub(super) service: Service,
-    pub(super) deps: Arc<FeedDeps>,
+pub(crate) struct Feed {
+    pub(crate) service: Service,
+    pub(crate) deps: Arc<FeedDeps>,
     /// `None` if the provider is not configured. A change restarts the watch.
-    pub(super) api: watch::Sender<Option<DiscoveryApi>>,
-    pub(super) state: watch::Sender<ServiceState>,
-    pub(super) hosts: Hosts,
+    pub(crate) api: watch::Sender<Option<DiscoveryApi>>,
+    pub(crate) state: watch::Sender<ServiceState>,
+    pub(crate) hosts: Hosts,
     /// The listeners of the rules that use the service.
     rule_listeners: Mutex<BTreeSet<SocketAddr>>,
     tracker: Mutex<Tracker>,
@@ -54,7 +53,7 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    pub(super) fn new(
+    pub(crate) fn new(
         service: Service,
         api: Option<DiscoveryApi>,
         tracker: Tracker,
@@ -70,13 +69,13 @@ impl Feed {
         Feed { service, deps, api, state, hosts, rule_listeners, tracker, deadline_changed }
     }
 
-    pub(super) fn update(&self, result: Result<Listing, String>) {
+    pub(crate) fn update(&self, result: Result<Listing, String>) {
         let result = result.map(|listing| self.filter(listing));
         self.modify(|tracker, now| tracker.update(result, now));
     }
 
     /// Excludes `listeners` from the lists, in place of the previous ones.
-    pub(super) fn set_rule_listeners(&self, listeners: BTreeSet<SocketAddr>) {
+    pub(crate) fn set_rule_listeners(&self, listeners: BTreeSet<SocketAddr>) {
         let previous = std::mem::replace(&mut *self.rule_listeners.lock(), listeners.clone());
         if !previous.is_subset(&listeners) && self.read(|tracker| tracker.ignored.count > 0) {
             // Only a new list can return the instances that were ignored.
@@ -86,7 +85,7 @@ impl Feed {
     }
 
     /// Filters the current and the saved list again.
-    pub(super) fn filter_lists(&self) {
+    pub(crate) fn filter_lists(&self) {
         self.modify(|tracker, _| tracker.filter_lists(|listing| self.filter(listing)));
     }
 
@@ -94,24 +93,24 @@ impl Feed {
         self.deps.filter.apply(&self.rule_listeners.lock(), listing)
     }
 
-    pub(super) fn confirm(&self) {
+    pub(crate) fn confirm(&self) {
         self.modify(Tracker::confirm);
     }
 
-    pub(super) fn record_watch(&self, outcome: WatchOutcome) {
+    pub(crate) fn record_watch(&self, outcome: WatchOutcome) {
         self.modify(|tracker, _| tracker.watch.record(outcome));
     }
 
-    pub(super) fn watch_duration(&self) -> Duration {
+    pub(crate) fn watch_duration(&self) -> Duration {
         self.read(|tracker| tracker.watch.next_duration())
     }
 
-    pub(super) fn read<T>(&self, read: impl FnOnce(&Tracker) -> T) -> T {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Tracker) -> T) -> T {
         read(&self.tracker.lock())
     }
 
     /// Changes the tracker, and publishes the effect.
-    pub(super) fn modify(&self, change: impl FnOnce(&mut Tracker, Instant)) {
+    pub(crate) fn modify(&self, change: impl FnOnce(&mut Tracker, Instant)) {
         let (mut tracker, service) = (self.tracker.lock(), &self.service);
         let (deadline, example) = (tracker.deadline(), tracker.ignored.example.clone());
         change(&mut tracker, time::now());
@@ -127,7 +126,7 @@ impl Feed {
         let (previous, next) = (self.state.borrow().clone(), tracker.state());
         let is_new_list = next.instances != previous.instances;
         if is_new_list {
-            self.deps.file.mark_changed();
+            (self.deps.on_list_change)();
         }
         match &next.error {
             error if *error == previous.error => {}
@@ -143,7 +142,7 @@ impl Feed {
     }
 
     /// Runs the tracker's timers. Never returns.
-    pub(super) async fn run_timers(&self) {
+    pub(crate) async fn run_timers(&self) {
         loop {
             let changed = self.deadline_changed.notified();
             match self.read(Tracker::deadline) {

@@ -8,13 +8,13 @@ use tidegate_base::common::Service;
 use tidegate_config::{NodeSettings, Plan};
 use tidegate_net::resolver::interface_addresses;
 
-use super::listing::Listing;
+use crate::listing::Listing;
 
 /// The IPv6 metadata service of AWS, which is not link-local.
 const AWS_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
 #[derive(Default)]
-pub(super) struct AddressFilter {
+pub(crate) struct AddressFilter {
     /// The node's admin and cluster listeners.
     listeners: Vec<SocketAddr>,
     /// Addresses that can lead to this host without being on an interface now.
@@ -22,7 +22,7 @@ pub(super) struct AddressFilter {
 }
 
 impl AddressFilter {
-    pub(super) fn new(node: &NodeSettings) -> AddressFilter {
+    pub(crate) fn new(node: &NodeSettings) -> AddressFilter {
         let mut listeners = Vec::from_iter(node.admin.health);
         listeners.push(node.admin.listen);
         let mut aliases: Vec<_> = node.floating_ips.iter().map(|ip| ip.address).collect();
@@ -35,7 +35,7 @@ impl AddressFilter {
     }
 
     /// Filters the `listing` of a service that the rules with the listeners `rules` use.
-    pub(super) fn apply(&self, rules: &BTreeSet<SocketAddr>, mut listing: Listing) -> Listing {
+    pub(crate) fn apply(&self, rules: &BTreeSet<SocketAddr>, mut listing: Listing) -> Listing {
         let interfaces = LazyCell::new(|| interface_addresses().ok());
         // If the interfaces cannot be listed, any address may be local.
         let is_local = |ip: IpAddr| (*interfaces).as_ref().is_none_or(|ips| ips.contains(&ip));
@@ -90,9 +90,9 @@ impl AddressFilter {
 }
 
 /// The listeners of the rules that use each service.
-pub(super) type RuleListeners = HashMap<Service, BTreeSet<SocketAddr>>;
+pub(crate) type RuleListeners = HashMap<Service, BTreeSet<SocketAddr>>;
 
-pub(super) fn rule_listeners(plan: &Plan) -> RuleListeners {
+pub(crate) fn rule_listeners(plan: &Plan) -> RuleListeners {
     let mut listeners = RuleListeners::new();
     for rule in plan.rules.iter() {
         let backends = rule.pools().flat_map(|pool| &pool.backends);

@@ -18,12 +18,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const NEW_NAME_WAIT: Duration = Duration::from_millis(250);
 
 /// The last known addresses of each hostname. An unresolved name has no entry.
-pub(super) type HostAddresses = HashMap<String, Vec<IpAddr>>;
+pub(crate) type HostAddresses = HashMap<String, Vec<IpAddr>>;
 
 /// The hostnames of one service.
 #[derive(Default)]
-pub(super) struct Hosts {
-    pub(super) changed: Notify,
+pub(crate) struct Hosts {
+    pub(crate) changed: Notify,
     addresses: Mutex<HostAddresses>,
     /// The names in the latest response.
     names: Mutex<HashSet<String>>,
@@ -34,17 +34,17 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    pub(super) fn addresses(&self) -> HostAddresses {
+    pub(crate) fn addresses(&self) -> HostAddresses {
         self.addresses.lock().clone()
     }
 
-    pub(super) fn has_unresolved(&self) -> bool {
+    pub(crate) fn has_unresolved(&self) -> bool {
         let (names, addresses) = (self.names.lock(), self.addresses.lock());
         names.iter().any(|name| !addresses.contains_key(name))
     }
 
     /// Uses `saved` for the names that have not been resolved.
-    pub(super) fn inherit(&self, mut saved: HostAddresses) {
+    pub(crate) fn inherit(&self, mut saved: HostAddresses) {
         let mut addresses = self.addresses.lock();
         saved.extend(addresses.drain());
         *addresses = saved;
@@ -52,7 +52,7 @@ impl Hosts {
     }
 
     /// Replaces the names, and requests their lookup. Waits briefly if a name is new.
-    pub(super) async fn refresh(&self, names: HashSet<String>) {
+    pub(crate) async fn refresh(&self, names: HashSet<String>) {
         let has_new_name = !names.is_subset(&self.names.lock());
         self.addresses.lock().retain(|name, _| names.contains(name));
         self.denied_since.lock().retain(|name, _| names.contains(name));
@@ -66,7 +66,7 @@ impl Hosts {
 
     /// Runs the requested lookups. A name keeps its addresses if its lookup fails, but only for
     /// `grace` if the name no longer exists. Never returns.
-    pub(super) async fn run_lookups(&self, resolver: &Resolver, grace: impl Fn() -> Duration) {
+    pub(crate) async fn run_lookups(&self, resolver: &Resolver, grace: impl Fn() -> Duration) {
         loop {
             self.requested.notified().await;
             let names = self.names.lock().clone();

@@ -17,20 +17,20 @@ const MAX_POLLS: usize = 16;
 const MAX_POLL_DELAY: Duration = Duration::from_secs(5);
 
 /// The period in which the queries of the previous process may still be open.
-pub(super) struct Overlap {
+pub(crate) struct Overlap {
     end: Mutex<Instant>,
     blocking_queries: Semaphore,
     polls: Semaphore,
 }
 
 /// The permission to send one query.
-pub(super) struct QuerySlot<'a> {
-    pub(super) is_blocking: bool,
+pub(crate) struct QuerySlot<'a> {
+    pub(crate) is_blocking: bool,
     _permit: Option<SemaphorePermit<'a>>,
 }
 
 impl Overlap {
-    pub(super) fn new(now: Instant) -> Overlap {
+    pub(crate) fn new(now: Instant) -> Overlap {
         Overlap {
             end: Mutex::new(now + DURATION),
             blocking_queries: Semaphore::new(MAX_BLOCKING_QUERIES),
@@ -38,14 +38,14 @@ impl Overlap {
         }
     }
 
-    pub(super) fn restart(&self, now: Instant) {
+    pub(crate) fn restart(&self, now: Instant) {
         *self.end.lock() = now + DURATION;
     }
 
     /// Returns the permission to send one query. Queries are limited only during the overlap
     /// period. A blocking query beyond the limit then becomes a poll, which Consul responds to
     /// immediately.
-    pub(super) async fn acquire(&self, is_blocking: bool, now: Instant) -> QuerySlot<'_> {
+    pub(crate) async fn acquire(&self, is_blocking: bool, now: Instant) -> QuerySlot<'_> {
         let end = *self.end.lock();
         if now >= end {
             return QuerySlot { is_blocking, _permit: None };

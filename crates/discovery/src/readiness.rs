@@ -8,18 +8,18 @@ use tidegate_base::common::Service;
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 /// The services of the node's first rules.
-pub(super) struct FirstLists {
+pub(crate) struct FirstLists {
     services: Vec<Service>,
     deadline: Instant,
 }
 
 impl FirstLists {
-    pub(super) fn new(mut services: Vec<Service>, now: Instant) -> FirstLists {
+    pub(crate) fn new(mut services: Vec<Service>, now: Instant) -> FirstLists {
         services.sort();
         FirstLists { services, deadline: now + MAX_WAIT }
     }
 
-    pub(super) fn not_ready_reason(
+    pub(crate) fn not_ready_reason(
         &self,
         now: Instant,
         lacks_list: impl Fn(&Service) -> bool,

@@ -6,17 +6,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::feed::{Feed, ServiceStates};
-use super::watcher;
+use crate::feed::{Feed, ServiceStates};
+use crate::watcher;
 
 /// Maximum time between two messages to an old process.
-pub(crate) const RELAY_INTERVAL: Duration = Duration::from_secs(2);
+pub const RELAY_INTERVAL: Duration = Duration::from_secs(2);
 /// After this time without a message, an old process watches the APIs again. The current process has
 /// then exited, or runs a version that does not relay.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Updates `feed` from the API, except while the current process relays its lists. Never returns.
-pub(super) async fn watch_or_follow(feed: &Feed) {
+pub(crate) async fn watch_or_follow(feed: &Feed) {
     let mut relayed = feed.deps.relayed.subscribe();
     // States are already being relayed, so start by following them.
     if !relayed.borrow().is_empty() {

@@ -2,16 +2,15 @@
 
 use std::collections::HashSet;
 
-use tidegate_admin::api_types::{DiscoveredService, ProblemKind};
+use tidegate_admin::api_types::DiscoveredService;
 use tidegate_admin::humanize;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 use tidegate_proxy::Snapshot;
 
-use super::feed::Feed;
-use super::tracker::Stage;
-use super::watches::Watches;
-use crate::admin::problems::ProblemCause;
+use crate::feed::Feed;
+use crate::tracker::Stage;
+use crate::watches::Watches;
 
 const CAUSE_LABELS: [(Stage, &str); 3] = [
     (Stage::List, "list_failed"),
@@ -22,7 +21,7 @@ const CAUSE_LABELS: [(Stage, &str); 3] = [
 impl Watches {
     /// Describes each watched service for the admin API. An empty service is not reported as a
     /// problem if it receives no traffic.
-    pub(crate) fn view(&self, snapshot: &Snapshot) -> Vec<DiscoveredService> {
+    pub fn view(&self, snapshot: &Snapshot) -> Vec<DiscoveredService> {
         let mut services: Vec<DiscoveredService> =
             self.feeds().iter().map(|feed| describe(feed)).collect();
         if services.iter().all(|service| service.problem.is_none()) {
@@ -38,7 +37,8 @@ impl Watches {
         services
     }
 
-    pub(super) fn collect(&self, out: &mut dyn Sink) {
+    /// Reports the metrics of each service.
+    pub fn collect(&self, out: &mut dyn Sink) {
         for feed in self.feeds() {
             let service = describe(&feed);
             let labels = [("source", service.name.as_str())];
@@ -60,7 +60,8 @@ impl Watches {
         }
     }
 
-    pub(super) fn problem_causes(&self, snapshot: &Snapshot) -> Vec<ProblemCause> {
+    /// Describes the most serious problem, and counts the others.
+    pub fn problem_summary(&self, snapshot: &Snapshot) -> Option<String> {
         let mut services = self.view(snapshot);
         // Failing services sort first, so that the summary names one of them.
         services.sort_by_key(|service| service.ok);
@@ -71,11 +72,10 @@ impl Watches {
             let (name, problem) = (&service.name, service.problem.as_ref()?);
             Some(format!("{name}: {problem}{}", effect.unwrap_or_default()))
         });
-        let summary = problems.next().map(|first| match problems.count() {
+        problems.next().map(|first| match problems.count() {
             0 => first,
             more => format!("{first} (and {more} more in `tidegate backends`)"),
-        });
-        vec![(ProblemKind::Other, "service discovery", summary, "TidegateDiscoveryFails")]
+        })
     }
 }
 

@@ -8,14 +8,15 @@ use tidegate_base::common::Service;
 use tidegate_config::plan::DiscoveryApi;
 use tidegate_proxy::upstream::Instance;
 
-use super::filter::AddressFilter;
-use super::hosts::HostAddresses;
-use super::listing::Listing;
-use super::tracker::KnownList;
+use crate::filter::AddressFilter;
+use crate::hosts::HostAddresses;
+use crate::listing::Listing;
+use crate::tracker::KnownList;
 
+/// The instances of one service, with the time at which the API last confirmed them.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct SavedList {
-    pub(super) id: String,
+pub struct SavedList {
+    pub(crate) id: String,
     confirmed_ms: u64,
     instances: Arc<[Instance]>,
     #[serde(default, skip_serializing_if = "HostAddresses::is_empty")]
@@ -24,7 +25,7 @@ pub(crate) struct SavedList {
 
 /// The ID under which the list of `service` is saved. It includes the server and the datacenter, so
 /// that a node never starts with the list of another environment.
-pub(super) fn list_id(service: &Service, api: Option<&DiscoveryApi>) -> String {
+pub(crate) fn list_id(service: &Service, api: Option<&DiscoveryApi>) -> String {
     let id = match api.and_then(|api| api.server.as_ref()) {
         Some(server) => format!("{service} {}{}", server.origin(), server.target),
         None => service.to_string(),
@@ -36,7 +37,7 @@ pub(super) fn list_id(service: &Service, api: Option<&DiscoveryApi>) -> String {
 }
 
 impl SavedList {
-    pub(super) fn new(id: String, list: &KnownList, now: Instant, unix_ms: u64) -> SavedList {
+    pub(crate) fn new(id: String, list: &KnownList, now: Instant, unix_ms: u64) -> SavedList {
         let confirmed_ms = unix_ms.saturating_sub(list.age(now).as_millis() as u64);
         SavedList {
             id,
@@ -48,7 +49,7 @@ impl SavedList {
 
     /// Converts the saved list to a usable one, keeping its age. It is filtered again, because the
     /// node's listeners may have changed.
-    pub(super) fn restore(&self, filter: &AddressFilter, now: Instant, unix_ms: u64) -> KnownList {
+    pub(crate) fn restore(&self, filter: &AddressFilter, now: Instant, unix_ms: u64) -> KnownList {
         let mut instances = self.instances.to_vec();
         instances.sort_by_key(|instance| instance.address);
         instances.dedup_by_key(|instance| instance.address);

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use tidegate_proxy::upstream::{Instance, ServiceState};
 
-use super::hosts::HostAddresses;
-use super::listing::{Ignored, Listing};
-use super::watch_health::WatchHealth;
+use crate::hosts::HostAddresses;
+use crate::listing::{Ignored, Listing};
+use crate::watch_health::WatchHealth;
 
 /// How long a saved list waits for the first response. Its addresses may have been reassigned, so
 /// the first response replaces it, even if that response is empty.
@@ -17,13 +17,13 @@ const FALLBACK_DELAY: Duration = Duration::from_millis(500);
 
 /// A list and the time at which the API last confirmed it.
 #[derive(Clone)]
-pub(super) struct KnownList {
-    pub(super) instances: Arc<[Instance]>,
+pub(crate) struct KnownList {
+    pub(crate) instances: Arc<[Instance]>,
     /// Set only in a saved list. A running feed owns the addresses of its hostnames.
-    pub(super) hosts: HostAddresses,
-    pub(super) added: Instant,
+    pub(crate) hosts: HostAddresses,
+    pub(crate) added: Instant,
     /// A saved list can be older than the monotonic clock.
-    pub(super) age_when_added: Duration,
+    pub(crate) age_when_added: Duration,
 }
 
 impl KnownList {
@@ -36,21 +36,21 @@ impl KnownList {
         }
     }
 
-    pub(super) fn has_usable_instance(&self) -> bool {
+    pub(crate) fn has_usable_instance(&self) -> bool {
         self.instances.iter().any(|instance| !instance.draining && instance.weight > 0)
     }
 
-    pub(super) fn age(&self, now: Instant) -> Duration {
+    pub(crate) fn age(&self, now: Instant) -> Duration {
         self.age_when_added + (now - self.added)
     }
 }
 
 /// The state of one service.
-pub(super) struct Tracker {
-    pub(super) empty_grace: Duration,
-    pub(super) list: Option<KnownList>,
-    pub(super) ignored: Ignored,
-    pub(super) watch: WatchHealth,
+pub(crate) struct Tracker {
+    pub(crate) empty_grace: Duration,
+    pub(crate) list: Option<KnownList>,
+    pub(crate) ignored: Ignored,
+    pub(crate) watch: WatchHealth,
     /// See [`ServiceState::failed`].
     failed: Arc<BTreeSet<SocketAddr>>,
     /// A saved list that is not in use yet.
@@ -79,7 +79,7 @@ enum Latest {
 
 /// The step at which discovery fails.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     List,
     Instances,
     Watch,
@@ -87,15 +87,17 @@ pub(super) enum Stage {
 
 /// Whether the API lists an address. For several services, the greatest value applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Presence {
+pub enum Presence {
+    /// The current list lacks the address.
     Unlisted,
+    /// There is no current list.
     Unknown,
     /// The instance may be unready or terminating.
     Listed,
 }
 
 impl Tracker {
-    pub(super) fn new(fallback: Option<KnownList>, empty_grace: Duration, now: Instant) -> Tracker {
+    pub(crate) fn new(fallback: Option<KnownList>, empty_grace: Duration, now: Instant) -> Tracker {
         let (latest, ignored) = (Latest::Pending, Ignored::default());
         Tracker {
             empty_grace,
@@ -114,13 +116,13 @@ impl Tracker {
 
     /// Makes `empty_grace` apply from the start, because the previous process of an upgrade may
     /// hand over a running list.
-    pub(super) fn expect_handover(&mut self) {
+    pub(crate) fn expect_handover(&mut self) {
         self.is_protected = true;
     }
 
     /// Applies a response from the API. An error means that the response is unusable with this
     /// configuration, which empties the list. A failed request goes to `fail` instead.
-    pub(super) fn update(&mut self, result: Result<Listing, String>, now: Instant) {
+    pub(crate) fn update(&mut self, result: Result<Listing, String>, now: Instant) {
         (self.last_port, self.fallback) = (self.last_port(), None);
         let listing = match result {
             Ok(listing) => listing,
@@ -155,7 +157,7 @@ impl Tracker {
     }
 
     /// Takes over the `state` that another process's tracker has published.
-    pub(super) fn adopt(&mut self, state: &ServiceState, now: Instant) {
+    pub(crate) fn adopt(&mut self, state: &ServiceState, now: Instant) {
         let Some(instances) = &state.instances else { return };
         let list = KnownList::new(Arc::clone(instances), now);
         self.is_protected = list.has_usable_instance();
@@ -164,7 +166,7 @@ impl Tracker {
     }
 
     /// Applies `filter` to the current and the saved list.
-    pub(super) fn filter_lists(&mut self, filter: impl Fn(Listing) -> Listing) {
+    pub(crate) fn filter_lists(&mut self, filter: impl Fn(Listing) -> Listing) {
         for list in self.list.iter_mut().chain(&mut self.fallback) {
             let kept = filter(Listing { instances: list.instances.to_vec(), ..Listing::default() });
             if kept.ignored.count > 0 {
@@ -176,7 +178,7 @@ impl Tracker {
 
     /// Records that a list request or a watch has completed. This clears the failure, and resets
     /// the list's age if the list reflects the latest response.
-    pub(super) fn confirm(&mut self, now: Instant) {
+    pub(crate) fn confirm(&mut self, now: Instant) {
         self.failure = None;
         if let (Latest::Accepted | Latest::Unusable(_), Some(list)) = (&self.latest, &mut self.list)
         {
@@ -185,13 +187,13 @@ impl Tracker {
     }
 
     /// Records a failed request. The current list stays in use, or else the saved one takes effect.
-    pub(super) fn fail(&mut self, error: String) {
+    pub(crate) fn fail(&mut self, error: String) {
         self.failure = Some(error);
         self.use_fallback();
     }
 
     /// When [`Tracker::tick`] has work to do. During a failure, only a new result can empty a list.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.latest {
             Latest::Pending if self.list_to_save().is_some() => Some(self.started + FALLBACK_DELAY),
             Latest::EmptySince(since) if self.error().is_none() => {
@@ -203,7 +205,7 @@ impl Tracker {
 
     /// Acts once the deadline has passed: uses the saved list if the first response is late, or
     /// empties the list if its grace period has ended.
-    pub(super) fn tick(&mut self, now: Instant) {
+    pub(crate) fn tick(&mut self, now: Instant) {
         match self.latest {
             _ if self.deadline().is_none_or(|deadline| now < deadline) => {}
             Latest::Pending => {
@@ -215,11 +217,11 @@ impl Tracker {
     }
 
     /// Why the list does not follow the API.
-    pub(super) fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         self.stage_and_error().map(|(_, error)| error)
     }
 
-    pub(super) fn stage_and_error(&self) -> Option<(Stage, &str)> {
+    pub(crate) fn stage_and_error(&self) -> Option<(Stage, &str)> {
         Some(match (&self.failure, &self.latest) {
             (Some(error), _) => (Stage::List, error.as_str()),
             (None, Latest::Overdue) => (Stage::List, "the API has not listed the service yet"),
@@ -229,13 +231,13 @@ impl Tracker {
     }
 
     /// The error, or else a warning about an empty result.
-    pub(super) fn problem(&self) -> Option<&str> {
+    pub(crate) fn problem(&self) -> Option<&str> {
         let is_empty = matches!(self.latest, Latest::EmptySince(_)) || self.is_empty();
         let warning = "the API lists no usable instances (check the name and the service's health)";
         self.error().or(is_empty.then_some(warning))
     }
 
-    pub(super) fn state(&self) -> ServiceState {
+    pub(crate) fn state(&self) -> ServiceState {
         let instances = self.list.as_ref().map(|list| Arc::clone(&list.instances));
         let failed = Arc::clone(&self.failed);
         let is_unlisted = matches!(self.latest, Latest::EmptySince(_));
@@ -244,7 +246,7 @@ impl Tracker {
 
     /// Whether the API currently lists `address`, even as unhealthy. The result is `Unknown` while
     /// the API is failing or has not responded yet.
-    pub(super) fn presence(&self, address: SocketAddr) -> Presence {
+    pub(crate) fn presence(&self, address: SocketAddr) -> Presence {
         let instances = self.list.as_ref().map_or(&[][..], |list| &list.instances);
         let is_listed = self.failed.contains(&address)
             || instances.binary_search_by_key(&address, |instance| instance.address).is_ok();
@@ -259,23 +261,23 @@ impl Tracker {
     }
 
     /// The port to which the service's traffic last went.
-    pub(super) fn last_port(&self) -> Option<u16> {
+    pub(crate) fn last_port(&self) -> Option<u16> {
         let first = self.list_to_save().and_then(|list| list.instances.first());
         first.map(|instance| instance.address.port()).or(self.last_port)
     }
 
-    pub(super) fn list_to_save(&self) -> Option<&KnownList> {
+    pub(crate) fn list_to_save(&self) -> Option<&KnownList> {
         self.list.as_ref().or(self.fallback.as_ref())
     }
 
     /// Whether an instance accepts new traffic. A list in its grace period does not count.
-    pub(super) fn has_usable_instance(&self) -> bool {
+    pub(crate) fn has_usable_instance(&self) -> bool {
         !matches!(self.latest, Latest::EmptySince(_))
             && self.list_to_save().is_some_and(KnownList::has_usable_instance)
     }
 
     /// Whether the API has returned a result, even an empty or unusable one.
-    pub(super) fn has_result(&self) -> bool {
+    pub(crate) fn has_result(&self) -> bool {
         !matches!(self.latest, Latest::Pending | Latest::Overdue)
     }
 
@@ -298,7 +300,7 @@ mod tests {
     use tidegate_base::common::time;
 
     use super::*;
-    use crate::services::discovery::watch_health::WatchOutcome;
+    use crate::watch_health::WatchOutcome;
 
     const GRACE: Duration = Duration::from_secs(30);
 

@@ -8,21 +8,21 @@ use std::time::Duration;
 const PROBE_DURATION: Duration = Duration::from_secs(2);
 const FULL_DURATION: Duration = Duration::from_secs(30);
 
-pub(super) enum WatchOutcome {
+pub(crate) enum WatchOutcome {
     Completed,
     /// The server ended the watch early, which a healthy server does occasionally.
     Ended(&'static str),
     Failed(String),
 }
 
-pub(super) enum WatchHealth {
+pub(crate) enum WatchHealth {
     Unverified,
     Working,
     Failing(String),
 }
 
 impl WatchHealth {
-    pub(super) fn record(&mut self, outcome: WatchOutcome) {
+    pub(crate) fn record(&mut self, outcome: WatchOutcome) {
         let failing = |cause: &str| Self::Failing(format!("cannot watch for changes: {cause}"));
         *self = match outcome {
             WatchOutcome::Completed => Self::Working,
@@ -35,14 +35,14 @@ impl WatchHealth {
     }
 
     /// The time after which the server must end the next watch.
-    pub(super) fn next_duration(&self) -> Duration {
+    pub(crate) fn next_duration(&self) -> Duration {
         match self {
             Self::Working => FULL_DURATION,
             Self::Unverified | Self::Failing(_) => PROBE_DURATION,
         }
     }
 
-    pub(super) fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         match self {
             Self::Failing(error) => Some(error),
             Self::Unverified | Self::Working => None,

@@ -6,15 +6,15 @@ use tidegate_base::common::{Service, time};
 use tidegate_config::plan::DiscoveryApi;
 use tokio::time::sleep;
 
-use super::feed::Feed;
-use super::{consul, kubernetes};
+use crate::feed::Feed;
+use crate::{consul, kubernetes};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Runs the watch, the hostname lookups and the timers of `feed`, and restarts them whenever its
 /// API settings change. Never returns.
-pub(super) async fn run(feed: &Feed) {
+pub(crate) async fn run(feed: &Feed) {
     let mut apis = feed.api.subscribe();
     let grace = || feed.read(|tracker| tracker.empty_grace);
     loop {

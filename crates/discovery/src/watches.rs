@@ -1,8 +1,6 @@
 //! The watches of a node. A watch runs for as long as a pool subscribes to it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io;
-use std::path::Path;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -17,39 +15,21 @@ use tidegate_net::Resolver;
 use tidegate_proxy::upstream::{Discovery, ServiceState};
 use tokio::sync::watch;
 
-use super::feed::{Feed, FeedDeps, ServiceStates};
-use super::filter::{AddressFilter, RuleListeners, rule_listeners};
-use super::overlap::Overlap;
-use super::readiness::FirstLists;
-use super::relay::watch_or_follow;
-use super::store::{SavedList, list_id};
-use super::tracker::{KnownList, Tracker};
-use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
+use crate::feed::{Feed, FeedDeps, ServiceStates};
+use crate::filter::{AddressFilter, RuleListeners, rule_listeners};
+use crate::overlap::Overlap;
+use crate::readiness::FirstLists;
+use crate::relay::watch_or_follow;
+use crate::store::{SavedList, list_id};
+use crate::tracker::{KnownList, Tracker};
 
 /// How long a list without a watch is kept, so that a change can be reverted during an outage.
 const RETENTION: Duration = Duration::from_secs(3600);
 
-pub(super) const FILE_NAME: &str = "discovery.json";
-const SAVE_POLICY: SavePolicy = SavePolicy {
-    failure_message: "cannot save discovered backends in `state_dir`",
-    min_interval: Duration::from_secs(2),
-    // Unchanged lists are also saved, which updates their age.
-    poll_interval: Some(Duration::from_secs(60)),
-    retry_delay: Duration::from_secs(60),
-    wait_timeout: Duration::from_secs(1),
-};
-
-pub(crate) struct Watches {
-    pub(super) deps: Arc<FeedDeps>,
-    pub(super) awaited: Mutex<Option<Arc<AwaitedServices>>>,
+/// The watches of all services that the pools of a node use.
+pub struct Watches {
+    pub(crate) deps: Arc<FeedDeps>,
     table: Arc<Mutex<Table>>,
-}
-
-/// The services for which the last reload was rejected, with the settings of the rejected file.
-pub(super) struct AwaitedServices {
-    pub(super) services: BTreeSet<Service>,
-    pub(super) plan: DiscoveryPlan,
-    pub(super) listeners: RuleListeners,
 }
 
 #[derive(Default)]
@@ -64,34 +44,35 @@ struct Table {
 }
 
 impl Watches {
-    pub(crate) fn new(plan: &Plan, resolver: Resolver) -> Arc<Watches> {
-        let filter = AddressFilter::new(plan);
-        let table: Arc<Mutex<Table>> = Arc::default();
-        let lists = ListsToSave(Arc::downgrade(&table));
-        let file = StateFile::new(plan.acme.state_dir.clone(), SAVE_POLICY, lists);
-        Arc::new(Watches {
+    /// Starts without any watch. `on_list_change` is called whenever a list needs to be saved, and
+    /// must not call back into the watches.
+    pub fn new(
+        plan: &Plan,
+        resolver: Resolver,
+        on_list_change: impl Fn() + Send + Sync + 'static,
+    ) -> Watches {
+        Watches {
             deps: Arc::new(FeedDeps {
                 resolver,
-                filter,
+                filter: AddressFilter::new(plan),
                 overlap: Overlap::new(time::now()),
-                file,
+                on_list_change: Box::new(on_list_change),
                 state_changed: watch::Sender::default(),
                 relayed: watch::Sender::default(),
                 awaits_handover: AtomicBool::new(false),
             }),
-            awaited: Mutex::default(),
-            table,
-        })
+            table: Arc::default(),
+        }
     }
 
     /// Applies `plan` only to the watches that start from now on.
-    pub(super) fn stage(&self, plan: &Plan) {
+    pub fn stage(&self, plan: &Plan) {
         let mut table = self.table.lock();
         (table.plan, table.rule_listeners) = (plan.discovery.clone(), rule_listeners(plan));
     }
 
     /// Applies `plan` to all watches. They keep their lists until the new server responds.
-    pub(crate) fn configure(&self, plan: &Plan) {
+    pub fn configure(&self, plan: &Plan) {
         self.stage(plan);
         let plan = &plan.discovery;
         self.table.lock().unused.retain(|_, (_, expiry)| *expiry > time::now());
@@ -105,39 +86,31 @@ impl Watches {
         }
     }
 
-    /// Cancels the retry of a rejected file, because the file is being read again.
-    pub(crate) fn cancel_reload_retry(&self) {
-        *self.awaited.lock() = None;
-    }
-
     /// Makes the node's readiness wait for the services of the staged plan.
-    pub(super) fn await_first_lists(&self) {
+    pub fn await_first_lists(&self) {
         let mut table = self.table.lock();
         let services = table.rule_listeners.keys().cloned().collect();
         table.first_lists = Some(FirstLists::new(services, time::now()));
     }
 
-    pub(crate) fn not_ready_reason(&self) -> Option<String> {
+    /// Names the services whose first lists a starting node still waits for.
+    pub fn not_ready_reason(&self) -> Option<String> {
         let Table { first_lists, feeds, .. } = &*self.table.lock();
         first_lists.as_ref()?.not_ready_reason(time::now(), |service| {
             feeds.get(service).is_some_and(|feed| feed.read(|tracker| tracker.list.is_none()))
         })
     }
 
-    pub(super) fn feed(&self, service: &Service) -> Option<Arc<Feed>> {
+    pub(crate) fn feed(&self, service: &Service) -> Option<Arc<Feed>> {
         self.table.lock().feeds.get(service).cloned()
     }
 
-    pub(super) fn feeds(&self) -> Vec<Arc<Feed>> {
+    pub(crate) fn feeds(&self) -> Vec<Arc<Feed>> {
         self.table.lock().feeds.values().cloned().collect()
     }
 
-    pub(super) fn saved_lists(&self) -> Vec<SavedList> {
-        saved_lists(&self.table)
-    }
-
     /// Gives `lists` to the watches that have none, and keeps the rest for later watches.
-    pub(super) fn import(&self, lists: &[SavedList]) {
+    pub fn import(&self, lists: &[SavedList]) {
         let (table, now) = (&mut *self.table.lock(), time::now());
         for saved in lists {
             let list = saved.restore(&self.deps.filter, now, time::unix_ms());
@@ -156,12 +129,12 @@ impl Watches {
     }
 
     /// Signals each change of a service's state.
-    pub(crate) fn state_changes(&self) -> watch::Receiver<()> {
+    pub fn state_changes(&self) -> watch::Receiver<()> {
         self.deps.state_changed.subscribe()
     }
 
     /// Brings `sent` up to date, and returns the states that have changed.
-    pub(crate) fn export_changes(&self, sent: &mut ServiceStates) -> ServiceStates {
+    pub fn export_changes(&self, sent: &mut ServiceStates) -> ServiceStates {
         let mut changes = ServiceStates::new();
         for feed in self.feeds() {
             let (name, state) = (feed.service.to_string(), feed.state.borrow().clone());
@@ -174,12 +147,12 @@ impl Watches {
     }
 
     /// Applies the `changes` of the current process, which suspends this process's watches.
-    pub(crate) fn import_changes(&self, changes: ServiceStates) {
+    pub fn import_changes(&self, changes: ServiceStates) {
         self.deps.relayed.send_modify(|states| states.extend(changes));
     }
 
     /// Whether a pool that subscribes to `service` gets a usable instance even if the API fails.
-    pub(super) fn has_fallback(&self, service: &Service, plan: &DiscoveryPlan) -> bool {
+    pub(crate) fn has_fallback(&self, service: &Service, plan: &DiscoveryPlan) -> bool {
         let table = self.table.lock();
         if let Some(feed) = table.feeds.get(service) {
             return feed.read(Tracker::has_usable_instance);
@@ -189,8 +162,34 @@ impl Watches {
     }
 
     /// Keeps the list of `feed` for a later watch.
-    pub(super) fn retain_list(&self, feed: &Feed) {
+    pub(crate) fn retain_list(&self, feed: &Feed) {
         self.table.lock().retain_list(feed);
+    }
+
+    /// All known lists, for `state_dir` and for the new process of an upgrade.
+    pub fn saved_lists(&self) -> Vec<SavedList> {
+        let (table, now, unix_ms) = (self.table.lock(), time::now(), time::unix_ms());
+        let unused = table.unused.iter().filter(|(_, (_, expiry))| *expiry > now);
+        let mut lists: BTreeMap<_, _> =
+            unused.map(|(id, (list, _))| (id.clone(), list.clone())).collect();
+        lists.extend(table.feeds.values().filter_map(|feed| list_of(feed)));
+        drop(table);
+        lists.into_iter().map(|(id, list)| SavedList::new(id, &list, now, unix_ms)).collect()
+    }
+
+    /// Makes new watches expect [`Watches::import`] to bring the lists of the previous process.
+    pub fn expect_handover(&self) {
+        self.deps.awaits_handover.store(true, Relaxed);
+    }
+
+    /// Whether no service is watched.
+    pub fn is_idle(&self) -> bool {
+        self.table.lock().feeds.is_empty()
+    }
+
+    /// Whether a pool subscribes to `service`.
+    pub fn is_watched(&self, service: &Service) -> bool {
+        self.table.lock().feeds.contains_key(service)
     }
 }
 
@@ -223,30 +222,6 @@ impl Discovery for Watches {
         spawn_supervised("service watch", run_while_used(feed, Arc::downgrade(&self.table)));
         receiver
     }
-}
-
-/// The reference is weak, because the feeds in the table own the file.
-struct ListsToSave(Weak<Mutex<Table>>);
-
-impl StateSource for ListsToSave {
-    fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        let Some(table) = self.0.upgrade() else { return Ok(SaveOutcome::NothingToSave) };
-        if table.lock().feeds.is_empty() {
-            return Ok(SaveOutcome::NothingToSave);
-        }
-        json::save(dir, FILE_NAME, &saved_lists(&table))?;
-        Ok(SaveOutcome::Written)
-    }
-}
-
-fn saved_lists(table: &Mutex<Table>) -> Vec<SavedList> {
-    let (table, now, unix_ms) = (table.lock(), time::now(), time::unix_ms());
-    let unused = table.unused.iter().filter(|(_, (_, expiry))| *expiry > now);
-    let mut lists: BTreeMap<_, _> =
-        unused.map(|(id, (list, _))| (id.clone(), list.clone())).collect();
-    lists.extend(table.feeds.values().filter_map(|feed| list_of(feed)));
-    drop(table);
-    lists.into_iter().map(|(id, list)| SavedList::new(id, &list, now, unix_ms)).collect()
 }
 
 /// Keeps `feed` up to date until its last subscriber is gone. Then removes it from the table, and

@@ -17,6 +17,8 @@
 pub mod admin;
 mod change;
 mod events;
+#[cfg(test)]
+mod fixtures;
 mod instance;
 pub mod lifecycle;
 mod listeners;
@@ -25,6 +27,7 @@ mod overrides;
 mod peers;
 mod pool_group;
 pub mod services;
+mod state;
 mod storage;
 
 pub use admin::explain::explain_offline;
@@ -33,9 +36,9 @@ pub use change::shared_config::SharedConfigError;
 pub use instance::Node;
 pub use lifecycle::boot_error::BootError;
 pub use lifecycle::drain::DrainOutcome;
-pub use lifecycle::run::StopSignals;
 pub use lifecycle::run::control_runtime;
 pub use lifecycle::run::print_failure;
 pub use lifecycle::run::run;
 pub use lifecycle::service_manager::{NotifyAddress, NotifyAddressError};
+pub use lifecycle::signals::StopSignals;
 pub use services::memory::{MemorySample, MemorySource};

@@ -15,6 +15,7 @@ const CRATE_LAYERS: Layers = &[
     &["http", "cluster"],
     &["proxy", "acme"],
     &["config", "admin"],
+    &["discovery"],
     &["node", "import"],
     &["cli"],
 ];
@@ -74,6 +75,23 @@ fn modules_import_only_from_lower_layers() {
         }
     }
     assert!(violations.is_empty(), "imports that do not point down:\n{}", violations.join("\n"));
+}
+
+/// A service that could reach the node could reach every other service through it.
+#[test]
+fn only_startup_code_refers_to_the_node() {
+    let sources = sources();
+    let files = SourceFiles::read(&sources);
+    let mut users = Vec::new();
+    for module in sources.iter().map(|source| source.module()) {
+        let is_outside =
+            module[0] == "node" && module.get(1).is_some_and(|name| name != "instance");
+        if is_outside && files.imported_files(&module).iter().any(|file| file[1] == "instance") {
+            users.push(module.join("::"));
+        }
+    }
+    users.sort();
+    assert_eq!(users, ["node::lifecycle::fallback", "node::lifecycle::run"]);
 }
 
 #[test]

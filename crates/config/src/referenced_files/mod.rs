@@ -6,11 +6,13 @@
 mod api_keys;
 pub mod discovery_token;
 mod jwt_keys;
+mod lockouts;
 mod material;
 mod network_file;
 mod network_uses;
 pub(crate) mod overrides;
 mod page;
+pub(crate) mod refresh;
 mod saved_copies;
 mod user_file;
 mod watched;
@@ -19,12 +21,9 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
-use tidegate_limits::NetworkList;
 
-use api_keys::RejectedKeys;
-use material::{Material, read_material, read_rule_material, update_material};
-use saved_copies::Originals;
 use tidegate_http::local::error_page::ErrorPage;
+use tidegate_limits::NetworkList;
 use tidegate_limits::request_limits::OverridePlan;
 use tidegate_net::tls::{
     Certificate, CertificateFiles, Expiring, FileRole, MaterialError, RevocationLists, Roots,
@@ -36,8 +35,10 @@ use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use crate::error::Problem;
 use crate::plan::Plan;
-use crate::plan::digest::with_files;
-use crate::watch::file_set::FileFingerprints;
+use crate::watch::fingerprints::FileFingerprints;
+use api_keys::RejectedKeys;
+use material::{Material, read_material, read_rule_material};
+use saved_copies::Originals;
 
 /// Caches parsed files, so that all references to the same files share one value.
 #[derive(Default)]
@@ -194,68 +195,6 @@ impl Plan {
             }
         }
         rules
-    }
-
-    /// Combines [`Plan::reload_credentials`], [`Plan::reload_overrides`] and [`Plan::reload_networks`].
-    pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
-        let (plan, mut errors) = self.reload_credentials();
-        let (plan, override_errors) = plan.reload_overrides();
-        errors.extend(override_errors);
-        let (plan, network_errors) = plan.reload_networks();
-        errors.extend(network_errors);
-        (plan, errors)
-    }
-
-    /// Like [`Plan::reload_overrides`], for the files of `networks:`.
-    pub fn reload_networks(&self) -> (Plan, Vec<MaterialError>) {
-        let (mut plan, mut errors) = (self.clone(), Vec::new());
-        let (originals, mut cache) = (Originals::of(self), FileCache::default());
-        for (index, old) in self.rules.network_files.lists.iter().enumerate() {
-            let mut list = Arc::clone(old);
-            errors.extend(reload(Material::Networks(&mut list), &originals, &mut cache).err());
-            if list != *old {
-                network_uses::replace_list(&mut plan.rules, old, &list);
-                plan.rules.network_files.lists[index] = list;
-                plan.digest = with_files(&plan);
-            }
-        }
-        (plan, errors)
-    }
-
-    /// Reloads the files of rate limit overrides, and updates the digest. Returns the updated plan
-    /// and one error for each unusable file, which keeps its previous content.
-    pub fn reload_overrides(&self) -> (Plan, Vec<MaterialError>) {
-        let mut plan = self.clone();
-        let mut errors: Vec<MaterialError> = Vec::new();
-        let originals = Originals::of(self);
-        update_material(&mut plan, |material| {
-            if let Material::Overrides(current) = material {
-                let error = reload_overrides_file(current, &originals).err();
-                errors.extend(error.filter(|error| !errors.contains(error)));
-            }
-        });
-        plan.digest = with_files(&plan);
-        (plan, errors)
-    }
-
-    /// Reloads the TLS files, credential files, error pages and admin token. Returns the updated plan and
-    /// one error for each unusable file. Such a file keeps its previous content and does not hold back the
-    /// others, which may contain revocations.
-    pub fn reload_credentials(&self) -> (Plan, Vec<MaterialError>) {
-        let mut plan = self.clone();
-        let mut cache = FileCache::default();
-        let mut errors: Vec<MaterialError> = Vec::new();
-        let originals = Originals::of(self);
-        update_material(&mut plan, |material| {
-            // Network lists and rate limit overrides are reloaded separately.
-            if matches!(material, Material::Networks(_) | Material::Overrides(_)) {
-                return;
-            }
-            let result = reload(material, &originals, &mut cache);
-            errors.extend(result.err().filter(|error| !errors.contains(error)));
-        });
-        errors.extend(plan.node.admin.reload_tokens().into_iter().map(file_error));
-        (plan, errors)
     }
 }
 

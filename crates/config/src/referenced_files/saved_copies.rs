@@ -12,7 +12,7 @@ use super::material::{Material, read_material};
 use super::{FileCache, reload};
 use crate::plan::Plan;
 use crate::source::FileCopies;
-use crate::watch::file_set::FileFingerprints;
+use crate::watch::fingerprints::FileFingerprints;
 
 /// The original of each copy that a plan was loaded from.
 pub(super) struct Originals<'a>(HashMap<&'a Path, &'a Path>);

@@ -1,12 +1,13 @@
 //! Lists the files of a plan that are watched for changes.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::material::{Material, read_material};
 use super::saved_copies::Originals;
 use crate::plan::Plan;
-use crate::watch::file_set::{FileFingerprints, FileSetWatcher, Polling};
+use crate::watch::fingerprints::FileFingerprints;
+use crate::watch::watcher::{FileWatcher, Polling};
 
 impl Plan {
     /// The TLS files, credential files, overrides files and error pages in use, without duplicates.
@@ -14,9 +15,18 @@ impl Plan {
         self.polling_by_file().into_keys().collect()
     }
 
-    /// Replaces the files of `watcher` with [`Plan::material_files`].
-    pub fn watch_files(&self, watcher: &mut FileSetWatcher) {
-        let files = self.polling_by_file();
+    /// Makes `watcher` watch [`Plan::material_files`], the admin tokens and `keys_file`. The caller
+    /// names the file of the gossip keys, because a node keeps the one that it was started with.
+    pub fn watch_files(&self, keys_file: Option<&Path>, watcher: &mut FileWatcher) {
+        let mut files = self.polling_by_file();
+        let secrets = [
+            self.admin.token_file.0.as_deref(),
+            self.admin.read_token_file.0.as_deref(),
+            keys_file,
+        ];
+        for file in secrets.into_iter().flatten() {
+            files.insert(file.to_owned(), Polling::Always);
+        }
         if self.written.source.shared_rules().is_some() {
             // The node's settings were loaded before the rules, and so before the fingerprints.
             watcher.watch(files, &FileFingerprints::default());

@@ -9,7 +9,7 @@ use tidegate_base::common::text::{self, TextError};
 
 use super::yaml::{self, MAX_BYTES, SpannedNode, Value};
 use crate::error::{ConfigError, file_error, quote};
-use crate::watch::file_watch::config_files_in;
+use crate::watch::fingerprints::config_files_in;
 
 /// The name and text of each file. The name is empty for a single-file configuration.
 pub(crate) type FileTexts = Vec<(String, String)>;

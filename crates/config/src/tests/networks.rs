@@ -69,7 +69,7 @@ fn edited_file_gives_the_same_rules_as_a_fresh_load() {
     let old = load_list(dir.path(), "192.0.2.0/24").unwrap();
     assert_eq!(old.material_files(), [dir.path().join("cdn.txt")]);
     let fresh = load_list(dir.path(), "2001:db8::/32").unwrap();
-    let (reloaded, errors) = old.reload_networks();
+    let (reloaded, errors) = old.reload_material();
     assert!(errors.is_empty() && old.rules != fresh.rules && old.digest != fresh.digest);
     assert_eq!((reloaded.rules, reloaded.digest), (fresh.rules, fresh.digest));
 }

@@ -1,7 +1,7 @@
 //! The files that a configuration names are watched, reloaded and checked for expiry.
 
 use super::*;
-use crate::watch::file_set::Polling::{Always, InTurns};
+use crate::watch::watcher::Polling::{Always, InTurns};
 
 /// The reference example has every key, so this test also covers keys that are added later.
 #[test]
@@ -27,7 +27,7 @@ fn every_file_of_the_reference_example_is_watched_and_reloaded() {
     for file in loaded.plan.material_files() {
         assert!(unwatched.remove(&file).is_some(), "{file:?} would not be bundled");
     }
-    // The node has separate watchers for these two.
+    // `watch_files` adds these two, which are not part of a bundle.
     let expected = ["cluster.keys", "token"].map(|name| dir.path().join(name));
     assert_eq!(Vec::from_iter(unwatched.into_keys()), expected);
 

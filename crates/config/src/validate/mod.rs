@@ -48,7 +48,7 @@ use crate::referenced_files::FileCache;
 use crate::scalars::url::Url;
 use crate::source::FileCopies;
 use crate::syntax::positions::Positions;
-use crate::watch::file_set::FileFingerprints;
+use crate::watch::fingerprints::FileFingerprints;
 use crate::written::PlanSource;
 
 /// Collects errors, warnings, referenced files and upstreams while the plan is built.

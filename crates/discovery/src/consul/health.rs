@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use tidegate_proxy::upstream::Instance;
 
-use crate::services::discovery::listing::{Listing, check_count, parse_json, zone_name};
+use crate::listing::{Listing, check_count, parse_json, zone_name};
 
 /// The instances of a service that have the tag.
 pub struct Health {

@@ -1,6 +1,6 @@
 //! Follows a Consul service with blocking queries.
 
-pub(super) mod health;
+pub(crate) mod health;
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,10 +14,10 @@ use tidegate_config::plan::DiscoveryApi;
 use tokio::time::{sleep, sleep_until};
 
 use self::health::Health;
-use super::client::{Client, run_blocking};
-use super::feed::Feed;
-use super::listing::parse_json;
-use super::watch_health::WatchOutcome;
+use crate::client::{Client, run_blocking};
+use crate::feed::Feed;
+use crate::listing::parse_json;
+use crate::watch_health::WatchOutcome;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum interval if the server responds early without a change.
@@ -26,7 +26,7 @@ const UNCHANGED_INTERVAL: Duration = Duration::from_secs(1);
 const BYTES_PER_SECOND: f64 = 8e6;
 
 /// Follows a service until it must be listed again. Fails if the service cannot be listed.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     feed: &Feed,
     api: &DiscoveryApi,
     name: &str,

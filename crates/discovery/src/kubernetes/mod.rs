@@ -1,7 +1,7 @@
 //! Lists and watches the EndpointSlices of a Kubernetes Service.
 
 mod ports;
-pub(super) mod slices;
+pub(crate) mod slices;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,10 +16,10 @@ use tokio::time::sleep_until;
 
 use self::ports::{PortSelector, ServicePort};
 use self::slices::Slices;
-use super::client::{Client, run_blocking};
-use super::feed::Feed;
-use super::tracker::Tracker;
-use super::watch_health::WatchOutcome;
+use crate::client::{Client, run_blocking};
+use crate::feed::Feed;
+use crate::tracker::Tracker;
+use crate::watch_health::WatchOutcome;
 
 const LOG_TARGET: &str = "tidegate::node::discovery::kubernetes";
 
@@ -30,7 +30,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(300);
 const BATCH_INTERVAL_PER_ENDPOINT: Duration = Duration::from_micros(16);
 
 /// Follows a service until it must be listed again. Fails if the service cannot be listed.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     feed: &Feed,
     api: &DiscoveryApi,
     namespace: &str,

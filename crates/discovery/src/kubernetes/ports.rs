@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use crate::services::discovery::listing::parse_json;
+use crate::listing::parse_json;
 
 /// A port of a slice or of a Service.
 #[derive(Clone, Deserialize)]

@@ -86,6 +86,13 @@ impl NetworkSet {
         self.0.iter().flat_map(|members| &members.lists).any(|list| list.file().is_some())
     }
 
+    /// Whether the set includes the file of `list`.
+    #[doc(hidden)]
+    pub fn has_list(&self, list: &NetworkList) -> bool {
+        let mut lists = self.0.iter().flat_map(|members| &members.lists);
+        list.file().is_some() && lists.any(|other| other.file() == list.file())
+    }
+
     /// Whether this set has every address of `other`, whatever their files contain.
     pub fn always_covers(&self, other: &NetworkSet) -> bool {
         if other.is_unset() || self == other {

@@ -3,24 +3,43 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::value::{RawValue, to_raw_value};
 use tidegate_admin::api::event_query::EventQuery;
 use tidegate_admin::api_types::Events;
+use tidegate_base::common::drain::DrainSignal;
 use tidegate_base::common::{Draining, time};
 use tokio::time::{sleep, sleep_until};
 
-use crate::events::{Cursor, HOLD_BACK_DELAY, NodeEvents, merge};
-use crate::instance::Node;
-use crate::peers::peer_calls::PeerQuery;
+use crate::events::{Cursor, EventRing, HOLD_BACK_DELAY, NodeEvents, merge};
+use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::state::Phase;
 
 /// Interval between queries to the nodes during a long poll.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Node {
+/// Merges this node's events with those of its peers.
+pub(crate) struct EventFeed {
+    phase: Arc<Phase>,
+    peers: Arc<PeerClient>,
+    drain: Arc<DrainSignal>,
+    event_ring: Arc<Mutex<EventRing>>,
+}
+
+impl EventFeed {
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        peers: Arc<PeerClient>,
+        drain: Arc<DrainSignal>,
+        event_ring: Arc<Mutex<EventRing>>,
+    ) -> Self {
+        EventFeed { phase, peers, drain, event_ring }
+    }
+
     /// Returns this node's events after the cursor `after`, for a peer.
     pub(crate) fn local_events(&self, after: &str) -> Result<Box<RawValue>, String> {
         let cursor = after.parse::<Cursor>().map_err(|error| error.to_string())?;
-        let events = self.events.lock().read(time::now(), &cursor);
+        let events = self.event_ring.lock().read(time::now(), &cursor);
         to_raw_value(&events).map_err(|error| error.to_string())
     }
 
@@ -28,28 +47,26 @@ impl Node {
     ///
     /// # Errors
     /// `after` is not a valid cursor.
-    pub(crate) async fn cluster_events(
-        self: &Arc<Self>,
-        query: &EventQuery,
-    ) -> Result<Events, String> {
+    pub(crate) async fn cluster_events(&self, query: &EventQuery) -> Result<Events, String> {
         let mut cursor = match &query.after {
             Some(after) => after.parse::<Cursor>().map_err(|error| error.to_string())?,
             None => Cursor::since(time::unix_ms().saturating_sub(query.since.as_millis() as u64)),
         };
         let mut first_read = query.after.is_none();
         let deadline = time::now() + query.wait;
-        let mut draining = self.draining.subscribe();
+        let mut draining = self.phase.watch_draining();
         let mut drain_watch = self.drain.watch();
         let mut omitted = 0;
         let mut shutting_down = false;
         loop {
             let next_poll = time::now() + POLL_INTERVAL;
-            let peer_query = PeerQuery::Events { after: cursor.to_string() };
+            let after = cursor.to_string();
+            let local = self.local_events(&after);
             // During shutdown, there is no time left to wait for peers.
             let responses = if shutting_down {
-                self.query_local::<NodeEvents>(&peer_query).await
+                self.peers.only_local::<NodeEvents>(local)
             } else {
-                self.query_all(&peer_query).await
+                self.peers.query_all(&PeerQuery::Events { after }, local).await
             };
             let should_wait =
                 first_read && responses.nodes.iter().any(|node| node.answer.has_held_back());

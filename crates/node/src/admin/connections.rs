@@ -9,16 +9,39 @@ use tidegate_admin::api::connections::{
     Connection, ConnectionFilter, ConnectionOperation, ConnectionQuery, ConnectionSelector,
     Connections, KillResult,
 };
-use tidegate_base::common::{BackendSocket, Endpoint, time};
-use tidegate_proxy::{ConnectionOrder, LiveConnection, MOST_ROWS, SurveyAim};
+use tidegate_base::common::{Endpoint, time};
+use tidegate_cluster::calls::MAX_RESPONSE_SIZE;
+use tidegate_proxy::{ConnectionOrder, LiveConnection, MOST_ROWS, SurveyAim, Workers};
 
 use super::commands::resolve_name;
-use crate::instance::Node;
-use crate::peers::peer_calls::PeerQuery;
+use crate::lifecycle::upgrade::OldProcesses;
+use crate::overrides::resolved_names::backend_addresses;
+use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::state::ActiveConfig;
 
 const LOG_TARGET: &str = "tidegate::node::connections";
 
-impl Node {
+/// Bytes reserved for the envelope around a response.
+const ENVELOPE_BYTES: usize = 1024;
+
+/// Finds open connections in the workers and in the old processes.
+pub(crate) struct LiveConnections {
+    config: Arc<ActiveConfig>,
+    peers: Arc<PeerClient>,
+    workers: Arc<Workers>,
+    old_processes: Arc<OldProcesses>,
+}
+
+impl LiveConnections {
+    pub(crate) fn new(
+        config: Arc<ActiveConfig>,
+        peers: Arc<PeerClient>,
+        workers: Arc<Workers>,
+        old_processes: Arc<OldProcesses>,
+    ) -> Self {
+        LiveConnections { config, peers, workers, old_processes }
+    }
+
     /// Runs the operation on this node. Drops rows as needed to keep the JSON within `max_bytes`.
     ///
     /// # Errors
@@ -39,16 +62,28 @@ impl Node {
         .map_err(serialization_error)
     }
 
+    /// Runs the operation on this node, with a result that fits into the response to a peer.
+    pub(super) async fn respond_to_query(
+        &self,
+        operation: &ConnectionOperation,
+    ) -> Result<Box<RawValue>, String> {
+        let result =
+            self.run_connection_operation(operation, MAX_RESPONSE_SIZE - ENVELOPE_BYTES).await;
+        result.map_err(|rejection| rejection.message().into_owned())
+    }
+
     /// Runs the operation on every node.
     ///
     /// # Errors
     /// The filter is invalid, or the response cannot be serialized.
     pub(super) async fn run_connection_operation_on_all_nodes(
-        self: &Arc<Self>,
+        &self,
         operation: ConnectionOperation,
     ) -> Result<Box<RawValue>, CommandError> {
         let operation = self.with_backend_address(operation)?;
-        let responses = self.query_all::<Box<RawValue>>(&PeerQuery::Connections(operation)).await;
+        let local = self.respond_to_query(&operation).await;
+        let responses =
+            self.peers.query_all::<Box<RawValue>>(&PeerQuery::Connections(operation), local).await;
         to_raw_value(&responses).map_err(serialization_error)
     }
 
@@ -75,13 +110,13 @@ impl Node {
         let Some(backend) = filter.to_selector()?.backend else { return Ok(None) };
         let selector =
             BackendSelector { rule: filter.rule.clone(), route: None, upstream: None, backend };
-        Ok(Some(resolve_name(&selector, &self.plan())?.backend))
+        Ok(Some(resolve_name(&selector, &self.config.plan())?.backend))
     }
 
     /// Lists the connections that match `query`.
     async fn list_connections(&self, query: &ConnectionQuery) -> Result<Connections, CommandError> {
         let action = SurveyAim::List(query.sort, query.limit);
-        let old_processes = &self.upgrade.old_processes;
+        let old_processes = &self.old_processes;
         let (survey, old_lists) = tokio::join!(
             self.workers.survey(self.to_proxy_filter(&query.filter)?, action),
             old_processes.run_connection_operation(ConnectionOperation::List(query.clone()))
@@ -111,7 +146,7 @@ impl Node {
         for connection in &list.connections {
             unnamed.entry(&connection.rule).or_default().extend(&connection.backends);
         }
-        let snapshot = self.snapshot.current();
+        let snapshot = self.config.snapshot();
         for rule in &snapshot.rules {
             let Some(addresses) = unnamed.get_mut(&*rule.plan.name.0) else { continue };
             for backend in rule.pools().flat_map(|pool| pool.snapshot().backends) {
@@ -134,7 +169,7 @@ impl Node {
         filter: &ConnectionFilter,
     ) -> Result<KillResult, CommandError> {
         let proxy_filter = self.to_proxy_filter(filter)?;
-        let old_processes = &self.upgrade.old_processes;
+        let old_processes = &self.old_processes;
         let (survey, old_results) = tokio::join!(
             self.workers.survey(proxy_filter, SurveyAim::Kill),
             old_processes.run_connection_operation(ConnectionOperation::Kill(filter.clone()))
@@ -156,23 +191,10 @@ impl Node {
         filter: &ConnectionFilter,
     ) -> Result<tidegate_proxy::ConnectionFilter, CommandError> {
         let ConnectionSelector { id, client, rule, .. } = filter.to_selector()?;
-        let backends =
-            self.selected_backend(filter)?.map(|backend| self.backend_addresses(&backend));
+        let backends = self
+            .selected_backend(filter)?
+            .map(|backend| backend_addresses(&self.config.snapshot(), &backend));
         Ok(tidegate_proxy::ConnectionFilter { id, client, backends, rule })
-    }
-
-    /// A backend's addresses: the literal address, even if it is no longer configured, or the
-    /// current addresses of its hostname.
-    pub(super) fn backend_addresses(&self, backend: &Endpoint) -> Vec<BackendSocket> {
-        if let Some(address) = backend.fixed_address() {
-            return vec![address];
-        }
-        let snapshot = self.snapshot.current();
-        let backends = snapshot.pools().flat_map(|pool| pool.snapshot().backends);
-        backends
-            .filter(|status| status.name == *backend)
-            .filter_map(|status| status.address)
-            .collect()
     }
 }
 

@@ -20,12 +20,13 @@ use tidegate_admin::api_types::{AbsentPeerLink, PeerLink, PeerLinks};
 use tidegate_base::common::{NodeId, NodeName, time};
 use tidegate_cluster::calls::MAX_QUERIED_PEERS;
 use tidegate_cluster::{AbsentPeer, CallError, Cluster, PeerResponse, resolve_seeds};
+use tidegate_net::Resolver;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::instance::Node;
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
+use crate::state::ActiveConfig;
 
 /// Time allowed for a peer's callback. It must be shorter than the caller's timeout.
 const CALLBACK_TIMEOUT: Duration = Duration::from_millis(1200);
@@ -37,6 +38,13 @@ const PING_REPLY_TIMEOUT: Duration = Duration::from_millis(400);
 /// A datagram received this many seconds before the query counts as the ping, because the TCP call
 /// may have been slow.
 const MAX_PING_AGE_S: f64 = 2.0;
+
+/// Runs both sides of a connectivity test.
+pub(crate) struct Connectivity {
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    resolver: Resolver,
+}
 
 /// A peer's report on its connectivity with the querying node. The field names are a wire format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -52,7 +60,15 @@ pub(crate) struct ConnectivityReport {
     pinged: bool,
 }
 
-impl Node {
+impl Connectivity {
+    pub(crate) fn new(
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        resolver: Resolver,
+    ) -> Self {
+        Connectivity { config, cluster, resolver }
+    }
+
     /// Responds to a connectivity test from the peer with this ID and name. Pings that peer over
     /// UDP and queries its clock over TCP. The report has the age of the peer's last datagram
     /// (`heard_s`), its clock skew and any TCP error.
@@ -95,7 +111,7 @@ impl Node {
     /// Tests UDP and TCP connectivity to and from every peer, and measures clock skew. Pings all
     /// active peers, then requests each peer's report of what it received. Peers that are not
     /// active members only get a TCP connect.
-    pub(super) async fn probe_peers(self: &Arc<Self>) -> PeerLinks {
+    pub(super) async fn probe_peers(&self) -> PeerLinks {
         let Some(cluster) = &self.cluster else { return PeerLinks::default() };
         let members = cluster.members();
         let Some(local) = members.iter().find(|member| member.is_local) else {
@@ -167,10 +183,10 @@ impl Node {
     /// Resolves each entry of `cluster.peers`, and returns the addresses of the entries whose
     /// addresses are all absent. An entry that reaches a member at any address is left out.
     async fn required_seeds(&self, cluster: &Cluster) -> HashSet<String> {
-        let Some(plan) = &self.boot_plan.cluster else { return HashSet::new() };
+        let Some(plan) = &self.config.boot_plan.cluster else { return HashSet::new() };
         let mut lookups = Vec::new();
         for entry in plan.peers.chunks(1) {
-            lookups.push(resolve_seeds(&self.rule_deps.resolver, entry, CALLBACK_TIMEOUT));
+            lookups.push(resolve_seeds(&self.resolver, entry, CALLBACK_TIMEOUT));
         }
         let mut entries = join_all(lookups).await;
         let absent: HashSet<SocketAddr> =

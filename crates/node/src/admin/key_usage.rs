@@ -9,18 +9,28 @@ use tidegate_admin::api::key_usage::{BucketUsage, KeyAction, KeyRequest, KeyUsag
 use tidegate_admin::api::limited_clients::is_limit_of;
 use tidegate_admin::api_types::{MissingNode, NodeResponses};
 use tidegate_base::common::{KeyHash, LimitId, time};
-use tidegate_cluster::MemberState;
+use tidegate_cluster::{Cluster, MemberState};
 use tidegate_limits::request_limits::KeyBucket;
-use tidegate_limits::{LevelSink as _, LimitScope, Limiter};
+use tidegate_limits::{LevelSink as _, LimitScope, Limiter, LimiterRegistry};
 use tidegate_proxy::plan::WrittenRates;
 
-use crate::instance::Node;
-use crate::peers::peer_calls::{BucketId, PeerQuery};
+use crate::peers::peer_calls::{BucketId, PeerClient, PeerQuery};
+use crate::services::standalone_usage::StandaloneUsage;
+use crate::state::ActiveConfig;
 
 const LOG_TARGET: &str = "tidegate::node::key_usage";
 
 /// Maximum number of buckets in one query, so that it fits `MAX_QUERY_SIZE`.
 const BUCKETS_PER_QUERY: usize = 48;
+
+/// Looks up and resets single keys of rate limits.
+pub(crate) struct LimitKeys {
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    peers: Arc<PeerClient>,
+    limiters: Arc<LimiterRegistry>,
+    usage: Arc<StandaloneUsage>,
+}
 
 /// A bucket that a request names.
 struct NamedBucket {
@@ -30,10 +40,20 @@ struct NamedBucket {
     bucket: KeyBucket,
 }
 
-impl Node {
+impl LimitKeys {
+    pub(crate) fn new(
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        peers: Arc<PeerClient>,
+        limiters: Arc<LimiterRegistry>,
+        usage: Arc<StandaloneUsage>,
+    ) -> Self {
+        LimitKeys { config, cluster, peers, limiters, usage }
+    }
+
     /// Reports the usage of a key in each limit that can count it, and resets it if `action` says so.
     pub(crate) async fn key_usage(
-        self: &Arc<Self>,
+        &self,
         request: &KeyRequest,
         action: KeyAction,
     ) -> Result<KeyUsage, CommandError> {
@@ -42,18 +62,13 @@ impl Node {
         let mut usage = KeyUsage { limits: Vec::new(), missing: self.failed_members() };
         for chunk in buckets.chunks(BUCKETS_PER_QUERY) {
             let buckets = || chunk.iter().map(|bucket| bucket.id).collect();
-            let query = PeerQuery::KeyUsage { buckets: buckets(), reset, reset_id: None };
-            let mut responses: NodeResponses<Vec<f64>> = self.query_all(&query).await;
+            let mut responses = self.query_usage(buckets(), reset, None).await;
             if reset && self.cluster.is_some() {
                 // During the first round, a node that was not reset yet may have sent the old usage
                 // to one that was. Only the second round is logged, because a logged reset spreads by
                 // itself, and could clear a node before it has reported its usage.
-                let query = PeerQuery::KeyUsage {
-                    buckets: buckets(),
-                    reset,
-                    reset_id: Some(rand::random()),
-                };
-                responses.missing.extend(self.query_all::<Vec<f64>>(&query).await.missing);
+                let second = self.query_usage(buckets(), reset, Some(rand::random())).await;
+                responses.missing.extend(second.missing);
             }
             for (index, bucket) in chunk.iter().enumerate() {
                 let used = responses
@@ -72,6 +87,17 @@ impl Node {
             tracing::info!(target: LOG_TARGET, fingerprint, limits, unconfirmed, "rate limit key reset");
         }
         Ok(usage)
+    }
+
+    /// Runs [`LimitKeys::local_key_usage`] on this node, and then on all peers.
+    pub(super) async fn query_usage(
+        &self,
+        buckets: Vec<BucketId>,
+        reset: bool,
+        reset_id: Option<u64>,
+    ) -> NodeResponses<Vec<f64>> {
+        let local = self.local_key_usage(&buckets, reset, reset_id).await;
+        self.peers.query_all(&PeerQuery::KeyUsage { buckets, reset, reset_id }, local).await
     }
 
     /// Returns the used tokens of each bucket: the higher of the values in the local limiter and in
@@ -110,11 +136,11 @@ impl Node {
             if reset {
                 all.iter().for_each(|limiter| limiter.reset_key(key, now));
                 // The registry also keeps usage from before a reload.
-                self.rule_deps.limiters.reset_key(now, limit, key);
+                self.limiters.reset_key(now, limit, key);
             }
         }
         if reset {
-            self.services.usage.save_now().await;
+            self.usage.save_now().await;
         }
         if let Some(cluster) = &self.cluster
             && let Some(id) = reset_id
@@ -131,14 +157,14 @@ impl Node {
         limit: LimitId,
         key: KeyHash,
     ) -> (Option<Arc<Limiter>>, Vec<Arc<Limiter>>) {
-        let snapshot = self.snapshot.current();
+        let snapshot = self.config.snapshot();
         let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
         match http.flat_map(|http| http.limits()).find(|other| other.plan().limit.id == limit) {
             Some(limit) => {
                 (Some(Arc::clone(limit.limiter_of(key))), limit.limiters().cloned().collect())
             }
             None => {
-                let limiter = self.rule_deps.limiters.find(limit);
+                let limiter = self.limiters.find(limit);
                 (limiter.clone(), limiter.into_iter().collect())
             }
         }
@@ -147,7 +173,7 @@ impl Node {
     /// Finds the buckets that count `request.key` in all connection and request rate limits, or
     /// only in those of `request.rule`. Fails with a hint if there are none.
     fn find_buckets(&self, request: &KeyRequest) -> Result<Vec<NamedBucket>, CommandError> {
-        let snapshot = self.snapshot.current();
+        let snapshot = self.config.snapshot();
         let (mut found, mut has_limit) = (Vec::new(), false);
         let mut add =
             |rates: &WrittenRates, name: &str, limiter: &Limiter, buckets: Vec<KeyBucket>| {

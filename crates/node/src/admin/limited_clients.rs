@@ -6,29 +6,44 @@ use std::sync::Arc;
 use tidegate_admin::api::limited_clients::{
     ClientFilter, LimitRejections, LimitedClient, LimitedClients, is_limit_of,
 };
-use tidegate_base::common::{PoolKey, time};
-use tidegate_cluster::MemberState;
+use tidegate_base::common::{NodeName, PoolKey, time};
+use tidegate_cluster::{Cluster, MemberState};
 use tidegate_limits::limiter::calendar::max_length;
 use tidegate_limits::refusals::RefusedClients;
 use tidegate_limits::{
     Algorithm, CapReached, ClientPacers, ConnectionCaps, HeldBackClients, LimitKey, LimitScope,
     Limiter,
 };
-use tidegate_proxy::Rule;
+use tidegate_proxy::{Rule, Snapshot};
 
-use crate::instance::Node;
-use crate::peers::peer_calls::PeerQuery;
+use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::state::ActiveConfig;
 
-impl Node {
+/// Lists the limited clients of this node or of all nodes.
+pub(crate) struct LimitedClientList {
+    name: NodeName,
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    peers: Arc<PeerClient>,
+}
+
+impl LimitedClientList {
+    pub(crate) fn new(
+        name: NodeName,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        peers: Arc<PeerClient>,
+    ) -> Self {
+        LimitedClientList { name, config, cluster, peers }
+    }
+
     /// The limited clients that match `filter`.
-    pub(super) async fn select_limited_clients(
-        self: &Arc<Self>,
-        filter: &ClientFilter,
-    ) -> LimitedClients {
+    pub(super) async fn select_limited_clients(&self, filter: &ClientFilter) -> LimitedClients {
         let mut result = LimitedClients::default();
         if filter.all_nodes {
             let query = PeerQuery::LimitedClients { rule: filter.rule.clone() };
-            let responses = self.query_all(&query).await;
+            let local = self.limited_clients(filter.rule.as_deref());
+            let responses = self.peers.query_all(&query, Ok(local)).await;
             responses.nodes.into_iter().for_each(|node| result.merge(node.answer));
             result.missing.extend(responses.missing.into_iter().map(|node| (node.node, node.why)));
             // Failed members are not queried, but may be partitioned and still rejecting clients.
@@ -49,25 +64,10 @@ impl Node {
         result
     }
 
-    /// Names the first rate limits that recently evicted keys with usage, if there are any.
-    pub(super) fn full_limit_tables(&self) -> Option<String> {
-        const MAX_NAMES: usize = 5;
-        let (snapshot, now) = (self.snapshot.current(), time::now());
-        let limits = snapshot.rules.iter().flat_map(|rule| {
-            let http = rule.http.iter().flat_map(|http| http.limits());
-            let tcp = rule.limiter.iter().map(|limiter| (&*rule.plan.name.0, limiter));
-            tcp.chain(http.map(|limit| (limit.name(), limit.limiter())))
-        });
-        let full = limits.filter(|(_, limiter)| limiter.has_full_table(now));
-        let names: Vec<&str> = full.map(|(name, _)| name).take(MAX_NAMES).collect();
-        (!names.is_empty())
-            .then(|| format!("the least used keys of {} are evicted", names.join(", ")))
-    }
-
     /// The names under which `client` may appear in the list of limited clients: the value itself,
     /// and its redacted form for each limit that is keyed by a header.
     fn listed_names(&self, client: &str) -> Vec<String> {
-        let snapshot = self.snapshot.current();
+        let snapshot = self.config.snapshot();
         let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
         let limits = http.flat_map(|http| http.limits());
         let redacted = limits.filter_map(|limit| limit.name_of_value(client.as_bytes()));
@@ -79,12 +79,26 @@ impl Node {
         let node = self.name.to_string();
         let mut collector =
             Collector { node, rule_filter: rule, result: LimitedClients::default() };
-        for rule in &self.snapshot.current().rules {
+        for rule in &self.config.snapshot().rules {
             collector.add_rule(rule);
         }
         collector.result.retain_top(|_| true, None);
         collector.result
     }
+}
+
+/// Names the first rate limits that recently evicted keys with usage, if there are any.
+pub(super) fn full_limit_tables(snapshot: &Snapshot) -> Option<String> {
+    const MAX_NAMES: usize = 5;
+    let now = time::now();
+    let limits = snapshot.rules.iter().flat_map(|rule| {
+        let http = rule.http.iter().flat_map(|http| http.limits());
+        let tcp = rule.limiter.iter().map(|limiter| (&*rule.plan.name.0, limiter));
+        tcp.chain(http.map(|limit| (limit.name(), limit.limiter())))
+    });
+    let full = limits.filter(|(_, limiter)| limiter.has_full_table(now));
+    let names: Vec<&str> = full.map(|(name, _)| name).take(MAX_NAMES).collect();
+    (!names.is_empty()).then(|| format!("the least used keys of {} are evicted", names.join(", ")))
 }
 
 /// Collects limited clients.

@@ -1,18 +1,21 @@
 //! The node's side of the admin API: the handlers of its views and commands.
 
-mod cache_explain;
-mod cluster_events;
-mod commands;
-mod connections;
-mod connectivity;
+pub(crate) mod cache_explain;
+pub(crate) mod cluster_events;
+pub(crate) mod commands;
+pub(crate) mod connections;
+pub(crate) mod connectivity;
 pub(crate) mod explain;
-mod key_usage;
-mod limited_clients;
+pub(crate) mod handlers;
+pub(crate) mod key_usage;
+pub(crate) mod limited_clients;
 mod listed_pools;
+pub(crate) mod node_api;
 pub(crate) mod overview;
+pub(crate) mod peer_queries;
 pub(crate) mod problems;
-mod running_config;
-pub(crate) mod serve;
-mod splits;
+pub(crate) mod running_config;
+pub(crate) mod servers;
+pub(crate) mod splits;
 pub(crate) mod tail;
 pub(crate) mod view;

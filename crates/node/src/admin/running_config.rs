@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidegate_admin::api::commands::CommandError::{self, NotFound, Unavailable};
 use tidegate_admin::api::running_config::{ConfigQuery, RunningConfig};
-use tidegate_base::common::time;
+use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::overrides::OverrideValue;
 use tidegate_config::effective::{
     BackendChange, Format, OverriddenBackend, ShowOptions, memory_to_show, show_as,
@@ -14,10 +14,13 @@ use tidegate_net::release_free_memory;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
+use crate::change::reload_status::ReloadStatus;
 use crate::change::summary::keys_requiring_restart;
-use crate::instance::Node;
 use crate::overrides::backend_overrides::OverrideEntry;
-use crate::overrides::resolved_names::ResolvedNames;
+use crate::overrides::pools::PoolOverrides;
+use crate::overrides::resolved_names::{ResolvedNames, resolved_names};
+use crate::services::memory::MemoryMonitor;
+use crate::state::{ActiveConfig, ReloadLock};
 
 /// A configuration that needs less memory than this is shown at any time.
 const MIN_RESERVED_BYTES: u64 = 1 << 20;
@@ -25,7 +28,28 @@ const MIN_RESERVED_BYTES: u64 = 1 << 20;
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Node {
+/// Serves `tidegate config show`.
+pub(crate) struct ConfigPrinter {
+    name: NodeName,
+    config: Arc<ActiveConfig>,
+    memory: Arc<MemoryMonitor>,
+    reload_lock: Arc<ReloadLock>,
+    reload_status: Arc<ReloadStatus>,
+    pool_overrides: Arc<PoolOverrides>,
+}
+
+impl ConfigPrinter {
+    pub(crate) fn new(
+        name: NodeName,
+        config: Arc<ActiveConfig>,
+        memory: Arc<MemoryMonitor>,
+        reload_lock: Arc<ReloadLock>,
+        reload_status: Arc<ReloadStatus>,
+        pool_overrides: Arc<PoolOverrides>,
+    ) -> Self {
+        ConfigPrinter { name, config, memory, reload_lock, reload_status, pool_overrides }
+    }
+
     /// Returns the text of the part of the running configuration that `query` selects.
     ///
     /// A large configuration is rendered on another thread, so that health probes do not wait. It
@@ -37,7 +61,7 @@ impl Node {
         self: Arc<Self>,
         query: ConfigQuery,
     ) -> Result<String, CommandError> {
-        let plan = self.plan();
+        let plan = self.config.plan();
         let bytes = spawn_blocking(move || memory_to_show(&plan)).await.map_err(unavailable)?;
         if bytes < MIN_RESERVED_BYTES {
             return self.render_config(&query);
@@ -74,9 +98,9 @@ impl Node {
             release_free_memory();
             tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
         };
-        let node = Arc::clone(self);
+        let printer = Arc::clone(self);
         let render = move || {
-            let text = node.render_config(&query);
+            let text = printer.render_config(&query);
             release_free_memory();
             text
         };
@@ -84,10 +108,11 @@ impl Node {
     }
 
     fn render_config(&self, query: &ConfigQuery) -> Result<String, CommandError> {
-        let plan = self.plan();
+        let plan = self.config.plan();
         let options = ShowOptions { changed: query.changed, rule: query.rule.clone() };
-        let names = self.resolved_names();
-        let overridden = self.backend_overrides().into_iter().filter_map(overridden_backend);
+        let names = resolved_names(&self.config.snapshot());
+        let overridden =
+            self.pool_overrides.backend_overrides().into_iter().filter_map(overridden_backend);
         let overridden: Vec<_> =
             overridden.map(|change| with_configured_name(change, &names)).collect();
         let format = if query.yaml { Format::Yaml } else { Format::Json };
@@ -97,7 +122,7 @@ impl Node {
                 RunningConfig { digest: plan.digest.clone(), origins: config.origins(), config };
             return Ok(serde_json::to_string(&response).map_err(unavailable)? + "\n");
         }
-        let restart_keys = keys_requiring_restart(&self.boot_plan, &plan);
+        let restart_keys = keys_requiring_restart(&self.config.boot_plan, &plan);
         let restart_note = match restart_keys.is_empty() {
             true => String::new(),
             false => {
@@ -115,7 +140,9 @@ impl Node {
             self.reload_status.status().loaded_at
         );
         let mut split_notes = String::new();
-        for split in self.split_overrides().iter().filter(|split| split.idle.is_none()) {
+        for split in
+            self.pool_overrides.split_overrides().iter().filter(|split| split.idle.is_none())
+        {
             split_notes +=
                 &format!("# A split overrides the weights of {}: {}\n", split.rule, split.backend);
         }

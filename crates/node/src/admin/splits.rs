@@ -1,83 +1,62 @@
 //! The node's side of `tidegate split`: lists and issues splits, and confirms them to peers.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::splits::{SplitGroup, SplitRequest, Splits};
-use tidegate_admin::api_types::{BackendOverride, MissingNode};
-use tidegate_admin::operations::Done;
-use tidegate_base::common::events::EventKind;
+use tidegate_admin::api_types::MissingNode;
+use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::{RuleName, time};
-use tidegate_cluster::CallError;
-use tidegate_cluster::overrides::{IssuedSplit, MAX_SPLIT_GROUPS, OverrideStore, Split};
+use tidegate_cluster::overrides::{MAX_SPLIT_GROUPS, Overrides, Split};
+use tidegate_cluster::{CallError, Cluster};
 
-use super::serve::serve;
+use super::commands::persistence_warning;
 use crate::change::route_table::RouteTable;
-use crate::instance::Node;
+use crate::change::snapshots::SnapshotPublisher;
+use crate::lifecycle::upgrade::OldProcesses;
+use crate::overrides::pools::PoolOverrides;
 use crate::overrides::split_overrides::SplitRoute;
-use crate::peers::peer_calls::PeerQuery;
+use crate::peers::peer_calls::{PeerClient, PeerQuery};
 use crate::pool_group::is_usable;
+use crate::state::ActiveConfig;
 
 const LOG_TARGET: &str = "tidegate::node::splits";
 
 /// How long a node waits for a split to arrive. This is shorter than the timeout of a peer call.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1500);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(20);
-const GROUPS_DIFFER: &str = "the route's configured groups differ from when the split was issued";
 
-serve! {
-    GetSplits => |node, route| node.list_splits(route.as_deref());
-    SetSplit => |node, request| Ok(Done { done: node.set_split(&request).await? });
+/// Serves `tidegate split`.
+pub(crate) struct SplitCommands {
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) overrides: Arc<Overrides>,
+    pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) events: EventSink,
+    pub(crate) pool_overrides: Arc<PoolOverrides>,
+    pub(crate) snapshots: Arc<SnapshotPublisher>,
 }
 
-impl Node {
-    /// The splits as `status` lists them, including those that do not apply on this node.
-    pub(crate) fn split_overrides(&self) -> Vec<BackendOverride> {
-        let splits = self.splits();
-        if splits.is_empty() {
-            return Vec::new();
-        }
-        let table = self.split_table();
-        let routes: HashMap<_, _> =
-            SplitRoute::all(&table).into_iter().map(|route| (route.name.clone(), route)).collect();
-        let describe = |IssuedSplit { split, issued_by, since_ms }| {
-            let route = routes.get(&split.route).filter(|route| route.accepts(&split));
-            let weights = route.map(|route| route.describe(Some(&split)));
-            BackendOverride {
-                rule: split.route.to_string(),
-                backend: weights.unwrap_or_else(|| format!("{:?}", split.weights)),
-                label: None,
-                act: "split".to_owned(),
-                weight: None,
-                by: issued_by.to_string(),
-                since: time::rfc3339(since_ms),
-                idle: route.is_none().then(|| GROUPS_DIFFER.to_owned()),
-            }
-        };
-        let mut entries: Vec<_> = splits.into_values().map(describe).collect();
-        entries.sort_by(|a, b| a.rule.cmp(&b.rule));
-        entries
-    }
-
+impl SplitCommands {
     /// Waits until this node has applied `weights` to `route`. They are empty for a reset.
     ///
     /// # Errors
     /// A phrase to display after this node's name.
     pub(crate) async fn confirm_split(&self, route: &str, weights: &[u16]) -> Result<(), String> {
         let name = RuleName::from(route);
-        let current = || self.splits().remove(&name).map(|issued| issued.split);
+        let current = || self.pool_overrides.splits().remove(&name).map(|issued| issued.split);
         let applied = async {
             while current().map(|split| split.weights).unwrap_or_default() != weights {
                 tokio::time::sleep(CONFIRM_INTERVAL).await;
             }
-            self.apply_overrides().await;
+            self.snapshots.apply_overrides().await;
         };
         if tokio::time::timeout(CONFIRM_TIMEOUT, applied).await.is_err() {
             return Err("has not applied the split yet".to_owned());
         }
-        let table = self.split_table();
+        let table = RouteTable::of_split_routes(&self.config.plan());
         let Some(split) = current() else { return Ok(()) };
         let route = SplitRoute::all(&table)
             .into_iter()
@@ -94,17 +73,9 @@ impl Node {
         }
     }
 
-    pub(crate) fn splits(&self) -> HashMap<RuleName, IssuedSplit> {
-        self.overrides.with_store(OverrideStore::splits)
-    }
-
-    /// The running routes that can be split.
-    pub(crate) fn split_table(&self) -> RouteTable {
-        RouteTable::of_split_routes(&self.plan())
-    }
-
-    fn list_splits(&self, name: Option<&str>) -> Result<Splits, CommandError> {
-        let (table, splits) = (self.split_table(), self.splits());
+    pub(super) fn list_splits(&self, name: Option<&str>) -> Result<Splits, CommandError> {
+        let (table, splits) =
+            (RouteTable::of_split_routes(&self.config.plan()), self.pool_overrides.splits());
         let routes = match name {
             Some(name) => select_routes(&table, name)?,
             None => SplitRoute::all(&table),
@@ -126,7 +97,7 @@ impl Node {
     }
 
     /// Issues a split to the whole cluster. The result names the nodes that did not confirm it.
-    async fn set_split(self: &Arc<Self>, request: &SplitRequest) -> Result<String, CommandError> {
+    pub(super) async fn set_split(&self, request: &SplitRequest) -> Result<String, CommandError> {
         let (split, mut message) = self.plan_split(request)?;
         if !split.fits_wire_format() {
             return Err(CommandError::Conflict(format!(
@@ -137,25 +108,35 @@ impl Node {
         self.overrides.issue_split(time::now(), time::unix_ms(), &split).map_err(|error| {
             CommandError::Conflict(format!("{error}: change the weights in the configuration"))
         })?;
-        self.apply_backends_now();
+        self.snapshots.apply_backends_now();
         tracing::info!(target: LOG_TARGET, "command accepted: {message}");
-        self.rule_deps.events.tell(EventKind::BackendChanged, split.route.to_string(), &message);
-        self.upgrade.old_processes.update_overrides().await;
+        self.events.tell(EventKind::BackendChanged, split.route.to_string(), &message);
+        self.old_processes.update_overrides().await;
         if !split.weights.is_empty() {
-            message.extend(self.persistence_warning());
+            message.extend(persistence_warning(&self.config.boot_plan, self.cluster.as_deref()));
         }
+        let local = self.confirm_split(&split.route.0, &split.weights).await.map(|()| true);
         let query = PeerQuery::Split { route: split.route.to_string(), weights: split.weights };
-        message
-            .extend(self.query_all::<bool>(&query).await.missing.iter().map(unconfirmed_warning));
+        message.extend(
+            self.peers
+                .query_all::<bool>(&query, local)
+                .await
+                .missing
+                .iter()
+                .map(unconfirmed_warning),
+        );
         Ok(message)
     }
 
     /// Validates `request`, and returns its split and a description of the effect.
     fn plan_split(&self, request: &SplitRequest) -> Result<(Split, String), CommandError> {
-        let (table, name) = (self.split_table(), RuleName::from(request.route.as_str()));
+        let (table, name) = (
+            RouteTable::of_split_routes(&self.config.plan()),
+            RuleName::from(request.route.as_str()),
+        );
         let routes = match select_routes(&table, &request.route) {
             // A split can be reset even after its route has been removed from the configuration.
-            Err(_) if request.reset && self.splits().contains_key(&name) => {
+            Err(_) if request.reset && self.pool_overrides.splits().contains_key(&name) => {
                 return Ok((Split::reset(name.clone()), format!("the split of {name} is removed")));
             }
             routes => routes?,
@@ -195,7 +176,7 @@ impl Node {
         route: &SplitRoute<'_>,
         split: &Split,
     ) -> (Vec<String>, Vec<String>) {
-        let snapshot = self.snapshot.current();
+        let snapshot = self.config.snapshot();
         let rules = snapshot.rules.iter().filter(|rule| *rule.plan.name.0 == *route.rule_name());
         let running = rules.flat_map(|rule| &rule.http).flat_map(|http| http.routes());
         let pools = running

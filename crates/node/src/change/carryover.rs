@@ -5,32 +5,32 @@ use std::sync::Arc;
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{Carryover, Pool, SharedCarryover};
 
-use crate::instance::Node;
-
 /// Empties the node's carryover on drop, so that later backends do not start with outdated state.
 pub(crate) struct CarryoverGuard<'a>(&'a SharedCarryover);
 
-impl Node {
-    /// The addresses and health of all running backends.
-    pub(crate) fn export_backends(&self) -> Carryover {
-        let mut carryover = Carryover::default();
-        for pool in all_pools(&self.snapshot.current()) {
-            pool.export_lookups(&mut carryover.lookups);
-            pool.export_health(&mut carryover.health);
-        }
-        carryover
+/// The addresses and health of all running backends.
+pub(crate) fn export_backends(snapshot: &Snapshot) -> Carryover {
+    let mut carryover = Carryover::default();
+    for pool in all_pools(snapshot) {
+        pool.export_lookups(&mut carryover.lookups);
+        pool.export_health(&mut carryover.health);
     }
+    carryover
+}
 
-    /// Makes new pools start with the backend state in `earlier`, plus the addresses that the
-    /// running pools have resolved, until the guard is dropped. The caller must hold the
-    /// `listeners` lock.
-    pub(crate) fn carry_over(&self, mut earlier: Carryover) -> CarryoverGuard<'_> {
-        for pool in all_pools(&self.snapshot.current()) {
-            pool.export_lookups(&mut earlier.lookups);
-        }
-        *self.rule_deps.carryover.lock() = earlier;
-        CarryoverGuard(&self.rule_deps.carryover)
+/// Makes new pools start with the backend state in `earlier`, plus the addresses that the
+/// running pools have resolved, until the guard is dropped. The caller must hold the
+/// `listeners` lock.
+pub(crate) fn carry_over<'a>(
+    shared: &'a SharedCarryover,
+    snapshot: &Snapshot,
+    mut earlier: Carryover,
+) -> CarryoverGuard<'a> {
+    for pool in all_pools(snapshot) {
+        pool.export_lookups(&mut earlier.lookups);
     }
+    *shared.lock() = earlier;
+    CarryoverGuard(shared)
 }
 
 impl Drop for CarryoverGuard<'_> {

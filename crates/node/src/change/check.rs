@@ -1,11 +1,20 @@
 //! The check that every reload, apply and upgrade must pass.
 
-use tidegate_config::Plan;
+use std::sync::Arc;
 
+use tidegate_config::Plan;
+use tidegate_net::Resolver;
+
+use super::dns_failures::new_name_warning;
+use super::moved_pools::MovedPools;
 use super::moved_splits::check_splits;
+use super::obsolete_splits::ObsoleteSplits;
 use super::route_table::RouteTable;
+use super::warnings::{Activation, LimitSummary, limit_warnings, running_limits};
 use crate::change::warnings::ChangeWarnings;
-use crate::instance::Node;
+use crate::overrides::pools::PoolOverrides;
+use crate::services::discovery::Preflight;
+use crate::state::ActiveConfig;
 
 /// A change of the configuration.
 #[derive(Clone, Copy)]
@@ -22,7 +31,28 @@ pub(crate) enum Change<'a> {
     },
 }
 
-impl Node {
+/// Rejects unsafe changes, and collects the warnings about the others.
+pub(crate) struct ChangeCheck {
+    config: Arc<ActiveConfig>,
+    resolver: Resolver,
+    pool_overrides: Arc<PoolOverrides>,
+    preflight: Arc<Preflight>,
+    moved_pools: Arc<MovedPools>,
+    obsolete_splits: Arc<ObsoleteSplits>,
+}
+
+impl ChangeCheck {
+    pub(crate) fn new(
+        config: Arc<ActiveConfig>,
+        resolver: Resolver,
+        pool_overrides: Arc<PoolOverrides>,
+        preflight: Arc<Preflight>,
+        moved_pools: Arc<MovedPools>,
+        obsolete_splits: Arc<ObsoleteSplits>,
+    ) -> Self {
+        ChangeCheck { config, resolver, pool_overrides, preflight, moved_pools, obsolete_splits }
+    }
+
     /// Checks that `change` does not shift traffic by accident, and returns its warnings.
     ///
     /// # Errors
@@ -31,11 +61,11 @@ impl Node {
     pub(crate) async fn check_change(&self, change: Change<'_>) -> Result<ChangeWarnings, String> {
         let warnings = match change {
             Change::Reload(next) => {
-                self.check_file_services(next).await?;
+                self.preflight.check_file_services(next).await?;
                 self.change_warnings(next).await
             }
             Change::Apply(next) => {
-                self.check_new_services(next).await?;
+                self.preflight.check_new_services(next).await?;
                 self.change_warnings(next).await
             }
             // Only the previous process knows which backends are running. The upgrade protocol has
@@ -50,11 +80,11 @@ impl Node {
     /// Checks that `change` does not end or swap an active split by accident, and does not merge
     /// pools that have different backend overrides.
     fn check_overrides(&self, change: Change<'_>) -> Result<(), String> {
-        let splits = self.splits();
-        if splits.is_empty() && !self.has_backend_overrides() {
+        let splits = self.pool_overrides.splits();
+        if splits.is_empty() && !self.pool_overrides.has_backend_overrides() {
             return Ok(());
         }
-        let local = self.route_table();
+        let local = RouteTable::of(&self.config.plan());
         let proposed;
         let (old, new) = match change {
             Change::Reload(next) | Change::Apply(next) => {
@@ -66,6 +96,24 @@ impl Node {
         if !matches!(change, Change::Upgrade { applies_splits: false, .. }) {
             check_splits(old, new, &splits)?;
         }
-        self.check_merged_pools(old, new)
+        self.moved_pools.check_merged_pools(old, new)
+    }
+
+    /// Compares `next` with the running configuration. The lookups run concurrently, so that their
+    /// timeouts do not add up. `next` must have passed `check_new_services`.
+    async fn change_warnings(&self, next: &Plan) -> ChangeWarnings {
+        let current = self.config.plan();
+        let (services, server, unresolved_names) = tokio::join!(
+            self.preflight.new_service_warnings(next),
+            self.preflight.new_server_warning(next),
+            new_name_warning(&self.resolver, &current, next),
+        );
+        let mut routing = self.obsolete_splits.split_warnings(next);
+        routing.extend(
+            self.moved_pools.drain_warnings(next).into_iter().chain(services).chain(server),
+        );
+        let limits = LimitSummary::new(&next.rules, next.cluster.as_ref());
+        routing.extend(limit_warnings(&running_limits(&self.config), &limits, Activation::Reload));
+        ChangeWarnings { routing, unresolved_names }
     }
 }

@@ -8,32 +8,32 @@ use futures_util::future::join_all;
 use tidegate_base::common::Endpoint;
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
+use tidegate_proxy::Snapshot;
 use tokio::time::timeout;
-
-use crate::instance::Node;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of names that are looked up ahead of one configuration change.
 const MAX_LOOKUPS: usize = 64;
 
-impl Node {
-    /// Summarizes the names in the running pools whose last lookup failed.
-    pub(crate) fn dns_failure(&self) -> Option<String> {
-        let snapshot = self.snapshot.current();
-        let idle = snapshot.idle_pools();
-        let in_use = snapshot.pools().filter(|pool| !idle.contains(pool));
-        summarize(&in_use.flat_map(|pool| pool.dns_failures()).collect())
-    }
+/// Summarizes the names in the running pools whose last lookup failed.
+pub(crate) fn dns_failure(snapshot: &Snapshot) -> Option<String> {
+    let idle = snapshot.idle_pools();
+    let in_use = snapshot.pools().filter(|pool| !idle.contains(pool));
+    summarize(&in_use.flat_map(|pool| pool.dns_failures()).collect())
+}
 
-    /// Summarizes the host names and SRV names that `next` adds and that do not resolve.
-    pub(super) async fn new_name_warning(&self, next: &Plan) -> Option<String> {
-        let (current, next) = (host_names(&self.plan()), host_names(next));
-        let mut lookups = Vec::new();
-        for name in next.difference(&current).take(MAX_LOOKUPS) {
-            lookups.push(Box::pin(lookup_failure(&self.rule_deps.resolver, name)));
-        }
-        summarize(&join_all(lookups).await.into_iter().flatten().collect())
+/// Summarizes the host names and SRV names that `next` adds and that do not resolve.
+pub(super) async fn new_name_warning(
+    resolver: &Resolver,
+    current: &Plan,
+    next: &Plan,
+) -> Option<String> {
+    let (current, next) = (host_names(current), host_names(next));
+    let mut lookups = Vec::new();
+    for name in next.difference(&current).take(MAX_LOOKUPS) {
+        lookups.push(Box::pin(lookup_failure(resolver, name)));
     }
+    summarize(&join_all(lookups).await.into_iter().flatten().collect())
 }
 
 fn host_names(plan: &Plan) -> BTreeSet<Endpoint> {

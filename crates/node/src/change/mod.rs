@@ -7,10 +7,11 @@
 //!
 //! Service discovery and the probation of an apply pair their routes with the same function.
 
+pub(crate) mod activator;
 pub(crate) mod build;
 pub(crate) mod carryover;
 pub(crate) mod check;
-mod dns_failures;
+pub(crate) mod dns_failures;
 mod match_hash;
 pub(crate) mod matching;
 pub(crate) mod moved_pools;
@@ -23,5 +24,6 @@ pub(crate) mod round_robin;
 pub(crate) mod route_id;
 pub(crate) mod route_table;
 pub(crate) mod shared_config;
+pub(crate) mod snapshots;
 pub(crate) mod summary;
 pub(crate) mod warnings;

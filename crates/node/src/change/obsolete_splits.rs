@@ -4,50 +4,76 @@
 //! nodes to their old configured weights, and a failed `apply` could not restore it.
 
 use std::collections::HashSet;
-use std::sync::Weak;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidegate_base::common::events::EventKind;
+use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::{RuleName, stable_hash, time};
-use tidegate_cluster::overrides::Split;
+use tidegate_cluster::Cluster;
+use tidegate_cluster::overrides::{Overrides, Split};
 use tidegate_config::Plan;
 
 use super::matching::match_routes;
 use super::route_table::RouteTable;
-use super::shared_config::has_final_rules;
-use crate::instance::Node;
+use super::shared_config::SharedConfig;
+use crate::overrides::pools::PoolOverrides;
 use crate::overrides::split_overrides::SplitRoute;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::services::{Hook, Service, Startup, done};
+use crate::state::{ActiveConfig, Phase, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::obsolete_splits";
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Compares the active splits with the routes of all nodes.
+pub(crate) struct ObsoleteSplits {
+    phase: Arc<Phase>,
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    overrides: Arc<Overrides>,
+    events: EventSink,
+    shared_config: Option<Arc<SharedConfig>>,
+    pool_overrides: Arc<PoolOverrides>,
+}
+
 /// Ends the splits that a restart, an apply or a departed peer has made obsolete.
-pub(crate) async fn maintain_splits(node: Weak<Node>) {
+async fn maintain_splits(service: Weak<ObsoleteSplits>) {
     let mut logged = HashSet::new();
-    while let Some(node) = node.upgrade() {
+    while let Some(service) = service.upgrade() {
         // Restarts and upgrades can also edit groups, and they produce no reload warnings.
-        let edited = node.edited_splits();
+        let edited = service.edited_splits();
         for (route, weights) in edited.difference(&logged) {
             tracing::warn!(target: LOG_TARGET, %route, %weights, "split applies to changed inline groups");
         }
         logged = edited;
-        node.end_obsolete_splits().await;
-        drop(node);
+        service.end_obsolete_splits().await;
+        drop(service);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-impl Node {
+impl ObsoleteSplits {
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        overrides: Arc<Overrides>,
+        events: EventSink,
+        shared_config: Option<Arc<SharedConfig>>,
+        pool_overrides: Arc<PoolOverrides>,
+    ) -> Self {
+        ObsoleteSplits { phase, config, cluster, overrides, events, shared_config, pool_overrides }
+    }
+
     /// One warning for each active split that `next` ends, or whose inline groups it edits.
     pub(super) fn split_warnings(&self, next: &Plan) -> Vec<String> {
-        let splits = self.splits();
+        let splits = self.pool_overrides.splits();
         if splits.is_empty() {
             return Vec::new();
         }
-        let (old_table, new_table) = (self.split_table(), RouteTable::of_split_routes(next));
+        let (old_table, new_table) =
+            (RouteTable::of_split_routes(&self.config.plan()), RouteTable::of_split_routes(next));
         let (old, new) = (SplitRoute::all(&old_table), SplitRoute::all(&new_table));
         let matches = match_routes(&old, &new);
         let mut warnings = Vec::new();
@@ -63,7 +89,7 @@ impl Node {
 
     /// Resets the splits that match no node's configuration, so that they cannot apply again.
     pub(super) async fn end_obsolete_splits(&self) {
-        let mut splits = self.splits();
+        let mut splits = self.pool_overrides.splits();
         if splits.is_empty() {
             return;
         }
@@ -83,27 +109,30 @@ impl Node {
             {
                 tracing::warn!(target: LOG_TARGET, %route, "split ended by a configuration change");
                 let text = format!("the split of {route} has ended: its configured groups changed");
-                self.rule_deps.events.tell(EventKind::BackendChanged, route.to_string(), text);
+                self.events.tell(EventKind::BackendChanged, route.to_string(), text);
             }
         }
     }
 
     /// Identifies the routes that can be split. Returns `None` while the rules are provisional.
     pub(crate) fn split_route_ids(&self) -> Option<HashSet<u64>> {
-        let is_final = self.serving.load(Relaxed)
-            && !self.is_superseded()
-            && !self.is_taking_over()
-            && has_final_rules(self);
-        is_final.then(|| self.route_ids(&self.split_table()))
+        let is_final = self.phase.is_serving()
+            && !self.phase.is_superseded()
+            && !self.phase.is_taking_over()
+            && self
+                .shared_config
+                .as_deref()
+                .is_none_or(|shared| shared.has_final_rules(&self.config.plan()));
+        is_final.then(|| self.route_ids(&RouteTable::of_split_routes(&self.config.plan())))
     }
 
     /// The route and weights of each active split whose inline groups changed after it was issued.
     fn edited_splits(&self) -> HashSet<(RuleName, String)> {
-        let splits = self.splits();
+        let splits = self.pool_overrides.splits();
         if splits.is_empty() {
             return HashSet::new();
         }
-        let table = self.split_table();
+        let table = RouteTable::of_split_routes(&self.config.plan());
         let mut edited = HashSet::new();
         for route in SplitRoute::all(&table) {
             let Some(issued) = splits.get(&route.name) else { continue };
@@ -119,7 +148,7 @@ impl Node {
     /// reports its route's ID, so a route is left out if its ID matches a split that it cannot
     /// apply.
     fn route_ids(&self, table: &RouteTable) -> HashSet<u64> {
-        let splits = self.splits();
+        let splits = self.pool_overrides.splits();
         let ids = SplitRoute::all(table).into_iter().filter_map(|route| {
             let id = route_id(&route.name, route.fingerprint());
             let split = splits.get(&route.name).map(|issued| &issued.split);
@@ -128,14 +157,16 @@ impl Node {
         ids.collect()
     }
 
-    /// The union of the peers' [`Node::split_route_ids`]. Returns `None` if a peer does not report
+    /// The union of the peers' [`ObsoleteSplits::split_route_ids`]. Returns `None` if a peer does not report
     /// them, or if this node may be in the minority of a partition.
     async fn peer_split_route_ids(&self) -> Option<HashSet<u64>> {
         let mut ids = HashSet::new();
         let Some(cluster) = &self.cluster else { return Some(ids) };
         let query = serde_json::to_vec(&PeerQuery::SplitRoutes).ok()?;
         let responses = cluster.call_peers(None, query).await;
-        if self.is_waiting_for_peers() || cluster.absent_peers().len() > responses.len() {
+        if self.phase.is_waiting_for_peers(self.cluster.as_deref())
+            || cluster.absent_peers().len() > responses.len()
+        {
             return None;
         }
         for response in responses.into_iter().filter(|response| !is_unsupported(response)) {
@@ -143,6 +174,15 @@ impl Node {
             ids.extend(reported?);
         }
         Some(ids)
+    }
+}
+
+impl Service for Arc<ObsoleteSplits> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Complete {
+            tasks.spawn("splits", maintain_splits(Arc::downgrade(self)));
+        }
+        done()
     }
 }
 

@@ -60,7 +60,7 @@ impl ReloadStatus {
 
     /// Records a reload request. Returns the number of the next reload, which is the first that
     /// will see the file's current contents.
-    pub(super) fn record_request(&self) -> u64 {
+    pub(crate) fn record_request(&self) -> u64 {
         *self.caller.lock() = caller::current();
         let next = self.started.load(Acquire) + 1;
         self.last_requested.fetch_max(next, AcqRel);

@@ -119,6 +119,11 @@ impl RouteTable {
         });
         pool.rule.clone()
     }
+
+    /// All routes of `plan`.
+    pub(crate) fn of(plan: &Plan) -> Self {
+        RouteTable::new(plan.rules.iter())
+    }
 }
 
 impl Route {

@@ -4,20 +4,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tidegate_admin::caller;
-use tidegate_base::common::events::EventKind;
-use tidegate_base::common::{Draining, time};
-use tokio::task::JoinHandle;
+use tidegate_base::common::drain::DrainSignal;
+use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::{Draining, NodeName, time};
+use tidegate_cluster::Cluster;
+use tidegate_proxy::Workers;
 use tokio::time::{sleep, timeout};
 
-use crate::instance::Node;
-use crate::services::Drain;
+use super::requests::RunRequests;
+use super::upgrade::{OldProcesses, ProcessGroup};
+use crate::admin::servers::AdminServers;
+use crate::events::EventRing;
+use crate::listeners::Listeners;
+use crate::services::{Drain, Services};
+use crate::state::{ActiveConfig, Phase};
 
 const LOG_TARGET: &str = "tidegate::node::drain";
 
-/// Maximum wait for in-flight admin responses at the end of a shutdown.
-const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum wait for connections to close after they were cut, and for old processes to exit.
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -30,23 +35,34 @@ pub enum DrainOutcome {
     TimedOut(u64),
 }
 
-impl Node {
-    /// Shuts the node down gracefully. Takes at most `drain_delay` plus `shutdown_timeout`, plus
-    /// about 2 s to leave the cluster, and the time to release its floating IPs.
-    pub fn drain<'a>(self: &'a Arc<Self>) -> BoxFuture<'a, DrainOutcome> {
-        // The box keeps other crates from compiling the future again.
-        Box::pin(self.run_drain())
-    }
+/// Runs the steps of a graceful shutdown in order.
+pub(crate) struct Shutdown {
+    pub(crate) name: NodeName,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) listeners: Arc<tokio::sync::Mutex<Listeners>>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) drain: Arc<DrainSignal>,
+    pub(crate) admin_servers: Arc<AdminServers>,
+    pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) event_ring: Arc<Mutex<EventRing>>,
+    pub(crate) events: EventSink,
+    pub(crate) processes: Arc<ProcessGroup>,
+    pub(crate) services: Arc<Services>,
+    pub(crate) requests: Arc<RunRequests>,
+}
 
-    async fn run_drain(self: &Arc<Self>) -> DrainOutcome {
-        let plan = self.plan();
-        let live = self.open_connections();
+impl Shutdown {
+    pub(crate) async fn run_drain(&self) -> DrainOutcome {
+        let plan = self.config.plan();
+        let live = self.processes.open_connections();
         let text = format!("{} is shutting down and draining {live} connections", self.name);
-        let client = self.leave_caller.get().copied();
-        caller::sync_scope(client, || self.emit_event(EventKind::NodeStopping, text));
-        self.events.lock().stop_holding_back();
-        let has_event_followers = self.draining.receiver_count() > 0;
-        self.draining.send_replace(true);
+        let client = self.requests.leave_caller();
+        caller::sync_scope(client, || self.events.tell(EventKind::NodeStopping, &self.name, text));
+        self.event_ring.lock().stop_holding_back();
+        let has_event_followers = self.phase.has_drain_watchers();
+        self.phase.start_draining();
         if let Some(cluster) = &self.cluster {
             cluster.announce_leaving();
         }
@@ -55,11 +71,11 @@ impl Node {
             connections = live,
             "draining: marked as not ready"
         );
-        tokio::join!(self.services.drain(self, Drain::Announced), sleep(plan.drain_delay));
+        tokio::join!(self.services.drain(Drain::Announced), sleep(plan.drain_delay));
 
         self.listeners.lock().await.close_all(&self.workers).await;
         self.drain.advance(Draining::Started);
-        self.upgrade.old_processes.stop(plan.shutdown_timeout);
+        self.old_processes.stop(plan.shutdown_timeout);
         tracing::info!(
             target: LOG_TARGET, shutdown_timeout_s = plan.shutdown_timeout.as_secs_f64(),
             connections = self.workers.live(),
@@ -68,18 +84,18 @@ impl Node {
         let closed_at = time::now();
         let (outcome, ()) = tokio::join!(
             self.wait_for_connections(plan.shutdown_timeout),
-            self.services.drain(self, Drain::Closed)
+            self.services.drain(Drain::Closed)
         );
         let remaining_timeout = plan.shutdown_timeout.saturating_sub(time::now() - closed_at);
-        self.services.drain(self, Drain::Idle { remaining_timeout }).await;
+        self.services.drain(Drain::Idle { remaining_timeout }).await;
 
         if let Some(cluster) = &self.cluster {
             cluster.leave().await;
         }
         self.drain.advance(Draining::Over);
-        self.admin_drain.advance(Draining::Over);
+        self.admin_servers.stop();
         if has_event_followers {
-            self.wait_for_admin_shutdown().await;
+            self.admin_servers.finish_responses().await;
         }
         match outcome {
             DrainOutcome::Complete => {
@@ -93,37 +109,25 @@ impl Node {
         outcome
     }
 
-    /// Waits until the admin servers have sent their last responses.
-    pub(super) async fn wait_for_admin_shutdown(&self) {
-        let mut listeners = std::mem::take(&mut *self.admin_tasks.lock());
-        let all_stopped = async {
-            for listener in &mut listeners {
-                let _ = listener.await;
-            }
-        };
-        if timeout(ADMIN_SHUTDOWN_TIMEOUT, all_stopped).await.is_err() {
-            listeners.iter().for_each(JoinHandle::abort);
-        }
-    }
-
     /// Waits for open connections to finish, and closes those that remain after `shutdown_timeout`.
     async fn wait_for_connections(&self, shutdown_timeout: Duration) -> DrainOutcome {
-        let old_processes = &self.upgrade.old_processes;
+        let old_processes = &self.old_processes;
         let finished = async { tokio::join!(self.workers.idle(), old_processes.all_exited()) };
         if timeout(shutdown_timeout, finished).await.is_ok() {
             return DrainOutcome::Complete;
         }
-        let remaining = old_processes.connections() + self.close_remaining_connections().await;
+        let remaining =
+            old_processes.connections() + close_remaining_connections(&self.workers).await;
         let _ = timeout(CUT_TIMEOUT, old_processes.all_exited()).await;
         DrainOutcome::TimedOut(remaining)
     }
+}
 
-    /// Closes all connections of this process, and returns their number.
-    pub(super) async fn close_remaining_connections(&self) -> u64 {
-        let remaining = self.workers.live();
-        self.workers.cut();
-        // A stuck worker must not block the shutdown.
-        let _ = timeout(CUT_TIMEOUT, self.workers.idle()).await;
-        remaining
-    }
+/// Closes all connections of this process, and returns their number.
+pub(super) async fn close_remaining_connections(workers: &Workers) -> u64 {
+    let remaining = workers.live();
+    workers.cut();
+    // A stuck worker must not block the shutdown.
+    let _ = timeout(CUT_TIMEOUT, workers.idle()).await;
+    remaining
 }

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use tidegate_config::{FileFingerprints, Plan};
 
-use super::boot::RunLoop;
 use super::boot_error::BootError;
 use super::last_good::LastGoodStore;
 use crate::change::shared_config::SharedConfigError;
 use crate::change::summary::with_startup_settings;
-use crate::instance::Node;
+use crate::instance::{Node, RunLoop};
 
 /// Why the last good configuration runs instead of the file.
 pub(crate) struct Fallback {

@@ -2,6 +2,7 @@
 //! writes the log and drops lines if stderr blocks, so workers never wait.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use tidegate_base::common::text::escape_controls;
 use tidegate_config::{LogFormat, LogPlan};
@@ -37,7 +38,7 @@ pub fn init(plan: &LogPlan) -> LogHandle {
 
 impl LogHandle {
     /// Applies the level of a reloaded plan. Changing the format requires a restart.
-    pub(super) fn set_level(&self, plan: &LogPlan) {
+    pub(crate) fn set_level(&self, plan: &LogPlan) {
         if let Some(handle) = &self.level {
             // Fails only if the subscriber has been dropped.
             let _ = handle.reload(build_filter(&plan.level));
@@ -72,6 +73,14 @@ impl<W: Write> Write for EscapingWriter<W> {
     fn flush(&mut self) -> io::Result<()> {
         self.0.flush()
     }
+}
+
+/// Logs the warnings about a configuration that was accepted: at start and at every reload.
+pub(crate) fn log_warnings(warnings: &[tidegate_config::ConfigError], path: &Path) {
+    let file = tidegate_config::display_name(path);
+    warnings.iter().for_each(
+        |warning| tracing::warn!(target: "tidegate::node::run", "{}", warning.format_with_file(&file)),
+    );
 }
 
 #[cfg(test)]

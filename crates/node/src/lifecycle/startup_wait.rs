@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Delays startup until the cluster state has arrived from a peer. Gives up after `CONTACT_TIMEOUT`
 /// if no peer has responded, and after `SYNC_TIMEOUT` in total if a transfer is in progress.
-pub(super) async fn wait_for_peers(progress: impl Fn() -> StartupSync) {
+pub(crate) async fn wait_for_peers(progress: impl Fn() -> StartupSync) {
     let complete = async {
         while !matches!(progress(), StartupSync::Complete) {
             sleep(POLL_INTERVAL).await;

@@ -75,7 +75,7 @@ pub(crate) fn find_pool<'a>(plan: &'a Plan, name: &RuleName) -> Option<&'a PoolP
 }
 
 /// Whether both plans have the same backends, in the rule and in each route.
-pub(super) fn same_backends(left: &RuleSpec, right: &RuleSpec) -> bool {
+pub(crate) fn same_backends(left: &RuleSpec, right: &RuleSpec) -> bool {
     left.pools().map(|pool| &pool.backends).eq(right.pools().map(|pool| &pool.backends))
 }
 

@@ -2,9 +2,8 @@
 
 use std::collections::HashSet;
 
-use tidegate_base::common::{Endpoint, RuleName};
-
-use crate::instance::Node;
+use tidegate_base::common::{BackendSocket, Endpoint, RuleName};
+use tidegate_proxy::Snapshot;
 
 /// The hostnames and resolved addresses in all active pools.
 pub(crate) struct ResolvedNames(Vec<ResolvedName>);
@@ -15,35 +14,32 @@ struct ResolvedName {
     address: Endpoint,
 }
 
-impl Node {
-    pub(crate) fn resolved_names(&self) -> ResolvedNames {
-        let snapshot = self.snapshot.current();
-        let names = snapshot.pools().flat_map(|pool| {
-            let named = pool.snapshot().backends.into_iter().filter_map(|backend| {
-                let (address, name) = (backend.address?.endpoint()?, backend.name);
-                name.fixed_address().is_none().then_some((name, address))
-            });
-            let pool = &pool.plan().rule;
-            named
-                .map(|(name, address)| ResolvedName { pool: pool.clone(), name, address })
-                .collect::<Vec<_>>()
+pub(crate) fn resolved_names(snapshot: &Snapshot) -> ResolvedNames {
+    let names = snapshot.pools().flat_map(|pool| {
+        let named = pool.snapshot().backends.into_iter().filter_map(|backend| {
+            let (address, name) = (backend.address?.endpoint()?, backend.name);
+            name.fixed_address().is_none().then_some((name, address))
         });
-        ResolvedNames(names.collect())
-    }
+        let pool = &pool.plan().rule;
+        named
+            .map(|(name, address)| ResolvedName { pool: pool.clone(), name, address })
+            .collect::<Vec<_>>()
+    });
+    ResolvedNames(names.collect())
+}
 
-    /// Like [`Node::resolved_names`], but lists a shared address under every name that can drain it.
-    pub(crate) fn resolved_names_with_aliases(&self) -> ResolvedNames {
-        let (mut names, snapshot) = (self.resolved_names(), self.snapshot.current());
-        for pool in snapshot.pools() {
-            for (_, socket) in pool.members() {
-                names.0.extend(pool.aliases(&socket).into_iter().filter_map(|name| {
-                    let address = socket.endpoint().filter(|address| *address != name)?;
-                    Some(ResolvedName { pool: pool.plan().rule.clone(), name, address })
-                }));
-            }
+/// Like [`resolved_names`], but lists a shared address under every name that can drain it.
+pub(crate) fn resolved_names_with_aliases(snapshot: &Snapshot) -> ResolvedNames {
+    let mut names = resolved_names(snapshot);
+    for pool in snapshot.pools() {
+        for (_, socket) in pool.members() {
+            names.0.extend(pool.aliases(&socket).into_iter().filter_map(|name| {
+                let address = socket.endpoint().filter(|address| *address != name)?;
+                Some(ResolvedName { pool: pool.plan().rule.clone(), name, address })
+            }));
         }
-        names
     }
+    names
 }
 
 impl ResolvedNames {
@@ -95,4 +91,14 @@ impl ResolvedNames {
         let matching = self.0.iter().filter(|entry| entry.address == *address);
         matching.map(|entry| entry.pool.clone()).collect()
     }
+}
+
+/// A backend's addresses: the literal address, even if it is no longer configured, or the
+/// current addresses of its hostname.
+pub(crate) fn backend_addresses(snapshot: &Snapshot, backend: &Endpoint) -> Vec<BackendSocket> {
+    if let Some(address) = backend.fixed_address() {
+        return vec![address];
+    }
+    let backends = snapshot.pools().flat_map(|pool| pool.snapshot().backends);
+    backends.filter(|status| status.name == *backend).filter_map(|status| status.address).collect()
 }

@@ -1,11 +1,11 @@
 //! Queries between nodes, which let any node report on and act on the whole cluster.
 //!
-//! To add a query, add a variant to [`PeerQuery`] and an arm to [`Node::handle_query`], and send it
-//! with [`Node::query_all`]. Queries and responses are JSON, so both can gain fields. A response over
+//! To add a query, add a variant to [`PeerQuery`] and an arm to `admin/peer_queries.rs`, and send it
+//! with [`PeerClient::query_all`]. Queries and responses are JSON, so both can gain fields. A response over
 //! 1 MiB is rejected, so one that can grow must drop rows itself and report how many.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -14,19 +14,11 @@ use tidegate_admin::View;
 use tidegate_admin::api::connections::ConnectionOperation;
 use tidegate_admin::api::explain_query::ExplainQuery;
 use tidegate_admin::api_types::{MissingNode, NodeResponse, NodeResponses};
-use tidegate_base::common::{KeyHash, LimitId, NodeName, time};
+use tidegate_base::common::{KeyHash, LimitId, NodeName};
 use tidegate_cluster::cache::purges::PurgeRange;
-use tidegate_cluster::calls::MAX_RESPONSE_SIZE;
-use tidegate_cluster::{CallError, PeerRequest, PeerResponse};
-use tokio::sync::mpsc::Receiver;
+use tidegate_cluster::{CallError, Cluster, PeerResponse};
 
-use crate::admin::view::AdminView;
-use crate::instance::Node;
 use crate::services::maintenance::MaintenanceRecord;
-use crate::services::purges::confirm_purge;
-
-/// Bytes reserved for the envelope around a response.
-const ENVELOPE_BYTES: usize = 1024;
 
 /// A query from a peer. The variant and field names are a wire format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,7 +85,7 @@ pub(crate) struct BucketId {
 /// The response envelope. The variant names are a wire format.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum ResponseEnvelope {
+pub(crate) enum ResponseEnvelope {
     /// The result.
     Answer(Box<RawValue>),
     /// The query failed, with this message.
@@ -102,87 +94,15 @@ enum ResponseEnvelope {
     UnknownQuestion,
 }
 
-/// Handles queries from peers until the node is dropped.
-pub(crate) async fn serve_peer_queries(node: Weak<Node>, mut incoming: Receiver<PeerRequest>) {
-    while let Some(request) = incoming.recv().await {
-        let Some(node) = node.upgrade() else { return };
-        // The cluster layer bounds the number of concurrent queries.
-        tokio::spawn(async move {
-            let reply = match serde_json::from_slice::<PeerQuery>(&request.body) {
-                Ok(query) => match node.handle_query(query).await {
-                    Ok(response) => ResponseEnvelope::Answer(response),
-                    Err(error) => ResponseEnvelope::Refused(error),
-                },
-                Err(_) => ResponseEnvelope::UnknownQuestion,
-            };
-            // Dropping the query without a reply rejects it.
-            if let Ok(reply) = serde_json::to_vec(&reply) {
-                request.reply(reply);
-            }
-        });
-    }
+/// Sends queries to the other nodes. On a standalone node, no peer responds.
+pub(crate) struct PeerClient {
+    name: NodeName,
+    cluster: Option<Arc<Cluster>>,
 }
 
-impl Node {
-    /// Runs a query on this node.
-    async fn handle_query(self: &Arc<Self>, query: PeerQuery) -> Result<Box<RawValue>, String> {
-        match query {
-            PeerQuery::View(view) => {
-                let api = AdminView(Arc::downgrade(self));
-                view.read(&api).await.map_err(|error| error.message().into_owned())
-            }
-            PeerQuery::Overview { points, backends } => {
-                to_json(&self.overview_report(points, backends))
-            }
-            PeerQuery::Events { after } => self.local_events(&after),
-            PeerQuery::Hearing { id, name } => to_json(&self.probe_caller(&id, &name).await),
-            PeerQuery::SharedConfig => to_json(&self.services.shared_config.is_some()),
-            PeerQuery::SetMaintenance { enabled, force } => {
-                to_json(&self.switch_maintenance(enabled, force).await?)
-            }
-            PeerQuery::MaintenanceRecords(records) => {
-                self.services.maintenance.merge(records);
-                to_json(&true)
-            }
-            PeerQuery::StaysReady => {
-                to_json(&(!self.services.maintenance.is_switching() && self.check_ready().is_ok()))
-            }
-            PeerQuery::Time => to_json(&time::unix_ms()),
-            PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
-            PeerQuery::KeyUsage { buckets, reset, reset_id } => {
-                to_json(&self.local_key_usage(&buckets, reset, reset_id).await?)
-            }
-            PeerQuery::Purged(range) => to_json(&confirm_purge(self, range).await?),
-            PeerQuery::Split { route, weights } => {
-                self.confirm_split(&route, &weights).await?;
-                to_json(&true)
-            }
-            PeerQuery::SplitRoutes => to_json(&self.split_route_ids()),
-            PeerQuery::PoolLayout { unless_digest } => {
-                to_json(&(self.plan().digest != unless_digest).then(|| self.pool_layout()))
-            }
-            PeerQuery::MoveFloatingIp { address, node } => {
-                to_json(&self.services.floating_ips.hand_to(address, &node).await?)
-            }
-            PeerQuery::ExplainCache(query) => match self.explain_local_cache(&query) {
-                Ok(explanation) => to_json(&explanation),
-                Err(rejection) => Err(format!("rejected the query: {}", rejection.message())),
-            },
-            PeerQuery::Connections(operation) => {
-                let response = self
-                    .run_connection_operation(&operation, MAX_RESPONSE_SIZE - ENVELOPE_BYTES)
-                    .await;
-                response.map_err(|rejection| rejection.message().into_owned())
-            }
-        }
-    }
-
-    /// Collects a view from every node.
-    pub(crate) async fn view_all_nodes(
-        self: &Arc<Self>,
-        view: View,
-    ) -> NodeResponses<Box<RawValue>> {
-        self.query_all(&PeerQuery::View(view)).await
+impl PeerClient {
+    pub(crate) fn new(name: NodeName, cluster: Option<Arc<Cluster>>) -> Self {
+        PeerClient { name, cluster }
     }
 
     /// Sends `query` to all live peers, or only to the peer named `to`.
@@ -207,25 +127,25 @@ impl Node {
         parse_envelope(&response.result.map_err(|error| error.to_string())?)
     }
 
-    /// Queries only this node.
-    pub(crate) async fn query_local<T: DeserializeOwned>(
-        self: &Arc<Self>,
-        query: &PeerQuery,
+    /// Presents the `local` result like the response of a peer.
+    pub(crate) fn only_local<T: DeserializeOwned>(
+        &self,
+        local: Result<impl Serialize, String>,
     ) -> NodeResponses<T> {
-        let local =
-            self.handle_query(query.clone()).await.and_then(|response| parse_payload(&response));
+        let local = local.and_then(|response| parse_payload(&to_json(&response)?));
         let mut responses = NodeResponses { nodes: Vec::new(), missing: Vec::new() };
         add_response(&mut responses, self.name.to_string(), local);
         responses
     }
 
-    /// Queries this node and then all peers. Returns the responses and the nodes that did not
-    /// respond, within 2 s.
+    /// Adds the responses of all peers to `local`, which is this node's result for `query`. It also
+    /// lists the nodes that did not respond within 2 s.
     pub(crate) async fn query_all<T: DeserializeOwned>(
-        self: &Arc<Self>,
+        &self,
         query: &PeerQuery,
+        local: Result<impl Serialize, String>,
     ) -> NodeResponses<T> {
-        let mut responses = self.query_local(query).await;
+        let mut responses = self.only_local(local);
         let peers = self.call_peers(None, query).await;
         for PeerResponse { node, result: response } in peers {
             let response = response
@@ -237,7 +157,7 @@ impl Node {
     }
 }
 
-fn to_json(response: &impl Serialize) -> Result<Box<RawValue>, String> {
+pub(crate) fn to_json(response: &impl Serialize) -> Result<Box<RawValue>, String> {
     to_raw_value(response).map_err(|error| error.to_string())
 }
 

@@ -7,11 +7,11 @@ use futures_util::future::{BoxFuture, join_all};
 use tidegate_base::common::metrics::Sink;
 use tidegate_config::Plan;
 
-use super::{InheritedState, LoadedState, Services};
+use super::{InheritedState, LoadedState};
 use crate::admin::problems::ProblemCause;
-use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::upgrade::Prepared;
+use crate::state::Tasks;
 use crate::storage::state_file::StateFile;
 
 /// The node waits for a hook before it calls the next service.
@@ -23,40 +23,26 @@ pub(crate) fn done() -> Hook<'static> {
 }
 
 /// A feature that owns its state, and follows the lifecycle of the node.
-pub(crate) trait Service: Sync {
-    fn start<'a>(&'a self, _node: &'a Arc<Node>, _step: Startup) -> Hook<'a> {
+pub(crate) trait Service: Send + Sync {
+    fn start<'a>(&'a self, _tasks: &'a Tasks, _step: Startup) -> Hook<'a> {
         done()
     }
 
-    /// Can reject a plan, including the first one. It must not affect the running plan.
-    fn prepare(&self, _node: &Node, _plan: &Plan, _step: Prepare) -> Result<(), BootError> {
-        Ok(())
-    }
-
-    /// Applies a plan that all services have accepted.
-    fn reload<'a>(&'a self, _plan: &'a Plan, _step: Reload) -> Hook<'a> {
-        done()
-    }
-
-    fn drain<'a>(&'a self, _node: &'a Arc<Node>, _step: Drain) -> Hook<'a> {
+    fn drain<'a>(&'a self, _step: Drain) -> Hook<'a> {
         done()
     }
 
     /// Can cancel an upgrade, in the running process.
-    fn check_upgrade<'a>(
-        &'a self,
-        _node: &'a Node,
-        _step: UpgradeCheck<'a>,
-    ) -> Hook<'a, Result<(), String>> {
+    fn check_upgrade<'a>(&'a self, _step: UpgradeCheck<'a>) -> Hook<'a, Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn upgrade<'a>(&'a self, _node: &'a Node, _step: Upgrade<'a>) -> Hook<'a> {
+    fn upgrade<'a>(&'a self, _step: Upgrade<'a>) -> Hook<'a> {
         done()
     }
 
     /// Describes the new process for [`UpgradeCheck::Successor`].
-    fn report_loaded(&self, _node: &Node, _state: &mut LoadedState) {}
+    fn report_loaded(&self, _state: &mut LoadedState) {}
 
     /// Saves the state of the suspended process for [`Upgrade::Import`].
     fn export(&self, _state: &mut InheritedState) {}
@@ -67,13 +53,32 @@ pub(crate) trait Service: Sync {
         None
     }
 
-    fn metrics(&self, out: &mut dyn Sink);
+    fn metrics(&self, _out: &mut dyn Sink) {}
 
     /// Returns the same entries on every call, with an error in those that apply now.
-    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
+    fn problems(&self) -> Vec<ProblemCause> {
         Vec::new()
     }
 }
+
+/// A service whose settings are part of the plan.
+pub(crate) trait Reloadable: Send + Sync {
+    /// Can reject a plan, including the first one. It must not affect the running plan.
+    fn prepare(&self, _plan: &Plan, _step: Prepare) -> Result<(), BootError> {
+        Ok(())
+    }
+
+    /// Applies a plan that all services have accepted.
+    fn reload<'a>(&'a self, _plan: &'a Plan, _step: Reload) -> Hook<'a> {
+        done()
+    }
+}
+
+/// The services of a node. Every step runs them in this order.
+pub(crate) struct Services(pub(crate) Vec<Box<dyn Service>>);
+
+/// The services that follow the plan. Every step runs them in this order.
+pub(crate) struct Reloadables(pub(crate) Vec<Box<dyn Reloadable>>);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Startup {
@@ -147,45 +152,31 @@ pub(crate) enum Upgrade<'a> {
 }
 
 impl Services {
-    pub(crate) async fn start(&self, node: &Arc<Node>, step: Startup) {
-        for service in self.all() {
-            service.start(node, step).await;
+    pub(crate) async fn start(&self, tasks: &Tasks, step: Startup) {
+        for service in &self.0 {
+            service.start(tasks, step).await;
         }
         if step == Startup::Complete {
             for file in self.state_files() {
-                node.spawn("state file", file.keep_saved());
+                tasks.spawn("state file", file.keep_saved());
             }
         }
     }
 
-    pub(crate) fn prepare(&self, node: &Node, plan: &Plan, step: Prepare) -> Result<(), BootError> {
-        self.all().iter().try_for_each(|service| service.prepare(node, plan, step))
-    }
-
-    pub(crate) async fn reload(&self, plan: &Plan, step: Reload) {
-        for service in self.all() {
-            service.reload(plan, step).await;
+    pub(crate) async fn drain(&self, step: Drain) {
+        for service in &self.0 {
+            service.drain(step).await;
         }
     }
 
-    pub(crate) async fn drain(&self, node: &Arc<Node>, step: Drain) {
-        for service in self.all() {
-            service.drain(node, step).await;
-        }
-    }
-
-    pub(crate) async fn check_upgrade(
-        &self,
-        node: &Node,
-        step: UpgradeCheck<'_>,
-    ) -> Result<(), String> {
-        for service in self.all() {
-            service.check_upgrade(node, step).await?;
+    pub(crate) async fn check_upgrade(&self, step: UpgradeCheck<'_>) -> Result<(), String> {
+        for service in &self.0 {
+            service.check_upgrade(step).await?;
         }
         Ok(())
     }
 
-    pub(crate) async fn upgrade(&self, node: &Node, step: Upgrade<'_>) {
+    pub(crate) async fn upgrade(&self, step: Upgrade<'_>) {
         // The files come first, so that no service is suspended while the node waits for the disk.
         let files = self.state_files();
         match step {
@@ -196,12 +187,44 @@ impl Services {
             Upgrade::Resume => files.iter().for_each(|file| file.resume()),
             _ => {}
         }
-        for service in self.all() {
-            service.upgrade(node, step).await;
+        for service in &self.0 {
+            service.upgrade(step).await;
         }
     }
 
     pub(crate) fn state_files(&self) -> Vec<Arc<StateFile>> {
-        self.all().iter().filter_map(|service| service.state_file()).collect()
+        self.0.iter().filter_map(|service| service.state_file()).collect()
+    }
+
+    pub(crate) fn loaded_state(&self) -> LoadedState {
+        let mut state = LoadedState::default();
+        self.0.iter().for_each(|service| service.report_loaded(&mut state));
+        state
+    }
+
+    pub(crate) fn export(&self) -> InheritedState {
+        let mut state = InheritedState::default();
+        self.0.iter().for_each(|service| service.export(&mut state));
+        state
+    }
+
+    pub(crate) fn metrics(&self, out: &mut dyn Sink) {
+        self.0.iter().for_each(|service| service.metrics(out));
+    }
+
+    pub(crate) fn problems(&self) -> Vec<ProblemCause> {
+        self.0.iter().flat_map(|service| service.problems()).collect()
+    }
+}
+
+impl Reloadables {
+    pub(crate) fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
+        self.0.iter().try_for_each(|service| service.prepare(plan, step))
+    }
+
+    pub(crate) async fn reload(&self, plan: &Plan, step: Reload) {
+        for service in &self.0 {
+            service.reload(plan, step).await;
+        }
     }
 }

@@ -1,134 +1,39 @@
-//! The list of a node's services, and the state that they exchange in an upgrade.
+//! The services of a node, and the state that they exchange in an upgrade.
 
 pub(crate) mod acme;
-mod attendance;
-mod auto_bans;
+pub(crate) mod attendance;
+pub(crate) mod auto_bans;
 pub(crate) mod cache;
 pub mod discovery;
 pub(crate) mod expiry;
 pub mod floating_ips;
 pub(crate) mod jwt_keys;
 mod lifecycle;
+pub(crate) mod lockouts;
 pub(crate) mod maintenance;
 pub(crate) mod memory;
-mod offenses;
 pub(crate) mod purges;
 pub(crate) mod quic;
-mod span_export;
-mod standalone_usage;
+pub(crate) mod readiness;
+pub(crate) mod span_export;
+pub(crate) mod standalone_usage;
 pub(crate) mod tickets;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use acme::Acme;
-use attendance::Attendance;
-use auto_bans::AutoBans;
-use discovery::{EmptyServices, SavedList, Watches};
-use floating_ips::{FloatingIpService, InheritedAddress};
-use jwt_keys::{JwtKeys, SavedKeySet};
-use maintenance::{Maintenance, MaintenanceRecord};
-use purges::PurgeStore;
 use serde::{Deserialize, Serialize};
-use span_export::SpanExport;
-use standalone_usage::StandaloneUsage;
-use tidegate_base::common::NodeName;
-use tidegate_cluster::cache::purges::{LogLimits, PurgeSnapshot, Purges};
-use tidegate_cluster::machine::MachineDeps;
-use tidegate_config::Plan;
+use tidegate_cluster::cache::purges::PurgeSnapshot;
+use tidegate_discovery::SavedList;
 
 pub(crate) use self::lifecycle::{
-    Drain, Hook, Prepare, Reload, Service, Startup, Upgrade, UpgradeCheck, done,
+    Drain, Hook, Prepare, Reload, Reloadable, Reloadables, Service, Services, Startup, Upgrade,
+    UpgradeCheck, done,
 };
-use crate::admin::tail::Tails;
-use crate::change::build::RuleDeps;
-use crate::change::moved_pools::LayoutStore;
-use crate::change::shared_config::SharedConfig;
-use crate::lifecycle::boot_error::BootError;
-
-pub(crate) struct Services {
-    pub(crate) purges: Arc<Purges>,
-    pub(crate) purge_store: Arc<PurgeStore>,
-    pub(crate) auto_bans: AutoBans,
-    /// Set with `cluster.shared_config`.
-    pub(crate) shared_config: Option<SharedConfig>,
-    pub(crate) maintenance: Maintenance,
-    pub(crate) attendance: Attendance,
-    pub(crate) floating_ips: FloatingIpService,
-    pub(crate) acme: Arc<Acme>,
-    pub(crate) jwt_keys: Arc<JwtKeys>,
-    pub(crate) discovery: Arc<Watches>,
-    pub(crate) usage: StandaloneUsage,
-    pub(crate) pool_layout: LayoutStore,
-    pub(crate) tails: Tails,
-    pub(crate) spans: SpanExport,
-}
-
-impl Services {
-    /// Creates the services, without starting a task or writing a file.
-    pub(crate) fn open(plan: &Plan, name: &NodeName, deps: &RuleDeps) -> Result<Self, BootError> {
-        let purges = Purges::new(rand::random(), LogLimits::default());
-        Ok(Services {
-            purge_store: PurgeStore::new(plan, Arc::clone(&purges)),
-            purges,
-            auto_bans: AutoBans::new(),
-            shared_config: SharedConfig::open(plan)?,
-            maintenance: Maintenance::new(plan, name),
-            attendance: Attendance::default(),
-            floating_ips: FloatingIpService::new(plan, name.clone(), deps.events.clone()),
-            acme: Acme::new(plan, name, deps).map_err(BootError::ReplicationKeys)?,
-            jwt_keys: JwtKeys::new(plan, deps),
-            discovery: Watches::new(plan, deps.resolver.clone()),
-            usage: StandaloneUsage::new(plan, Arc::clone(&deps.limiters)),
-            pool_layout: LayoutStore::new(plan),
-            tails: Tails::new(plan).map_err(BootError::ReplicationKeys)?,
-            spans: SpanExport::new(plan, deps.resolver.clone()),
-        })
-    }
-
-    /// Every step runs the services in this order.
-    pub(crate) fn all(&self) -> [&dyn Service; 14] {
-        let Services {
-            purges,
-            purge_store,
-            auto_bans,
-            shared_config,
-            maintenance,
-            attendance,
-            floating_ips,
-            acme,
-            jwt_keys,
-            discovery,
-            usage,
-            pool_layout,
-            tails,
-            spans,
-        } = self;
-        [
-            purges,
-            purge_store,
-            auto_bans,
-            shared_config,
-            maintenance,
-            attendance,
-            floating_ips,
-            acme,
-            jwt_keys,
-            discovery,
-            usage,
-            pool_layout,
-            tails,
-            spans,
-        ]
-    }
-
-    /// The state that services share with their gossip protocols.
-    pub(crate) fn machine_deps(&self) -> MachineDeps {
-        let (purges, floating_ips) = (Arc::clone(&self.purges), self.floating_ips.elections());
-        MachineDeps { purges, floating_ips, ..MachineDeps::empty() }
-    }
-}
+use discovery::EmptyServices;
+use floating_ips::InheritedAddress;
+use jwt_keys::SavedKeySet;
+use maintenance::MaintenanceRecord;
 
 /// The state that the services of a new process have loaded. The names are a wire format.
 #[derive(Default, Serialize, Deserialize)]

@@ -4,42 +4,75 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
-use std::sync::Weak;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use tidegate_base::common::NodeName;
 use tidegate_base::common::whole_file::{self, Access};
-use tidegate_cluster::{MemberState, MemberView};
-use tidegate_net::tls::TicketSecret;
-use tidegate_proxy::ResetPolicy;
+use tidegate_cluster::{Cluster, MemberState, MemberView};
+use tidegate_net::tls::{TicketKeys, TicketSecret};
+use tidegate_proxy::{QuicRouter, ResetPolicy};
 
-use crate::instance::Node;
+use super::{Hook, Service, Startup, done};
 use crate::listeners::quic_addresses;
+use crate::state::{ActiveConfig, Phase, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::quic";
 
 const SECRET_FILE: &str = "quic-reset.key";
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Keeps the reset policy of the QUIC router current.
+pub(crate) struct QuicResets {
+    name: NodeName,
+    phase: Arc<Phase>,
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    quic_router: Arc<QuicRouter>,
+    tickets: Arc<TicketKeys>,
+    /// The stateless reset secret in `state_dir`. It is loaded when a rule first enables HTTP/3.
+    quic_secret: OnceLock<Option<TicketSecret>>,
+}
+
 /// Keeps the reset policy up to date, and releases the inboxes of old processes.
-pub(crate) async fn maintain_quic(node: Weak<Node>) {
+async fn maintain_quic(resets: Weak<QuicResets>) {
     loop {
         tokio::time::sleep(UPDATE_INTERVAL).await;
-        let Some(node) = node.upgrade() else { return };
-        node.quic_router.prune();
-        node.update_reset_policy();
+        let Some(resets) = resets.upgrade() else { return };
+        resets.quic_router.prune();
+        resets.update_reset_policy();
     }
 }
 
-impl Node {
+impl QuicResets {
+    pub(crate) fn new(
+        name: NodeName,
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        quic_router: Arc<QuicRouter>,
+        tickets: Arc<TicketKeys>,
+    ) -> Self {
+        QuicResets {
+            name,
+            phase,
+            config,
+            cluster,
+            quic_router,
+            tickets,
+            quic_secret: OnceLock::default(),
+        }
+    }
+
     /// Publishes the current reset policy. Call this before a QUIC listener opens.
     pub(crate) fn update_reset_policy(&self) {
-        let plan = self.plan();
+        let plan = self.config.plan();
         if quic_addresses(&plan).next().is_none() {
             return;
         }
         let mut policy = ResetPolicy::new(&self.name.to_string(), &self.reset_secrets());
         plan.floating_ips.iter().for_each(|ip| policy.add_floating_ip(ip.address));
-        let members = self.cluster.as_ref().map(|cluster| cluster.members()).unwrap_or_default();
+        let members = self.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         let (dead, live): (Vec<&MemberView>, Vec<&MemberView>) = members
             .iter()
             .partition(|member| matches!(member.state, MemberState::Failed | MemberState::Left));
@@ -54,14 +87,14 @@ impl Node {
     /// outlast any single node, a stored secret persists across restarts, and local ticket secrets
     /// only across upgrades. The first call loads or creates the stored secret.
     fn reset_secrets(&self) -> Vec<TicketSecret> {
-        let tickets = self.rule_deps.tickets.current();
+        let tickets = self.tickets.current();
         let mut secrets = tickets.secrets.clone();
         // Move the secret that encrypts new tickets to the front.
         secrets.sort_by_key(|secret| Some(secret.id) != tickets.sealing);
         let stored = self.quic_secret.get_or_init(|| {
-            let dir = self.boot_plan.acme.state_dir.as_ref()?;
+            let dir = self.config.boot_plan.acme.state_dir.as_ref()?;
             // After an upgrade, the directory belongs to the new process.
-            if self.is_superseded() {
+            if self.phase.is_superseded() {
                 return None;
             }
             load_or_create(dir)
@@ -72,6 +105,15 @@ impl Node {
             secrets.insert(if tickets.shared { secrets.len() } else { 0 }, stored.clone());
         }
         secrets
+    }
+}
+
+impl Service for Arc<QuicResets> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Complete {
+            tasks.spawn("QUIC", maintain_quic(Arc::downgrade(self)));
+        }
+        done()
     }
 }
 

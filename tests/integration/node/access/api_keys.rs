@@ -109,7 +109,7 @@ async fn revocation_applies_even_if_the_file_is_invalid() {
         let staged = keys.path().with_extension("new");
         fs::write(&staged, [&fs::read(keys.path()).unwrap()[..], suffix].concat()).unwrap();
         fs::rename(staged, keys.path()).unwrap();
-        api.node.node.reload_certificates().await;
+        api.node.node.refresh_files().await;
         assert_eq!([api.status("/", key).await, api.status("/", &third).await], [401, 200]);
     }
     let view = api.node.get_json::<serde_json::Value>("/api/v1/certificates").await;

@@ -56,16 +56,16 @@ async fn old_certificate_is_served_until_new_certificate_and_key_match() {
     let backend = Backend::echo().await;
     let server = start_tls_node(dir.path(), &backend).await;
     let node = &server.node;
-    assert_eq!(node.reload_certificates().await, ReloadOutcome::Unchanged);
+    assert_eq!(node.refresh_files().await, ReloadOutcome::Unchanged);
     let (cert, key) = self_signed("two");
     fs::write(dir.path().join("a.crt"), cert).unwrap();
-    assert_eq!(node.reload_certificates().await, ReloadOutcome::Rejected);
+    assert_eq!(node.refresh_files().await, ReloadOutcome::Rejected);
     assert!(certificate_error(&server).await.unwrap().contains("does not match the certificate"));
     assert_eq!(served_name(node), "one");
     fs::write(dir.path().join("a.key"), key).unwrap();
-    assert_eq!(node.reload_certificates().await, ReloadOutcome::Applied);
+    assert_eq!(node.refresh_files().await, ReloadOutcome::Applied);
     assert_eq!((served_name(node), certificate_error(&server).await), ("two".to_owned(), None));
-    assert_eq!(node.reload_certificates().await, ReloadOutcome::Unchanged);
+    assert_eq!(node.refresh_files().await, ReloadOutcome::Unchanged);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,12 +78,12 @@ async fn invalid_files_are_ignored_and_reported_until_fixed() {
         [("", "contains no key"), ("-----BEGIN ENCRYPTED PRIVATE KEY-----", "encrypted")]
     {
         fs::write(dir.path().join("a.key"), invalid_key).unwrap();
-        assert_eq!(server.node.reload_certificates().await, ReloadOutcome::Rejected);
+        assert_eq!(server.node.refresh_files().await, ReloadOutcome::Rejected);
         assert!(certificate_error(&server).await.unwrap().contains(expected), "{expected}");
         assert_eq!(served_name(&server.node), "one");
     }
     fs::write(dir.path().join("a.key"), valid_key).unwrap();
-    assert_eq!(server.node.reload_certificates().await, ReloadOutcome::Unchanged);
+    assert_eq!(server.node.refresh_files().await, ReloadOutcome::Unchanged);
     assert_eq!(certificate_error(&server).await, None);
 }
 
@@ -102,7 +102,7 @@ async fn config_error_does_not_block_certificate_rotation() {
     assert_eq!(server.reload(&text("workres: 2\n")).await, ReloadOutcome::Rejected);
     assert_eq!(served_name(&server.node), "two", "certificates reload despite the error");
     renew("three");
-    assert_eq!(server.node.reload_certificates().await, ReloadOutcome::Applied);
+    assert_eq!(server.node.refresh_files().await, ReloadOutcome::Applied);
     assert_eq!(served_name(&server.node), "three");
 
     // Applying a valid configuration also loads the files it refers to and clears their errors.

@@ -85,7 +85,7 @@ async fn new_certificate_applies_only_to_new_connections() {
     assert!(echoes(&mut open_client).await);
     assert_eq!(server_certificate(&open_client), old.chain[0]);
     install_certificate(dir.path(), &new);
-    assert_eq!(server.node.reload_certificates().await, ReloadOutcome::Applied);
+    assert_eq!(server.node.refresh_files().await, ReloadOutcome::Applied);
     assert!(echoes(&mut open_client).await);
     let mut new_client = connect(&config(), server.address(8443), NAME).await.unwrap();
     assert!(echoes(&mut new_client).await);

@@ -8,9 +8,7 @@ use serde::Deserialize;
 use tidegate_proxy::upstream::Instance;
 
 use super::ports::{Port, PortSelector, ServicePort};
-use crate::services::discovery::listing::{
-    Ignored, Listing, MAX_RESPONSE_BYTES, check_count, parse_json, zone_name,
-};
+use crate::listing::{Ignored, Listing, MAX_RESPONSE_BYTES, check_count, parse_json, zone_name};
 
 const MAX_NAME_BYTES: usize = 253;
 

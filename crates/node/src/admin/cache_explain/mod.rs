@@ -14,27 +14,50 @@ use tidegate_admin::api_types::{
 };
 use tidegate_admin::humanize;
 use tidegate_base::common::text::printable;
-use tidegate_base::common::time;
-use tidegate_http::cache::resource_url;
+use tidegate_base::common::{NodeName, time};
+use tidegate_cluster::Cluster;
+use tidegate_http::cache::{Caches, resource_url};
 use tidegate_proxy::http::HttpRule;
 use tidegate_proxy::{Route, Rule, Snapshot};
 
-use crate::instance::Node;
-use crate::peers::peer_calls::PeerQuery;
+use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::state::ActiveConfig;
 
-impl Node {
+/// Serves `tidegate cache explain`.
+pub(crate) struct CacheExplainer {
+    name: NodeName,
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    peers: Arc<PeerClient>,
+    caches: Arc<Caches>,
+}
+
+impl CacheExplainer {
+    pub(crate) fn new(
+        name: NodeName,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        peers: Arc<PeerClient>,
+        caches: Arc<Caches>,
+    ) -> Self {
+        CacheExplainer { name, config, cluster, peers, caches }
+    }
+
     /// Builds the response to `GET /api/v1/cache/explain`.
     ///
     /// # Errors
     /// The query is invalid, or no queried node has the rule that it names.
     pub(super) async fn explain_cache(
-        self: &Arc<Self>,
+        &self,
         query: ExplainQuery,
         all_nodes: bool,
     ) -> Result<Box<RawValue>, CommandError> {
         let json = if all_nodes {
             let peer_query = PeerQuery::ExplainCache(query.clone());
-            let responses = self.query_all::<Box<RawValue>>(&peer_query).await;
+            let responses = self
+                .peers
+                .query_all::<Box<RawValue>>(&peer_query, self.respond_to_query(&query))
+                .await;
             // If no node has a result, the query itself may be invalid. Repeating it locally
             // returns that error with the right status.
             if responses.nodes.is_empty() {
@@ -47,15 +70,21 @@ impl Node {
         json.map_err(|error| CommandError::Conflict(error.to_string()))
     }
 
+    /// Examines this node's caches. An error is a phrase to display after this node's name.
+    pub(super) fn respond_to_query(
+        &self,
+        query: &ExplainQuery,
+    ) -> Result<CacheExplanation, String> {
+        self.explain_local_cache(query)
+            .map_err(|rejection| format!("rejected the query: {}", rejection.message()))
+    }
+
     /// Examines this node's caches.
     ///
     /// # Errors
     /// The query is invalid, or this node has no HTTP rule with the name in it.
-    pub(crate) fn explain_local_cache(
-        &self,
-        query: &ExplainQuery,
-    ) -> Result<CacheExplanation, CommandError> {
-        let snapshot = self.snapshot.current();
+    fn explain_local_cache(&self, query: &ExplainQuery) -> Result<CacheExplanation, CommandError> {
+        let snapshot = self.config.snapshot();
         query.with_request(|request| {
             let rules = select_rules(&snapshot, query.rule.as_deref(), request.port)?;
             let explain = |(rule, http): (&Rule, &HttpRule)| {
@@ -125,8 +154,8 @@ impl Node {
 
     /// The node that owns the resource URL, if any member advertises a `cache_addr`.
     fn url_owner(&self, url: &str) -> Option<UrlOwner> {
-        let owner = *self.rule_deps.caches.peers.owners.load().owner_of(url)?;
-        let members = self.cluster.as_ref()?.members();
+        let owner = *self.caches.peers.owners.load().owner_of(url)?;
+        let members = self.cluster.as_deref()?.members();
         // A failed process may have had the same node ID under another name.
         let member =
             members.iter().find(|member| member.node_id == owner.id && member.state.is_active());

@@ -6,9 +6,10 @@ use std::collections::HashSet;
 use tidegate_admin::api::commands::CommandError;
 use tidegate_base::common::Endpoint;
 use tidegate_cluster::Cluster;
+use tidegate_config::Plan;
+use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{BackendStatus, Pool, PoolMemo};
 
-use super::Node;
 use super::scope::{NamedPool, join_truncated};
 use crate::admin::listed_pools::listed_groups;
 
@@ -21,107 +22,102 @@ pub(super) enum Reach {
     AllAddresses,
 }
 
-impl Node {
-    /// Returns a warning to append to the response if neither the disk nor a peer would preserve
-    /// overrides across a restart.
-    pub(crate) fn persistence_warning(&self) -> Option<String> {
-        let state_dir = || self.boot_plan.cluster.as_ref()?.state_dir.as_ref();
-        let has_no_peers = match &self.cluster {
-            Some(cluster) => !cluster.has_active_peer(),
-            None => true,
-        };
-        let error = self.cluster.as_ref().and_then(Cluster::state_write_error);
-        loss_warning(has_no_peers, state_dir().is_some(), error.as_deref())
+/// Returns a warning to append to the response if taking `backend` out of `pools` leaves
+/// clients without a backend, or leaves some of its addresses in service.
+///
+/// # Errors
+/// Clients would be left without a backend, and `keep_last` is set.
+pub(super) fn check_last_backend(
+    snapshot: &Snapshot,
+    pools: &[NamedPool<'_>],
+    backend: &Endpoint,
+    reach: Reach,
+    keep_last: bool,
+) -> Result<String, CommandError> {
+    let affected = pools_left_unserved(snapshot, pools, backend, reach);
+    match affected.is_empty() {
+        true => Ok(shared_address_warning(snapshot, pools, backend, reach)),
+        false if keep_last => Err(CommandError::LastUsableBackend(affected)),
+        false => {
+            let pools = join_truncated(affected.into_iter());
+            Ok(format!("; no other backend is available, so clients of {pools} will be rejected"))
+        }
     }
+}
 
-    /// Returns a warning to append to the response if taking `backend` out of `pools` leaves
-    /// clients without a backend, or leaves some of its addresses in service.
-    ///
-    /// # Errors
-    /// Clients would be left without a backend, and `keep_last` is set.
-    pub(super) fn check_last_backend(
-        &self,
-        pools: &[NamedPool<'_>],
-        backend: &Endpoint,
-        reach: Reach,
-        keep_last: bool,
-    ) -> Result<String, CommandError> {
-        let affected = self.pools_left_unserved(pools, backend, reach);
-        match affected.is_empty() {
-            true => Ok(self.shared_address_warning(pools, backend, reach)),
-            false if keep_last => Err(CommandError::LastUsableBackend(affected)),
-            false => {
-                let pools = join_truncated(affected.into_iter());
-                Ok(format!(
-                    "; no other backend is available, so clients of {pools} will be rejected"
-                ))
+/// Returns a warning to append to the response if some addresses of `backend` are not affected
+/// by the command, because they belong to other backends of the same pool. Returns an empty
+/// string if there are no such addresses.
+pub(super) fn shared_address_warning(
+    snapshot: &Snapshot,
+    pools: &[NamedPool<'_>],
+    backend: &Endpoint,
+    reach: Reach,
+) -> String {
+    let mut missed = Vec::new();
+    let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
+    for pool in snapshot.pools().filter(|pool| scope.contains(&pool.plan().rule)) {
+        if reach == Reach::AllAddresses {
+            let takeovers = pool.drain_takeovers(backend).into_iter();
+            missed.extend(takeovers.map(|(address, owner)| format!("{address} ({owner})")));
+        }
+        for (address, owner) in pool.shared_addresses(backend) {
+            let can_drain =
+                backend.fixed_address().is_some() || pool.aliases(&address).contains(backend);
+            if reach == Reach::Entry || !can_drain {
+                missed.push(format!("{address} ({owner})"));
             }
         }
     }
-
-    /// Returns a warning to append to the response if some addresses of `backend` are not affected
-    /// by the command, because they belong to other backends of the same pool. Returns an empty
-    /// string if there are no such addresses.
-    pub(super) fn shared_address_warning(
-        &self,
-        pools: &[NamedPool<'_>],
-        backend: &Endpoint,
-        reach: Reach,
-    ) -> String {
-        let (snapshot, mut missed) = (self.snapshot.current(), Vec::new());
-        let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
-        for pool in snapshot.pools().filter(|pool| scope.contains(&pool.plan().rule)) {
-            if reach == Reach::AllAddresses {
-                let takeovers = pool.drain_takeovers(backend).into_iter();
-                missed.extend(takeovers.map(|(address, owner)| format!("{address} ({owner})")));
-            }
-            for (address, owner) in pool.shared_addresses(backend) {
-                let can_drain =
-                    backend.fixed_address().is_some() || pool.aliases(&address).contains(backend);
-                if reach == Reach::Entry || !can_drain {
-                    missed.push(format!("{address} ({owner})"));
-                }
-            }
-        }
-        if missed.is_empty() {
-            return String::new();
-        }
-        let missed = join_truncated(missed.into_iter());
-        format!("; this does not affect addresses that belong to other backends: {missed}")
+    if missed.is_empty() {
+        return String::new();
     }
+    let missed = join_truncated(missed.into_iter());
+    format!("; this does not affect addresses that belong to other backends: {missed}")
+}
 
-    /// The rules and routes that would have no usable backend if `backend` left `pools`.
-    fn pools_left_unserved(
-        &self,
-        pools: &[NamedPool<'_>],
-        backend: &Endpoint,
-        reach: Reach,
-    ) -> Vec<String> {
-        let snapshot = self.snapshot.current();
-        let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
-        // Whether a backend would stay in service after the command.
-        let remains = |pool: &Pool, status: &BackendStatus| {
-            if !scope.contains(&pool.plan().rule) {
-                return true;
+/// The rules and routes that would have no usable backend if `backend` left `pools`.
+fn pools_left_unserved(
+    snapshot: &Snapshot,
+    pools: &[NamedPool<'_>],
+    backend: &Endpoint,
+    reach: Reach,
+) -> Vec<String> {
+    let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
+    // Whether a backend would stay in service after the command.
+    let remains = |pool: &Pool, status: &BackendStatus| {
+        if !scope.contains(&pool.plan().rule) {
+            return true;
+        }
+        if status.name == *backend || has_address(status, backend) {
+            return false;
+        }
+        match &status.address {
+            Some(address) if reach == Reach::AllAddresses => {
+                !pool.aliases(address).contains(backend)
             }
-            if status.name == *backend || has_address(status, backend) {
-                return false;
-            }
-            match &status.address {
-                Some(address) if reach == Reach::AllAddresses => {
-                    !pool.aliases(address).contains(backend)
-                }
-                _ => true,
-            }
-        };
-        let groups = listed_groups(&snapshot).into_iter().map(|(_, group)| group);
-        let (mut before, mut after) = (PoolMemo::default(), PoolMemo::default());
-        let unserved = groups.filter(|group| {
-            group.has_usable_backend(&mut before, |_, _| true)
-                && !group.has_usable_backend(&mut after, remains)
-        });
-        unserved.map(|group| group.name.to_string()).collect()
-    }
+            _ => true,
+        }
+    };
+    let groups = listed_groups(snapshot).into_iter().map(|(_, group)| group);
+    let (mut before, mut after) = (PoolMemo::default(), PoolMemo::default());
+    let unserved = groups.filter(|group| {
+        group.has_usable_backend(&mut before, |_, _| true)
+            && !group.has_usable_backend(&mut after, remains)
+    });
+    unserved.map(|group| group.name.to_string()).collect()
+}
+
+/// Returns a warning to append to the response if neither the disk nor a peer would preserve
+/// overrides across a restart.
+pub(crate) fn persistence_warning(boot_plan: &Plan, cluster: Option<&Cluster>) -> Option<String> {
+    let state_dir = || boot_plan.cluster.as_ref()?.state_dir.as_ref();
+    let has_no_peers = match cluster {
+        Some(cluster) => !cluster.has_active_peer(),
+        None => true,
+    };
+    let error = cluster.and_then(Cluster::state_write_error);
+    loss_warning(has_no_peers, state_dir().is_some(), error.as_deref())
 }
 
 fn has_address(status: &BackendStatus, address: &Endpoint) -> bool {

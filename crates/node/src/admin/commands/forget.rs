@@ -4,10 +4,9 @@ use tidegate_admin::api::commands::CommandError;
 use tidegate_base::common::events::EventKind;
 use tidegate_cluster::MemberView;
 
-use super::LOG_TARGET;
-use crate::instance::Node;
+use super::{Commands, LOG_TARGET};
 
-impl Node {
+impl Commands {
     /// Forgets the failed or departed members with the name, gossip address or ID `node`, and reports
     /// an `event` for each.
     pub(super) async fn forget_node(
@@ -29,7 +28,7 @@ impl Node {
             let message =
                 format!("{name} ({address}) is forgotten; the cluster no longer expects it");
             tracing::info!(target: LOG_TARGET, "command accepted: {message}");
-            self.rule_deps.events.tell(event, name, &message);
+            self.events.tell(event, name, &message);
             messages.push(message);
         }
         Ok(messages.join("\n"))

@@ -2,44 +2,56 @@
 //! against the running configuration, and describes its effect.
 
 mod backend_names;
+mod backends;
 mod consequences;
 mod forget;
 mod renew;
 mod scope;
 mod undrain;
 
-use std::collections::HashSet;
-use std::net::SocketAddr;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use tidegate_admin::api::commands::{BackendId, BackendSelector, Command, CommandError};
-use tidegate_base::common::events::EventKind;
-use tidegate_base::common::{Endpoint, RuleName, time};
+use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::time;
 use tidegate_cluster::Cluster;
-use tidegate_cluster::overrides::{OverrideKey, OverrideValue, format_client};
-use tidegate_config::{Plan, is_loop};
-use tidegate_proxy::upstream::PoolPlan;
-use tokio::time::timeout;
+use tidegate_cluster::overrides::{OverrideKey, OverrideValue, Overrides, format_client};
+use tidegate_config::Plan;
 
-use self::backend_names::display_name;
 pub(crate) use self::backend_names::resolve_name;
-use self::consequences::Reach;
-use self::scope::{NamedPool, Scope, all_pools, join_truncated, upstream_hint};
-use self::undrain::plan_undrain;
-use crate::instance::Node;
-use crate::overrides::backend_overrides;
-use crate::overrides::split_overrides::backend_weight_note;
+pub(crate) use self::backends::BackendPlanner;
+pub(crate) use self::consequences::persistence_warning;
+pub(crate) use self::renew::CertificateCommands;
+use crate::change::moved_pools::MovedPools;
+use crate::change::snapshots::SnapshotPublisher;
+use crate::lifecycle::upgrade::OldProcesses;
+use crate::overrides::bans::BanEnforcer;
+use crate::overrides::pools::PoolOverrides;
+use crate::state::{ActiveConfig, Phase};
 
 /// The log target of this file, which operators may use in `log.level`.
 const LOG_TARGET: &str = "tidegate::node::orders";
 
-/// Time allowed for resolving a new backend's hostname.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The overrides to issue, their lifetime (`None` for no expiry), and a description of the effect.
 type PlannedCommand = (Vec<(OverrideKey, OverrideValue)>, Option<Duration>, String);
+
+/// Issues an operator's commands to the cluster.
+pub(crate) struct Commands {
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) overrides: Arc<Overrides>,
+    pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) events: EventSink,
+    pub(crate) bans: Arc<BanEnforcer>,
+    pub(crate) pool_overrides: Arc<PoolOverrides>,
+    pub(crate) snapshots: Arc<SnapshotPublisher>,
+    pub(crate) moved_pools: Arc<MovedPools>,
+    pub(crate) planner: Arc<BackendPlanner>,
+    pub(crate) renewals: Arc<CertificateCommands>,
+}
 
 /// The event kind and subject that a command produces.
 fn command_event(command: &Command, file_plan: &Plan) -> Result<(EventKind, String), CommandError> {
@@ -61,13 +73,13 @@ fn command_event(command: &Command, file_plan: &Plan) -> Result<(EventKind, Stri
     })
 }
 
-impl Node {
+impl Commands {
     /// Issues `command` to the whole cluster and returns a description of its effect.
     ///
     /// # Errors
     /// The command is invalid or conflicts with the running configuration.
     pub(super) async fn run_command(&self, command: Command) -> Result<String, CommandError> {
-        let file_plan = self.plan();
+        let file_plan = self.config.plan();
         let (kind, subject) = command_event(&command, &file_plan)?;
         let resolve = |selector: BackendSelector<BackendId>| resolve_name(&selector, &file_plan);
         let (overrides, duration, message) = match command {
@@ -76,23 +88,23 @@ impl Node {
                 self.plan_ban(client, duration, close_connections)
             }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
-            Command::Renew { name } => return renew::renew_certificate(self, &name),
-            Command::DeleteCertificate { name } => return renew::delete_certificate(self, &name),
+            Command::Renew { name } => return self.renewals.renew_certificate(&name),
+            Command::DeleteCertificate { name } => return self.renewals.delete_certificate(&name),
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
-                self.drain_backend(&resolve(selector)?, keep_last, close_connections)?
+                self.planner.drain_backend(&resolve(selector)?, keep_last, close_connections)?
             }
-            Command::Undrain(selector) => self.undrain_backend(&resolve(selector)?)?,
+            Command::Undrain(selector) => self.planner.undrain_backend(&resolve(selector)?)?,
             Command::Add { selector, weight } => {
                 let selector = resolve(selector)?;
-                let addresses = self.resolve_backend(&selector.backend).await;
-                self.add_backend(&selector, &addresses, weight)?
+                let addresses = self.planner.resolve_backend(&selector.backend).await;
+                self.planner.add_backend(&selector, &addresses, weight)?
             }
             Command::Remove { selector, keep_last } => {
-                self.remove_backend(&resolve(selector)?, keep_last)?
+                self.planner.remove_backend(&resolve(selector)?, keep_last)?
             }
             Command::SetWeight { selector, weight, keep_last } => {
-                self.set_backend_weight(&resolve(selector)?, weight, keep_last)?
+                self.planner.set_backend_weight(&resolve(selector)?, weight, keep_last)?
             }
         };
         for (key, _) in &overrides {
@@ -111,9 +123,10 @@ impl Node {
         };
         let overrides = match is_ban_command {
             true => overrides,
-            false => {
-                crate::change::moved_pools::with_originals(&overrides, &self.superseded_overrides())
-            }
+            false => crate::change::moved_pools::with_originals(
+                &overrides,
+                &self.pool_overrides.superseded_overrides(),
+            ),
         };
         self.overrides
             .issue(time::now(), time::unix_ms(), &overrides, duration)
@@ -121,18 +134,22 @@ impl Node {
         // Apply the override now, so that the caller's next request sees it. The background tasks
         // run slightly later.
         match is_ban_command {
-            true => self.apply_bans_now(),
-            false => self.apply_backends_now(),
+            true => self.bans.apply_bans_now(),
+            false => self.snapshots.apply_backends_now(),
         }
         tracing::info!(target: LOG_TARGET, "command accepted: {message}");
         // Only the issuing node emits the event, although every node applies the override.
-        self.rule_deps.events.tell(kind, subject, &message);
-        self.upgrade.old_processes.update_overrides().await;
+        self.events.tell(kind, subject, &message);
+        self.old_processes.update_overrides().await;
         let only_lifts = overrides.iter().all(|(_, value)| *value == OverrideValue::Lifted);
-        let loss_warning = if only_lifts { None } else { self.persistence_warning() };
+        let loss_warning = if only_lifts {
+            None
+        } else {
+            persistence_warning(&self.config.boot_plan, self.cluster.as_deref())
+        };
         let mut message = message + &loss_warning.unwrap_or_default();
         if !is_ban_command {
-            message += &Box::pin(self.sync_moves_after_command()).await;
+            message += &Box::pin(self.moved_pools.sync_moves_after_command()).await;
         }
         Ok(message)
     }
@@ -142,10 +159,10 @@ impl Node {
     fn check_joined(&self) -> Result<(), CommandError> {
         let is_cut_off = |cluster: &Cluster| {
             // The list of absent peers is empty until the agent has resolved the seeds.
-            let is_joining = !self.serving.load(Relaxed) && !cluster.has_peer_responded();
+            let is_joining = !self.phase.is_serving() && !cluster.has_peer_responded();
             !cluster.has_active_peer() && (is_joining || !cluster.absent_peers().is_empty())
         };
-        if self.plan().rules.is_empty() && self.cluster.as_ref().is_some_and(is_cut_off) {
+        if self.config.plan().rules.is_empty() && self.cluster.as_deref().is_some_and(is_cut_off) {
             let problem =
                 "this node has not joined its cluster yet; send the command to another node";
             return Err(CommandError::Conflict(problem.to_owned()));
@@ -178,7 +195,8 @@ impl Node {
         let key = OverrideKey::Client(client);
         if self.overrides.active(time::now(), &key).is_none() {
             let enclosing_bans: Vec<String> = self
-                .bans()
+                .bans
+                .list()
                 .iter()
                 .filter(|ban| ban.client.contains(&client))
                 .map(|ban| format_client(ban.client))
@@ -194,331 +212,4 @@ impl Node {
         let message = format!("{} is no longer banned", format_client(client));
         Ok((vec![(key, OverrideValue::Lifted)], None, message))
     }
-
-    /// Plans a drain of the backend in every selected pool that contains it. With `keep_last`,
-    /// fails if clients would be left without a usable backend.
-    fn drain_backend(
-        &self,
-        selector: &BackendSelector,
-        keep_last: bool,
-        close_connections: bool,
-    ) -> Result<PlannedCommand, CommandError> {
-        let (file_plan, backend) = (self.plan(), &selector.backend);
-        let (scope, pools_with_backend) = (
-            Scope::from_selector(selector, &file_plan).pools()?,
-            self.pool_names_containing(backend),
-        );
-        let pools = filter_by_name(&pools_with_backend, &scope);
-        if pools.is_empty() {
-            return Err(self.unknown_backend_error(backend, &scope));
-        }
-        Scope::from_selector(selector, &file_plan).check_covers_upstreams(&pools)?;
-        let drain_override = |pool: &NamedPool<'_>| {
-            let fingerprint = backend_overrides::fingerprint(pool.configured_backend(backend));
-            (
-                OverrideKey::Drain(pool.backend_ref(backend)),
-                OverrideValue::Drain { fingerprint, close_connections },
-            )
-        };
-        let warning = self.check_last_backend(&pools, backend, Reach::AllAddresses, keep_last)?;
-        let closed_note = if close_connections { "; its open connections are closed" } else { "" };
-        let pool_list = join_pool_names(&pools);
-        let name = display_name(backend, &pools);
-        let message = format!("{name} is drained in {pool_list}{closed_note}{warning}");
-        Ok((pools.iter().map(drain_override).collect(), None, message))
-    }
-
-    /// Plans the overrides that put a drained backend back in service in the selected pools.
-    fn undrain_backend(&self, selector: &BackendSelector) -> Result<PlannedCommand, CommandError> {
-        let (file_plan, backend) = (self.plan(), &selector.backend);
-        let scope = Scope::from_selector(selector, &file_plan);
-        // Search the drain overrides, so that a drain can be lifted after its backend was removed
-        // from the file.
-        let mut entries = self.backend_overrides();
-        entries.retain(|entry| scope.includes(&entry.target.rule));
-        let result =
-            plan_undrain(backend, entries, &file_plan, &self.resolved_names_with_aliases());
-        let mut configured = scope.pools().unwrap_or_default();
-        let backend = display_name(backend, &configured);
-        configured.retain(|pool| result.pools.contains(&*pool.plan.rule.0));
-        scope.check_covers_upstreams(&configured)?;
-        if result.overrides.is_empty() {
-            let problem =
-                format!("{backend} is not drained; list drained backends with `tidegate status`");
-            return Err(CommandError::NotFound(problem));
-        }
-        let pools = join_truncated(result.pools.into_iter());
-        let mut message = format!("{backend} is back in service in {pools}");
-        if !result.still_drained.is_empty() {
-            let rest = join_truncated(result.still_drained.into_iter());
-            message += &format!("; the other addresses of its hostname stay drained: {rest}");
-        }
-        Ok((result.overrides, None, message))
-    }
-
-    /// Resolves a new backend. Returns no addresses if the lookup fails or times out.
-    async fn resolve_backend(&self, backend: &Endpoint) -> Vec<SocketAddr> {
-        if !backend.has_port() {
-            return Vec::new();
-        }
-        let lookup = self.rule_deps.resolver.resolve(&backend.host);
-        match timeout(RESOLVE_TIMEOUT, lookup).await {
-            Ok(Ok(resolved)) => {
-                resolved.addresses.iter().map(|ip| SocketAddr::new(*ip, backend.port)).collect()
-            }
-            _ => Vec::new(),
-        }
-    }
-
-    /// Plans the addition of a backend whose resolved addresses are `addresses`.
-    fn add_backend(
-        &self,
-        selector: &BackendSelector,
-        addresses: &[SocketAddr],
-        weight: Option<u32>,
-    ) -> Result<PlannedCommand, CommandError> {
-        let (file_plan, running) = (self.plan(), self.running_plan());
-        let pool = Scope::from_selector(selector, &file_plan).pool_to_add_to()?;
-        let (backend, name) = (&selector.backend, &pool.plan.rule);
-        let (names, active_pool) =
-            (self.resolved_names(), backend_overrides::find_pool(&running, name));
-        let find_existing = |backend: &Endpoint| {
-            let mut candidates =
-                [Some(backend), names.hostname_of(name, backend)].into_iter().flatten();
-            candidates
-                .find(|candidate| active_pool.is_some_and(|pool| has_backend(pool, candidate)))
-                .cloned()
-        };
-        // A hostname is a duplicate if the pool already has all of its addresses.
-        let by_address = || {
-            let matches: Option<Vec<_>> =
-                addresses.iter().map(|address| find_existing(&(*address).into())).collect();
-            matches?.into_iter().next()
-        };
-        if let Some(existing) = find_existing(backend).or_else(by_address) {
-            let alias_note =
-                if existing == *backend { String::new() } else { format!(", as {existing}") };
-            let problem = format!(
-                "{name} already has {backend}{alias_note}; change its weight with `tidegate \
-                 backend weight {} {existing} …`",
-                pool.cli_options()
-            );
-            return Err(CommandError::Conflict(problem));
-        }
-        let is_backend =
-            |listen: &SocketAddr| addresses.iter().any(|address| is_loop(*listen, *address));
-        let mut users = all_pools(&file_plan).filter(|user| user.plan.rule == *name);
-        if let Some(pool) = users.find(|user| user.rule.listen.iter().any(is_backend)) {
-            return Err(CommandError::Invalid(format!(
-                "{backend} is the listener of {} itself, which would create a loop",
-                pool.rule.name
-            )));
-        }
-        // A backend that an override removed is still in the file, so restore it with its
-        // configured weight or the new one.
-        let value = match (pool.configured_backend(backend), weight) {
-            (None, _) if backend.unix_path().is_some() => {
-                return Err(CommandError::Invalid(format!(
-                    "{backend} cannot be added at run time, because that would let API clients \
-                     expose any local socket; add it to the configuration"
-                )));
-            }
-            (None, weight) => OverrideValue::Add { weight: weight.unwrap_or(1) },
-            (Some(configured), Some(weight)) if weight != configured.weight => {
-                OverrideValue::Weight {
-                    weight,
-                    fingerprint: backend_overrides::fingerprint(Some(configured)),
-                }
-            }
-            (Some(_), _) => OverrideValue::Lifted,
-        };
-        let message = format!("{} was added to {name}", display_name(backend, &[pool]));
-        Ok((vec![(OverrideKey::Backend(pool.backend_ref(backend)), value)], None, message))
-    }
-
-    /// Plans the removal of a backend from the selected pools of one rule. A backend from the file
-    /// gets a `Remove` override. For one added at run time, its `Add` override is lifted instead.
-    fn remove_backend(
-        &self,
-        selector: &BackendSelector,
-        keep_last: bool,
-    ) -> Result<PlannedCommand, CommandError> {
-        let (file_plan, running) = (self.plan(), self.running_plan());
-        let selector = &self.with_configured_name(selector, &file_plan, &running)?;
-        let pools = self.select_pools_in_one_rule(selector, &file_plan, &running)?;
-        let backend = &selector.backend;
-        let would_become_empty = |pool: &&NamedPool<'_>| {
-            let running = backend_overrides::find_pool(&running, &pool.plan.rule);
-            // A pool without backends in the file may become empty again.
-            !pool.plan.backends.is_empty()
-                && running.is_none_or(|pool| pool.backends.iter().all(|b| b.address == *backend))
-        };
-        if let Some(pool) = pools.iter().find(would_become_empty) {
-            let route_hint =
-                if pools.len() > 1 { ", or select other routes with `--route`" } else { "" };
-            let problem = format!(
-                "{backend} is the last backend of {}; add another first{route_hint}",
-                pool.plan.rule
-            );
-            return Err(CommandError::Conflict(problem));
-        }
-        let remove_override = |pool: &NamedPool<'_>| {
-            let value = match pool.configured_backend(backend) {
-                Some(configured) => OverrideValue::Remove {
-                    fingerprint: backend_overrides::fingerprint(Some(configured)),
-                },
-                None => OverrideValue::Lifted,
-            };
-            (OverrideKey::Backend(pool.backend_ref(backend)), value)
-        };
-        let warning = self.check_last_backend(&pools, backend, Reach::Entry, keep_last)?;
-        let message = format!(
-            "{} was removed from {}; its open connections continue{warning}",
-            display_name(backend, &pools),
-            join_pool_names(&pools)
-        );
-        Ok((pools.iter().map(remove_override).collect(), None, message))
-    }
-
-    /// Plans a weight change in the selected pools of one rule. Setting the configured weight lifts
-    /// the override, and a backend added at run time is added again with the new weight.
-    fn set_backend_weight(
-        &self,
-        selector: &BackendSelector,
-        weight: u32,
-        keep_last: bool,
-    ) -> Result<PlannedCommand, CommandError> {
-        let (file_plan, running) = (self.plan(), self.running_plan());
-        let selector = &self.with_configured_name(selector, &file_plan, &running)?;
-        let pools = self.select_pools_in_one_rule(selector, &file_plan, &running)?;
-        let backend = &selector.backend;
-        let weight_override = |pool: &NamedPool<'_>| {
-            let value = match pool.configured_backend(backend) {
-                Some(configured) if configured.weight == weight => OverrideValue::Lifted,
-                Some(configured) => OverrideValue::Weight {
-                    weight,
-                    fingerprint: backend_overrides::fingerprint(Some(configured)),
-                },
-                None => OverrideValue::Add { weight },
-            };
-            (OverrideKey::Backend(pool.backend_ref(backend)), value)
-        };
-        let warning = match weight {
-            0 => self.check_last_backend(&pools, backend, Reach::Entry, keep_last)?,
-            _ => self.shared_address_warning(&pools, backend, Reach::Entry),
-        };
-        let message = format!(
-            "{} has weight {weight} in {}{warning}",
-            display_name(backend, &pools),
-            join_pool_names(&pools)
-        );
-        let changed: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
-        let note = backend_weight_note(&file_plan, |pool| changed.contains(pool));
-        Ok((pools.iter().map(weight_override).collect(), None, message + &note))
-    }
-
-    /// The configured plan with the overrides applied.
-    pub(crate) fn running_plan(&self) -> Plan {
-        let (plan, now) = (self.plan(), time::now());
-        self.overrides.with_store(|store| backend_overrides::apply(&plan, store, now))
-    }
-
-    /// Replaces an address in `selector` with the backend's configured hostname, if that hostname
-    /// has no other address.
-    fn with_configured_name(
-        &self,
-        selector: &BackendSelector,
-        file_plan: &Plan,
-        running: &Plan,
-    ) -> Result<BackendSelector, CommandError> {
-        let (backend, names) = (&selector.backend, self.resolved_names());
-        let scope = Scope::from_selector(selector, file_plan).pools()?;
-        let mut selector = selector.clone();
-        if filter_by_name(&configured_pool_names(running, backend), &scope).is_empty() {
-            let mut hostnames = scope
-                .iter()
-                .filter_map(|pool| names.single_address_hostname(&pool.plan.rule, backend));
-            selector.backend = hostnames.next().unwrap_or(backend).clone();
-        }
-        Ok(selector)
-    }
-
-    /// The selected pools that contain the backend. They must all belong to one rule or upstream.
-    fn select_pools_in_one_rule<'a>(
-        &self,
-        selector: &'a BackendSelector,
-        file_plan: &'a Plan,
-        running: &Plan,
-    ) -> Result<Vec<NamedPool<'a>>, CommandError> {
-        let scope = Scope::from_selector(selector, file_plan).pools()?;
-        let pools = filter_by_name(&configured_pool_names(running, &selector.backend), &scope);
-        Scope::from_selector(selector, file_plan).check_covers_upstreams(&pools)?;
-        let hint = upstream_hint(pools.iter().copied());
-        if selector.rule.is_none() && pools.len() > 1 && !hint.is_empty() {
-            return Err(CommandError::Invalid(format!(
-                "{} is a backend of {}; select one with `--upstream` or `--rule`{hint}",
-                display_name(&selector.backend, &pools),
-                join_pool_names(&pools)
-            )));
-        }
-        let mut rules: Vec<String> = pools.iter().map(|pool| pool.rule.name.to_string()).collect();
-        rules.dedup();
-        match &rules[..] {
-            [] => Err(self.unknown_backend_error(&selector.backend, &scope)),
-            [_] => Ok(pools),
-            several => Err(CommandError::Invalid(format!(
-                "{} is a backend of several rules; select one with `--rule`: {}",
-                selector.backend,
-                several.join(", ")
-            ))),
-        }
-    }
-
-    /// The names of the pools that contain the backend, by hostname or by resolved address.
-    fn pool_names_containing(&self, backend: &Endpoint) -> HashSet<RuleName> {
-        let mut pools = self.resolved_names().pools_with(backend);
-        pools.extend(configured_pool_names(&self.running_plan(), backend));
-        pools
-    }
-
-    fn unknown_backend_error(&self, backend: &Endpoint, scope: &[NamedPool<'_>]) -> CommandError {
-        let scope: HashSet<&RuleName> = scope.iter().map(|pool| &pool.plan.rule).collect();
-        let names = self.resolved_names();
-        // One address of a hostname can be drained, but not removed or reweighted.
-        let resolved =
-            scope.iter().find_map(|pool| Some((pool, names.hostname_of(pool, backend)?)));
-        if let Some((pool, name)) = resolved {
-            return CommandError::Conflict(format!(
-                "{backend} is one of several addresses of {name} in {pool}; use the hostname \
-                 to remove or reweight it"
-            ));
-        }
-        let running = self.running_plan();
-        let pools = running.rules.pools();
-        let available = pools.filter(|pool| scope.contains(&pool.rule)).flat_map(|pool| {
-            pool.backends.iter().map(|configured| format!("{} ({})", configured.address, pool.rule))
-        });
-        CommandError::NotFound(format!(
-            "unknown backend {backend}; available: {}",
-            join_truncated(available)
-        ))
-    }
-}
-
-fn has_backend(pool: &PoolPlan, backend: &Endpoint) -> bool {
-    backend_overrides::find_backend(pool, backend).is_some()
-}
-
-/// The names of the pools of `plan` that have the backend.
-fn configured_pool_names(plan: &Plan, backend: &Endpoint) -> HashSet<RuleName> {
-    let matching = plan.rules.pools().filter(|pool| has_backend(pool, backend));
-    matching.map(|pool| pool.rule.clone()).collect()
-}
-
-fn filter_by_name<'a>(names: &HashSet<RuleName>, pools: &[NamedPool<'a>]) -> Vec<NamedPool<'a>> {
-    pools.iter().filter(|pool| names.contains(&pool.plan.rule)).copied().collect()
-}
-
-fn join_pool_names(pools: &[NamedPool<'_>]) -> String {
-    join_truncated(pools.iter().map(|pool| pool.plan.rule.to_string()))
 }

@@ -1,52 +1,74 @@
 //! `tidegate certificates renew` and `tidegate certificates delete`.
 
+use std::sync::Arc;
+
 use tidegate_admin::api::commands::CommandError;
-use tidegate_base::common::events::EventKind;
+use tidegate_base::common::NodeName;
+use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::text::printable;
 
 use super::LOG_TARGET;
-use crate::instance::Node;
-use crate::services::acme::RenewError;
+use crate::change::shared_config::SharedConfig;
+use crate::services::acme::{Acme, RenewError};
 
 /// Maximum length of a DNS name.
 const MAX_NAME_CHARS: usize = 253;
 
-/// Requests an order for `name`, and does not wait for its result.
-pub(super) fn renew_certificate(node: &Node, name: &str) -> Result<String, CommandError> {
-    let file_hint = match node.services.shared_config {
-        Some(_) => "replace your copy and run `tidegate apply` again",
-        None => "overwrite it",
-    };
-    node.services.acme.renew(name).map_err(|error| match error {
-        RenewError::UnknownName => CommandError::NotFound(format!(
-            "no rule lists `{}` in `tls.acme.domains`; `tidegate certificates` shows the names. \
-             To renew a certificate file, {file_hint}",
-            printable(name, MAX_NAME_CHARS)
-        )),
-        RenewError::RateLimited { .. } => CommandError::Conflict(error.to_string()),
-    })?;
-    let message = format!("a new certificate for {name} is being ordered");
-    report_accepted(node, &message);
-    Ok(format!("{message}; `tidegate certificates` shows the result"))
+/// Renews and deletes automatic certificates.
+pub(crate) struct CertificateCommands {
+    name: NodeName,
+    events: EventSink,
+    shared_config: Option<Arc<SharedConfig>>,
+    acme: Arc<Acme>,
 }
 
-/// Deletes the on-demand name `name`, and does not wait for the peers.
-pub(super) fn delete_certificate(node: &Node, name: &str) -> Result<String, CommandError> {
-    if !node.services.acme.delete(name) {
-        return Err(CommandError::NotFound(format!(
-            "`{}` is not an on-demand name; `tidegate certificates` shows the names. Remove other \
-             certificates from the configuration",
-            printable(name, MAX_NAME_CHARS)
-        )));
+impl CertificateCommands {
+    pub(crate) fn new(
+        name: NodeName,
+        events: EventSink,
+        shared_config: Option<Arc<SharedConfig>>,
+        acme: Arc<Acme>,
+    ) -> Self {
+        CertificateCommands { name, events, shared_config, acme }
     }
-    let message = format!("the certificate for {name} is deleted");
-    report_accepted(node, &message);
-    Ok(format!("{message}; the next handshake orders a new one unless `ask` denies the name"))
-}
 
-/// Logs a command and emits its event. The event's subject is this node, so that it is not merged
-/// with the result of an order, which another node may report.
-fn report_accepted(node: &Node, message: &str) {
-    tracing::info!(target: LOG_TARGET, "command accepted: {message}");
-    node.emit_event(EventKind::CertificatesRenewed, message.to_owned());
+    /// Requests an order for `name`, and does not wait for its result.
+    pub(super) fn renew_certificate(&self, name: &str) -> Result<String, CommandError> {
+        let file_hint = match self.shared_config {
+            Some(_) => "replace your copy and run `tidegate apply` again",
+            None => "overwrite it",
+        };
+        self.acme.renew(name).map_err(|error| match error {
+            RenewError::UnknownName => CommandError::NotFound(format!(
+                "no rule lists `{}` in `tls.acme.domains`; `tidegate certificates` shows the names. \
+                 To renew a certificate file, {file_hint}",
+                printable(name, MAX_NAME_CHARS)
+            )),
+            RenewError::RateLimited { .. } => CommandError::Conflict(error.to_string()),
+        })?;
+        let message = format!("a new certificate for {name} is being ordered");
+        self.report_accepted(&message);
+        Ok(format!("{message}; `tidegate certificates` shows the result"))
+    }
+
+    /// Deletes the on-demand name `name`, and does not wait for the peers.
+    pub(super) fn delete_certificate(&self, name: &str) -> Result<String, CommandError> {
+        if !self.acme.delete(name) {
+            return Err(CommandError::NotFound(format!(
+                "`{}` is not an on-demand name; `tidegate certificates` shows the names. Remove other \
+                 certificates from the configuration",
+                printable(name, MAX_NAME_CHARS)
+            )));
+        }
+        let message = format!("the certificate for {name} is deleted");
+        self.report_accepted(&message);
+        Ok(format!("{message}; the next handshake orders a new one unless `ask` denies the name"))
+    }
+
+    /// Logs a command and emits its event. The event's subject is this node, so that it is not merged
+    /// with the result of an order, which another node may report.
+    fn report_accepted(&self, message: &str) {
+        tracing::info!(target: LOG_TARGET, "command accepted: {message}");
+        self.events.tell(EventKind::CertificatesRenewed, &self.name, message.to_owned());
+    }
 }

@@ -9,15 +9,28 @@ use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::explain::{ExplainRequest, RequestExplanation, UrlScheme};
 use tidegate_admin::api::explain_query::ExplainQuery;
 use tidegate_admin::api_types::RuleExplanation;
+use tidegate_base::common::NodeName;
 use tidegate_base::common::redact::{MASK, Mask};
+use tidegate_cluster::Cluster;
 use tidegate_config::effective::SecretMask;
 use tidegate_config::{OfflinePlan, Plan};
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::explain::{DryRun, Explanation, explain};
 
+use super::cache_explain::CacheExplainer;
+use super::key_usage::LimitKeys;
 use crate::change::build::offline;
-use crate::instance::Node;
-use crate::peers::peer_calls::{BucketId, PeerQuery};
+use crate::peers::peer_calls::BucketId;
+use crate::state::ActiveConfig;
+
+/// Serves `tidegate explain` with the running rules.
+pub(crate) struct RequestExplainer {
+    name: NodeName,
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    limit_keys: Arc<LimitKeys>,
+    cache_explainer: Arc<CacheExplainer>,
+}
 
 /// Explains `request` without a node, and without any network access.
 ///
@@ -43,10 +56,20 @@ pub fn explain_offline(
     mask_response(RequestExplanation { node: None, explanation, cache: None }, &mask)
 }
 
-impl Node {
+impl RequestExplainer {
+    pub(crate) fn new(
+        name: NodeName,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        limit_keys: Arc<LimitKeys>,
+        cache_explainer: Arc<CacheExplainer>,
+    ) -> Self {
+        RequestExplainer { name, config, cluster, limit_keys, cache_explainer }
+    }
+
     /// Builds the response to `POST /api/v1/explain`.
     pub(crate) async fn explain(
-        self: &Arc<Self>,
+        &self,
         request: ExplainRequest,
     ) -> Result<RequestExplanation, CommandError> {
         let (scheme, run) = request.parse()?;
@@ -57,8 +80,7 @@ impl Node {
         // The local table knows only the keys whose requests have reached this node.
         if self.cluster.is_some() && !keys.is_empty() {
             let buckets = keys.iter().map(|&(limit, key)| BucketId { limit, key }).collect();
-            let query = PeerQuery::KeyUsage { buckets, reset: false, reset_id: None };
-            let responses = self.query_all::<Vec<f64>>(&query).await;
+            let responses = self.limit_keys.query_usage(buckets, false, None).await;
             for (index, key) in keys.into_iter().enumerate() {
                 let used = responses.nodes.iter().filter_map(|node| node.answer.get(index));
                 run.cluster_usage.insert(key, used.copied().fold(0.0, f64::max));
@@ -82,7 +104,7 @@ impl Node {
         scheme: UrlScheme,
         run: DryRun,
     ) -> Result<(Explanation, SecretMask), CommandError> {
-        let (plan, snapshot) = (self.plan(), self.snapshot.current());
+        let (plan, snapshot) = (self.config.plan(), self.config.snapshot());
         let task = move || evaluate((&plan, &snapshot), rule.as_deref(), scheme, run);
         let result = tokio::task::spawn_blocking(task).await;
         result.map_err(|error| CommandError::Unavailable(error.to_string()))?
@@ -90,7 +112,7 @@ impl Node {
 
     /// The result of `tidegate cache explain`, if the request with this `head` reaches a cache.
     fn cache_state(&self, explanation: &Explanation, head: &str) -> Option<RuleExplanation> {
-        let snapshot = self.snapshot.current();
+        let snapshot = self.config.snapshot();
         let rule = snapshot.rule(&explanation.rule.as_str().into())?;
         let (http, name) = (rule.http.as_deref()?, explanation.route.as_deref()?);
         let route = http.routes().find(|route| *route.name == *name && route.cache().is_some())?;
@@ -100,7 +122,11 @@ impl Node {
         }
         let headers = rest.trim_end().lines().skip(1).map(str::to_owned).collect();
         let query = ExplainQuery { url: rest.split(' ').next()?.to_owned(), rule: None, headers };
-        query.with_request(|request| self.explain_rule(rule, http, Some(route), &request)).ok()
+        query
+            .with_request(|request| {
+                self.cache_explainer.explain_rule(rule, http, Some(route), &request)
+            })
+            .ok()
     }
 }
 

@@ -19,23 +19,44 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::tail::{Cursor, TailBatch, TailFilter, TailRequest};
+use tidegate_base::common::NodeName;
 use tidegate_base::common::metrics::Sink;
+use tidegate_cluster::Cluster;
+use tidegate_proxy::Workers;
 
 use self::session::Session;
 pub(crate) use self::session::{TailScope, Tails};
 use self::sources::Followers;
-use super::serve::serve;
-use crate::instance::Node;
+use crate::lifecycle::upgrade::OldProcesses;
+use crate::overrides::resolved_names::backend_addresses;
 use crate::services::{Drain, Hook, Service, Startup, Upgrade, done};
+use crate::state::{ActiveConfig, Tasks};
 
 /// Maximum number of concurrent tails in one process, including the tails of other nodes.
 const MAX_SESSIONS: usize = 32;
 
-serve! {
-    Tail => |node, request| node.poll_tail(request, TailScope::Cluster).await;
+/// Opens tail sessions, and connects them to their sources.
+pub(crate) struct TailService {
+    name: NodeName,
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    workers: Arc<Workers>,
+    old_processes: Arc<OldProcesses>,
+    tails: Arc<Tails>,
 }
 
-impl Node {
+impl TailService {
+    pub(crate) fn new(
+        name: NodeName,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        workers: Arc<Workers>,
+        old_processes: Arc<OldProcesses>,
+        tails: Arc<Tails>,
+    ) -> Self {
+        TailService { name, config, cluster, workers, old_processes, tails }
+    }
+
     /// Returns the next batch of a tail. An unknown cursor starts a new session, whose first batch
     /// reports the interruption.
     pub(crate) async fn poll_tail(
@@ -43,7 +64,7 @@ impl Node {
         TailRequest { filter, after, close }: TailRequest,
         scope: TailScope,
     ) -> Result<TailBatch, CommandError> {
-        let tails = &self.services.tails;
+        let tails = &self.tails;
         if close {
             if let Some(cursor) = after {
                 tails.close(cursor.session);
@@ -77,9 +98,10 @@ impl Node {
         if scope == TailScope::Cluster {
             filter_check::check_reason(&filter)?;
         }
-        let resolved = filter_check::split_full_route_name(&filter, &self.snapshot.current());
-        let parsed = resolved.to_tap_filter(|backend| self.backend_addresses(backend))?;
-        let tails = &self.services.tails;
+        let resolved = filter_check::split_full_route_name(&filter, &self.config.snapshot());
+        let parsed = resolved
+            .to_tap_filter(|backend| backend_addresses(&self.config.snapshot(), backend))?;
+        let tails = &self.tails;
         let mut sessions = tails.sessions.lock();
         if sessions.len() >= MAX_SESSIONS {
             return Err(CommandError::Conflict(format!(
@@ -94,53 +116,53 @@ impl Node {
     }
 }
 
-impl Service for Tails {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+impl Service for Arc<TailService> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Created {
-            node.workers.set_tap(&self.tap);
-        } else if let (Startup::Reachable, Some(channel)) = (step, self.channel.clone()) {
-            let weak = Arc::downgrade(node);
+            self.workers.set_tap(&self.tails.tap);
+        } else if let (Startup::Reachable, Some(channel)) = (step, self.tails.channel.clone()) {
+            let weak = Arc::downgrade(self);
             let handler = move |request, _payload: Bytes| {
-                let node = weak.clone();
-                async move { (respond_to_peer(node, request).await, Bytes::new()) }
+                let service = weak.clone();
+                async move { (respond_to_peer(service, request).await, Bytes::new()) }
             };
-            node.spawn("tail", async move { channel.serve(handler).await });
+            tasks.spawn("tail", async move { channel.serve(handler).await });
         }
         done()
     }
 
-    fn drain<'a>(&'a self, _node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         Box::pin(async move {
             if matches!(step, Drain::Idle { .. }) {
-                self.flush().await;
-                self.close_all();
+                self.tails.flush().await;
+                self.tails.close_all();
             }
         })
     }
 
-    fn upgrade<'a>(&'a self, _node: &'a Node, step: Upgrade<'a>) -> Hook<'a> {
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
         // Ending the polls moves the readers to the new process immediately.
         if matches!(step, Upgrade::Stop) {
-            self.close_all();
+            self.tails.close_all();
         }
         done()
     }
 
     fn metrics(&self, out: &mut dyn Sink) {
         let help = "Tails that this node serves, including the tails started on other nodes.";
-        out.gauge("tidegate_tail_sessions", help, &[], self.sessions.lock().len() as f64);
+        out.gauge("tidegate_tail_sessions", help, &[], self.tails.sessions.lock().len() as f64);
         let help = "Tail entries dropped because of the rate cap or a slow reader.";
-        out.counter("tidegate_tail_dropped_total", help, &[], self.tap.dropped());
+        out.counter("tidegate_tail_dropped_total", help, &[], self.tails.tap.dropped());
     }
 }
 
 /// Handles a peer's poll. The error is phrased to follow this node's name.
 async fn respond_to_peer(
-    node: Weak<Node>,
+    service: Weak<TailService>,
     request: Option<TailRequest>,
 ) -> Result<TailBatch, String> {
     let request = request.ok_or("runs an older version that does not support this filter")?;
-    let node = node.upgrade().ok_or("is shutting down")?;
-    let result = node.poll_tail(request, TailScope::Node).await;
+    let service = service.upgrade().ok_or("is shutting down")?;
+    let result = service.poll_tail(request, TailScope::Node).await;
     result.map_err(|error| format!("rejected the tail: {}", error.message()))
 }

@@ -14,8 +14,8 @@ use tokio::time::{sleep, timeout};
 
 use super::outbox::{Location, Source, SourceState};
 use super::session::{Session, TailScope};
-use super::{filter_check, peer_error};
-use crate::instance::Node;
+use super::{TailService, filter_check, peer_error};
+use crate::overrides::resolved_names::backend_addresses;
 
 /// The interval at which a session looks for new nodes and backend addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,7 +38,7 @@ pub(super) struct Followers {
 
 impl Followers {
     /// Follows the sources of `session` until it is closed or expires.
-    pub(super) fn start(node: &Arc<Node>, session: Arc<Session>) {
+    pub(super) fn start(service: &Arc<TailService>, session: Arc<Session>) {
         let mut followers = Followers {
             session,
             tasks: JoinSet::new(),
@@ -46,23 +46,23 @@ impl Followers {
             filter_warning: None,
             next_filter_check: time::now(),
         };
-        followers.update(node);
-        tokio::spawn(followers.run(Arc::downgrade(node)));
+        followers.update(service);
+        tokio::spawn(followers.run(Arc::downgrade(service)));
     }
 
     /// Periodically refreshes the session's sources and collects its local entries, until the
     /// session is closed or its reader stops polling.
-    async fn run(mut self, node: Weak<Node>) {
+    async fn run(mut self, service: Weak<TailService>) {
         let session = Arc::clone(&self.session);
         while timeout(REFRESH_INTERVAL, session.closed()).await.is_err() {
-            let Some(node) = node.upgrade() else { return };
+            let Some(service) = service.upgrade() else { return };
             if session.has_expired(time::now()) {
-                node.services.tails.close(session.id);
+                service.tails.close(session.id);
                 break;
             }
-            self.update(&node);
+            self.update(&service);
             session.collect_local();
-            refresh_filter(&node, &session);
+            refresh_filter(&service, &session);
         }
         // Each task closes its remote session before it ends.
         self.tasks.detach_all();
@@ -70,13 +70,14 @@ impl Followers {
 
     /// Starts a polling task for each new remote source, and aborts the tasks of sources that are
     /// gone. Also periodically checks the filter against the running rules.
-    fn update(&mut self, node: &Arc<Node>) {
+    fn update(&mut self, service: &Arc<TailService>) {
         if time::now() >= self.next_filter_check {
-            let result = filter_check::check_rules(&self.session.filter, &node.snapshot.current());
-            self.filter_warning = result.err().map(|problem| format!("{} {problem}", node.name));
+            let result =
+                filter_check::check_rules(&self.session.filter, &service.config.snapshot());
+            self.filter_warning = result.err().map(|problem| format!("{} {problem}", service.name));
             self.next_filter_check = time::now() + FILTER_CHECK_INTERVAL;
         }
-        let mut sources = list_sources(node, &self.session, self.filter_warning.clone());
+        let mut sources = list_sources(service, &self.session, self.filter_warning.clone());
         let is_gone = |source: &Source, _: &mut AbortHandle| {
             sources.get(source) != Some(&SourceState::Connecting)
         };
@@ -90,7 +91,7 @@ impl Followers {
                 *state = outbox.sources.remove(source).unwrap_or(SourceState::Connecting);
                 self.by_source.entry(source.clone()).or_insert_with(|| {
                     let session = Arc::clone(&self.session);
-                    self.tasks.spawn(follow(Arc::downgrade(node), session, source.clone()))
+                    self.tasks.spawn(follow(Arc::downgrade(service), session, source.clone()))
                 });
             }
         }
@@ -100,20 +101,20 @@ impl Followers {
 
 /// Lists the sources of `session`. The sources that must be polled are `Connecting`.
 fn list_sources(
-    node: &Node,
+    service: &TailService,
     session: &Session,
     filter_warning: Option<String>,
 ) -> BTreeMap<Source, SourceState> {
-    let local = |location| Source { node: node.name.to_string().into(), location };
+    let local = |location| Source { node: service.name.to_string().into(), location };
     let state = SourceState::Following { missing: Vec::new(), filter_warning };
     let mut sources = BTreeMap::from([(local(Location::Local), state)]);
     if session.scope != TailScope::Process {
-        for process in node.upgrade.old_processes.status() {
+        for process in service.old_processes.status() {
             sources.insert(local(Location::OldProcess(process.pid)), SourceState::Connecting);
         }
     }
     if session.scope == TailScope::Cluster {
-        sources.extend(list_peers(node));
+        sources.extend(list_peers(service));
     }
     if let Some(name) = session.filter.node.as_deref() {
         sources.retain(|source, _| &*source.node == name);
@@ -127,8 +128,8 @@ fn list_sources(
 
 /// Lists the other nodes as tail sources. Active members are `Connecting`, so that they get polled.
 /// Failed and absent peers are `Missing`, with the reason.
-fn list_peers(node: &Node) -> BTreeMap<Source, SourceState> {
-    let Some(cluster) = &node.cluster else { return BTreeMap::new() };
+fn list_peers(service: &TailService) -> BTreeMap<Source, SourceState> {
+    let Some(cluster) = &service.cluster else { return BTreeMap::new() };
     // An active member replaces an absent peer with the same address.
     let mut peers = BTreeMap::new();
     for peer in cluster.absent_peers() {
@@ -154,24 +155,26 @@ fn missing(why: &str) -> SourceState {
 }
 
 /// Resolves the filter's names again, because a backend's addresses and the rules can change.
-fn refresh_filter(node: &Node, session: &Session) {
+fn refresh_filter(service: &TailService, session: &Session) {
     let Some(subscription) = &session.subscription else { return };
     if session.filter.backend.is_none() && session.filter.route.is_none() {
         return;
     }
-    let resolved = filter_check::split_full_route_name(&session.filter, &node.snapshot.current());
-    if let Ok(filter) = resolved.to_tap_filter(|name| node.backend_addresses(name)) {
+    let resolved = filter_check::split_full_route_name(&session.filter, &service.config.snapshot());
+    if let Ok(filter) =
+        resolved.to_tap_filter(|name| backend_addresses(&service.config.snapshot(), name))
+    {
         subscription.set_filter(filter);
     }
 }
 
 /// Copies the entries of `source` to `session` until the session is closed.
-async fn follow(node: Weak<Node>, session: Arc<Session>, source: Source) {
+async fn follow(service: Weak<TailService>, session: Arc<Session>, source: Source) {
     let filter = TailFilter { node: None, ..session.filter.clone() };
     let mut request = TailRequest { filter, ..TailRequest::default() };
     let polling = async {
         let mut retry_delay = RETRY_DELAYS.0;
-        while let Some(result) = Box::pin(poll(&node, source.location, &request)).await {
+        while let Some(result) = Box::pin(poll(&service, source.location, &request)).await {
             match result {
                 Ok(batch) => {
                     (request.after, retry_delay) = (Some(batch.next), RETRY_DELAYS.0);
@@ -197,33 +200,33 @@ async fn follow(node: Weak<Node>, session: Arc<Session>, source: Source) {
     drop(session);
     if request.after.is_some() {
         // If this fails, the remote session expires.
-        Box::pin(poll(&node, source.location, &TailRequest { close: true, ..request })).await;
+        Box::pin(poll(&service, source.location, &TailRequest { close: true, ..request })).await;
     }
 }
 
 /// Sends one request to a source. Returns `None` if the source or this node no longer exists.
 async fn poll(
-    node: &Weak<Node>,
+    service: &Weak<TailService>,
     location: Location,
     request: &TailRequest,
 ) -> Option<Result<TailBatch, String>> {
     match location {
         Location::Local | Location::Unknown => None,
         Location::OldProcess(pid) => {
-            let processes = Arc::clone(&node.upgrade()?.upgrade.old_processes);
+            let processes = Arc::clone(&service.upgrade()?.old_processes);
             let result = timeout(POLL_TIMEOUT, processes.poll_tail(pid, request.clone())).await;
             let result = result.unwrap_or_else(|_| Some(Err("does not respond".to_owned())))?;
             Some(result.map_err(|why| format!("has an old process (pid {pid}) that {why}")))
         }
         Location::Peer(address, id) => {
-            let channel = node.upgrade()?.services.tails.channel.clone();
-            Some(poll_peer(node, channel.as_deref(), address, id, request).await)
+            let channel = service.upgrade()?.tails.channel.clone();
+            Some(poll_peer(service, channel.as_deref(), address, id, request).await)
         }
     }
 }
 
 async fn poll_peer(
-    node: &Weak<Node>,
+    service: &Weak<TailService>,
     channel: Option<&Channel>,
     address: SocketAddr,
     id: Option<NodeId>,
@@ -234,12 +237,12 @@ async fn poll_peer(
     match channel.request_node(id, address, request, &[], POLL_TIMEOUT).await {
         Ok((result, _)) => result,
         Err(error) => {
-            Err(peer_error::describe(&error, request.after.is_some(), accepts_plaintext(node)))
+            Err(peer_error::describe(&error, request.after.is_some(), accepts_plaintext(service)))
         }
     }
 }
 
-fn accepts_plaintext(node: &Weak<Node>) -> bool {
-    let Some(node) = node.upgrade() else { return false };
-    node.cluster.as_ref().is_some_and(|cluster| !cluster.metrics().authenticated)
+fn accepts_plaintext(service: &Weak<TailService>) -> bool {
+    let Some(service) = service.upgrade() else { return false };
+    service.cluster.as_deref().is_some_and(|cluster| !cluster.metrics().authenticated)
 }

@@ -5,37 +5,42 @@ use std::time::Instant;
 
 use tidegate_admin::api_types;
 use tidegate_admin::humanize::natural_order;
-use tidegate_base::common::time;
+use tidegate_base::common::{NodeName, time};
 use tidegate_base::health::HealthReport;
+use tidegate_discovery::Watches;
+use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{BackendState, BackendStatus, CircuitStatus};
 
 use super::requests;
 use crate::admin::listed_pools::{ListedPool, listed_pools};
-use crate::instance::Node;
 
 /// Builds the response to `GET /api/v1/backends`, which includes the backends of auth services.
-pub(super) fn view(node: &Node) -> api_types::Backends {
-    let snapshot = node.snapshot.current();
+pub(super) fn view(
+    local: &NodeName,
+    snapshot: &Snapshot,
+    discovery: &Watches,
+) -> api_types::Backends {
     let idle = snapshot.idle_pools();
-    let backends = listed_pools(&snapshot).into_iter().flat_map(|listed| {
+    let backends = listed_pools(snapshot).into_iter().flat_map(|listed| {
         let statuses = idle.status(listed.pool).backends.into_iter();
-        statuses.map(move |status| api_backend(node, listed, status))
+        statuses.map(move |status| api_backend(local, listed, status))
     });
-    api_types::Backends {
-        backends: backends.collect(),
-        services: node.services.discovery.view(&snapshot),
-    }
+    api_types::Backends { backends: backends.collect(), services: discovery.view(snapshot) }
 }
 
 /// Converts a backend's status to its API form. The health check results of this node and of its
 /// peers are listed by node name: briefly in `votes`, and with details in `opinions`.
-fn api_backend(node: &Node, listed: ListedPool<'_>, backend: BackendStatus) -> api_types::Backend {
+fn api_backend(
+    local: &NodeName,
+    listed: ListedPool<'_>,
+    backend: BackendStatus,
+) -> api_types::Backend {
     let now = time::now();
     let mut check_results = BTreeMap::new();
     for vote in &backend.votes {
         let mut name = vote.observer.to_string();
         // Nodes can share a name, so add the node ID to keep their results apart.
-        if vote.observer == node.name || check_results.contains_key(&name) {
+        if vote.observer == *local || check_results.contains_key(&name) {
             name = format!("{name} ({})", vote.node);
         }
         check_results.insert(name, api_check_result(&vote.report, now));
@@ -47,7 +52,7 @@ fn api_backend(node: &Node, listed: ListedPool<'_>, backend: BackendStatus) -> a
         false => format!("by {}", checkers.join(", ")),
     };
     if let Some(local_report) = backend.own {
-        check_results.insert(node.name.to_string(), api_check_result(&local_report, now));
+        check_results.insert(local.to_string(), api_check_result(&local_report, now));
     }
     let verdicts =
         check_results.iter().map(|(name, result)| (name.clone(), result.verdict.clone()));

@@ -6,12 +6,11 @@ use tidegate_admin::api_types;
 use tidegate_base::common::time;
 use tidegate_cluster::overrides::format_client;
 
-use crate::instance::Node;
-use crate::overrides::BanEntry;
+use crate::overrides::bans::{BanEnforcer, BanEntry};
 
 /// Builds the response to `GET /api/v1/bans`.
-pub(super) fn view(node: &Node) -> api_types::Bans {
-    api_types::Bans { bans: node.bans().into_iter().map(entry).collect() }
+pub(super) fn view(bans: &BanEnforcer) -> api_types::Bans {
+    api_types::Bans { bans: bans.list().into_iter().map(entry).collect() }
 }
 
 /// Converts a ban to its API form, with its remaining time and its expiry time in seconds.

@@ -1,18 +1,16 @@
 //! Connection and request rate limits.
 
 use tidegate_admin::api_types;
+use tidegate_base::common::NodeName;
 use tidegate_limits::limiter::calendar::max_length;
 use tidegate_limits::{Algorithm, LimitKey, LimitScope, Limiter};
-use tidegate_proxy::Rule;
 use tidegate_proxy::plan::WrittenRates;
-
-use crate::instance::Node;
+use tidegate_proxy::{Rule, Snapshot};
 
 /// Builds the response to `GET /api/v1/limits`.
-pub(crate) fn view(node: &Node) -> api_types::Limits {
-    let snapshot = node.snapshot.current();
+pub(crate) fn view(name: &NodeName, snapshot: &Snapshot) -> api_types::Limits {
     let limits = snapshot.rules.iter().flat_map(|rule| rule_limits(rule, &rule.plan.rates));
-    api_types::Limits { node: node.name.to_string(), limits: limits.collect() }
+    api_types::Limits { node: name.to_string(), limits: limits.collect() }
 }
 
 /// The rule's connection rate limit and its request rate limits.

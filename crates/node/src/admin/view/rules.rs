@@ -5,20 +5,19 @@ use std::sync::Arc;
 
 use tidegate_admin::api_types;
 use tidegate_base::balance::Policy;
+use tidegate_base::common::NodeName;
 use tidegate_proxy::http::RouteMirror;
 use tidegate_proxy::plan::http_plan::{RoutePlan, top_level_name};
 use tidegate_proxy::upstream::{Pool, PoolMemo, PoolStatus};
-use tidegate_proxy::{RequestCounts, Rule};
+use tidegate_proxy::{RequestCounts, Rule, Snapshot};
 
 use super::{cache_stats, requests};
-use crate::instance::Node;
 
 /// Builds the response to `GET /api/v1/rules`.
-pub(super) fn view(node: &Node) -> api_types::Rules {
-    let snapshot = node.snapshot.current();
+pub(super) fn view(name: &NodeName, snapshot: &Snapshot) -> api_types::Rules {
     let mut pools = PoolMemo::default();
     api_types::Rules {
-        node: node.name.to_string(),
+        node: name.to_string(),
         rules: snapshot.rules.iter().map(|running_rule| rule(running_rule, &mut pools)).collect(),
     }
 }

@@ -1,20 +1,40 @@
 //! The state of this node: its configuration, certificates, tickets and gossip.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidegate_admin::api::certificates::acme_status;
 use tidegate_admin::api_types;
-use tidegate_base::common::time;
+use tidegate_admin::overview::history::TrafficHistory;
+use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::overrides::OverrideValue;
 use tidegate_cluster::{Cluster, MemberState};
-use tidegate_net::tls::Expiring;
+use tidegate_net::tls::{Expiring, TicketKeys};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::upstream::{BackendState, PoolMemo, PoolStatus};
 
+use super::members::MemberList;
+use super::problems::ProblemList;
+use crate::admin::limited_clients::full_limit_tables;
 use crate::admin::listed_pools::listed_groups;
+use crate::admin::problems::ProblemTimes;
+use crate::change::reload::{FileRefresher, GossipKeys};
+use crate::change::reload_status::ReloadStatus;
+use crate::change::shared_config::SharedConfig;
 use crate::change::summary::keys_requiring_restart;
-use crate::instance::Node;
+use crate::lifecycle::upgrade::{OldProcesses, ProcessGroup};
 use crate::overrides::backend_overrides::OverrideEntry;
+use crate::overrides::bans::BanEnforcer;
+use crate::overrides::pools::PoolOverrides;
+use crate::services::acme::Acme;
+use crate::services::attendance::Attendance;
+use crate::services::floating_ips::FloatingIpService;
+use crate::services::maintenance::Maintenance;
+use crate::services::readiness::Readiness;
+use crate::state::{ActiveConfig, Phase};
+use crate::storage::disk_writes::DiskWriteStats;
+use crate::storage::state_owner::StateOwner;
 
 /// The warning for unauthenticated gossip.
 const UNAUTHENTICATED_WARNING: &str = "anyone who reaches the gossip port can join";
@@ -23,107 +43,32 @@ const LOOPBACK_WARNING: &str = "only processes on this host can join; before add
 const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file cluster.keys`, copy the \
      file to every node and set `cluster.keys_file`";
 
-/// Builds the response to `GET /api/v1/status`.
-pub(crate) fn view(node: &Node) -> api_types::Status {
-    let ready = node.check_ready();
-    let members = super::members::view(node);
-    let mut acme = acme_status(&super::certificates::acme_view(node));
-    if let Some(acme) = &mut acme {
-        acme.on_demand = node.services.acme.on_demand_status();
-    }
-    let mut problems = super::problems::current_problems(node);
-    problems.extend(node.problem_times.lock().update_acme(acme.as_ref(), time::unix_ms() / 1000));
-    problems.sort_by_key(|problem| problem.kind);
-    api_types::Status {
-        node: node.name.to_string(),
-        version: tidegate_base::common::version::version().to_owned(),
-        uptime_s: (time::now() - node.started).as_secs_f64(),
-        ready: ready.is_ok(),
-        not_ready: ready.err().unwrap_or_default(),
-        maintenance: node.services.maintenance.is_enabled(),
-        config: api_types::ConfigStatus {
-            not_kept: node.last_good_writes.last_error(),
-            waits_for_restart: keys_requiring_restart(&node.boot_plan, &node.plan()),
-            differs_from: members.drifting_peers().map(|peer| peer.name.clone()).collect(),
-            ..node.reload_status.status()
-        },
-        shared_config: node.services.shared_config.as_ref().map(|shared| shared.status()),
-        certificates_fault: node.certificates_error.lock().clone(),
-        problems,
-        certificates: certificate_statuses(node),
-        acme,
-        connections: node.open_connections(),
-        bans: node.ban_count(),
-        overlay: node
-            .backend_overrides()
-            .into_iter()
-            .map(api_backend_override)
-            .chain(node.split_overrides())
-            .collect(),
-        workers: node.boot_plan.workers,
-        pid: std::process::id(),
-        tickets: ticket_status(node),
-        unserved: unserved_rules(node),
-        failing: failing_rules(node),
-        full_limit_tables: node.full_limit_tables(),
-        floating_ip_problems: node.services.floating_ips.errors(),
-        udp_ports: listen_ports(node, |rule| rule.udp.is_some()),
-        http3_ports: listen_ports(node, RuleSpec::has_http3),
-        old_processes: node.upgrade.old_processes.status(),
-        gossip: node.cluster.as_ref().map(|cluster| gossip_status(node, cluster)),
-    }
-}
-
-fn listen_ports(node: &Node, is_selected: fn(&RuleSpec) -> bool) -> Vec<u16> {
-    let snapshot = node.snapshot.current();
-    let rules = snapshot.rules.iter().filter(|rule| is_selected(&rule.plan));
-    let mut ports: Vec<_> =
-        rules.flat_map(|rule| &rule.plan.listen).map(|address| address.port()).collect();
-    ports.sort_unstable();
-    ports.dedup();
-    ports
-}
-
-/// Rules and routes with a high error rate, in name order.
-fn failing_rules(node: &Node) -> Vec<api_types::FailingRule> {
-    let mut failing = Vec::new();
-    for (key, rates) in node.traffic.lock().current_rates() {
-        if key.can_fail()
-            && let Some(ratio) = rates.failing_ratio()
-        {
-            failing.push(api_types::FailingRule { rule: key.rule, route: key.route, ratio });
-        }
-    }
-    failing.sort_by(|left, right| (&left.rule, &left.route).cmp(&(&right.rule, &right.route)));
-    // If the default route has all of the traffic, it only repeats its rule.
-    failing.dedup_by(|route, rule| {
-        route.route.as_deref() == Some("") && route.rule == rule.rule && route.ratio == rule.ratio
-    });
-    failing
-}
-
-/// Rules and routes that need a backend and have none available.
-fn unserved_rules(node: &Node) -> Vec<api_types::UnservedRule> {
-    let snapshot = node.snapshot.current();
-    let mut usable = PoolMemo::default();
-    let mut states = PoolMemo::default();
-    let mut unserved = Vec::new();
-    for (rule, group) in listed_groups(&snapshot) {
-        if group.has_usable_backend(&mut usable, |_, _| true) {
-            continue;
-        }
-        let pools = group.pools.iter().filter(|(weight, _)| *weight > 0);
-        let pools: Vec<_> = pools.map(|(_, pool)| states.get(pool, StateCounts::from)).collect();
-        // An HTTP rule does not need backends of its own.
-        if rule.http.is_some() && pools.iter().all(|pool| pool.by_state.is_empty()) {
-            continue;
-        }
-        unserved.push(api_types::UnservedRule {
-            rule: group.name.to_string(),
-            why: describe_outage(&pools),
-        });
-    }
-    unserved
+/// Collects the status from the services that own its parts.
+pub(crate) struct StatusView {
+    pub(crate) name: NodeName,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) reload_status: Arc<ReloadStatus>,
+    pub(crate) last_good_writes: Arc<DiskWriteStats>,
+    pub(crate) problem_times: Arc<Mutex<ProblemTimes>>,
+    pub(crate) traffic: Arc<Mutex<TrafficHistory>>,
+    pub(crate) tickets: Arc<TicketKeys>,
+    pub(crate) state_owner: Option<Arc<StateOwner>>,
+    pub(crate) shared_config: Option<Arc<SharedConfig>>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) floating_ips: Arc<FloatingIpService>,
+    pub(crate) acme: Arc<Acme>,
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) bans: Arc<BanEnforcer>,
+    pub(crate) pool_overrides: Arc<PoolOverrides>,
+    pub(crate) processes: Arc<ProcessGroup>,
+    pub(crate) attendance: Arc<Attendance>,
+    pub(crate) gossip_keys: Arc<GossipKeys>,
+    pub(crate) files: Arc<FileRefresher>,
+    pub(crate) members: Arc<MemberList>,
+    pub(crate) problems: Arc<ProblemList>,
 }
 
 /// The number of a pool's backends in each state.
@@ -148,6 +93,190 @@ impl From<PoolStatus> for StateCounts {
     }
 }
 
+impl StatusView {
+    /// Builds the response to `GET /api/v1/status`.
+    pub(crate) fn node_status(&self) -> api_types::Status {
+        let ready = self.readiness.check_ready();
+        let members = self.members.member_list();
+        let mut acme =
+            acme_status(&super::certificates::acme_view(&self.config.plan(), &self.acme));
+        if let Some(acme) = &mut acme {
+            acme.on_demand = self.acme.on_demand_status();
+        }
+        let mut problems = self.problems.current_problems();
+        problems
+            .extend(self.problem_times.lock().update_acme(acme.as_ref(), time::unix_ms() / 1000));
+        problems.sort_by_key(|problem| problem.kind);
+        api_types::Status {
+            node: self.name.to_string(),
+            version: tidegate_base::common::version::version().to_owned(),
+            uptime_s: (time::now() - self.phase.started).as_secs_f64(),
+            ready: ready.is_ok(),
+            not_ready: ready.err().unwrap_or_default(),
+            maintenance: self.maintenance.is_enabled(),
+            config: api_types::ConfigStatus {
+                not_kept: self.last_good_writes.last_error(),
+                waits_for_restart: keys_requiring_restart(
+                    &self.config.boot_plan,
+                    &self.config.plan(),
+                ),
+                differs_from: members.drifting_peers().map(|peer| peer.name.clone()).collect(),
+                ..self.reload_status.status()
+            },
+            shared_config: self.shared_config.as_deref().map(|shared| shared.status()),
+            certificates_fault: self.files.error(),
+            problems,
+            certificates: self.certificate_statuses(),
+            acme,
+            connections: self.processes.open_connections(),
+            bans: self.bans.ban_count(),
+            overlay: self
+                .pool_overrides
+                .backend_overrides()
+                .into_iter()
+                .map(api_backend_override)
+                .chain(self.pool_overrides.split_overrides())
+                .collect(),
+            workers: self.config.boot_plan.workers,
+            pid: std::process::id(),
+            tickets: self.ticket_status(),
+            unserved: self.unserved_rules(),
+            failing: self.failing_rules(),
+            full_limit_tables: full_limit_tables(&self.config.snapshot()),
+            floating_ip_problems: self.floating_ips.errors(),
+            udp_ports: self.listen_ports(|rule| rule.udp.is_some()),
+            http3_ports: self.listen_ports(RuleSpec::has_http3),
+            old_processes: self.old_processes.status(),
+            gossip: self.cluster.as_deref().map(|cluster| self.gossip_status(cluster)),
+        }
+    }
+
+    fn listen_ports(&self, is_selected: fn(&RuleSpec) -> bool) -> Vec<u16> {
+        let snapshot = self.config.snapshot();
+        let rules = snapshot.rules.iter().filter(|rule| is_selected(&rule.plan));
+        let mut ports: Vec<_> =
+            rules.flat_map(|rule| &rule.plan.listen).map(|address| address.port()).collect();
+        ports.sort_unstable();
+        ports.dedup();
+        ports
+    }
+
+    /// Rules and routes with a high error rate, in name order.
+    fn failing_rules(&self) -> Vec<api_types::FailingRule> {
+        let mut failing = Vec::new();
+        for (key, rates) in self.traffic.lock().current_rates() {
+            if key.can_fail()
+                && let Some(ratio) = rates.failing_ratio()
+            {
+                failing.push(api_types::FailingRule { rule: key.rule, route: key.route, ratio });
+            }
+        }
+        failing.sort_by(|left, right| (&left.rule, &left.route).cmp(&(&right.rule, &right.route)));
+        // If the default route has all of the traffic, it only repeats its rule.
+        failing.dedup_by(|route, rule| {
+            route.route.as_deref() == Some("")
+                && route.rule == rule.rule
+                && route.ratio == rule.ratio
+        });
+        failing
+    }
+
+    /// Rules and routes that need a backend and have none available.
+    fn unserved_rules(&self) -> Vec<api_types::UnservedRule> {
+        let snapshot = self.config.snapshot();
+        let mut usable = PoolMemo::default();
+        let mut states = PoolMemo::default();
+        let mut unserved = Vec::new();
+        for (rule, group) in listed_groups(&snapshot) {
+            if group.has_usable_backend(&mut usable, |_, _| true) {
+                continue;
+            }
+            let pools = group.pools.iter().filter(|(weight, _)| *weight > 0);
+            let pools: Vec<_> =
+                pools.map(|(_, pool)| states.get(pool, StateCounts::from)).collect();
+            // An HTTP rule does not need backends of its own.
+            if rule.http.is_some() && pools.iter().all(|pool| pool.by_state.is_empty()) {
+                continue;
+            }
+            unserved.push(api_types::UnservedRule {
+                rule: group.name.to_string(),
+                why: describe_outage(&pools),
+            });
+        }
+        unserved
+    }
+
+    fn certificate_statuses(&self) -> Vec<api_types::CertificateStatus> {
+        let to_api = |expiring: Expiring| api_types::CertificateStatus {
+            kind: expiring.kind.label().to_owned(),
+            expires: time::rfc3339(expiring.until_ms),
+            expires_s: expiring.until_ms as f64 / 1000.0,
+            trouble: expiring.trouble(time::unix_ms()),
+            file: expiring.file.display().to_string(),
+            name: expiring.name,
+            serial: expiring.serial,
+        };
+        self.config.plan().expiring().into_iter().map(to_api).collect()
+    }
+
+    /// The state of the TLS session ticket secrets. `sealing_s` is the number of seconds for which the
+    /// current secret has been encrypting tickets.
+    fn ticket_status(&self) -> api_types::TicketStatus {
+        let ticket_set = self.tickets.current();
+        let age_seconds = |_| time::unix_ms().saturating_sub(ticket_set.since_ms) as f64 / 1000.0;
+        api_types::TicketStatus {
+            secrets: ticket_set.secrets.len(),
+            sealing_s: ticket_set.sealing.map(age_seconds),
+            shared: ticket_set.shared,
+        }
+    }
+
+    /// The gossip section of the status: membership counts, current errors and advice on encryption.
+    fn gossip_status(&self, cluster: &Cluster) -> api_types::GossipStatus {
+        let (metrics, members) = (cluster.metrics(), cluster.members());
+        let members = members.iter();
+        let plan = self.config.boot_plan.cluster.as_ref();
+        let is_loopback = plan.is_some_and(|plan| plan.bind.ip().is_loopback());
+        let plaintext_until = plan.and_then(|plan| plan.plaintext_until);
+        let plaintext_until = plaintext_until
+            .filter(|plaintext_until| *plaintext_until > time::unix_ms())
+            .map(time::rfc3339);
+        let advice = match (metrics.key_ids.first(), &plaintext_until) {
+            (None, _) if is_loopback => format!("{LOOPBACK_WARNING}, {KEYS_HINT}"),
+            (None, _) => format!("{UNAUTHENTICATED_WARNING}; {KEYS_HINT}"),
+            (Some(_), Some(plaintext_until)) => format!(
+                "plaintext gossip from any sender is accepted until {plaintext_until}; once all nodes have keys, \
+                 remove `cluster.accept_plaintext_until` and restart"
+            ),
+            (Some(primary_key), None) => format!("primary key {primary_key}"),
+        };
+        api_types::GossipStatus {
+            address: cluster.address().to_string(),
+            authenticated: metrics.authenticated,
+            advice,
+            label: plan.map(|plan| plan.label.clone()),
+            alive: metrics.alive as usize,
+            failed: members.filter(|member| member.state == MemberState::Failed).count(),
+            absent: self.attendance.absent_members(),
+            fault: cluster.join_error().or_else(|| self.state_owner.as_deref()?.conflict()),
+            alone: cluster.isolation_reason(),
+            state: self
+                .state_dir()
+                .map(|dir| api_types::StateStatus { dir, error: cluster.state_write_error() }),
+            keys: metrics.key_ids,
+            plaintext_until,
+            cloned: cluster.duplicate_id_error(),
+            keys_fault: self.gossip_keys.error(),
+        }
+    }
+
+    /// The state directory from startup, because a reload does not change it.
+    fn state_dir(&self) -> Option<String> {
+        let dir = self.config.boot_plan.cluster.as_ref()?.state_dir.as_ref()?;
+        Some(std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string())
+    }
+}
+
 /// Summarizes the backend states of `pools` and the effect on clients.
 fn describe_outage(pools: &[StateCounts]) -> String {
     let mut counts = BTreeMap::new();
@@ -163,75 +292,6 @@ fn describe_outage(pools: &[StateCounts]) -> String {
     let panic = pools.iter().any(|pool| pool.panic);
     let effect = if panic { "all are tried" } else { "clients are rejected" };
     format!("{counts}: {effect}")
-}
-
-fn certificate_statuses(node: &Node) -> Vec<api_types::CertificateStatus> {
-    let to_api = |expiring: Expiring| api_types::CertificateStatus {
-        kind: expiring.kind.label().to_owned(),
-        expires: time::rfc3339(expiring.until_ms),
-        expires_s: expiring.until_ms as f64 / 1000.0,
-        trouble: expiring.trouble(time::unix_ms()),
-        file: expiring.file.display().to_string(),
-        name: expiring.name,
-        serial: expiring.serial,
-    };
-    node.plan().expiring().into_iter().map(to_api).collect()
-}
-
-/// The state of the TLS session ticket secrets. `sealing_s` is the number of seconds for which the
-/// current secret has been encrypting tickets.
-fn ticket_status(node: &Node) -> api_types::TicketStatus {
-    let ticket_set = node.rule_deps.tickets.current();
-    let age_seconds = |_| time::unix_ms().saturating_sub(ticket_set.since_ms) as f64 / 1000.0;
-    api_types::TicketStatus {
-        secrets: ticket_set.secrets.len(),
-        sealing_s: ticket_set.sealing.map(age_seconds),
-        shared: ticket_set.shared,
-    }
-}
-
-/// The gossip section of the status: membership counts, current errors and advice on encryption.
-fn gossip_status(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
-    let (metrics, members) = (cluster.metrics(), cluster.members());
-    let members = members.iter();
-    let plan = node.boot_plan.cluster.as_ref();
-    let is_loopback = plan.is_some_and(|plan| plan.bind.ip().is_loopback());
-    let plaintext_until = plan.and_then(|plan| plan.plaintext_until);
-    let plaintext_until = plaintext_until
-        .filter(|plaintext_until| *plaintext_until > time::unix_ms())
-        .map(time::rfc3339);
-    let advice = match (metrics.key_ids.first(), &plaintext_until) {
-        (None, _) if is_loopback => format!("{LOOPBACK_WARNING}, {KEYS_HINT}"),
-        (None, _) => format!("{UNAUTHENTICATED_WARNING}; {KEYS_HINT}"),
-        (Some(_), Some(plaintext_until)) => format!(
-            "plaintext gossip from any sender is accepted until {plaintext_until}; once all nodes have keys, \
-             remove `cluster.accept_plaintext_until` and restart"
-        ),
-        (Some(primary_key), None) => format!("primary key {primary_key}"),
-    };
-    api_types::GossipStatus {
-        address: cluster.address().to_string(),
-        authenticated: metrics.authenticated,
-        advice,
-        label: plan.map(|plan| plan.label.clone()),
-        alive: metrics.alive as usize,
-        failed: members.filter(|member| member.state == MemberState::Failed).count(),
-        absent: node.services.attendance.absent_members(node),
-        fault: cluster.join_error().or_else(|| node.state_owner.as_ref()?.conflict()),
-        alone: cluster.isolation_reason(),
-        state: state_dir(node)
-            .map(|dir| api_types::StateStatus { dir, error: cluster.state_write_error() }),
-        keys: metrics.key_ids,
-        plaintext_until,
-        cloned: cluster.duplicate_id_error(),
-        keys_fault: node.keys_error.lock().clone(),
-    }
-}
-
-/// The state directory from startup, because a reload does not change it.
-fn state_dir(node: &Node) -> Option<String> {
-    let dir = node.boot_plan.cluster.as_ref()?.state_dir.as_ref()?;
-    Some(std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string())
 }
 
 /// Converts a backend override to its API form, where `act` is the kind of override and `idle` the

@@ -3,20 +3,27 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidegate_base::common::{RuleName, time};
+use tidegate_cluster::Cluster;
+use tidegate_cluster::overrides::Overrides;
 use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::copies::{Copies, find_emptied_pool, target};
 use super::layout::{PoolLayout, inlined};
+use super::store::LayoutStore;
 use super::uses_upstream;
 use crate::change::route_table::{RouteTable, is_upstream};
-use crate::instance::Node;
+use crate::change::snapshots::SnapshotPublisher;
+use crate::overrides::pools::PoolOverrides;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::services::{Hook, Service, Startup, done};
+use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::storage::state_file::StateFile;
 
 const LOG_TARGET: &str = "tidegate::node::moved_pools::follow";
 
@@ -27,41 +34,55 @@ const INLINE_SYNC_TIMEOUT: Duration = Duration::from_millis(250);
 /// Gives the copies time to reach `state.json` before the layout that they came from is replaced.
 const SAVE_DELAY: Duration = Duration::from_secs(2);
 
+/// Makes overrides follow their backends into and out of upstreams.
+///
+/// For example, `a:80` is drained in the pool `web`, and an edit moves it to the upstream `app`.
+/// The drain is copied to `upstream:app`. The original stays for peers with the previous file.
+pub(crate) struct MovedPools {
+    phase: Arc<Phase>,
+    pub(super) config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    pub(super) overrides: Arc<Overrides>,
+    layout_store: LayoutStore,
+    pool_overrides: Arc<PoolOverrides>,
+    snapshots: Arc<SnapshotPublisher>,
+}
+
 /// Keeps the overrides equal on nodes before and after a move. This covers the commands that could
 /// not do so themselves, for example during a partition.
-pub(crate) async fn follow_peers(node: Weak<Node>) {
+async fn follow_peers(moves: Weak<MovedPools>) {
     let mut synced = None;
-    while let Some(node) = node.upgrade() {
+    while let Some(moves) = moves.upgrade() {
         let mut delay = CHECK_INTERVAL;
-        if !node.is_superseded() && node.has_differing_peer() {
+        if !moves.phase.is_superseded() && moves.has_differing_peer() {
             // The sum changes whenever an override does, so that an unchanged state is synchronized
             // only once.
-            let versions = node.overrides.with_store(|store| {
+            let versions = moves.overrides.with_store(|store| {
                 store.backends().fold(0, |sum: u64, (_, row)| sum.wrapping_add(row.version))
             });
-            let inputs = Some((versions, node.plan().digest.clone(), node.peer_digests()));
-            if inputs != synced && node.may_have_moved_overrides() {
-                match node.sync_moves_with_peers().await.is_complete {
+            let inputs = Some((versions, moves.config.plan().digest.clone(), moves.peer_digests()));
+            if inputs != synced && moves.may_have_moved_overrides() {
+                match moves.sync_moves_with_peers().await.is_complete {
                     true => synced = inputs,
                     false => delay = RETRY_INTERVAL,
                 }
             }
         }
-        drop(node);
+        drop(moves);
         sleep(delay).await;
     }
 }
 
 /// Passes the layout of each new plan to the layout store, which saves it for the next start.
-pub(crate) async fn save_layouts(node: Weak<Node>) {
+async fn save_layouts(moves: Weak<MovedPools>) {
     let mut last_digest = None;
-    while let Some(node) = node.upgrade() {
-        if node.layout_path().is_none() {
+    while let Some(moves) = moves.upgrade() {
+        if moves.layout_path().is_none() {
             return;
         }
-        let (store, plan) = (node.services.pool_layout.clone(), node.plan());
-        let has_overrides = node.has_backend_overrides();
-        drop(node);
+        let (store, plan) = (moves.layout_store.clone(), moves.config.plan());
+        let has_overrides = moves.pool_overrides.has_backend_overrides();
+        drop(moves);
         if last_digest.as_ref() != Some(&plan.digest) && !plan.rules.is_empty() {
             last_digest = Some(plan.digest.clone());
             if has_overrides {
@@ -75,14 +96,26 @@ pub(crate) async fn save_layouts(node: Weak<Node>) {
     }
 }
 
-/// The result of [`Node::sync_moves_with_peers`].
+/// The result of [`MovedPools::sync_moves_with_peers`].
 struct PeerSync {
     /// Lines to append to a command's response.
     warnings: String,
     is_complete: bool,
 }
 
-impl Node {
+impl MovedPools {
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        overrides: Arc<Overrides>,
+        layout_store: LayoutStore,
+        pool_overrides: Arc<PoolOverrides>,
+        snapshots: Arc<SnapshotPublisher>,
+    ) -> Self {
+        MovedPools { phase, config, cluster, overrides, layout_store, pool_overrides, snapshots }
+    }
+
     /// Checks that the overrides can follow the backends that move between `old` and `new`.
     ///
     /// # Errors
@@ -110,7 +143,7 @@ impl Node {
     /// Copies the overrides of the backends that an upgrade moves.
     pub(crate) fn inherit_overrides_at_upgrade(&self, previous: &RouteTable) {
         if self.may_have_moved_overrides() {
-            self.issue_copies(self.copies(previous, &self.route_table()));
+            self.issue_copies(self.copies(previous, &RouteTable::of(&self.config.plan())));
         }
     }
 
@@ -122,7 +155,7 @@ impl Node {
             return layout.into_table();
         }
         let pools = self.overridden_pools();
-        inlined(&self.route_table(), |key| pools.contains(key))
+        inlined(&RouteTable::of(&self.config.plan()), |key| pools.contains(key))
     }
 
     /// Copies and applies the overrides of the backends that moved while this node was stopped.
@@ -137,13 +170,14 @@ impl Node {
         // The exception is a cluster whose nodes all start from the state of an older version.
         let may_be_upgraded = self.layout_path().is_some() && !self.has_upstream_overrides();
         if saved.is_some() || self.peer_digests().is_empty() || may_be_upgraded {
-            let copies = self.copies(&self.previous_routes(saved), &self.route_table());
+            let copies =
+                self.copies(&self.previous_routes(saved), &RouteTable::of(&self.config.plan()));
             log_conflicts(&copies);
             self.issue_copies(copies);
         }
         self.sync_moves_with_peers().await;
-        self.sync_pool_overrides(&self.plan(), &self.snapshot.current());
-        self.rebuild_pools();
+        self.pool_overrides.sync_pool_overrides(&self.config.plan(), &self.config.snapshot());
+        self.snapshots.rebuild_pools();
     }
 
     /// Copies a command's overrides to the peers' pools, and returns the warnings for its response.
@@ -162,13 +196,15 @@ impl Node {
         if !self.has_differing_peer() {
             return sync;
         }
-        let query = PeerQuery::PoolLayout { unless_digest: self.plan().digest.clone() };
+        let query = PeerQuery::PoolLayout { unless_digest: self.config.plan().digest.clone() };
         let (Some(cluster), Ok(query)) = (&self.cluster, serde_json::to_vec(&query)) else {
             return sync;
         };
         let responses = cluster.call_peers(None, query).await;
-        let (local, has_upstream) =
-            (self.route_table(), self.plan().rules.iter().any(uses_upstream));
+        let (local, has_upstream) = (
+            RouteTable::of(&self.config.plan()),
+            self.config.plan().rules.iter().any(uses_upstream),
+        );
         for response in responses {
             let table = match &response.result {
                 // An older version has no upstreams, so assume that it has this node's routes with
@@ -211,22 +247,15 @@ impl Node {
         sync
     }
 
-    pub(crate) fn pool_layout(&self) -> PoolLayout {
-        PoolLayout::new(self.plan().rules.iter())
-    }
-
-    pub(crate) fn route_table(&self) -> RouteTable {
-        RouteTable::new(self.plan().rules.iter())
-    }
-
     /// The overrides to copy when `next` replaces the running plan. Every move involves an
     /// upstream, so the comparison is skipped if neither plan has one.
     fn copies_for(&self, next: &Plan) -> Copies {
-        let has_upstream = self.plan().rules.iter().chain(next.rules.iter()).any(uses_upstream);
-        if !has_upstream || !self.has_backend_overrides() {
+        let has_upstream =
+            self.config.plan().rules.iter().chain(next.rules.iter()).any(uses_upstream);
+        if !has_upstream || !self.pool_overrides.has_backend_overrides() {
             return Copies::default();
         }
-        self.copies(&self.route_table(), &RouteTable::new(next.rules.iter()))
+        self.copies(&RouteTable::of(&self.config.plan()), &RouteTable::new(next.rules.iter()))
     }
 
     fn copies(&self, old: &RouteTable, new: &RouteTable) -> Copies {
@@ -249,12 +278,8 @@ impl Node {
     /// A cheap test of whether any override could need copying to another pool. Every move involves
     /// an upstream, either in the running plan or in a stored override.
     fn may_have_moved_overrides(&self) -> bool {
-        self.has_backend_overrides()
-            && (self.plan().rules.iter().any(uses_upstream) || self.has_upstream_overrides())
-    }
-
-    pub(crate) fn has_backend_overrides(&self) -> bool {
-        self.overrides.with_store(|store| store.backends().next().is_some())
+        self.pool_overrides.has_backend_overrides()
+            && (self.config.plan().rules.iter().any(uses_upstream) || self.has_upstream_overrides())
     }
 
     fn has_upstream_overrides(&self) -> bool {
@@ -268,18 +293,32 @@ impl Node {
     }
 
     fn has_differing_peer(&self) -> bool {
-        self.peer_digests().iter().any(|digest| *digest != self.plan().digest)
+        self.peer_digests().iter().any(|digest| *digest != self.config.plan().digest)
     }
 
     /// The configuration digests of the active peers.
     fn peer_digests(&self) -> BTreeSet<String> {
-        let members = self.cluster.as_ref().map(|cluster| cluster.members()).unwrap_or_default();
+        let members = self.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
         peers.map(|peer| peer.config_digest.clone()).collect()
     }
 
     fn layout_path(&self) -> Option<PathBuf> {
-        self.services.pool_layout.path()
+        self.layout_store.path()
+    }
+}
+
+impl Service for Arc<MovedPools> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Complete {
+            tasks.spawn("moves", follow_peers(Arc::downgrade(self)));
+            tasks.spawn("pool layout", save_layouts(Arc::downgrade(self)));
+        }
+        done()
+    }
+
+    fn state_file(&self) -> Option<Arc<StateFile>> {
+        Some(self.layout_store.file.clone())
     }
 }
 

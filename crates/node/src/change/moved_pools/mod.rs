@@ -5,7 +5,6 @@ mod copies;
 mod ended_drains;
 mod follow;
 mod layout;
-mod lifecycle;
 mod store;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -16,7 +15,7 @@ use tidegate_cluster::overrides::{OverrideKey, OverrideStore, OverrideValue};
 use tidegate_config::Plan;
 use tidegate_proxy::{RuleSpec, Snapshot};
 
-pub(crate) use self::follow::{follow_peers, save_layouts};
+pub(crate) use self::follow::MovedPools;
 pub(crate) use self::layout::PoolLayout;
 pub(crate) use self::store::LayoutStore;
 use super::moves::moves_between;

@@ -5,18 +5,31 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use tidegate_base::common::events::EventKind;
+use tidegate_base::common::NodeName;
+use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::text::first_fault;
+use tidegate_cluster::Cluster;
 use tidegate_cluster::replication::quorum::Decision;
 use tidegate_cluster::replication::{History, Objection, Revision, Store};
 use tidegate_config::Plan;
 use tidegate_config::bundle::{Bundle, Extraction};
+use tidegate_proxy::Workers;
 use tidegate_proxy::upstream::Carryover;
 use tokio::sync::MutexGuard;
 
 use super::state::{ActiveRules, SharedConfig, Staged};
 use crate::admin::problems::LIST_ERRORS_HINT;
-use crate::instance::Node;
+use crate::change::activator::PlanActivator;
+use crate::change::check::ChangeCheck;
+use crate::change::obsolete_splits::ObsoleteSplits;
+use crate::change::reload_status::ReloadStatus;
+use crate::lifecycle::upgrade::OldProcesses;
+use crate::services::expiry::ExpiryMonitor;
+use crate::services::jwt_keys::JwtKeys;
+use crate::services::maintenance::Maintenance;
+use crate::services::readiness::Readiness;
+use crate::state::{ActiveConfig, Phase, ReloadLock};
+use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::activation";
 
@@ -25,30 +38,40 @@ const MAX_WARNINGS: usize = 20;
 /// Maximum length of a node's error message, in bytes.
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
-/// A node together with its shared configuration state.
-#[derive(Clone, Copy)]
-pub(super) struct Context<'a> {
-    pub(super) node: &'a Node,
-    pub(super) shared: &'a SharedConfig,
-}
-
 /// Proof that the caller may write to `state_dir` and change the running plan.
 pub(super) type ChangeGuard<'a> = MutexGuard<'a, ()>;
 
-impl<'a> Context<'a> {
-    /// Returns `None` if `node` does not use shared configuration.
-    pub(super) fn of(node: &'a Node) -> Option<Context<'a>> {
-        node.services.shared_config.as_ref().map(|shared| Context { node, shared })
-    }
+/// Drives the replication protocol, and activates the revision that it selects.
+pub(crate) struct Replicator {
+    pub(crate) shared: Arc<SharedConfig>,
+    pub(crate) name: NodeName,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) reload_lock: Arc<ReloadLock>,
+    pub(crate) reload_status: Arc<ReloadStatus>,
+    pub(crate) events: EventSink,
+    pub(crate) state_owner: Option<Arc<StateOwner>>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) jwt_keys: Arc<JwtKeys>,
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) expiry: Arc<ExpiryMonitor>,
+    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) check: Arc<ChangeCheck>,
+    pub(crate) activator: Arc<PlanActivator>,
+}
 
+impl Replicator {
     /// Waits for reloads and upgrades to finish. Fails if this process must no longer change
     /// anything.
-    pub(super) async fn lock(self) -> Result<ChangeGuard<'a>, Objection> {
-        let guard = self.node.reload_lock.lock().await;
-        if self.node.is_superseded() || self.node.is_taking_over() {
+    pub(super) async fn lock(&self) -> Result<ChangeGuard<'_>, Objection> {
+        let guard = self.reload_lock.lock().await;
+        if self.phase.is_superseded() || self.phase.is_taking_over() {
             return Err(Objection::Unavailable("is being upgraded".to_owned()));
         }
-        if *self.node.draining.borrow() {
+        if self.phase.is_draining() {
             return Err(Objection::Unavailable("is shutting down".to_owned()));
         }
         Ok(guard)
@@ -56,8 +79,8 @@ impl<'a> Context<'a> {
 
     /// Extracts a bundle and validates it against this node's settings. Once the node is serving,
     /// the caller must hold the lock.
-    pub(super) async fn stage(self, payload: Bytes, mode: Extraction) -> Result<Staged, String> {
-        let (files, base) = (self.shared.files.clone(), self.node.plan());
+    pub(super) async fn stage(&self, payload: Bytes, mode: Extraction) -> Result<Staged, String> {
+        let (files, base) = (self.shared.files.clone(), self.config.plan());
         self.shared.needs_cleanup.store(true, Relaxed);
         let proposed = self.shared.proposed.lock().upgrade();
         let staged = run_blocking(move || {
@@ -80,14 +103,14 @@ impl<'a> Context<'a> {
     }
 
     /// Reads the stored payload of `revision`.
-    pub(super) async fn stored_payload(self, revision: &Revision) -> Result<Bytes, String> {
+    pub(super) async fn stored_payload(&self, revision: &Revision) -> Result<Bytes, String> {
         let (store, digest) = (self.shared.store.clone(), revision.digest.clone());
         run_blocking(move || store.payload(&digest).map_err(|error| error.to_string())).await
     }
 
     /// Runs `write` off the control thread, and describes its error.
     pub(super) async fn write_store(
-        self,
+        &self,
         write: impl FnOnce(&Store) -> io::Result<()> + Send + 'static,
     ) -> Result<(), String> {
         let store = self.shared.store.clone();
@@ -100,7 +123,7 @@ impl<'a> Context<'a> {
 
     /// Stores `history` and makes it the committed one, unless the node has a newer one.
     pub(super) async fn commit(
-        self,
+        &self,
         _: &ChangeGuard<'_>,
         history: History,
         payload: Bytes,
@@ -123,26 +146,16 @@ impl<'a> Context<'a> {
                 loser.coordinator_name, head.coordinator_name
             );
             tracing::warn!(target: LOG_TARGET, discarded = %loser.id, kept = %head.id, "revision lost a race");
-            self.node.rule_deps.events.tell(EventKind::ConfigConflict, &loser, text);
+            self.events.tell(EventKind::ConfigConflict, &loser, text);
         }
         self.end_probation_if_decided().await;
         Ok(())
     }
 
-    /// Whether the node runs the revision that it should.
-    pub(super) fn is_converged(self) -> bool {
-        let desired = self.shared.replica.lock().desired().map(|revision| revision.id);
-        let active = self.shared.active.lock().clone();
-        match active {
-            ActiveRules::Revision(revision, _) => desired == Some(revision.id),
-            ActiveRules::File | ActiveRules::Nothing => desired.is_none(),
-        }
-    }
-
     /// Activates the desired revision, or the node's own rules if there is none. On failure, the
     /// previous rules keep running.
-    pub(super) async fn converge(self, _: &ChangeGuard<'_>) -> Result<(), String> {
-        let result = match self.is_converged() {
+    pub(super) async fn converge(&self, _: &ChangeGuard<'_>) -> Result<(), String> {
+        let result = match self.shared.is_converged() {
             true => Ok(()),
             false => Box::pin(self.activate_desired()).await,
         };
@@ -154,20 +167,18 @@ impl<'a> Context<'a> {
     /// Ends the workers' probation mode once the revision is committed or rolled back, and the
     /// resulting rules are running or have failed to activate. Only then are the running rules
     /// applied to open UDP flows.
-    async fn end_probation_if_decided(self) {
-        let workers = &self.node.workers;
-        if !workers.is_on_probation() || self.shared.is_on_probation() {
+    async fn end_probation_if_decided(&self) {
+        if !self.workers.is_on_probation() || self.shared.is_on_probation() {
             return;
         }
         let has_failed = self.shared.activation_error.lock().is_some();
-        if has_failed || self.is_converged() {
-            self.node.listeners.lock().await.udp.end_probation(&self.node.plan(), workers);
-            workers.settled().await;
+        if has_failed || self.shared.is_converged() {
+            self.activator.end_probation().await;
         }
     }
 
     /// Publishes the result of an activation, and reports a failure once.
-    pub(super) fn record_activation(self, result: &Result<(), String>) {
+    pub(super) fn record_activation(&self, result: &Result<(), String>) {
         let error = result.clone().err();
         let previous = std::mem::replace(&mut *self.shared.activation_error.lock(), error.clone());
         if let Some(error) = error.filter(|error| previous.as_ref() != Some(error)) {
@@ -175,15 +186,14 @@ impl<'a> Context<'a> {
                 |error| tracing::error!(target: LOG_TARGET, error, "cannot activate the revision"),
             );
             let reason = first_fault(&error, LIST_ERRORS_HINT);
-            let text =
-                format!("{} cannot activate the shared configuration: {reason}", self.node.name);
-            self.node.emit_event(EventKind::ConfigRefused, text);
+            let text = format!("{} cannot activate the shared configuration: {reason}", self.name);
+            self.events.tell(EventKind::ConfigRefused, &self.name, text);
         }
     }
 
-    /// Builds the plan with the desired rules. `mode` is as for [`Context::stage`].
+    /// Builds the plan with the desired rules. `mode` is as for [`Replicator::stage`].
     pub(super) async fn load_desired(
-        self,
+        &self,
         mode: Extraction,
     ) -> Result<(Plan, ActiveRules), String> {
         let (desired, staged) = {
@@ -202,7 +212,7 @@ impl<'a> Context<'a> {
                 let staged = match staged {
                     // The validated plan can be reused only if it was built on the plan that is
                     // still running.
-                    Some(staged) if Arc::ptr_eq(&staged.base, &self.node.plan()) => staged,
+                    Some(staged) if Arc::ptr_eq(&staged.base, &self.config.plan()) => staged,
                     Some(staged) => self.stage(staged.payload, mode).await?,
                     None => self.stage(self.stored_payload(&revision).await?, mode).await?,
                 };
@@ -213,15 +223,15 @@ impl<'a> Context<'a> {
 
     /// Loads the desired rules, makes the node run them, and reports the change. A rollback also
     /// restores the backends' addresses and health from before the probation.
-    async fn activate_desired(self) -> Result<(), String> {
+    async fn activate_desired(&self) -> Result<(), String> {
         let (plan, active) = self.load_desired(Extraction::Write).await?;
         let is_committed = self.shared.replica.lock().head() == active.revision();
         let digest = plan.digest.clone();
         let earlier = self.backends_before_probation().unwrap_or_default();
-        Box::pin(self.node.apply_plan_with(plan, earlier))
+        Box::pin(self.activator.apply_plan_with(plan, earlier))
             .await
             .map_err(|error| error.to_string())?;
-        self.node.reload_status.record_activation(&digest);
+        self.reload_status.record_activation(&digest);
         let previous = std::mem::replace(&mut *self.shared.active.lock(), active.clone());
         self.report_activation(previous.revision(), active.revision(), is_committed);
         Ok(())
@@ -229,7 +239,7 @@ impl<'a> Context<'a> {
 
     /// The addresses and health that the backends had before the running revision was activated,
     /// which a rollback restores. Returns `None` unless an uncommitted revision is running.
-    fn backends_before_probation(self) -> Option<Carryover> {
+    fn backends_before_probation(&self) -> Option<Carryover> {
         let running = self.shared.active.lock().revision()?.id;
         let probation = self.shared.probation.lock().clone()?;
         let replica = self.shared.replica.lock();
@@ -241,29 +251,32 @@ impl<'a> Context<'a> {
     /// Logs a change of the running rules. A revision on probation gets no event, because the
     /// coordinator reports the outcome.
     fn report_activation(
-        self,
+        &self,
         previous: Option<&Revision>,
         next: Option<&Revision>,
         is_committed: bool,
     ) {
-        let name = &self.node.name;
+        let name = &self.name;
         tracing::info!(target: LOG_TARGET, revision = next.map(|next| next.number), is_committed, "rules activated");
         if let Some(previous) = previous
             && next.is_none_or(|next| next.number < previous.number)
         {
             self.shared.counters.rollbacks.fetch_add(1, Relaxed);
             let text = format!("{previous} was not committed, so the previous rules were restored");
-            self.node.rule_deps.events.tell(EventKind::ConfigRolledBack, previous, text);
+            self.events.tell(EventKind::ConfigRolledBack, previous, text);
         } else if is_committed && let Some(next) = next {
-            self.node
-                .emit_event(EventKind::ConfigReloaded, format!("{name} caught up with {next}"));
+            self.events.tell(
+                EventKind::ConfigReloaded,
+                &self.name,
+                format!("{name} caught up with {next}"),
+            );
         }
-        self.node.emit_expiry_events();
+        self.expiry.emit_expiry_events();
     }
 
     /// Deletes the payloads and extracted files that are no longer needed. Does nothing during a
     /// change, when a rollback or an upgrade may need the files of two revisions.
-    pub(super) async fn clean_up(self, _: &ChangeGuard<'_>) {
+    pub(super) async fn clean_up(&self, _: &ChangeGuard<'_>) {
         let digests: Vec<_> = {
             let replica = self.shared.replica.lock();
             if replica.pending().is_some() {
@@ -280,7 +293,7 @@ impl<'a> Context<'a> {
             ActiveRules::File => None,
             ActiveRules::Nothing => return,
         };
-        if !self.is_converged() || !self.shared.needs_cleanup.swap(false, Relaxed) {
+        if !self.shared.is_converged() || !self.shared.needs_cleanup.swap(false, Relaxed) {
             return;
         }
         *self.shared.probation.lock() = None;

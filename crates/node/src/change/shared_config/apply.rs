@@ -8,8 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::shared_config::{ApplyOutcome, ApplyReport, ChangeOptions, ConfigChange};
-use tidegate_admin::caller;
-use tidegate_admin::humanize;
+use tidegate_admin::{caller, humanize};
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
 use tidegate_cluster::MemberView;
@@ -20,62 +19,26 @@ use tidegate_cluster::replication::{
 };
 use tidegate_config::bundle::{Bundle, Extraction};
 
-use super::activation::{Context, run_blocking};
+use super::activation::{Replicator, run_blocking};
 use super::peers::{MAX_CONCURRENT_REQUESTS, STATUS_TIMEOUT};
 use super::proposer::{Poll, Proposal};
 use super::report::{self, Recorder};
-use crate::admin::serve::serve;
-use crate::instance::Node;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::apply";
 
 /// The error for a node without `cluster.shared_config`.
-pub(super) fn not_enabled() -> CommandError {
+pub(crate) fn not_enabled() -> CommandError {
     let message = "this node does not use shared configuration; set `cluster.shared_config: true` \
                    on every node and restart it";
     CommandError::Conflict(message.to_owned())
 }
 
-serve! {
-    ApplyConfig, RollBackConfig => |node, (change, options)| {
-        // This change must not restore a split that the previous change has ended.
-        node.end_obsolete_splits().await;
-        change_shared_config(node, change, options).await
-    };
-}
-
-/// Runs a change on the whole cluster.
-///
-/// # Errors
-/// The change was rejected before any peer saw it.
-async fn change_shared_config(
-    node: Arc<Node>,
-    change: ConfigChange,
-    options: ChangeOptions,
-) -> Result<ApplyReport, CommandError> {
-    let client = caller::current();
-    // A separate task finishes the change even if the client disconnects.
-    let task = tokio::spawn(async move {
-        let context = Context::of(&node).ok_or_else(not_enabled)?;
-        let result = caller::scope(client, Box::pin(context.change(change, options))).await;
-        let counters = &context.shared.counters;
-        match result.as_ref().map(|report| report.outcome) {
-            _ if options.dry_run => {}
-            Ok(ApplyOutcome::Applied) => _ = counters.committed.fetch_add(1, Relaxed),
-            Ok(ApplyOutcome::Unchanged | ApplyOutcome::Valid) => {}
-            Ok(ApplyOutcome::Failed) | Err(_) => _ = counters.failed.fetch_add(1, Relaxed),
-        }
-        result
-    });
-    task.await.map_err(|error| CommandError::Conflict(error.to_string()))?
-}
-
-impl Context<'_> {
+impl Replicator {
     /// Coordinates one apply or rollback: surveys the members, validates the bundle locally,
     /// proposes it as the next revision, and reports each node's result. Once the proposal has been
     /// sent to the peers, a failure is returned in the report rather than as an error.
     async fn change(
-        self,
+        &self,
         change: ConfigChange,
         options: ChangeOptions,
     ) -> Result<ApplyReport, CommandError> {
@@ -85,7 +48,7 @@ impl Context<'_> {
         let _coordinating = self.shared.apply_lock.try_lock().map_err(|_| {
             conflict("this node is already applying a change; retry when it has finished")
         })?;
-        if !self.node.serving.load(Relaxed) {
+        if !self.phase.is_serving() {
             return Err(conflict("this node is still starting; retry when it is ready"));
         }
         let local = self.local_status().map_err(unavailable)?.node;
@@ -133,7 +96,7 @@ impl Context<'_> {
             parent: None,
             digest,
             coordinator: local,
-            coordinator_name: self.node.name.to_string(),
+            coordinator_name: self.name.to_string(),
             created_ms: time::unix_ms(),
             has_majority,
             restores,
@@ -179,8 +142,8 @@ impl Context<'_> {
             Ok(()) => {
                 report.outcome = ApplyOutcome::Applied;
                 report.revision = Some(revision.number);
-                let text = format!("{} applied {revision}: {}", self.node.name, revision.summary);
-                self.node.rule_deps.events.tell(EventKind::ConfigApplied, &revision, text);
+                let text = format!("{} applied {revision}: {}", self.name, revision.summary);
+                self.events.tell(EventKind::ConfigApplied, &revision, text);
             }
         }
         Ok(report)
@@ -188,7 +151,7 @@ impl Context<'_> {
 
     /// Requests the status of all members, fetches the newest revision among them, and brings the
     /// voters up to date.
-    async fn survey(self) -> Poll {
+    async fn survey(&self) -> Poll {
         let poll = self.poll_and_catch_up().await;
         if self.due_voters(&poll).is_none() {
             return poll;
@@ -199,7 +162,7 @@ impl Context<'_> {
 
     /// Requests the status of all members, and stores any newer revision that a peer has or that
     /// the voters have decided on.
-    async fn poll_and_catch_up(self) -> Poll {
+    async fn poll_and_catch_up(&self) -> Poll {
         let poll = Box::pin(self.poll(STATUS_TIMEOUT)).await;
         for (member, status) in &poll.statuses {
             if let (Ok(status), false) = (status, member.is_local) {
@@ -214,7 +177,7 @@ impl Context<'_> {
     /// revision. Fails if its revision is not the one in `options.expect`, or if this node's
     /// revision may be outdated and the change is not forced.
     fn check_parent(
-        self,
+        &self,
         options: ChangeOptions,
         survey: &Survey,
     ) -> Result<Option<History>, CommandError> {
@@ -247,7 +210,7 @@ impl Context<'_> {
 
     /// Executes the coordinator's steps until the change has ended.
     async fn drive(
-        self,
+        &self,
         coordinator: &mut Coordinator,
         force: bool,
         members: &[MemberView],
@@ -299,6 +262,33 @@ impl Context<'_> {
             recorder.end_phase(time::now(), phase);
             coordinator.advance(results);
         }
+    }
+
+    /// Runs a change on the whole cluster.
+    ///
+    /// # Errors
+    /// The change was rejected before any peer saw it.
+    pub(crate) async fn change_shared_config(
+        self: Arc<Self>,
+        change: ConfigChange,
+        options: ChangeOptions,
+    ) -> Result<ApplyReport, CommandError> {
+        // This change must not restore a split that the previous change has ended.
+        self.obsolete_splits.end_obsolete_splits().await;
+        let client = caller::current();
+        // A separate task finishes the change even if the client disconnects.
+        let task = tokio::spawn(async move {
+            let result = caller::scope(client, Box::pin(self.change(change, options))).await;
+            let counters = &self.shared.counters;
+            match result.as_ref().map(|report| report.outcome) {
+                _ if options.dry_run => {}
+                Ok(ApplyOutcome::Applied) => _ = counters.committed.fetch_add(1, Relaxed),
+                Ok(ApplyOutcome::Unchanged | ApplyOutcome::Valid) => {}
+                Ok(ApplyOutcome::Failed) | Err(_) => _ = counters.failed.fetch_add(1, Relaxed),
+            }
+            result
+        });
+        task.await.map_err(|error| CommandError::Conflict(error.to_string()))?
     }
 }
 

@@ -4,64 +4,82 @@ use std::sync::Arc;
 
 use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::metrics::Sink;
+use tidegate_config::Plan;
 
-use super::activation::Context;
+use super::activation::Replicator;
 use super::state::SharedConfig;
 use super::{sync, voters};
 use crate::admin::problems::ProblemCause;
-use crate::instance::Node;
 use crate::lifecycle::upgrade::{CHANGE_IN_PROGRESS, Prepared};
 use crate::services::{Drain, Hook, LoadedState, Service, Startup, Upgrade, UpgradeCheck, done};
+use crate::state::{ActiveConfig, Tasks};
 
-impl Service for Option<SharedConfig> {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
-        if self.is_some() && step == Startup::Serving {
-            node.spawn("shared configuration", sync::run(Arc::downgrade(node)));
-            node.spawn("voters", voters::run(Arc::downgrade(node)));
+/// Runs the tasks of shared configuration. Without it, an upgrade is still checked for lost rules.
+pub(crate) struct SharedConfigService {
+    config: Arc<ActiveConfig>,
+    shared_config: Option<Arc<SharedConfig>>,
+    replicator: Option<Arc<Replicator>>,
+}
+
+impl SharedConfigService {
+    pub(crate) fn new(
+        config: Arc<ActiveConfig>,
+        shared_config: Option<Arc<SharedConfig>>,
+        replicator: Option<Arc<Replicator>>,
+    ) -> Self {
+        SharedConfigService { config, shared_config, replicator }
+    }
+}
+
+impl Service for Arc<SharedConfigService> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if let Some(replicator) = &self.replicator
+            && step == Startup::Serving
+        {
+            tasks.spawn("shared configuration", sync::run(Arc::downgrade(replicator)));
+            tasks.spawn("voters", voters::run(Arc::downgrade(replicator)));
         }
         done()
     }
 
-    fn drain<'a>(&'a self, node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
-        match (Context::of(node), step) {
-            (Some(context), Drain::Closed) => Box::pin(context.resign()),
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
+        match (&self.replicator, step) {
+            (Some(replicator), Drain::Closed) => Box::pin(replicator.resign()),
             _ => done(),
         }
     }
 
-    fn check_upgrade<'a>(
-        &'a self,
-        node: &'a Node,
-        step: UpgradeCheck<'a>,
-    ) -> Hook<'a, Result<(), String>> {
-        Box::pin(std::future::ready(match (self, step) {
+    fn check_upgrade<'a>(&'a self, step: UpgradeCheck<'a>) -> Hook<'a, Result<(), String>> {
+        Box::pin(std::future::ready(match (&self.shared_config, step) {
             // Reloads are blocked, so the node cannot validate another change afterwards.
             (Some(shared), UpgradeCheck::Launch) if shared.has_pending_change() => {
                 Err(CHANGE_IN_PROGRESS.to_owned())
             }
-            (_, UpgradeCheck::Successor(next)) => check_successor(self.as_ref(), node, next),
+            (_, UpgradeCheck::Successor(next)) => {
+                check_successor(self.shared_config.as_deref(), &self.config.plan(), next)
+            }
             _ => Ok(()),
         }))
     }
 
-    fn upgrade<'a>(&'a self, node: &'a Node, step: Upgrade<'a>) -> Hook<'a> {
-        match (Context::of(node), step) {
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
+        match (&self.replicator, step) {
             // The new process reads the revision from disk.
-            (Some(context), Upgrade::Requested) => Box::pin(context.repair()),
+            (Some(replicator), Upgrade::Requested) => Box::pin(replicator.repair()),
             _ => done(),
         }
     }
 
-    fn report_loaded(&self, _: &Node, state: &mut LoadedState) {
-        state.revision = self.as_ref().map(running_revision);
+    fn report_loaded(&self, state: &mut LoadedState) {
+        state.revision = self.shared_config.as_deref().map(running_revision);
     }
 
     fn metrics(&self, out: &mut dyn Sink) {
-        self.iter().for_each(|shared| shared.collect(out));
+        self.shared_config.iter().for_each(|shared| shared.collect(out));
     }
 
-    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
-        let error = self.as_ref().and_then(SharedConfig::error);
+    fn problems(&self) -> Vec<ProblemCause> {
+        let error = self.shared_config.as_deref().and_then(SharedConfig::error);
         let text = "cannot run the newest shared configuration";
         vec![(ProblemKind::SharedConfig, text, error, "TidegateConfigRefused")]
     }
@@ -74,7 +92,7 @@ fn running_revision(shared: &SharedConfig) -> u64 {
 /// Checks that the new process loses no rules.
 fn check_successor(
     shared: Option<&SharedConfig>,
-    node: &Node,
+    plan: &Plan,
     prepared: &Prepared,
 ) -> Result<(), String> {
     let revisions = (shared.map(running_revision), prepared.services.revision);
@@ -103,9 +121,7 @@ fn check_successor(
         ));
     }
     // A new process fetches a shared configuration only after it has taken over.
-    if prepared.listeners.is_empty()
-        && prepared.udp_listeners.is_empty()
-        && !node.plan().rules.is_empty()
+    if prepared.listeners.is_empty() && prepared.udp_listeners.is_empty() && !plan.rules.is_empty()
     {
         return Err("the new process would have no rules; keep the rules in the file until the \
                     node has received the shared configuration"

@@ -9,7 +9,7 @@
 //! apply, voters ─▶ proposer ── peers ──▶ voting ─▶ Acceptor ─▶ decided revision ─▶ Replica
 //! ```
 //!
-//! All activations, and all writes to `state_dir` except votes, happen under `Node::reload_lock`.
+//! All activations, and all writes to `state_dir` except votes, happen under the `ReloadLock`.
 
 mod activation;
 mod apply;
@@ -30,7 +30,8 @@ mod view;
 mod voters;
 mod voting;
 
-pub(crate) use startup::{plan_without_revision, select_first_plan};
+pub(crate) use self::activation::Replicator;
+pub(crate) use self::apply::not_enabled;
+pub(crate) use self::lifecycle::SharedConfigService;
 pub use state::SharedConfigError;
 pub(crate) use state::{REVISION_MARKER, SharedConfig, stored_revisions};
-pub(crate) use sync::has_final_rules;

@@ -1,6 +1,5 @@
 //! Handles replication requests, from peers and from this node's own coordinator.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,14 +9,13 @@ use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::replication::{
     History, Objection, PeerStatus, Request, Response, RevisionId,
 };
-use tidegate_config::Plan;
 use tidegate_config::bundle::Extraction;
 
-use super::activation::{Context, run_blocking};
+use super::activation::{Replicator, run_blocking};
 use super::services::{Service, fail_pending_checks, find_lost, has_pending_checks, services};
 use super::state::Probation;
+use crate::change::carryover::export_backends;
 use crate::change::check::Change;
-use crate::instance::Node;
 use crate::services::jwt_keys::UnusableKeySource;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::participant";
@@ -33,27 +31,26 @@ const POLL_INTERVAL_PER_SERVICE: Duration = Duration::from_micros(50);
 
 /// Responds to one request from a peer. `request` is `None` if this version does not know it.
 pub(super) async fn respond(
-    node: Weak<Node>,
+    replicator: Weak<Replicator>,
     request: Option<Request>,
     payload: Bytes,
 ) -> (Response, Bytes) {
-    let node = node.upgrade();
-    let result = match (node.as_deref().and_then(Context::of), request) {
-        (Some(context), Some(request)) => context.handle(request, payload).await,
+    let result = match (replicator.upgrade(), request) {
+        (Some(replicator), Some(request)) => replicator.handle(request, payload).await,
         (None, _) => Err(Objection::Unavailable("has stopped".to_owned())),
         (_, None) => Err(Objection::Unsupported("runs an older version".to_owned())),
     };
     result.unwrap_or_else(|objection| (Response::Objection(objection), Bytes::new()))
 }
 
-impl Context<'_> {
+impl Replicator {
     /// This node's ID, once the gossip agent has published it.
-    pub(super) fn local_id(self) -> Option<NodeId> {
-        Some(self.node.cluster.as_ref()?.members().first()?.node_id)
+    pub(super) fn local_id(&self) -> Option<NodeId> {
+        Some(self.cluster.as_deref()?.members().first()?.node_id)
     }
 
     /// The status that this node reports to its peers.
-    pub(super) fn local_status(self) -> Result<PeerStatus, Objection> {
+    pub(super) fn local_status(&self) -> Result<PeerStatus, Objection> {
         let id = self.local_id().ok_or_else(starting)?;
         let voter = Some(self.voter_status());
         Ok(PeerStatus { voter, ..self.shared.replica.lock().status(id) })
@@ -61,7 +58,7 @@ impl Context<'_> {
 
     /// Executes `request`, and returns the response with its payload.
     pub(super) async fn handle(
-        self,
+        &self,
         request: Request,
         payload: Bytes,
     ) -> Result<(Response, Bytes), Objection> {
@@ -88,7 +85,7 @@ impl Context<'_> {
             }
             // The requests above are served during startup. The remaining ones take part in a
             // change, which requires a running node.
-            _ if !self.node.serving.load(Relaxed) => return Err(starting()),
+            _ if !self.phase.is_serving() => return Err(starting()),
             Request::Reserve(proposal) => {
                 self.shared.replica.lock().reserve(time::now(), &proposal)?
             }
@@ -100,7 +97,7 @@ impl Context<'_> {
             Request::Verify { id, force } => self.verify(id, force).await?,
             Request::Commit(id) => {
                 self.commit_pending(id).await?;
-                let processes = self.node.upgrade.old_processes.status();
+                let processes = self.old_processes.status();
                 let warnings = processes.iter().filter_map(DrainingProcess::outdated_warning);
                 return Ok(done(warnings.collect()));
             }
@@ -112,7 +109,7 @@ impl Context<'_> {
     /// Checks a bundle and its new ports, and returns the warnings. With a `proposal`, also reserves
     /// this node and keeps the result.
     async fn validate(
-        self,
+        &self,
         proposal: Option<History>,
         payload: Bytes,
     ) -> Result<Vec<String>, Objection> {
@@ -122,9 +119,9 @@ impl Context<'_> {
         let _guard = self.lock().await?;
         let staged =
             self.stage(payload.clone(), Extraction::Write).await.map_err(Objection::Rejected)?;
-        let checked = self.node.check_change(Change::Apply(&staged.plan)).await;
+        let checked = self.check.check_change(Change::Apply(&staged.plan)).await;
         let changes = checked.map_err(Objection::Rejected)?;
-        self.try_new_ports(&staged.plan).await.map_err(Objection::Rejected)?;
+        self.activator.try_new_ports(&staged.plan).await.map_err(Objection::Rejected)?;
         let mut warnings = [changes.routing, staged.warnings.clone()].concat();
         warnings.extend(changes.unresolved_names);
         // Writing now finds a full disk before any node activates the revision, also in a dry run.
@@ -137,23 +134,16 @@ impl Context<'_> {
         Ok(warnings)
     }
 
-    /// Binds and releases the addresses that `plan` adds.
-    async fn try_new_ports(self, plan: &Plan) -> Result<(), String> {
-        let listeners = self.node.listeners.lock().await;
-        let result = listeners.check_bindable(&self.node.sockets, plan);
-        result.map_err(|error| error.to_string())
-    }
-
     /// Runs the validated revision `id` on probation, and records the node's earlier health for
     /// `verify` to compare with. If the activation fails, the revision is aborted.
-    async fn activate(self, id: RevisionId) -> Result<(), Objection> {
+    async fn activate(&self, id: RevisionId) -> Result<(), Objection> {
         let guard = self.lock().await?;
-        let was_ready = self.node.check_ready().is_ok();
-        let services = services(&self.node.snapshot.current());
+        let was_ready = self.readiness.check_ready().is_ok();
+        let services = services(&self.config.snapshot());
         let unusable_keys = self.unusable_keys().into_iter().map(|keys| keys.location).collect();
-        let backends = self.node.export_backends();
+        let backends = export_backends(&self.config.snapshot());
         self.shared.replica.lock().start_probation(time::now(), id)?;
-        self.node.workers.set_probation(true);
+        self.workers.set_probation(true);
         if let Err(error) = self.converge(&guard).await {
             self.shared.replica.lock().abort(id);
             // The committed revision is normally still running, which clears the error.
@@ -171,12 +161,12 @@ impl Context<'_> {
     }
 
     /// Waits until the probation of `id` has ended. Rolls back as soon as the node is unhealthy.
-    async fn verify(self, id: RevisionId, force: bool) -> Result<(), Objection> {
+    async fn verify(&self, id: RevisionId, force: bool) -> Result<(), Objection> {
         loop {
             self.shared.replica.lock().prepare_commit(id)?;
             let probation = self.shared.probation.lock().clone().ok_or_else(starting)?;
             let elapsed = time::now() - probation.started;
-            let mut services = services(&self.node.snapshot.current());
+            let mut services = services(&self.config.snapshot());
             if elapsed >= MAX_PROBATION {
                 fail_pending_checks(&mut services);
             }
@@ -199,20 +189,20 @@ impl Context<'_> {
         }
     }
 
-    fn unusable_keys(self) -> Vec<UnusableKeySource> {
-        self.node.services.jwt_keys.unusable_sources(&self.node.plan())
+    fn unusable_keys(&self) -> Vec<UnusableKeySource> {
+        self.jwt_keys.unusable_sources(&self.config.plan())
     }
 
     /// Why the node is less healthy than before the activation, if it is.
     fn probation_failure(
-        self,
+        &self,
         before: &Probation,
         services: &[Service],
         force: bool,
     ) -> Option<String> {
-        if let Err(reasons) = self.node.check_ready()
+        if let Err(reasons) = self.readiness.check_ready()
             && before.was_ready
-            && !self.node.services.maintenance.is_enabled()
+            && !self.maintenance.is_enabled()
         {
             return Some(format!("the node is not ready: {}", reasons.join("; ")));
         }
@@ -221,7 +211,7 @@ impl Context<'_> {
             return None;
         }
         let revision = self.shared.replica.lock().desired().cloned();
-        if let Some(owner) = &self.node.state_owner
+        if let Some(owner) = &self.state_owner
             && let Some(revision) = revision
             && owner.is_second_history(&revision)
         {
@@ -234,7 +224,7 @@ impl Context<'_> {
         ))
     }
 
-    async fn commit_pending(self, id: RevisionId) -> Result<(), Objection> {
+    async fn commit_pending(&self, id: RevisionId) -> Result<(), Objection> {
         let guard = self.lock().await?;
         let (history, payload) = {
             let replica = self.shared.replica.lock();
@@ -250,7 +240,7 @@ impl Context<'_> {
     }
 
     /// Discards the pending revision `id`, and returns to the committed rules.
-    async fn roll_back(self, id: RevisionId) -> Result<(), Objection> {
+    async fn roll_back(&self, id: RevisionId) -> Result<(), Objection> {
         self.shared.replica.lock().abort(id);
         self.shared.wake.notify_one();
         self.converge(&self.lock().await?).await.map_err(Objection::Rejected)

@@ -9,7 +9,7 @@ use tidegate_cluster::replication::{
 };
 use tidegate_cluster::{MemberState, MemberView};
 
-use super::activation::Context;
+use super::activation::Replicator;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 
 /// Maximum number of nodes that are contacted concurrently.
@@ -19,10 +19,10 @@ pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for other requests, which may transfer a bundle or wait for health checks.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
-impl Context<'_> {
+impl Replicator {
     /// All members that have not left, this node first.
-    pub(super) fn known_members(self) -> Vec<MemberView> {
-        let Some(cluster) = &self.node.cluster else { return Vec::new() };
+    pub(super) fn known_members(&self) -> Vec<MemberView> {
+        let Some(cluster) = &self.cluster else { return Vec::new() };
         let mut members = Vec::clone(&cluster.members());
         // A failed process that shares its ID with a running one has been replaced by it.
         let active = members.iter().filter(|member| member.state.is_active());
@@ -37,7 +37,7 @@ impl Context<'_> {
 
     /// The known members, except for those found to lack shared configuration. Also forgets that
     /// finding for processes that are no longer members.
-    pub(super) fn replicating_members(self) -> Vec<MemberView> {
+    pub(super) fn replicating_members(&self) -> Vec<MemberView> {
         let mut members = self.known_members();
         let mut unsupported = self.shared.unsupported.lock();
         let actors: std::collections::HashSet<_> = members.iter().map(actor).collect();
@@ -48,7 +48,7 @@ impl Context<'_> {
 
     /// Sends `request` to `member`, which may be this node.
     pub(super) async fn send(
-        self,
+        &self,
         member: &MemberView,
         request: &Request,
         payload: Bytes,
@@ -76,7 +76,10 @@ impl Context<'_> {
     }
 
     /// Requests the status of `member`.
-    pub(super) async fn request_status(self, member: &MemberView) -> Result<PeerStatus, Objection> {
+    pub(super) async fn request_status(
+        &self,
+        member: &MemberView,
+    ) -> Result<PeerStatus, Objection> {
         match self.send(member, &Request::Status, Bytes::new()).await? {
             (Response::Status(status), _) if status.node == member.node_id => Ok(status),
             _ => Err(Objection::Unavailable("has been replaced by another node".to_owned())),
@@ -84,14 +87,18 @@ impl Context<'_> {
     }
 
     /// Fetches the payload with `digest` from `member`, if it has it.
-    pub(super) async fn fetch_payload(self, member: &MemberView, digest: &Digest) -> Option<Bytes> {
+    pub(super) async fn fetch_payload(
+        &self,
+        member: &MemberView,
+        digest: &Digest,
+    ) -> Option<Bytes> {
         let request = Request::Fetch(digest.clone());
         let (_, payload) = self.send(member, &request, Bytes::new()).await.ok()?;
         (Digest::of(&payload) == *digest).then_some(payload)
     }
 
     /// Reads the bundle of `revision` from this node's store, or else from a peer.
-    pub(super) async fn find_payload(self, revision: &Revision) -> Result<Bytes, String> {
+    pub(super) async fn find_payload(&self, revision: &Revision) -> Result<Bytes, String> {
         for member in self.replicating_members() {
             if member.state.is_active()
                 && let Some(payload) = self.fetch_payload(&member, &revision.digest).await
@@ -104,9 +111,9 @@ impl Context<'_> {
 
     /// Finds out through a peer call, which every version either handles or ignores, whether
     /// `member` lacks shared configuration. The result is kept until the member restarts.
-    async fn query_support(self, member: &MemberView) -> Option<Objection> {
+    async fn query_support(&self, member: &MemberView) -> Option<Objection> {
         let query = serde_json::to_vec(&PeerQuery::SharedConfig).ok()?;
-        let responses = self.node.cluster.as_ref()?.call_peers(Some(&member.name), query).await;
+        let responses = self.cluster.as_deref()?.call_peers(Some(&member.name), query).await;
         // Calls are addressed by name, so a duplicate name makes the response ambiguous.
         let [response] = &responses[..] else { return None };
         let reason = if is_unsupported(response) {

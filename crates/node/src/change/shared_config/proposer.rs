@@ -15,7 +15,7 @@ use tidegate_cluster::replication::quorum::{
 use tidegate_cluster::replication::{Failure, History, Objection, PeerStatus, Revision};
 use tokio::time::{sleep, timeout};
 
-use super::activation::Context;
+use super::activation::Replicator;
 use super::peers::{MAX_CONCURRENT_REQUESTS, STATUS_TIMEOUT};
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::proposer";
@@ -55,9 +55,9 @@ enum RoundFailure {
     NotChosen,
 }
 
-impl Context<'_> {
+impl Replicator {
     /// Requests the status of all known members, and learns the newest decision among them.
-    pub(super) async fn poll(self, limit: Duration) -> Poll {
+    pub(super) async fn poll(&self, limit: Duration) -> Poll {
         let requested_at = time::now();
         let mut requests = Vec::new();
         for member in self.known_members() {
@@ -89,7 +89,7 @@ impl Context<'_> {
 
     /// Requests the status of `member`, unless it is known to have failed.
     async fn status_within(
-        self,
+        &self,
         member: &MemberView,
         limit: Duration,
     ) -> Result<PeerStatus, Objection> {
@@ -105,7 +105,7 @@ impl Context<'_> {
 
     /// Brings the voters up to date, and completes any round that was interrupted. It gives up if no
     /// quorum responds within `limit`.
-    pub(super) async fn reconcile(self, limit: Duration) {
+    pub(super) async fn reconcile(&self, limit: Duration) {
         for failed_rounds in 0..MAX_ROUNDS {
             pause(failed_rounds).await;
             let known = self.shared.acceptor.current().rank();
@@ -127,8 +127,8 @@ impl Context<'_> {
         }
     }
 
-    /// The voters to propose, if [`Context::reconcile`] has work to do.
-    pub(super) fn due_voters(self, poll: &Poll) -> Option<Vec<Voter>> {
+    /// The voters to propose, if [`Replicator::reconcile`] has work to do.
+    pub(super) fn due_voters(&self, poll: &Poll) -> Option<Vec<Voter>> {
         // An unconfirmed node may know only a part of the members.
         if poll.survey.base.is_none() && !self.shared.replica.lock().is_confirmed() {
             return None;
@@ -139,7 +139,7 @@ impl Context<'_> {
     /// Runs Paxos rounds until the voters choose `proposal` or a competing revision. It gives up
     /// after [`MAX_ROUNDS`] or [`DECISION_TIMEOUT`]. A forced proposal is then announced without a
     /// vote, which also happens as soon as no quorum is reachable.
-    pub(super) async fn decide(self, proposal: Proposal<'_>) -> Result<(), Failure> {
+    pub(super) async fn decide(&self, proposal: Proposal<'_>) -> Result<(), Failure> {
         let id = rand::random();
         let deadline = time::now() + DECISION_TIMEOUT;
         let mut failure = Failure::NoMajority;
@@ -181,7 +181,7 @@ impl Context<'_> {
     /// Runs both phases, and announces the chosen value. That is `own`, unless an earlier round has
     /// left another value behind. The `holders` already have the bundle of `own`.
     async fn run_round(
-        self,
+        &self,
         poll: &Poll,
         own: Decision,
         holders: &BTreeSet<NodeId>,
@@ -214,21 +214,21 @@ impl Context<'_> {
     }
 
     /// A ballot that outranks all ballots that this node has seen.
-    fn next_ballot(self) -> Ballot {
+    fn next_ballot(&self) -> Ballot {
         let promised = self.shared.acceptor.current().promised.map_or(0, |ballot| ballot.round);
         let highest = self.shared.highest_round.load(Relaxed).max(promised);
         Ballot { round: highest.saturating_add(1), nonce: rand::random() }
     }
 
     /// Announces `decision` although no quorum has chosen it, which only `--force` may do.
-    async fn impose(self, poll: &Poll, decision: Decision) -> Result<(), Failure> {
+    async fn impose(&self, poll: &Poll, decision: Decision) -> Result<(), Failure> {
         let absent = poll.survey.absent_voters().join(", ");
         tracing::warn!(target: LOG_TARGET, absent, "forcing a decision without a quorum");
         if self.announce(poll, &decision).await { Ok(()) } else { Err(Failure::InDoubt) }
     }
 
     /// Sends `decision` to all responders. Returns whether any of them has stored it.
-    async fn announce(self, poll: &Poll, decision: &Decision) -> bool {
+    async fn announce(&self, poll: &Poll, decision: &Decision) -> bool {
         if poll.survey.base.as_ref().is_none_or(|base| base.voters != decision.voters) {
             let names: Vec<_> = decision.voters.iter().map(|voter| voter.name.as_str()).collect();
             tracing::info!(target: LOG_TARGET, voters = names.join(", "), "voting members changed");
@@ -241,7 +241,7 @@ impl Context<'_> {
 
     /// Sends `request` to the responders in `to`, and returns the responses that arrive in time.
     async fn broadcast(
-        self,
+        &self,
         poll: &Poll,
         to: &BTreeSet<VoterId>,
         request: QuorumRequest,
@@ -278,13 +278,13 @@ impl Context<'_> {
 
     /// Estimates the size of the cluster: the members in any state, plus the seeds that have not
     /// joined.
-    fn expected_nodes(self) -> usize {
-        let Some(cluster) = &self.node.cluster else { return 1 };
+    fn expected_nodes(&self) -> usize {
+        let Some(cluster) = &self.cluster else { return 1 };
         let members: BTreeSet<_> = cluster.members().iter().map(|member| member.node_id).collect();
         let absent_seeds = cluster.absent_peers().iter().filter(|peer| !peer.failed).count();
         // One entry of `cluster.peers` can resolve to several addresses of the same node, so absent
         // seeds raise the estimate only up to the number of entries plus this node.
-        let entries = self.node.boot_plan.cluster.as_ref().map_or(0, |plan| plan.peers.len());
+        let entries = self.config.boot_plan.cluster.as_ref().map_or(0, |plan| plan.peers.len());
         members.len().max((members.len() + absent_seeds).min(entries + 1))
     }
 }

@@ -13,7 +13,7 @@ use tidegate_cluster::replication::{History, Store};
 use tidegate_config::SharedRules;
 use tidegate_config::bundle::{Bundle, FileDir};
 
-use super::activation::{Context, run_blocking};
+use super::activation::{Replicator, run_blocking};
 use super::state::ActiveRules;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::repair";
@@ -29,9 +29,9 @@ struct Expected {
     rules: Option<Arc<SharedRules>>,
 }
 
-impl Context<'_> {
-    /// Like [`Context::repair`], but skips a change in progress, whose lease must be renewed on time.
-    pub(super) async fn repair_unless_busy(self) {
+impl Replicator {
+    /// Like [`Replicator::repair`], but skips a change in progress, whose lease must be renewed on time.
+    pub(super) async fn repair_unless_busy(&self) {
         let is_idle = self.shared.replica.lock().pending().is_none();
         if is_idle {
             self.repair().await;
@@ -41,10 +41,10 @@ impl Context<'_> {
     /// Restores the stored votes and the committed revision's files if they are missing or changed.
     /// The revision's files are read only if their metadata has changed since the last check. A
     /// failure is recorded for the status and logged once.
-    pub(super) async fn repair(self) {
+    pub(super) async fn repair(&self) {
         // Unlike a change, a repair is also useful while the node is draining.
-        let _guard = self.node.reload_lock.lock().await;
-        if self.node.is_superseded() || self.node.is_taking_over() {
+        let _guard = self.reload_lock.lock().await;
+        if self.phase.is_superseded() || self.phase.is_taking_over() {
             return;
         }
         self.restore_votes().await;
@@ -73,7 +73,7 @@ impl Context<'_> {
 
     /// Restores the file with this node's votes if necessary. A failure is recorded for the status,
     /// and logged only when it first occurs.
-    async fn restore_votes(self) {
+    async fn restore_votes(&self) {
         let acceptor = Arc::clone(&self.shared.acceptor);
         let describe = |error| format!("cannot store its votes: {error}");
         let error = run_blocking(move || acceptor.restore().map_err(describe)).await.err();
@@ -83,7 +83,7 @@ impl Context<'_> {
         }
     }
 
-    fn expected_files(self) -> Option<Expected> {
+    fn expected_files(&self) -> Option<Expected> {
         let history = self.shared.replica.lock().history().cloned()?;
         let rules = match self.shared.active.lock().clone() {
             ActiveRules::Revision(active, rules) if active.id == history.head().id => Some(rules),

@@ -298,6 +298,26 @@ impl SharedConfig {
         };
         Some(reason.to_owned())
     }
+
+    /// Whether the node runs the revision that it should.
+    pub(super) fn is_converged(&self) -> bool {
+        let desired = self.replica.lock().desired().map(|revision| revision.id);
+        let active = self.active.lock().clone();
+        match active {
+            ActiveRules::Revision(revision, _) => desired == Some(revision.id),
+            ActiveRules::File | ActiveRules::Nothing => desired.is_none(),
+        }
+    }
+
+    /// Whether the running rules are neither on probation nor possibly outdated.
+    pub(crate) fn has_final_rules(&self, plan: &Plan) -> bool {
+        let is_converged = self.is_converged();
+        let replica = self.replica.lock();
+        is_converged
+            && replica.pending().is_none()
+            && replica.is_confirmed()
+            && !plan.rules.is_empty()
+    }
 }
 
 /// Like [`SharedConfig::revision_ids`], for a `state_dir` that is not in use yet.

@@ -15,8 +15,7 @@ use tidegate_cluster::replication::{Digest, History, PeerStatus, Request, Respon
 use tidegate_cluster::{MemberView, StartupSync};
 use tokio::time::{sleep, timeout, timeout_at};
 
-use super::activation::{Context, run_blocking};
-use crate::instance::Node;
+use super::activation::{Replicator, run_blocking};
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::sync";
 
@@ -36,47 +35,38 @@ const SEED_NAME_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Periodically synchronizes this node's revision with its peers, until the node is dropped. Rounds
 /// are skipped while another process of an upgrade owns the state.
-pub(super) async fn run(node: Weak<Node>) {
+pub(super) async fn run(replicator: Weak<Replicator>) {
     loop {
-        let Some(node) = node.upgrade() else { return };
-        let Some(context) = Context::of(&node) else { return };
-        if !node.is_taking_over() && !node.is_superseded() {
-            Box::pin(context.maintain()).await;
+        let Some(replicator) = replicator.upgrade() else { return };
+        if !replicator.phase.is_taking_over() && !replicator.phase.is_superseded() {
+            Box::pin(replicator.maintain()).await;
         }
         let is_busy = {
-            let replica = context.shared.replica.lock();
+            let replica = replicator.shared.replica.lock();
             replica.pending().is_some() || !replica.is_confirmed()
         };
-        let wake = std::sync::Arc::clone(&context.shared.wake);
+        let wake = std::sync::Arc::clone(&replicator.shared.wake);
         // The task must not keep the node alive while it sleeps.
-        drop(node);
+        drop(replicator);
         let _ = timeout(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }, wake.notified()).await;
         // Bounds the rate of rounds under repeated wake-ups.
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Whether the running rules are neither on probation nor possibly outdated.
-pub(crate) fn has_final_rules(node: &Node) -> bool {
-    let Some(context) = Context::of(node) else { return true };
-    let is_converged = context.is_converged();
-    let replica = context.shared.replica.lock();
-    is_converged
-        && replica.pending().is_none()
-        && replica.is_confirmed()
-        && !node.plan().rules.is_empty()
-}
-
-impl Context<'_> {
+impl Replicator {
     /// One round: restores lost files, compares revisions, activates the result and deletes unused files.
-    async fn maintain(self) {
+    async fn maintain(&self) {
         self.repair_unless_busy().await;
         let source = self.compare_with_peers(time::now() + ROUND_TIMEOUT).await;
         self.commit_decided().await;
         self.shared.replica.lock().expire(time::now());
         let has_error = self.shared.activation_error.lock().is_some();
         let is_idle = self.shared.replica.lock().pending().is_none();
-        if !self.is_converged() || has_error || is_idle && self.shared.needs_cleanup.load(Relaxed) {
+        if !self.shared.is_converged()
+            || has_error
+            || is_idle && self.shared.needs_cleanup.load(Relaxed)
+        {
             let Ok(guard) = self.lock().await else { return };
             // `status` shows the error, and the next round retries.
             let _ = self.converge(&guard).await;
@@ -89,12 +79,12 @@ impl Context<'_> {
 
     /// Queries some peers, and stores the newest revision among them. `deadline` applies to the
     /// statuses, but not to the transfer of a revision. Returns a peer that responded.
-    pub(super) async fn compare_with_peers(self, mut deadline: Instant) -> Option<MemberView> {
-        let startup_sync = self.node.cluster.as_ref()?.startup_sync();
+    pub(super) async fn compare_with_peers(&self, mut deadline: Instant) -> Option<MemberView> {
+        let startup_sync = self.cluster.as_deref()?.startup_sync();
         let members = self.replicating_members();
         // A starting node waits for its peers even if it is the only voter.
-        let is_only_voter = self.node.serving.load(Relaxed)
-            && self.is_majority_of_voters(&BTreeSet::new()) == Some(true);
+        let is_only_voter =
+            self.phase.is_serving() && self.is_majority_of_voters(&BTreeSet::new()) == Some(true);
         let is_alone =
             members.len() == 1 && (startup_sync == StartupSync::Complete || self.is_only_seed());
         if is_alone || is_only_voter {
@@ -134,14 +124,14 @@ impl Context<'_> {
 
     /// Processes the `status` of `member`, and fetches its revision if that is newer.
     pub(super) async fn catch_up(
-        self,
+        &self,
         requested_at: Instant,
         member: &MemberView,
         status: &PeerStatus,
         known_members: usize,
     ) {
         // Nodes that restart behind a partition do not list the peers on the other side.
-        let remembered = self.node.cluster.as_ref().map_or(0, |cluster| cluster.remembered_peers());
+        let remembered = self.cluster.as_deref().map_or(0, |cluster| cluster.remembered_peers());
         let known_members = known_members.max(remembered + 1);
         self.learn_from(member, status).await;
         let is_majority = |peers: &BTreeSet<NodeId>| match self.is_majority_of_voters(peers) {
@@ -168,14 +158,14 @@ impl Context<'_> {
 
     /// Whether `cluster.peers` lists only this node, and it knows of no other. Any nodes that use it as
     /// their seed have had the time of its startup to contact it.
-    fn is_only_seed(self) -> bool {
-        let (Some(cluster), Some(plan)) = (&self.node.cluster, &self.node.boot_plan.cluster) else {
+    fn is_only_seed(&self) -> bool {
+        let (Some(cluster), Some(plan)) = (&self.cluster, &self.config.boot_plan.cluster) else {
             return false;
         };
         let is_resolved = plan.peers.iter().all(|peer| peer.literal() == Some(cluster.address().0))
-            || time::now() >= self.node.started + SEED_NAME_TIMEOUT;
+            || time::now() >= self.phase.started + SEED_NAME_TIMEOUT;
         is_resolved
-            && self.node.serving.load(Relaxed)
+            && self.phase.is_serving()
             && self.shared.acceptor.current().decision.is_none()
             && cluster.remembered_peers() == 0
             && cluster.absent_peers().is_empty()
@@ -183,7 +173,7 @@ impl Context<'_> {
     }
 
     /// Whether this node and `peers` are a majority of the voters. `None` before the first decision.
-    fn is_majority_of_voters(self, peers: &BTreeSet<NodeId>) -> Option<bool> {
+    fn is_majority_of_voters(&self, peers: &BTreeSet<NodeId>) -> Option<bool> {
         let (acceptor, local) = (self.shared.acceptor.current(), self.local_id()?);
         Some(
             acceptor
@@ -196,7 +186,7 @@ impl Context<'_> {
     /// Fetches the history and the newest bundle of `member`, and commits them. If storing them
     /// fails, the revision is remembered as `unstored`, so that the node reports its rules as
     /// outdated.
-    async fn fetch_history(self, member: &MemberView) -> Result<(), String> {
+    async fn fetch_history(&self, member: &MemberView) -> Result<(), String> {
         let response = self.send(member, &Request::History, Bytes::new()).await;
         let (history, payload) =
             match response.map_err(|objection| objection.message().to_owned())? {
@@ -215,7 +205,7 @@ impl Context<'_> {
 
     /// Fetches one earlier bundle that this node lacks, so that rollbacks keep working after all
     /// nodes have been replaced.
-    async fn backfill(self, source: &MemberView) {
+    async fn backfill(&self, source: &MemberView) {
         let history = self.shared.replica.lock().history().cloned();
         let revisions = history.iter().flat_map(History::revisions);
         let missing: Vec<_> =

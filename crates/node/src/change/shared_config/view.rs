@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::shared_config::{
     ConfigHistory, RevisionInfo, RulesSource, SharedConfigStatus,
 };
@@ -10,10 +9,7 @@ use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 use tidegate_cluster::replication::{History, Revision};
 
-use super::apply::not_enabled;
 use super::state::{ActiveRules, SharedConfig};
-use crate::admin::serve::serve;
-use crate::instance::Node;
 
 impl SharedConfig {
     /// The `shared_config` section of the status.
@@ -77,31 +73,23 @@ impl SharedConfig {
             counters.conflicts.load(Relaxed),
         );
     }
-}
 
-serve! {
-    GetConfigHistory => |node, ()| config_history(&node);
-}
-
-/// Builds the response to `GET /api/v1/config/history`.
-///
-/// # Errors
-/// The node does not use shared configuration.
-fn config_history(node: &Node) -> Result<ConfigHistory, CommandError> {
-    let shared = node.services.shared_config.as_ref().ok_or_else(not_enabled)?;
-    let history = shared.replica.lock().history().cloned();
-    let describe = |revision: &Revision| RevisionInfo {
-        revision: revision.number,
-        id: revision.id.to_string(),
-        parent_id: revision.parent.map(|parent| parent.to_string()),
-        // The plain digest would let a reader test guesses of a password in the bundle.
-        digest: shared.files.fingerprint(revision.digest.as_str().as_bytes()),
-        created_at: time::rfc3339(revision.created_ms),
-        node: revision.coordinator_name.clone(),
-        majority: revision.has_majority,
-        restores: revision.restores,
-        summary: revision.summary.clone(),
-    };
-    let revisions = history.iter().flat_map(History::revisions).map(describe).collect();
-    Ok(ConfigHistory { status: shared.status(), revisions })
+    /// Builds the response to `GET /api/v1/config/history`.
+    pub(crate) fn config_history(&self) -> ConfigHistory {
+        let history = self.replica.lock().history().cloned();
+        let describe = |revision: &Revision| RevisionInfo {
+            revision: revision.number,
+            id: revision.id.to_string(),
+            parent_id: revision.parent.map(|parent| parent.to_string()),
+            // The plain digest would let a reader test guesses of a password in the bundle.
+            digest: self.files.fingerprint(revision.digest.as_str().as_bytes()),
+            created_at: time::rfc3339(revision.created_ms),
+            node: revision.coordinator_name.clone(),
+            majority: revision.has_majority,
+            restores: revision.restores,
+            summary: revision.summary.clone(),
+        };
+        let revisions = history.iter().flat_map(History::revisions).map(describe).collect();
+        ConfigHistory { status: self.status(), revisions }
+    }
 }

@@ -8,10 +8,9 @@ use std::time::Duration;
 use tidegate_base::common::time;
 use tokio::time::{sleep, timeout};
 
-use super::activation::Context;
+use super::activation::Replicator;
 use super::peers::STATUS_TIMEOUT;
 use super::proposer::voter;
-use crate::instance::Node;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::voters";
 
@@ -28,34 +27,33 @@ const RESIGN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Proposes a new set of voters whenever the current set no longer fits the member list, until the
 /// node is dropped. Retries back off exponentially while the situation stays the same.
-pub(super) async fn run(node: Weak<Node>) {
+pub(super) async fn run(replicator: Weak<Replicator>) {
     let (mut attempted, mut interval, mut retry_at) = (None, CHECK_INTERVAL, time::now());
     loop {
-        let Some(node) = node.upgrade() else { return };
-        let Some(context) = Context::of(&node) else { return };
-        let situation = context.unsettled_situation();
+        let Some(replicator) = replicator.upgrade() else { return };
+        let situation = replicator.unsettled_situation();
         if situation.is_some() && (situation != attempted || time::now() >= retry_at) {
-            let max_delay = DELAY_PER_MEMBER * context.known_members().len() as u32;
+            let max_delay = DELAY_PER_MEMBER * replicator.known_members().len() as u32;
             sleep(max_delay.mul_f64(rand::random())).await;
             // Another node may have done the work during the random delay.
-            if context.unsettled_situation().is_some() {
-                Box::pin(context.reconcile(STATUS_TIMEOUT)).await;
+            if replicator.unsettled_situation().is_some() {
+                Box::pin(replicator.reconcile(STATUS_TIMEOUT)).await;
             }
             interval = if situation == attempted { 2 * interval } else { CHECK_INTERVAL };
             interval = interval.min(MAX_RETRY_INTERVAL);
             (attempted, retry_at) = (situation, time::now() + interval);
         }
         // The task must not keep the node alive while it is idle.
-        drop(node);
+        drop(replicator);
         sleep(CHECK_INTERVAL).await;
     }
 }
 
-impl Context<'_> {
+impl Replicator {
     /// Has the voters remove this node, which must be draining, so that they keep their majority
     /// without it. If that fails, it counts as a voter until the others can remove it. Also leaves
     /// complete files for the next start.
-    pub(super) async fn resign(self) {
+    pub(super) async fn resign(&self) {
         let resigning = Box::pin(async {
             self.reconcile(RESIGN_REQUEST_TIMEOUT).await;
             self.repair().await;
@@ -68,8 +66,8 @@ impl Context<'_> {
     /// Returns `None` if this node has no change of voters to propose: it may not vote, or it is a
     /// voter, all voters are members and no round is unfinished. Otherwise, returns a hash of the
     /// decision and the members, by which the caller recognizes a repeated attempt.
-    fn unsettled_situation(self) -> Option<u64> {
-        if !self.owns_votes() || *self.node.draining.borrow() {
+    fn unsettled_situation(&self) -> Option<u64> {
+        if !self.owns_votes() || self.phase.is_draining() {
             return None;
         }
         let (acceptor, members) = (self.shared.acceptor.current(), self.replicating_members());

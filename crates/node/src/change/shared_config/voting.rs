@@ -8,17 +8,17 @@ use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::quorum::{Acceptor, Lifecycle, QuorumRequest, VoterStatus};
 use tidegate_cluster::replication::{Objection, PeerStatus, Request, Response};
 
-use super::activation::{Context, run_blocking};
+use super::activation::{Replicator, run_blocking};
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::voting";
 
-impl Context<'_> {
+impl Replicator {
     /// The summary of this node's acceptor that its status contains.
-    pub(super) fn voter_status(self) -> VoterStatus {
+    pub(super) fn voter_status(&self) -> VoterStatus {
         let acceptor = self.shared.acceptor.current();
-        let lifecycle = if *self.node.draining.borrow() {
+        let lifecycle = if self.phase.is_draining() {
             Lifecycle::Stopping
-        } else if self.node.serving.load(Relaxed) {
+        } else if self.phase.is_serving() {
             Lifecycle::Running
         } else {
             Lifecycle::Starting
@@ -29,15 +29,15 @@ impl Context<'_> {
 
     /// Whether this process may change its votes. A successor reads them once, when it starts, and
     /// its predecessor resumes with its own copy if the upgrade fails.
-    pub(super) fn owns_votes(self) -> bool {
-        let is_successor_starting = self.node.is_successor && !self.node.serving.load(Relaxed);
-        !is_successor_starting && !self.node.is_upgrading() && !self.node.is_superseded()
+    pub(super) fn owns_votes(&self) -> bool {
+        let is_successor_starting = self.phase.is_successor && !self.phase.is_serving();
+        !is_successor_starting && !self.phase.is_upgrading() && !self.phase.is_superseded()
     }
 
     /// Applies `request` to this node's acceptor. It does not wait for reloads or activations, unless
     /// there is a `payload` to store.
     pub(super) async fn vote(
-        self,
+        &self,
         request: QuorumRequest,
         payload: Bytes,
     ) -> Result<Acceptor, Objection> {
@@ -72,7 +72,7 @@ impl Context<'_> {
 
     /// Sends `request` to the acceptor of `member`, which may be this node.
     pub(super) async fn request_vote(
-        self,
+        &self,
         member: &MemberView,
         request: QuorumRequest,
         payload: Bytes,
@@ -88,12 +88,12 @@ impl Context<'_> {
     }
 
     /// Whether the peer with this `status` knows a newer decision than this node.
-    pub(super) fn has_newer_decision(self, status: &PeerStatus) -> bool {
+    pub(super) fn has_newer_decision(&self, status: &PeerStatus) -> bool {
         status.voter.and_then(|voter| voter.decision) > self.shared.acceptor.current().rank()
     }
 
     /// Learns the decision of `member` if its `status` shows a newer one.
-    pub(super) async fn learn_from(self, member: &MemberView, status: &PeerStatus) {
+    pub(super) async fn learn_from(&self, member: &MemberView, status: &PeerStatus) {
         if self.has_newer_decision(status)
             && let Some(peer) = self.request_vote(member, QuorumRequest::Read, Bytes::new()).await
             && let Some(decision) = peer.decision
@@ -105,7 +105,7 @@ impl Context<'_> {
 
     /// Commits the decided revision if this node has an older one. The bundle comes from the local
     /// store or from a peer.
-    pub(super) async fn commit_decided(self) {
+    pub(super) async fn commit_decided(&self) {
         let decided = self.shared.decided_history();
         let Some(history) = decided.filter(|h| self.shared.replica.lock().is_behind(h.head()))
         else {

@@ -22,7 +22,7 @@ use tidegate_base::common::whole_file::{self, Access};
 use tidegate_config::{FileCopies, Loaded, Plan, Source};
 
 pub(crate) use self::retry::RetrySchedule;
-pub(crate) use self::saving::save_last_good;
+pub(crate) use self::saving::LastGoodSaver;
 
 const FILE_NAME: &str = "last-good.json";
 const TEMP_FILE_NAME: &str = "last-good.json.new";

@@ -7,19 +7,25 @@ mod watchdog;
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::{LazyLock, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_admin::access_file;
 use tidegate_base::common::text::{first_fault, steers};
+use tidegate_cluster::Cluster;
 use tidegate_net::monotonic_clock;
+use tidegate_proxy::Workers;
 use tokio::time::{sleep, timeout};
 
 pub use self::address::{NotifyAddress, NotifyAddressError};
 use self::notifier::Notifier;
-use crate::instance::Node;
+use super::upgrade::ProcessGroup;
+use crate::change::reload_status::ReloadStatus;
+use crate::services::readiness::Readiness;
+use crate::state::{ActiveConfig, Phase};
 
 const LOG_TARGET: &str = "tidegate::node::service_manager";
 
@@ -47,6 +53,96 @@ static NOTIFIER: LazyLock<Option<Notifier>> = LazyLock::new(|| {
 /// Cleared when another process becomes the main process of the service.
 static IS_MAIN_PROCESS: Mutex<bool> = Mutex::new(true);
 
+/// Describes the node to the service manager.
+pub(crate) struct StatusReporter {
+    pub(crate) admin_address: SocketAddr,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) reload_status: Arc<ReloadStatus>,
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) processes: Arc<ProcessGroup>,
+}
+
+impl StatusReporter {
+    /// Reports that the node is serving, after startup or a reload.
+    pub(crate) fn notify_ready(&self) {
+        self.publish_admin_access();
+        send(format!("READY=1\nSTATUS={}\n", self.status_line()));
+    }
+
+    /// Reports that the node is draining, and extends the stop timeout for as long as it is polled.
+    pub(crate) async fn notify_draining(&self) -> Infallible {
+        let _flush = FlushOnDrop;
+        let extension = DRAIN_EXTENSION.as_micros();
+        loop {
+            let status = self.status_line_with("draining".to_owned());
+            send(format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={extension}\nSTATUS={status}\n"));
+            sleep(EXTEND_INTERVAL).await;
+        }
+    }
+
+    /// Writes the admin address and token in use to the file that the service's commands read.
+    pub(crate) fn publish_admin_access(&self) {
+        let Some(path) = access_file::path() else { return };
+        let (admin, token) = (&self.config.boot_plan.admin, self.config.plan().admin.token.clone());
+        // Adding or removing the token requires a restart, so the existing file is still correct.
+        if token.is_some() != admin.token.is_some() && path.exists() {
+            return;
+        }
+        if let Err(error) =
+            access_file::write(&path, self.admin_address, admin.tls.is_some(), token)
+        {
+            tracing::warn!(target: LOG_TARGET, ?path, %error, "cannot write TIDEGATE_ADMIN_FILE");
+        }
+    }
+
+    /// The one-line summary that `systemctl status` shows.
+    fn status_line(&self) -> String {
+        let state = match self.readiness.check_ready() {
+            Ok(()) => "ready".to_owned(),
+            Err(_) if self.phase.is_draining() => "draining".to_owned(),
+            Err(reasons) => format!("not ready: {}", reasons.join("; ")),
+        };
+        self.status_line_with(state)
+    }
+
+    /// Appends the node's counts and its last configuration error to `line`.
+    fn status_line_with(&self, mut line: String) -> String {
+        let (rules, connections) =
+            (self.config.plan().rules.len(), self.processes.open_connections());
+        let _ = write!(
+            line,
+            ", {}, {}",
+            pluralize(rules as u64, "rule"),
+            pluralize(connections, "connection")
+        );
+        if let Some(cluster) = &self.cluster {
+            let _ = write!(line, ", {} alive", pluralize(cluster.metrics().alive, "node"));
+        }
+        if let Some(error) = self.reload_status.status().error {
+            let _ = write!(
+                line,
+                "; the configuration was rejected: {}",
+                one_line(&first_fault(&error, "see `tidegate status`"))
+            );
+        }
+        line
+    }
+
+    /// Liveness check for the watchdog. Returns "workers" if the worker threads do not respond
+    /// within `limit`, "gossip" if gossip has stopped, and `None` if both are running.
+    async fn unresponsive_threads(&self, limit: Duration) -> Option<&'static str> {
+        if !timeout(limit, self.workers.answer()).await.unwrap_or(false) {
+            return Some("workers");
+        }
+        let is_gossip_running = self.phase.is_superseded()
+            || self.cluster.as_deref().is_none_or(|cluster| cluster.is_running());
+        (!is_gossip_running).then_some("gossip")
+    }
+}
+
 /// Makes `pid` the main process of the service. This process sends nothing afterward.
 pub(crate) fn hand_over(pid: u32) {
     let _flush = FlushOnDrop;
@@ -55,32 +151,15 @@ pub(crate) fn hand_over(pid: u32) {
     NOTIFIER.iter().for_each(|notifier| notifier.send(format!("MAINPID={pid}\n")));
 }
 
-/// Reports that the node is serving, after startup or a reload.
-pub(super) fn notify_ready(node: &Node) {
-    publish_admin_access(node);
-    send(format!("READY=1\nSTATUS={}\n", status_line(node)));
-}
-
 /// Reports that a reload has started. `notify_ready` must follow, even if the reload fails.
-pub(super) fn notify_reloading() {
+pub(crate) fn notify_reloading() {
     // systemd 253 and later require the timestamp.
     send(format!("RELOADING=1\nMONOTONIC_USEC={}\n", monotonic_clock().as_micros()));
 }
 
-/// Reports that the node is draining, and extends the stop timeout for as long as it is polled.
-pub(super) async fn notify_draining(node: &Node) -> Infallible {
-    let _flush = FlushOnDrop;
-    let extension = DRAIN_EXTENSION.as_micros();
-    loop {
-        let status = status_line_with("draining".to_owned(), node);
-        send(format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={extension}\nSTATUS={status}\n"));
-        sleep(EXTEND_INTERVAL).await;
-    }
-}
-
 /// Periodically sends the status line and the watchdog keep-alive, as long as all essential threads
 /// respond. This task runs on the control runtime, so a keep-alive covers that thread too.
-pub(super) async fn run_watchdog(node: Weak<Node>) {
+pub(crate) async fn run_watchdog(reporter: Weak<StatusReporter>) {
     if NOTIFIER.is_none() {
         return;
     }
@@ -90,32 +169,19 @@ pub(super) async fn run_watchdog(node: Weak<Node>) {
     // The first keep-alive is sent immediately, because the next upgrade may be less than one
     // interval away.
     loop {
-        let Some(node) = node.upgrade() else { return };
+        let Some(reporter) = reporter.upgrade() else { return };
         if !*IS_MAIN_PROCESS.lock() {
             return;
         }
-        match node.unresponsive_threads(interval).await {
-            None => send(format!("{keep_alive}STATUS={}\n", status_line(&node))),
+        match reporter.unresponsive_threads(interval).await {
+            None => send(format!("{keep_alive}STATUS={}\n", reporter.status_line())),
             Some(threads) => tracing::error!(
                 target: LOG_TARGET, threads,
                 "threads are unresponsive; the watchdog will restart the node if this persists"
             ),
         }
-        drop(node);
+        drop(reporter);
         sleep(interval).await;
-    }
-}
-
-/// Writes the admin address and token in use to the file that the service's commands read.
-fn publish_admin_access(node: &Node) {
-    let Some(path) = access_file::path() else { return };
-    let (admin, token) = (&node.boot_plan.admin, node.plan().admin.token.clone());
-    // Adding or removing the token requires a restart, so the existing file is still correct.
-    if token.is_some() != admin.token.is_some() && path.exists() {
-        return;
-    }
-    if let Err(error) = access_file::write(&path, node.admin_address, admin.tls.is_some(), token) {
-        tracing::warn!(target: LOG_TARGET, ?path, %error, "cannot write TIDEGATE_ADMIN_FILE");
     }
 }
 
@@ -141,38 +207,6 @@ impl Drop for FlushOnDrop {
     }
 }
 
-/// The one-line summary that `systemctl status` shows.
-fn status_line(node: &Node) -> String {
-    let state = match node.check_ready() {
-        Ok(()) => "ready".to_owned(),
-        Err(_) if *node.draining.borrow() => "draining".to_owned(),
-        Err(reasons) => format!("not ready: {}", reasons.join("; ")),
-    };
-    status_line_with(state, node)
-}
-
-/// Appends the node's counts and its last configuration error to `line`.
-fn status_line_with(mut line: String, node: &Node) -> String {
-    let (rules, connections) = (node.plan().rules.len(), node.open_connections());
-    let _ = write!(
-        line,
-        ", {}, {}",
-        pluralize(rules as u64, "rule"),
-        pluralize(connections, "connection")
-    );
-    if let Some(cluster) = &node.cluster {
-        let _ = write!(line, ", {} alive", pluralize(cluster.metrics().alive, "node"));
-    }
-    if let Some(error) = node.reload_status.status().error {
-        let _ = write!(
-            line,
-            "; the configuration was rejected: {}",
-            one_line(&first_fault(&error, "see `tidegate status`"))
-        );
-    }
-    line
-}
-
 fn pluralize(n: u64, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
@@ -185,19 +219,6 @@ fn one_line(text: &str) -> String {
         line.push('…');
     }
     line
-}
-
-impl Node {
-    /// Liveness check for the watchdog. Returns "workers" if the worker threads do not respond
-    /// within `limit`, "gossip" if gossip has stopped, and `None` if both are running.
-    async fn unresponsive_threads(&self, limit: Duration) -> Option<&'static str> {
-        if !timeout(limit, self.workers.answer()).await.unwrap_or(false) {
-            return Some("workers");
-        }
-        let is_gossip_running = self.is_superseded()
-            || self.cluster.as_ref().is_none_or(|cluster| cluster.is_running());
-        (!is_gossip_running).then_some("gossip")
-    }
 }
 
 #[cfg(test)]

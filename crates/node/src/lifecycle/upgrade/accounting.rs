@@ -3,30 +3,65 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidegate_base::common::metrics::Sink;
-use tidegate_limits::Recount;
+use tidegate_limits::{PermitStore, Recount};
+use tidegate_proxy::Workers;
 
 use super::limits::connection_counts::ConnectionCounts;
+use super::limits::permit_requests::PermitRequests;
 use super::link::Link;
 use super::metrics::MetricTotals;
 use super::old_process::OldProcess;
+use super::old_processes::OldProcesses;
 use super::protocol::ProcessState;
-use crate::instance::Node;
+use crate::services::span_export::SpanExport;
+use crate::state::{ActiveConfig, Phase};
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::accounting";
 
 /// Maximum number of old processes. Beyond it, the oldest close their connections and exit.
 const MAX_OLD_PROCESSES: usize = 16;
 
-impl Node {
+/// This process together with the old processes that are still draining.
+pub(crate) struct ProcessGroup {
+    phase: Arc<Phase>,
+    config: Arc<ActiveConfig>,
+    workers: Arc<Workers>,
+    old_processes: Arc<OldProcesses>,
+    permits: Arc<PermitStore>,
+    spans: Arc<SpanExport>,
+    pub(super) permit_requests: Arc<Mutex<PermitRequests>>,
+}
+
+impl ProcessGroup {
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        workers: Arc<Workers>,
+        old_processes: Arc<OldProcesses>,
+        permits: Arc<PermitStore>,
+        spans: Arc<SpanExport>,
+    ) -> Self {
+        ProcessGroup {
+            phase,
+            config,
+            workers,
+            old_processes,
+            permits,
+            spans,
+            permit_requests: Arc::default(),
+        }
+    }
+
     /// The open client connections of this process and of all old processes.
     pub(crate) fn open_connections(&self) -> u64 {
-        self.workers.live() + self.upgrade.old_processes.connections()
+        self.workers.live() + self.old_processes.connections()
     }
 
     /// Reports the metrics of the data plane, summed over this process and all of its predecessors.
     pub(crate) fn collect_traffic_metrics(&self, out: &mut dyn Sink) {
-        let old_processes = &self.upgrade.old_processes;
+        let old_processes = &self.old_processes;
         // Held so that an exiting process is counted exactly once.
         let exited = old_processes.exited.lock();
         let mut totals = exited.clone();
@@ -39,26 +74,26 @@ impl Node {
     /// that are still running, because those report to the successor directly.
     pub(super) fn metric_totals(&self) -> MetricTotals {
         let (exited, mut totals) =
-            (self.upgrade.old_processes.exited.lock().clone(), MetricTotals::default());
+            (self.old_processes.exited.lock().clone(), MetricTotals::default());
         exited.merge_into(&mut totals, |out| self.collect_local_traffic_metrics(out));
         totals
     }
 
     fn collect_local_traffic_metrics(&self, out: &mut dyn Sink) {
         self.workers.collect(out);
-        self.services.spans.collect(out);
-        self.snapshot.current().collect(out);
+        self.spans.collect(out);
+        self.config.snapshot().collect(out);
     }
 
     pub(super) fn add_old_process(&self, state: ProcessState, link: Arc<Link>) -> Arc<OldProcess> {
         let process = Arc::new(OldProcess::new(state, link));
-        self.upgrade.old_processes.processes.send_modify(|list| list.push(Arc::clone(&process)));
+        self.old_processes.processes.send_modify(|list| list.push(Arc::clone(&process)));
         process
     }
 
     /// Removes a process that has exited. Never returns if a newer process takes over first.
     pub(super) async fn remove_old_process(&self, process: &Arc<OldProcess>) {
-        self.upgrade.old_processes.remove(process, &self.upgrade.is_superseded).await;
+        self.old_processes.remove(process, self.phase.watch_superseded()).await;
         self.apply_inherited_counts();
         let pid = process.state.lock().pid;
         tracing::info!(target: LOG_TARGET, pid, "old process exited");
@@ -66,14 +101,14 @@ impl Node {
 
     /// Stops counting the old processes, after a newer process has taken them over.
     pub(super) fn forget_old_processes(&self) {
-        self.upgrade.old_processes.processes.send_replace(Vec::new());
-        self.rule_deps.permits.forget_inherited();
+        self.old_processes.processes.send_replace(Vec::new());
+        self.permits.forget_inherited();
         self.apply_inherited_counts();
     }
 
     /// Stops the oldest processes immediately if there are more than `MAX_OLD_PROCESSES`.
     pub(super) fn enforce_old_process_limit(&self) {
-        for process in self.upgrade.old_processes.list().iter().rev().skip(MAX_OLD_PROCESSES) {
+        for process in self.old_processes.list().iter().rev().skip(MAX_OLD_PROCESSES) {
             let pid = process.state.lock().pid;
             tracing::warn!(
                 target: LOG_TARGET, pid,
@@ -86,13 +121,28 @@ impl Node {
 
     /// Makes this process's counters and limits include the latest reports of the old processes.
     pub(super) fn apply_inherited_counts(&self) {
-        let old_processes = &self.upgrade.old_processes;
+        let old_processes = &self.old_processes;
         let (mut backends, mut counts) =
             (old_processes.backends.lock(), ConnectionCounts::default());
         old_processes.list().iter().for_each(|process| counts.add(&process.state.lock().counts));
         let recount: Arc<dyn Recount> = old_processes.clone();
         // A permit that is freed now could be used here, although the new process also frees it.
-        let permits = (!self.is_superseded()).then_some(&*self.rule_deps.permits);
-        counts.apply((&self.snapshot.current(), permits), &mut backends, &recount);
+        let permits = (!self.phase.is_superseded()).then_some(&*self.permits);
+        counts.apply((&self.config.snapshot(), permits), &mut backends, &recount);
+    }
+
+    /// The connections of this process alone, and the permit requests that they account for.
+    pub(super) fn connection_counts(&self) -> (ConnectionCounts, PermitRequests) {
+        let requests = self.permit_requests.lock();
+        let (snapshot, permits) = (self.config.snapshot(), &self.permits);
+        (ConnectionCounts::measure(&snapshot, permits, self.workers.live()), requests.clone())
+    }
+
+    /// Reopens the access log files, for log rotation.
+    pub(crate) fn reopen_access_log(&self) {
+        for log in self.config.snapshot().access_logs() {
+            log.reopen();
+        }
+        self.old_processes.reopen_access_logs();
     }
 }

@@ -5,24 +5,36 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tidegate_base::common::ListenAddr;
 use tidegate_proxy::{ExportedFlow, UdpSocketId, Workers};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::accounting::ProcessGroup;
 use super::frame::Attachments;
 use super::link::{Incoming, Link};
 use super::protocol::{FlowBatch, Report, Request};
-use crate::instance::Node;
-use crate::listeners::HeldSockets;
+use super::takeover::Takeover;
+use crate::listeners::{HeldSockets, Listeners};
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::flows";
 
 /// Maximum wait for each message, in case the other process or a worker is frozen or has died.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sends UDP flows to the next process, and receives those of the previous one.
+pub(crate) struct FlowTransfer {
+    listeners: Arc<tokio::sync::Mutex<Listeners>>,
+    workers: Arc<Workers>,
+    processes: Arc<ProcessGroup>,
+    /// Passes the UDP flows of the previous process from its link to the startup task.
+    flow_requests: Mutex<Option<mpsc::Sender<Incoming>>>,
+}
 
 /// The flows that the previous process is going to send.
 pub(crate) struct ExpectedFlows {
@@ -63,20 +75,27 @@ impl ExpectedFlows {
     }
 }
 
-impl Node {
+impl FlowTransfer {
+    pub(crate) fn new(
+        listeners: Arc<tokio::sync::Mutex<Listeners>>,
+        workers: Arc<Workers>,
+        processes: Arc<ProcessGroup>,
+    ) -> Self {
+        FlowTransfer { listeners, workers, processes, flow_requests: Mutex::default() }
+    }
+
     /// Prepares for the flows of the previous process, if there is one. Call this before taking over.
-    pub(crate) fn expect_flows(&self) -> ExpectedFlows {
-        let takeover = self.upgrade.takeover.lock().clone();
+    pub(crate) fn expect_flows(&self, takeover: Option<&Takeover>) -> ExpectedFlows {
         let listeners =
             takeover.map(|takeover| takeover.offer.udp_listeners.clone()).unwrap_or_default();
         let (sender, requests) = mpsc::channel(1);
-        *self.upgrade.flow_requests.lock() = (!listeners.is_empty()).then_some(sender);
+        *self.flow_requests.lock() = (!listeners.is_empty()).then_some(sender);
         ExpectedFlows { listeners, requests }
     }
 
     /// Passes a request of the previous process to [`ExpectedFlows::receive`].
     pub(super) async fn forward_flow_request(&self, incoming: Incoming) {
-        let sender = self.upgrade.flow_requests.lock().clone();
+        let sender = self.flow_requests.lock().clone();
         let rejected = match sender {
             Some(sender) => sender.send(incoming).await.err().map(|error| error.0),
             None => Some(incoming),
@@ -87,7 +106,7 @@ impl Node {
     }
 
     pub(super) fn stop_expecting_flows(&self) {
-        *self.upgrade.flow_requests.lock() = None;
+        *self.flow_requests.lock() = None;
     }
 
     /// Sends the flows of the listeners that the new process has `kept`.
@@ -102,11 +121,11 @@ impl Node {
             let transfers: Vec<_> =
                 sockets.iter().map(|id| self.send_flows_of(*id, link)).collect();
             let flows: Result<usize, String> = join_all(transfers).await.into_iter().sum();
-            let (counts, permit_requests) = self.connection_counts();
+            let (counts, permit_requests) = self.processes.connection_counts();
             let report = Report {
                 counts,
                 permit_requests,
-                metrics: Some(self.metric_totals()),
+                metrics: Some(self.processes.metric_totals()),
                 overrides: None,
             };
             call(link, Request::FlowsEnd(Box::new(report)), Attachments::default()).await?;

@@ -6,7 +6,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -14,29 +13,45 @@ use humantime::format_duration;
 use rustix::process::Signal;
 use tidegate_admin::api_types::{NodeProcess, Upgraded};
 use tidegate_admin::caller;
-use tidegate_base::common::events::EventKind;
+use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::text::first_fault;
 use tidegate_base::common::version::version as local_version;
-use tidegate_base::common::{Draining, time};
+use tidegate_base::common::{NodeName, time};
+use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::{Cluster, SuspendedState};
-use tidegate_net::socket_registry::Transport;
+use tidegate_limits::LimiterRegistry;
+use tidegate_net::socket_registry::{SocketRegistry, Transport};
+use tidegate_net::tls::TicketKeys;
+use tidegate_proxy::{QuicRouter, Workers};
 use tokio::time::timeout;
 
-use super::command_gate::ClosedGate;
+use super::accounting::ProcessGroup;
+use super::command_gate::{ClosedGate, CommandGate};
+use super::flows::FlowTransfer;
 use super::frame::Attachments;
 use super::launch::{NewProcess, send_signal};
+use super::limits::delegate::TokenDelegate;
 use super::link::{CallError, Link, Requests};
+use super::old_processes::OldProcesses;
+use super::preconditions::check_stale_names;
 use super::protocol::{
     Handover, HelloReply, Offer, PROTOCOL_VERSION, Prepared, ProcessState, Request,
 };
-use super::retired::Retired;
-use super::successor::wait_for_first_peer;
-use super::{UpgradeRequest, state};
+use super::retired::{Retired, RetiredDeps};
+use super::state;
+use super::successor::{membership, wait_for_first_peer};
+use crate::admin::servers::AdminServers;
+use crate::change::carryover::export_backends;
 use crate::change::moved_pools::PoolLayout;
-use crate::instance::Node;
+use crate::change::reload_status::ReloadStatus;
+use crate::change::route_table::RouteTable;
+use crate::change::warnings::{running_limits, unreported_limit_warnings};
+use crate::lifecycle::requests::UpgradeRequest;
 use crate::lifecycle::service_manager;
-use crate::listeners::listen_addresses;
-use crate::services::{InheritedState, Upgrade, UpgradeCheck, cache};
+use crate::listeners::{Listeners, listen_addresses};
+use crate::services::{Services, Upgrade, UpgradeCheck, cache};
+use crate::state::{ActiveConfig, Phase, ReloadLock};
+use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::handover";
 
@@ -44,9 +59,36 @@ const LOG_TARGET: &str = "tidegate::node::upgrade::handover";
 /// meanwhile.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Starts a new process, and exports the state of the services to it.
+pub(crate) struct Upgrader {
+    pub(crate) name: NodeName,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) overrides: Arc<Overrides>,
+    pub(crate) sockets: SocketRegistry,
+    pub(crate) listeners: Arc<tokio::sync::Mutex<Listeners>>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) quic_router: Arc<QuicRouter>,
+    pub(crate) admin_servers: Arc<AdminServers>,
+    pub(crate) gate: Arc<CommandGate>,
+    pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) delegate: Arc<TokenDelegate>,
+    pub(crate) reload_lock: Arc<ReloadLock>,
+    pub(crate) reload_status: Arc<ReloadStatus>,
+    pub(crate) events: EventSink,
+    pub(crate) limiters: Arc<LimiterRegistry>,
+    pub(crate) tickets: Arc<TicketKeys>,
+    pub(crate) state_owner: Option<Arc<StateOwner>>,
+    pub(crate) processes: Arc<ProcessGroup>,
+    pub(crate) services: Arc<Services>,
+    pub(crate) flows: Arc<FlowTransfer>,
+    pub(crate) retired_deps: Arc<RetiredDeps>,
+}
+
 /// One attempt to hand the node over to a new process.
 struct Attempt<'a> {
-    node: &'a Node,
+    upgrader: &'a Upgrader,
     binary: &'a Path,
     process: NewProcess,
     link: Arc<Link>,
@@ -58,18 +100,19 @@ struct Attempt<'a> {
     links_to_switch: Vec<(Arc<Link>, OwnedFd)>,
 }
 
-impl Node {
+impl Upgrader {
     /// Starts `binary` and hands the node over to it. Returns `None` if this process keeps running
     /// the node. If `stop` resolves first, the upgrade is canceled. If it resolves too late for that,
     /// the new process receives SIGTERM instead.
-    pub(crate) async fn upgrade(
-        self: &Arc<Self>,
+    pub(crate) async fn upgrade_binary(
+        &self,
         request: UpgradeRequest,
         binary: &io::Result<PathBuf>,
         stop: impl Future<Output = ()>,
     ) -> Option<Retired> {
+        self.services.upgrade(Upgrade::Requested).await;
         let _no_reloads = self.reload_lock.lock().await;
-        self.services.upgrade(self, Upgrade::Announce).await;
+        self.services.upgrade(Upgrade::Announce).await;
         let result = match binary {
             Ok(binary) => self.attempt_upgrade(binary, request.timeout, request.client, stop).await,
             Err(error) => Err(format!("cannot determine the path of the binary: {error}")),
@@ -83,7 +126,7 @@ impl Node {
                     connections = upgraded.connections,
                     "handed over to the new process"
                 );
-                let retired = Retired::new(Arc::clone(self), link, requests, *pid);
+                let retired = Retired::new(Arc::clone(&self.retired_deps), link, requests, *pid);
                 let _ = request.result.send(Ok(upgraded));
                 Some(retired)
             }
@@ -94,10 +137,10 @@ impl Node {
                 let summary = first_fault(&reason, "see the log");
                 let text = format!("{} was not upgraded: {summary}", self.name);
                 caller::sync_scope(request.client, || {
-                    self.emit_event(EventKind::UpgradeFailed, text)
+                    self.events.tell(EventKind::UpgradeFailed, &self.name, text)
                 });
-                self.services.upgrade(self, Upgrade::Resume).await;
-                self.upgrade.in_progress.store(false, SeqCst);
+                self.services.upgrade(Upgrade::Resume).await;
+                self.phase.cancel_upgrade();
                 let _ = request.result.send(Err(reason));
                 None
             }
@@ -114,14 +157,14 @@ impl Node {
         client: Option<IpAddr>,
         stop: impl Future<Output = ()>,
     ) -> Result<(Upgraded, Arc<Link>, Requests), String> {
-        let _no_config_changes = self.upgrade.gate.block_config_changes()?;
-        self.services.check_upgrade(self, UpgradeCheck::Launch).await?;
+        let _no_config_changes = self.gate.block_config_changes()?;
+        self.services.check_upgrade(UpgradeCheck::Launch).await?;
         tracing::info!(target: LOG_TARGET, binary = %binary.display(), "upgrade: starting the new process");
         let (process, link, requests) = NewProcess::start(binary)
             .await
             .map_err(|error| format!("cannot start {}: {error}", binary.display()))?;
         let mut attempt = Attempt {
-            node: self,
+            upgrader: self,
             binary,
             process,
             link,
@@ -164,7 +207,7 @@ impl Node {
         warnings
             .iter()
             .for_each(|warning| tracing::warn!(target: LOG_TARGET, "upgrade: {warning}"));
-        warnings.extend(self.unreported_limit_warnings());
+        warnings.extend(unreported_limit_warnings(&self.reload_status));
         Ok((Upgraded { previous, current, connections, warnings }, link, requests))
     }
 }
@@ -186,25 +229,25 @@ impl Attempt<'_> {
             }
             Err(error) => return Err(self.describe(error).await),
         };
-        let node = self.node;
-        let quic_listeners = node.listeners.lock().await.quic.bound_addresses();
-        let groups = node.sockets.export_groups();
+        let upgrader = self.upgrader;
+        let quic_listeners = upgrader.listeners.lock().await.quic.bound_addresses();
+        let groups = upgrader.sockets.export_groups();
         let groups = groups.map_err(|error| format!("cannot duplicate the sockets: {error}"))?;
-        let identity = node.cluster.as_ref().map(Cluster::identity_for_successor);
-        let backends = node.export_backends();
+        let identity = upgrader.cluster.as_deref().map(Cluster::identity_for_successor);
+        let backends = export_backends(&upgrader.config.snapshot());
         let offer = Offer {
             binary: self.binary.to_owned(),
             sockets: groups.iter().map(|group| (group.description, group.sockets.len())).collect(),
             node: identity.as_ref().and_then(|identity| identity.node),
             address: identity.as_ref().and_then(|identity| identity.address),
-            overrides: state::export_overrides(&node.overrides),
-            tickets: state::export_tickets(&node.rule_deps.tickets),
-            owner: node.state_owner.as_ref().map(|owner| owner.record()),
+            overrides: state::export_overrides(&upgrader.overrides),
+            tickets: state::export_tickets(&upgrader.tickets),
+            owner: upgrader.state_owner.as_deref().map(|owner| owner.record()),
             lookups: Some(backends.lookups),
             health: Some(backends.health),
-            udp_listeners: listen_addresses(&node.plan(), Transport::Udp).collect(),
+            udp_listeners: listen_addresses(&upgrader.config.plan(), Transport::Udp).collect(),
             quic_listeners,
-            limits: Some(node.limit_summary()),
+            limits: Some(running_limits(&upgrader.config)),
             client,
         };
         let lock = identity.and_then(|identity| identity.state_lock).map(OwnedFd::from);
@@ -218,23 +261,24 @@ impl Attempt<'_> {
 
     /// Stops changing the node's state, sends it, and waits until the new process has imported it.
     async fn hand_over(&mut self, prepared: &Prepared) -> Result<(), String> {
-        let node = self.node;
-        self.closed_gate = Some(node.upgrade.gate.block_commands().await?);
-        node.services.check_upgrade(node, UpgradeCheck::Successor(prepared)).await?;
-        node.check_stale_names(prepared)?;
-        node.services.check_upgrade(node, UpgradeCheck::Handover).await?;
-        node.services.upgrade(node, Upgrade::Suspend).await;
-        let keeps_membership = prepared.membership == node.membership();
+        let upgrader = self.upgrader;
+        self.closed_gate = Some(upgrader.gate.block_commands().await?);
+        upgrader.services.check_upgrade(UpgradeCheck::Successor(prepared)).await?;
+        check_stale_names(&upgrader.config.snapshot(), prepared)?;
+        upgrader.services.check_upgrade(UpgradeCheck::Handover).await?;
+        upgrader.services.upgrade(Upgrade::Suspend).await;
+        let keeps_membership = prepared.membership
+            == membership(&upgrader.config.boot_plan, upgrader.cluster.as_deref());
         // Peers will not regard the new process as the same member, so this one leaves rather than
         // appear to fail.
-        if !keeps_membership && let Some(cluster) = &node.cluster {
+        if !keeps_membership && let Some(cluster) = &upgrader.cluster {
             cluster.leave().await;
         }
-        node.upgrade.is_superseded.send_replace(true);
+        upgrader.phase.set_superseded(true);
         // Limited requests now wait for the new process, so the exported usage is final.
-        node.upgrade.delegate.set_link(Some(Arc::clone(&self.link)));
-        node.rule_deps.limiters.set_delegate(Some(node.upgrade.delegate.clone()));
-        if let Some(cluster) = &node.cluster {
+        upgrader.delegate.set_link(Some(Arc::clone(&self.link)));
+        upgrader.limiters.set_delegate(Some(upgrader.delegate.clone()));
+        if let Some(cluster) = &upgrader.cluster {
             // Set first, so that a rollback resumes gossip even if `suspend` fails.
             self.suspended = Some(SuspendedState::default());
             self.suspended =
@@ -258,37 +302,36 @@ impl Attempt<'_> {
     /// cluster's usage. Its descriptors are a new link to each earlier process, followed by the
     /// QUIC inboxes. The other ends of those links are kept in `links_to_switch` for the commit.
     fn export(&mut self) -> io::Result<(Handover, Attachments)> {
-        let node = self.node;
-        let mut data = state::export_buckets(&node.rule_deps.limiters);
+        let upgrader = self.upgrader;
+        let mut data = state::export_buckets(&upgrader.limiters);
         let buckets_length = data.len();
         data.extend(self.suspended.iter().flat_map(|suspended| &suspended.usage));
         let (mut earlier, mut descriptors) = (Vec::new(), Vec::<OwnedFd>::new());
-        for process in node.upgrade.old_processes.list() {
+        for process in upgrader.old_processes.list() {
             let (old_end, new_end) = UnixStream::pair()?;
             earlier.push(process.state());
             descriptors.push(new_end.into());
             self.links_to_switch.push((Arc::clone(&process.link), old_end.into()));
         }
-        let (quic, inboxes): (Vec<_>, Vec<_>) = node.quic_router.export()?.into_iter().unzip();
+        let (quic, inboxes): (Vec<_>, Vec<_>) = upgrader.quic_router.export()?.into_iter().unzip();
         descriptors.extend(inboxes);
         let sender = ProcessState {
             pid: std::process::id(),
             version: local_version().to_owned(),
             replaced_at_ms: time::unix_ms(),
-            remaining_ms: node.plan().upgrade_timeout.as_millis() as u64,
-            counts: node.connection_counts().0,
-            metrics: node.metric_totals(),
+            remaining_ms: upgrader.config.plan().upgrade_timeout.as_millis() as u64,
+            counts: upgrader.processes.connection_counts().0,
+            metrics: upgrader.processes.metric_totals(),
         };
         let cluster_state = self.suspended.as_ref().map(|suspended| suspended.state.clone());
-        let state = state::export_state(cluster_state.unwrap_or_default(), &node.overrides);
-        let mut services = InheritedState::default();
-        node.services.all().iter().for_each(|service| service.export(&mut services));
-        for pool in node.snapshot.current().pools() {
+        let state = state::export_state(cluster_state.unwrap_or_default(), &upgrader.overrides);
+        let mut services = upgrader.services.export();
+        for pool in upgrader.config.snapshot().pools() {
             services
                 .zone_rates
                 .extend(pool.zone_rate().map(|rate| (pool.plan().rule.to_string(), rate)));
         }
-        let pools = Some(PoolLayout::for_upgrade(node.route_table()));
+        let pools = Some(PoolLayout::for_upgrade(RouteTable::of(&upgrader.config.plan())));
         let handover = Handover { state, buckets_length, sender, earlier, quic, pools, services };
         Ok((handover, Attachments { data, descriptors }))
     }
@@ -297,7 +340,7 @@ impl Attempt<'_> {
     /// process, and receives the listeners, the UDP flows and the earlier processes. This process
     /// only drains its connections from then on.
     async fn commit(self, prepared: &Prepared) {
-        let Attempt { node, process, link, links_to_switch, closed_gate: _gate, .. } = self;
+        let Attempt { upgrader, process, link, links_to_switch, closed_gate: _gate, .. } = self;
         let pid = process.pid;
         process.detach().await;
         service_manager::hand_over(pid);
@@ -309,32 +352,34 @@ impl Attempt<'_> {
         }
         // This process cannot forward to the new one, so it must stop reading first.
         let Prepared { quic_listeners, udp_listeners, .. } = prepared;
-        node.listeners.lock().await.quic.hand_over(quic_listeners, udp_listeners);
+        upgrader.listeners.lock().await.quic.hand_over(quic_listeners, udp_listeners);
         link.notify(&Request::Commit, Attachments::default());
-        node.services.upgrade(node, Upgrade::Stop).await;
+        upgrader.services.upgrade(Upgrade::Stop).await;
         // The transfer can take longer than a closing admin server waits for its last response.
-        node.send_flows(&link, &prepared.udp_listeners).await;
-        node.admin_drain.advance(Draining::Over);
-        node.listeners.lock().await.hand_over(&prepared.listeners, &node.workers).await;
-        node.forget_old_processes();
-        node.cluster.iter().for_each(Cluster::release);
+        upgrader.flows.send_flows(&link, &prepared.udp_listeners).await;
+        upgrader.admin_servers.stop();
+        upgrader.listeners.lock().await.hand_over(&prepared.listeners, &upgrader.workers).await;
+        upgrader.processes.forget_old_processes();
+        if let Some(cluster) = &upgrader.cluster {
+            cluster.release();
+        }
         // Purges no longer reach this process.
-        cache::empty_stores(&node.snapshot.current());
+        cache::empty_stores(&upgrader.config.snapshot());
     }
 
     /// Kills the new process, and makes this process run the node again.
     async fn roll_back(self) {
-        let Attempt { node, process, suspended, closed_gate: _gate, .. } = self;
+        let Attempt { upgrader, process, suspended, closed_gate: _gate, .. } = self;
         process.kill().await;
-        if let (Some(cluster), Some(suspended)) = (&node.cluster, suspended) {
+        if let (Some(cluster), Some(suspended)) = (&upgrader.cluster, suspended) {
             match cluster.resume(suspended).await {
                 true => wait_for_first_peer(cluster).await,
                 false => tracing::error!(target: LOG_TARGET, "cannot resume the gossip agent"),
             }
         }
-        node.rule_deps.limiters.set_delegate(None);
-        node.upgrade.delegate.set_link(None);
-        node.upgrade.is_superseded.send_replace(false);
+        upgrader.limiters.set_delegate(None);
+        upgrader.delegate.set_link(None);
+        upgrader.phase.set_superseded(false);
     }
 
     async fn describe(&mut self, error: CallError) -> String {

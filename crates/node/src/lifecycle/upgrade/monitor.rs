@@ -7,16 +7,24 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tidegate_base::common::time;
+use tidegate_cluster::overrides::Overrides;
+use tidegate_discovery::Watches;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::accounting::ProcessGroup;
+use super::flows::FlowTransfer;
 use super::launch::send_signal;
-use super::limits::delegated::{apply_charge, grant_token};
+use super::limits::delegated::DelegatedLimits;
+use super::limits::permits::PermitBroker;
 use super::link::{Incoming, Link, Requests, Responder};
 use super::old_process::OldProcess;
+use super::old_processes::OldProcesses;
 use super::protocol::{Report, Request};
 use super::state;
-use crate::instance::Node;
+use crate::admin::tail::Tails;
+use crate::services::jwt_keys::JwtKeys;
+use crate::state::{ActiveConfig, Phase, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::monitor";
 
@@ -29,11 +37,26 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// A process that is still running this long after its deadline is killed.
 const KILL_DELAY: Duration = Duration::from_secs(5);
 
+/// Serves the old processes, and keeps their state current.
+pub(crate) struct ProcessMonitor {
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) overrides: Arc<Overrides>,
+    pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) jwt_keys: Arc<JwtKeys>,
+    pub(crate) discovery: Arc<Watches>,
+    pub(crate) tails: Arc<Tails>,
+    pub(crate) processes: Arc<ProcessGroup>,
+    pub(crate) permit_broker: Arc<PermitBroker>,
+    pub(crate) delegated: Arc<DelegatedLimits>,
+    pub(crate) flows: Arc<FlowTransfer>,
+}
+
 impl OldProcess {
     /// Handles the requests of the process until it exits or switches to another process.
     async fn serve(
         self: &Arc<Self>,
-        node: &Weak<Node>,
+        monitor: &Weak<ProcessMonitor>,
         (early, mut requests): (Vec<Incoming>, Requests),
         committed: &Notify,
     ) {
@@ -43,23 +66,28 @@ impl OldProcess {
                 Some(incoming) => Some(incoming),
                 None => requests.recv().await,
             };
-            let (Some(Incoming { request, responder, attachments }), Some(node)) =
-                (incoming, node.upgrade())
+            let (Some(Incoming { request, responder, attachments }), Some(monitor)) =
+                (incoming, monitor.upgrade())
             else {
                 // A process flushes its tails before its first `Exit` request.
-                if let (None, Some(node)) = (last_report, node.upgrade()) {
+                if let (None, Some(monitor)) = (last_report, monitor.upgrade()) {
                     let pid = self.state.lock().pid;
-                    node.services.tails.report_lost_process(pid);
+                    monitor.tails.report_lost_process(pid);
                 }
                 return;
             };
             match request {
                 Request::Token { limit, key, cost } => {
-                    tokio::spawn(grant_token(node, (limit, key, cost.unwrap_or(1)), responder));
+                    tokio::spawn(
+                        Arc::clone(&monitor.delegated)
+                            .grant_token((limit, key, cost.unwrap_or(1)), responder),
+                    );
                 }
-                Request::Charge(charge) => _ = tokio::spawn(apply_charge(node, charge, responder)),
+                Request::Charge(charge) => {
+                    _ = tokio::spawn(Arc::clone(&monitor.delegated).apply_charge(charge, responder))
+                }
                 Request::Permit { id, permit, rank } => {
-                    tokio::spawn(node.grant_permit(
+                    tokio::spawn(Arc::clone(&monitor.permit_broker).grant_permit(
                         Arc::clone(self),
                         (id, permit),
                         rank,
@@ -67,20 +95,23 @@ impl OldProcess {
                     ));
                 }
                 Request::Commit => {
-                    node.enforce_old_process_limit();
+                    monitor.processes.enforce_old_process_limit();
                     committed.notify_one();
                 }
                 Request::FlowsStart | Request::Flows(_) => {
-                    node.forward_flow_request(Incoming { request, attachments, responder }).await;
+                    monitor
+                        .flows
+                        .forward_flow_request(Incoming { request, attachments, responder })
+                        .await;
                 }
                 Request::FlowsEnd(report) => {
                     // The buffered datagrams must not meet limits that count every flow twice.
-                    self.apply_report(&node, *report);
-                    node.stop_expecting_flows();
+                    self.apply_report(&monitor, *report);
+                    monitor.flows.stop_expecting_flows();
                     responder.reply(()).await;
                 }
                 // The new process has only an earlier report, and must receive these metrics itself.
-                Request::Exit(_) if node.is_superseded() => {
+                Request::Exit(_) if monitor.phase.is_superseded() => {
                     responder.fail("a handover is in progress".to_owned()).await;
                 }
                 Request::Exit(metrics) => {
@@ -101,18 +132,18 @@ impl OldProcess {
     }
 
     /// Exchanges overrides and counts with the process. Never returns.
-    async fn poll_reports(&self, node: &Weak<Node>) {
+    async fn poll_reports(&self, monitor: &Weak<ProcessMonitor>) {
         let (mut sent_revision, mut next_metrics) = (None, time::now());
-        while let Some(node) = node.upgrade() {
+        while let Some(monitor) = monitor.upgrade() {
             let (started, recounts) = (time::now(), self.recounts_requested.load(SeqCst));
-            let revision = Some(node.overrides.revision());
+            let revision = Some(monitor.overrides.revision());
             let overrides =
-                (revision != sent_revision).then(|| state::export_overrides(&node.overrides));
+                (revision != sent_revision).then(|| state::export_overrides(&monitor.overrides));
             let with_metrics = started >= next_metrics;
             *self.report_requested_at.lock() = Some(started);
             if let Ok(report) = self.link.call(&Request::Report { overrides, with_metrics }).await {
                 sent_revision = revision;
-                self.apply_report(&node, report);
+                self.apply_report(&monitor, report);
             }
             *self.report_requested_at.lock() = None;
             self.recounts_done.send_replace(recounts);
@@ -121,8 +152,8 @@ impl OldProcess {
             }
             // Reports grow with the number of clients. Up to their maximum, the pauses keep them below a
             // tenth of the control thread's time, or a third while recounts are requested.
-            let cost = (time::now() - started) * node.upgrade.old_processes.count() as u32;
-            drop(node);
+            let cost = (time::now() - started) * monitor.old_processes.count() as u32;
+            drop(monitor);
             sleep((cost * 2).min(MAX_REPORT_INTERVAL)).await;
             let _ = timeout(
                 (cost * 10).clamp(REPORT_INTERVAL, MAX_REPORT_INTERVAL),
@@ -135,9 +166,9 @@ impl OldProcess {
 
     /// Stores the counts and metrics that the process has reported, merges its overrides, and
     /// updates the node's limits.
-    fn apply_report(&self, node: &Node, report: Report) {
+    fn apply_report(&self, monitor: &ProcessMonitor, report: Report) {
         let Report { mut counts, metrics, overrides, permit_requests } = report;
-        state::merge_overrides(overrides.as_deref(), &node.overrides);
+        state::merge_overrides(overrides.as_deref(), &monitor.overrides);
         let mut state = self.state.lock();
         let mut granted = self.granted_permits.lock();
         // The report lacks the permits whose grants have not reached the process yet, so they are
@@ -153,12 +184,12 @@ impl OldProcess {
         }
         drop(state);
         if should_apply {
-            node.apply_inherited_counts();
+            monitor.processes.apply_inherited_counts();
         }
     }
 
     /// Kills the process if it overruns its deadline, for example because it is frozen. Never returns.
-    async fn enforce_deadline(&self, node: &Weak<Node>) {
+    async fn enforce_deadline(&self, monitor: &Weak<ProcessMonitor>) {
         let mut deadline = self.deadline.subscribe();
         loop {
             let kill_at = *deadline.borrow_and_update() + KILL_DELAY;
@@ -166,8 +197,8 @@ impl OldProcess {
                 break;
             }
         }
-        if let Some(node) = node.upgrade() {
-            node.wait_until_current().await;
+        if let Some(monitor) = monitor.upgrade() {
+            monitor.phase.wait_until_current().await;
             // The link is still open, so the ID has not been reused.
             let pid = self.state.lock().pid;
             tracing::warn!(target: LOG_TARGET, pid, "killing an old process that did not stop");
@@ -182,7 +213,7 @@ async fn reply_and_close(responder: Responder, _link: Arc<Link>) {
     responder.reply(()).await;
 }
 
-impl Node {
+impl ProcessMonitor {
     /// Serves `process` until it exits or a newer process takes it over. `requests` are those that
     /// have already been received, and the channel for the rest. `committed` is notified when the
     /// process has committed the upgrade or has exited.
@@ -191,33 +222,27 @@ impl Node {
         process: Arc<OldProcess>,
         requests: (Vec<Incoming>, Requests),
         committed: Arc<Notify>,
+        tasks: &Tasks,
     ) {
-        let node = Arc::downgrade(self);
+        let monitor = Arc::downgrade(self);
         let task = async move {
             tokio::select! {
                 biased;
-                () = process.serve(&node, requests, &committed) => {}
-                () = process.poll_reports(&node) => {}
-                () = process.send_rules(&node) => {}
-                () = process.send_jwt_keys(&node) => {}
-                () = process.send_services(&node) => {}
-                () = process.enforce_deadline(&node) => {}
+                () = process.serve(&monitor, requests, &committed) => {}
+                () = process.poll_reports(&monitor) => {}
+                () = process.send_rules(&monitor) => {}
+                () = process.send_jwt_keys(&monitor) => {}
+                () = process.send_services(&monitor) => {}
+                () = process.enforce_deadline(&monitor) => {}
             }
             committed.notify_one();
             // The maximum values release all tasks that wait for a recount or a confirmation from
             // this process.
             process.recounts_done.send_replace(u64::MAX);
             process.rules_version.send_replace(Some(u64::MAX));
-            let Some(node) = node.upgrade() else { return };
-            node.remove_old_process(&process).await;
+            let Some(monitor) = monitor.upgrade() else { return };
+            monitor.processes.remove_old_process(&process).await;
         };
-        self.spawn("old process", task);
-    }
-
-    /// Waits until a handover in progress has failed. Never returns if it succeeds.
-    pub(super) async fn wait_until_current(&self) {
-        // `self` owns the sender, so this cannot fail.
-        let _ =
-            self.upgrade.is_superseded.subscribe().wait_for(|is_superseded| !is_superseded).await;
+        tasks.spawn("old process", task);
     }
 }

@@ -52,12 +52,11 @@ impl OldProcesses {
     pub(super) async fn remove(
         &self,
         process: &Arc<OldProcess>,
-        is_superseded: &watch::Sender<bool>,
+        mut is_superseded: watch::Receiver<bool>,
     ) {
-        let mut receiver = is_superseded.subscribe();
         // The handover runs on another thread. This read lock keeps it from setting the flag and
         // exporting the list in the middle of the move, which would count the process twice.
-        let _no_handover = receiver.wait_for(|is_superseded| !is_superseded).await;
+        let _no_handover = is_superseded.wait_for(|is_superseded| !is_superseded).await;
         let metrics = process.state().metrics;
         let mut exited = self.exited.lock();
         exited.add_final(metrics);
@@ -211,7 +210,8 @@ mod tests {
         processes.processes.send_replace(vec![Arc::clone(&process)]);
         let is_superseded = watch::Sender::new(false);
         let handed_over = thread::scope(|scope| {
-            let removal = scope.spawn(|| processes.remove(&process, &is_superseded).now_or_never());
+            let removal = scope
+                .spawn(|| processes.remove(&process, is_superseded.subscribe()).now_or_never());
             while !processes.exited.is_locked() && !removal.is_finished() {
                 thread::yield_now();
             }

@@ -6,14 +6,27 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt as _;
 use rustix::process::Signal;
 use tidegate_base::common::time;
+use tidegate_cluster::overrides::Overrides;
+use tidegate_discovery::Watches;
+use tidegate_proxy::{QuicRouter, Workers};
 use tokio::time::{sleep_until, timeout};
 
+use super::accounting::ProcessGroup;
 use super::launch::send_signal;
+use super::limits::delegate::TokenDelegate;
 use super::link::{Incoming, Link, Requests};
 use super::protocol::{Report, Request};
 use super::state;
-use crate::admin::tail::TailScope;
-use crate::instance::Node;
+use crate::admin::connections::LiveConnections;
+use crate::admin::servers::AdminServers;
+use crate::admin::tail::{TailScope, TailService, Tails};
+use crate::change::activator::PlanActivator;
+use crate::change::snapshots::SnapshotPublisher;
+use crate::lifecycle::drain::close_remaining_connections;
+use crate::overrides::bans::BanEnforcer;
+use crate::services::jwt_keys::JwtKeys;
+use crate::services::span_export::SpanExport;
+use crate::state::ActiveConfig;
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::retired";
 
@@ -23,9 +36,29 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 const FINAL_METRICS_TIMEOUT: Duration = Duration::from_secs(3);
 const FINAL_METRICS_RETRY_DELAY: Duration = Duration::from_millis(20);
 
+/// The services that an old process keeps using on behalf of the current process.
+pub(crate) struct RetiredDeps {
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) overrides: Arc<Overrides>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) quic_router: Arc<QuicRouter>,
+    pub(crate) admin_servers: Arc<AdminServers>,
+    pub(crate) delegate: Arc<TokenDelegate>,
+    pub(crate) jwt_keys: Arc<JwtKeys>,
+    pub(crate) discovery: Arc<Watches>,
+    pub(crate) tails: Arc<Tails>,
+    pub(crate) spans: Arc<SpanExport>,
+    pub(crate) bans: Arc<BanEnforcer>,
+    pub(crate) snapshots: Arc<SnapshotPublisher>,
+    pub(crate) processes: Arc<ProcessGroup>,
+    pub(crate) tail_service: Arc<TailService>,
+    pub(crate) activator: Arc<PlanActivator>,
+    pub(crate) connections: Arc<LiveConnections>,
+}
+
 /// An old process.
 pub(crate) struct Retired {
-    node: Arc<Node>,
+    deps: Arc<RetiredDeps>,
     /// The link to the current process, or `None` if that has exited.
     link: Option<Arc<Link>>,
     requests: Requests,
@@ -39,14 +72,14 @@ pub(crate) struct Retired {
 
 impl Retired {
     pub(super) fn new(
-        node: Arc<Node>,
+        deps: Arc<RetiredDeps>,
         link: Arc<Link>,
         requests: Requests,
         successor: u32,
     ) -> Self {
-        let deadline = time::now() + node.plan().upgrade_timeout;
+        let deadline = time::now() + deps.config.plan().upgrade_timeout;
         let (link, successor) = (Some(link), Some(successor));
-        Retired { node, link, requests, successor, deadline, reported_revision: None }
+        Retired { deps, link, requests, successor, deadline, reported_revision: None }
     }
 
     /// Serves the current process until all connections have finished or the deadline has passed.
@@ -58,10 +91,11 @@ impl Retired {
         mut stop_signal: impl AsyncFnMut(),
         mut reload_signal: impl AsyncFnMut(),
     ) {
-        let (node, mut was_signaled) = (Arc::clone(&self.node), false);
-        let plan = node.plan();
+        let (deps, mut was_signaled) = (Arc::clone(&self.deps), false);
+        let plan = deps.config.plan();
         // The response to the upgrade request is still in flight.
-        let finished = async { tokio::join!(node.wait_for_admin_shutdown(), node.workers.idle()) };
+        let finished =
+            async { tokio::join!(deps.admin_servers.finish_responses(), deps.workers.idle()) };
         let mut finished = std::pin::pin!(finished);
         loop {
             tokio::select! {
@@ -73,7 +107,7 @@ impl Retired {
                         tracing::warn!(target: LOG_TARGET, "the current process has exited; shutting down");
                         self.set_link(None);
                         // No process forwards QUIC datagrams now, and a restart needs the ports.
-                        node.workers.abort_quic(&node.quic_router);
+                        deps.workers.abort_quic(&deps.quic_router);
                         self.stop_within(plan.shutdown_timeout).await;
                     }
                 },
@@ -83,7 +117,7 @@ impl Retired {
                     true => return,
                 },
                 () = sleep_until(self.deadline.into()) => {
-                    let cut = node.close_remaining_connections().await;
+                    let cut = close_remaining_connections(&deps.workers).await;
                     if cut > 0 {
                         tracing::warn!(target: LOG_TARGET, cut, "old process: timeout reached, remaining connections closed");
                     }
@@ -93,8 +127,8 @@ impl Retired {
             }
         }
         let remaining_timeout = self.deadline.saturating_duration_since(time::now());
-        self.serve_until(node.services.spans.stop_after_upgrade(remaining_timeout)).await;
-        self.serve_until(node.services.tails.flush()).await;
+        self.serve_until(deps.spans.stop_after_upgrade(remaining_timeout)).await;
+        self.serve_until(deps.tails.flush()).await;
         self.abandon_mirror_copies();
         let _ = timeout(FINAL_METRICS_TIMEOUT, self.send_final_metrics()).await;
         if reload_signal().now_or_never().is_some() {
@@ -105,7 +139,7 @@ impl Retired {
     /// Gives up the mirrored requests that are still in flight, so that a slow mirror does not
     /// delay the exit.
     fn abandon_mirror_copies(&self) {
-        let snapshot = self.node.snapshot.current();
+        let snapshot = self.deps.config.snapshot();
         let routes =
             snapshot.rules.iter().flat_map(|rule| &rule.http).flat_map(|http| http.routes());
         for mirror in routes.flat_map(|route| &route.parts.mirror) {
@@ -122,28 +156,28 @@ impl Retired {
     }
 
     async fn handle(&mut self, Incoming { request, mut attachments, responder }: Incoming) {
-        let node = Arc::clone(&self.node);
+        let deps = Arc::clone(&self.deps);
         match request {
             Request::Report { overrides, with_metrics } => {
-                let has_changes = self.reported_revision != Some(node.overrides.revision());
-                state::merge_overrides(overrides.as_deref(), &node.overrides);
-                self.reported_revision = Some(node.overrides.revision());
+                let has_changes = self.reported_revision != Some(deps.overrides.revision());
+                state::merge_overrides(overrides.as_deref(), &deps.overrides);
+                self.reported_revision = Some(deps.overrides.revision());
                 // A command may be waiting for this reply before it reports success.
                 if overrides.is_some() {
-                    node.apply_bans_now();
-                    node.apply_backends_now();
+                    deps.bans.apply_bans_now();
+                    deps.snapshots.apply_backends_now();
                 }
-                let (counts, permit_requests) = node.connection_counts();
+                let (counts, permit_requests) = deps.processes.connection_counts();
                 tokio::spawn(responder.reply(Report {
                     counts,
                     permit_requests,
-                    metrics: with_metrics.then(|| node.metric_totals()),
-                    overrides: has_changes.then(|| state::export_overrides(&node.overrides)),
+                    metrics: with_metrics.then(|| deps.processes.metric_totals()),
+                    overrides: has_changes.then(|| state::export_overrides(&deps.overrides)),
                 }));
             }
             Request::Connections(operation) => {
                 tokio::spawn(async move {
-                    match node.run_connection_operation(&operation, usize::MAX).await {
+                    match deps.connections.run_connection_operation(&operation, usize::MAX).await {
                         Ok(result) => responder.reply(result).await,
                         Err(error) => responder.fail(error.message().into_owned()).await,
                     }
@@ -151,7 +185,10 @@ impl Retired {
             }
             Request::Tail(request) => {
                 tokio::spawn(async move {
-                    match node.poll_tail(*request, TailScope::Process).await {
+                    match Arc::clone(&deps.tail_service)
+                        .poll_tail(*request, TailScope::Process)
+                        .await
+                    {
                         Ok(batch) => responder.reply(batch).await,
                         Err(error) => responder.fail(error.message().into_owned()).await,
                     }
@@ -159,23 +196,23 @@ impl Retired {
             }
             Request::Configure(source) => {
                 tokio::spawn(async move {
-                    node.follow_rules(*source).await;
+                    deps.activator.follow_rules(*source).await;
                     responder.reply(()).await;
                 });
             }
             Request::JwtKeys(sets) => {
-                node.services.jwt_keys.import(&sets);
+                deps.jwt_keys.import(&sets);
                 tokio::spawn(responder.reply(()));
             }
             Request::Services(changes) => {
-                node.services.discovery.import_changes(changes);
+                deps.discovery.import_changes(changes);
                 tokio::spawn(responder.reply(()));
             }
             Request::AddressReleased(address) => {
-                let close_sessions = node.workers.datagram_session_closer();
+                let close_sessions = deps.workers.datagram_session_closer();
                 close_sessions(address);
             }
-            Request::ReopenLog => node.reopen_access_log(),
+            Request::ReopenLog => deps.processes.reopen_access_log(),
             Request::Stop { timeout_ms } => {
                 self.stop_within(Duration::from_millis(timeout_ms)).await
             }
@@ -195,7 +232,7 @@ impl Retired {
     /// Switches to the link to a newer current process, or to none. The ID of that process is
     /// unknown, so reload signals are no longer forwarded.
     fn set_link(&mut self, link: Option<Arc<Link>>) {
-        self.node.upgrade.delegate.set_link(link.clone());
+        self.deps.delegate.set_link(link.clone());
         (self.link, self.successor) = (link, None);
     }
 
@@ -204,7 +241,7 @@ impl Retired {
     async fn stop_within(&mut self, limit: Duration) {
         self.deadline = self.deadline.min(time::now() + limit);
         // The listeners are already closed, so this only closes the idle connections.
-        let _ = timeout(EXIT_TIMEOUT, self.node.workers.unlisten_all()).await;
+        let _ = timeout(EXIT_TIMEOUT, self.deps.workers.unlisten_all()).await;
     }
 
     /// Handles the requests of the current process until `finished` resolves.
@@ -220,11 +257,11 @@ impl Retired {
 
     /// Sends the final metrics. During another upgrade, repeats this until the next process has them.
     async fn send_final_metrics(&mut self) {
-        let delegate = Arc::clone(&self.node.upgrade.delegate);
+        let delegate = Arc::clone(&self.deps.delegate);
         // A charge may be waiting for the link to the next process.
         self.serve_until(delegate.charges_delivered()).await;
         while let Some(link) = self.link.clone() {
-            if link.call::<()>(&Request::Exit(self.node.metric_totals())).await.is_ok() {
+            if link.call::<()>(&Request::Exit(self.deps.processes.metric_totals())).await.is_ok() {
                 return;
             }
             match timeout(FINAL_METRICS_RETRY_DELAY, self.requests.recv()).await {

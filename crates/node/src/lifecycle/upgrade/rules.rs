@@ -5,19 +5,14 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidegate_config::ExportedSource;
-use tidegate_proxy::upstream::Carryover;
-use tokio::task::spawn_blocking;
+use tidegate_discovery::{RELAY_INTERVAL, ServiceStates};
 use tokio::time::{sleep, timeout};
 
 use super::link::CallError;
+use super::monitor::ProcessMonitor;
 use super::old_process::OldProcess;
 use super::old_processes::OldProcesses;
 use super::protocol::Request;
-use crate::change::build;
-use crate::instance::Node;
-use crate::services::cache;
-use crate::services::discovery::{RELAY_INTERVAL, ServiceStates};
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::rules";
 
@@ -25,10 +20,6 @@ const LOG_TARGET: &str = "tidegate::node::upgrade::rules";
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time by which an old process can delay a reload, unless it had already stopped replying.
 const RULES_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time for which an old process waits for the first health checks of new backends.
-const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long an old process with outdated rules still serves the requests that are in transit.
-const OUTDATED_GRACE: Duration = Duration::from_millis(500);
 /// Changes of discovered services that follow each other closely are sent together.
 const SERVICE_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -61,13 +52,13 @@ impl OldProcesses {
 
 impl OldProcess {
     /// Sends the node's rules to the process, now and after every change. Never returns.
-    pub(super) async fn send_rules(&self, node: &Weak<Node>) {
+    pub(super) async fn send_rules(&self, monitor: &Weak<ProcessMonitor>) {
         let mut is_first = true;
-        while let Some(node) = node.upgrade() {
-            let mut versions = node.upgrade.old_processes.rules_version.subscribe();
+        while let Some(monitor) = monitor.upgrade() {
+            let mut versions = monitor.old_processes.rules_version.subscribe();
             let version = *versions.borrow_and_update();
-            let request = Request::Configure(Box::new(node.plan().written.export()));
-            drop(node);
+            let request = Request::Configure(Box::new(monitor.config.plan().written.export()));
+            drop(monitor);
             let result = self.link.call::<()>(&request).await;
             // An earlier version cannot follow a change, but it can close its idle connections.
             if matches!(result, Err(CallError::Failed(_))) && !is_first {
@@ -82,12 +73,12 @@ impl OldProcess {
     }
 
     /// Sends the discovered services to the process, now and after every change. Never returns.
-    pub(super) async fn send_services(&self, node: &Weak<Node>) {
+    pub(super) async fn send_services(&self, monitor: &Weak<ProcessMonitor>) {
         let mut sent = ServiceStates::new();
-        while let Some(node) = node.upgrade() {
-            let mut updates = node.services.discovery.state_changes();
-            let request = Request::Services(node.services.discovery.export_changes(&mut sent));
-            drop(node);
+        while let Some(monitor) = monitor.upgrade() {
+            let mut updates = monitor.discovery.state_changes();
+            let request = Request::Services(monitor.discovery.export_changes(&mut sent));
+            drop(monitor);
             // An earlier version rejects the request, and keeps its own watches.
             if !sent.is_empty() && self.link.call::<()>(&request).await.is_err() {
                 break;
@@ -99,11 +90,11 @@ impl OldProcess {
     }
 
     /// Sends the node's JWT keys to the process, now and after every fetch. Never returns.
-    pub(super) async fn send_jwt_keys(&self, node: &Weak<Node>) {
-        while let Some(node) = node.upgrade() {
-            let keys = &node.services.jwt_keys;
+    pub(super) async fn send_jwt_keys(&self, monitor: &Weak<ProcessMonitor>) {
+        while let Some(monitor) = monitor.upgrade() {
+            let keys = &monitor.jwt_keys;
             let (mut fetches, sets) = (keys.subscribe(), keys.saved_sets());
-            drop(node);
+            drop(monitor);
             if !sets.is_empty() {
                 // An earlier version rejects the request, and has no JWT keys.
                 let _ = self.link.call::<()>(&Request::JwtKeys(sets)).await;
@@ -111,43 +102,5 @@ impl OldProcess {
             let _ = fetches.changed().await;
         }
         std::future::pending().await
-    }
-}
-
-impl Node {
-    /// Applies the rules of the current process in an old process. If that fails, for example because
-    /// they use settings of a later version, this process stops serving HTTP requests.
-    pub(super) async fn follow_rules(&self, source: ExportedSource) {
-        // This lock serializes snapshot changes.
-        let listeners = self.listeners.lock().await;
-        let result = Box::pin(self.publish_rules(source)).await;
-        drop(listeners);
-        if let Err(error) = result {
-            let error = error.lines().next().unwrap_or_default();
-            tracing::warn!(target: LOG_TARGET, error, "old process: cannot load the rules; closing idle connections");
-            self.workers.unlisten_all().await;
-            sleep(OUTDATED_GRACE).await;
-            self.workers.reject_requests();
-        }
-    }
-
-    /// Loads the current process's configuration, and publishes its rules to this old process's
-    /// workers. Unlike a reload, this opens no listeners.
-    async fn publish_rules(&self, source: ExportedSource) -> Result<(), String> {
-        let load = move || source.load().map_err(|errors| errors.to_string());
-        let plan = spawn_blocking(load).await.map_err(|error| error.to_string())??;
-        self.services.discovery.configure(&plan);
-        let _carryover = self.carry_over(Carryover::default());
-        let previous = self.snapshot.current();
-        let with_overrides = self.plan_for_build(&plan);
-        let next = build::build_snapshot(&with_overrides, &previous, &self.rule_deps);
-        let next = next.map_err(|error| error.to_string())?;
-        self.update_added_backends(&plan, &next);
-        // Purges do not reach this process.
-        cache::empty_stores(&next);
-        let _ = timeout(CHECK_TIMEOUT, build::wait_for_first_checks(&next, &previous)).await;
-        self.plan.store(plan.into());
-        self.publish_snapshot(next, &previous);
-        Ok(())
     }
 }

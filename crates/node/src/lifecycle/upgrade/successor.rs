@@ -4,67 +4,95 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_admin::caller;
-use tidegate_base::common::events::EventKind;
+use tidegate_base::common::NodeName;
+use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::version::version;
+use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::{Cluster, StartupSync, SuspendedState};
-use tidegate_net::socket_registry::Transport;
-use tidegate_proxy::upstream::Carryover;
+use tidegate_config::Plan;
+use tidegate_limits::LimiterRegistry;
+use tidegate_net::socket_registry::{SocketRegistry, Transport};
+use tidegate_proxy::QuicRouter;
+use tidegate_proxy::upstream::{Carryover, SharedCarryover};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::accounting::ProcessGroup;
 use super::frame::Attachments;
 use super::link::{Incoming, Link};
+use super::monitor::ProcessMonitor;
+use super::preconditions::check_resolved_names;
 use super::protocol::{Handover, Membership, Prepared, Request};
 use super::state;
 use super::takeover::{PREDECESSOR_GONE, Takeover};
-use crate::change::check::Change;
-use crate::change::warnings::{Activation, limit_warnings};
-use crate::instance::Node;
+use crate::change::check::{Change, ChangeCheck};
+use crate::change::moved_pools::MovedPools;
+use crate::change::shared_config::SharedConfig;
+use crate::change::snapshots::SnapshotPublisher;
+use crate::change::warnings::{Activation, limit_warnings, running_limits};
+use crate::lifecycle::requests::RunRequests;
 use crate::lifecycle::startup_wait::wait_for_peers;
 use crate::listeners::{PendingListeners, listen_addresses};
-use crate::services::{LoadedState, Upgrade};
+use crate::overrides::bans::BanEnforcer;
+use crate::overrides::pools::PoolOverrides;
+use crate::services::{Services, Upgrade};
+use crate::state::{ActiveConfig, Phase, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::successor";
 
 /// Maximum time for which rate limit decisions wait for this process to rejoin its peers.
 const REJOIN_TIMEOUT: Duration = Duration::from_millis(300);
 
-impl Takeover {
-    /// Reports the completed upgrade of `node`, which now handles signals.
-    pub(crate) fn complete(&self, node: &Node) {
-        // Log rotation during the upgrade has signaled only the previous process.
-        node.reopen_access_log();
-        let (from, to) = (self.previous_version.lock().clone(), version());
-        tracing::info!(target: LOG_TARGET, from, to, "upgraded");
-        let text = format!("{} was upgraded from version {from} to {to}", node.name);
-        caller::sync_scope(self.offer.client, || node.emit_event(EventKind::NodeUpgraded, text));
-    }
+/// Imports the state of the running process into the services of this one.
+pub(crate) struct Successor {
+    pub(crate) name: NodeName,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) overrides: Arc<Overrides>,
+    pub(crate) sockets: SocketRegistry,
+    pub(crate) quic_router: Arc<QuicRouter>,
+    pub(crate) events: EventSink,
+    pub(crate) limiters: Arc<LimiterRegistry>,
+    pub(crate) carryover: SharedCarryover,
+    pub(crate) shared_config: Option<Arc<SharedConfig>>,
+    pub(crate) bans: Arc<BanEnforcer>,
+    pub(crate) pool_overrides: Arc<PoolOverrides>,
+    pub(crate) snapshots: Arc<SnapshotPublisher>,
+    pub(crate) processes: Arc<ProcessGroup>,
+    pub(crate) moved_pools: Arc<MovedPools>,
+    pub(crate) check: Arc<ChangeCheck>,
+    pub(crate) services: Arc<Services>,
+    pub(crate) requests: Arc<RunRequests>,
+    pub(crate) monitor: Arc<ProcessMonitor>,
 }
 
-impl Node {
+impl Successor {
     /// Reports that this process is ready, imports the state of the running process and continues
     /// its gossip. Returns when the upgrade can no longer fail, and this process must start accepting.
     /// The caller holds the `listeners` lock.
     pub(crate) async fn take_over(
-        self: &Arc<Self>,
+        &self,
+        takeover: &Takeover,
         bound: &mut PendingListeners,
+        tasks: &Tasks,
     ) -> Result<(), String> {
-        let Some(takeover) = self.upgrade.takeover.lock().clone() else { return Ok(()) };
         let adopted = bound.quic.adopt(&self.sockets, &takeover.offer.quic_listeners);
         adopted.map_err(|error| error.to_string())?;
         self.sockets.close_unused_inherited();
         let channels = (takeover.pending.lock().take(), takeover.requests.lock().take());
         let (Some(responder), Some(mut requests)) = channels else { return Ok(()) };
-        let listeners = listen_addresses(&self.plan(), Transport::Tcp).collect();
-        let udp_listeners = listen_addresses(&self.plan(), Transport::Udp).collect();
-        let mut services = LoadedState::default();
-        self.services.all().iter().for_each(|service| service.report_loaded(self, &mut services));
+        let listeners = listen_addresses(&self.config.plan(), Transport::Tcp).collect();
+        let udp_listeners = listen_addresses(&self.config.plan(), Transport::Udp).collect();
+        let services = self.services.loaded_state();
         let warnings = match &takeover.offer.limits {
-            Some(previous) => limit_warnings(previous, &self.limit_summary(), Activation::Upgrade),
+            Some(previous) => {
+                limit_warnings(previous, &running_limits(&self.config), Activation::Upgrade)
+            }
             None => Vec::new(),
         };
         let prepared = Prepared {
-            membership: self.membership(),
+            membership: membership(&self.config.boot_plan, self.cluster.as_deref()),
             listeners,
             udp_listeners,
             quic_listeners: bound.quic.bound_addresses(),
@@ -89,7 +117,7 @@ impl Node {
         if takeover.offer.lookups.is_none() {
             // That version does not restore the files that this process has just read.
             let needs_files =
-                self.services.shared_config.is_some() || !self.plan().acme.names.is_empty();
+                self.shared_config.is_some() || !self.config.plan().acme.names.is_empty();
             if needs_files && takeover.is_state_deleted {
                 return Err(
                     "`state_dir` was deleted while the node was running, so shared rules or \
@@ -97,37 +125,37 @@ impl Node {
                         .to_owned(),
                 );
             }
-            self.check_resolved_names(&sender.metrics)?;
+            check_resolved_names(&self.config.snapshot(), &sender.metrics)?;
         }
         let state = state::import_state(&state, &self.overrides)?;
         // Splits and the pool layout appeared in the same version.
         let applies_splits = pools.is_some();
-        let routes = self.previous_routes(pools);
-        self.check_change(Change::Upgrade { previous: &routes, applies_splits }).await?;
-        self.inherit_overrides_at_upgrade(&routes);
+        let routes = self.moved_pools.previous_routes(pools);
+        self.check.check_change(Change::Upgrade { previous: &routes, applies_splits }).await?;
+        self.moved_pools.inherit_overrides_at_upgrade(&routes);
         let usage = data.split_off(buckets_length.min(data.len()));
-        state::import_buckets(&data, &self.rule_deps.limiters)?;
-        self.publish_bans();
-        self.rebuild_pools();
-        self.sync_pool_overrides(&self.plan(), &self.snapshot.current());
-        *self.rule_deps.carryover.lock() = Carryover::default();
+        state::import_buckets(&data, &self.limiters)?;
+        self.bans.publish_bans();
+        self.snapshots.rebuild_pools();
+        self.pool_overrides.sync_pool_overrides(&self.config.plan(), &self.config.snapshot());
+        *self.carryover.lock() = Carryover::default();
 
         let mut processes = Vec::new();
         let inboxes = descriptors.split_off(earlier.len().min(descriptors.len()));
         self.quic_router.import(quic.into_iter().zip(inboxes));
         for (process, socket) in earlier.into_iter().zip(descriptors) {
             let (link, requests) = Link::open(socket).map_err(|error| error.to_string())?;
-            processes.push((self.add_old_process(process, link), requests));
+            processes.push((self.processes.add_old_process(process, link), requests));
         }
         takeover.previous_version.lock().clone_from(&sender.version);
-        let previous = self.add_old_process(sender, Arc::clone(&takeover.link));
-        self.apply_inherited_counts();
-        for pool in self.snapshot.current().pools() {
+        let previous = self.processes.add_old_process(sender, Arc::clone(&takeover.link));
+        self.processes.apply_inherited_counts();
+        for pool in self.config.snapshot().pools() {
             if let Some(rate) = services.zone_rates.get(&pool.plan().rule.to_string()) {
                 pool.inherit_zone_rate(*rate);
             }
         }
-        self.services.upgrade(self, Upgrade::Import(&services)).await;
+        self.services.upgrade(Upgrade::Import(&services)).await;
         let activated = self.sockets.activate_replacements();
         activated.map_err(|error| format!("cannot listen on a changed address: {error}"))?;
         if let Some(cluster) = &self.cluster {
@@ -136,35 +164,41 @@ impl Node {
             }
             wait_for_first_peer(cluster).await;
         }
-        *self.upgrade.takeover.lock() = None;
+        self.phase.finish_takeover();
         // The inherited leases must be renewed even if the commit is delayed.
-        self.services.upgrade(self, Upgrade::Resume).await;
+        self.services.upgrade(Upgrade::Resume).await;
 
         for (process, requests) in processes {
-            self.supervise(process, (Vec::new(), requests), Arc::default());
+            self.monitor.supervise(process, (Vec::new(), requests), Arc::default(), tasks);
         }
         let committed = Arc::new(Notify::new());
-        self.supervise(previous, (early_requests, requests), Arc::clone(&committed));
+        self.monitor.supervise(previous, (early_requests, requests), Arc::clone(&committed), tasks);
         if takeover.offer.node.is_none()
             && let Some(cluster) = &self.cluster
         {
             // A standalone node has none of the cluster's state to hand over.
             wait_for_peers(|| cluster.startup_sync()).await;
-            self.publish_bans();
+            self.bans.publish_bans();
         }
         let pending = takeover.pending.lock().take();
         if let Some(responder) = pending {
             responder.reply(()).await;
         }
         committed.notified().await;
-        self.accept_run_loop_commands();
+        self.requests.accept_run_loop_commands();
         Ok(())
     }
 
-    /// The cluster and address under which peers know this process.
-    pub(super) fn membership(&self) -> Option<Membership> {
-        let (cluster, plan) = (self.cluster.as_ref()?, self.boot_plan.cluster.as_ref()?);
-        Some(Membership { label: plan.label.clone(), address: cluster.address().0 })
+    /// Reports the completed upgrade, once this process handles signals.
+    pub(crate) fn report_upgrade(&self, takeover: &Takeover) {
+        // Log rotation during the upgrade has signaled only the previous process.
+        self.processes.reopen_access_log();
+        let (from, to) = (takeover.previous_version.lock().clone(), version());
+        tracing::info!(target: LOG_TARGET, from, to, "upgraded");
+        let text = format!("{} was upgraded from version {from} to {to}", self.name);
+        caller::sync_scope(takeover.offer.client, || {
+            self.events.tell(EventKind::NodeUpgraded, &self.name, text)
+        });
     }
 }
 
@@ -176,4 +210,10 @@ pub(super) async fn wait_for_first_peer(cluster: &Cluster) {
         }
     };
     let _ = timeout(REJOIN_TIMEOUT, rejoined).await;
+}
+
+/// The cluster and address under which peers know this process.
+pub(super) fn membership(boot_plan: &Plan, cluster: Option<&Cluster>) -> Option<Membership> {
+    let (cluster, plan) = (cluster?, boot_plan.cluster.as_ref()?);
+    Some(Membership { label: plan.label.clone(), address: cluster.address().0 })
 }

@@ -41,7 +41,7 @@ struct Environment<'a> {
 }
 
 /// Checks that the node keeps running after this process has exited.
-pub(super) fn check_environment() -> Result<(), String> {
+pub(crate) fn check_environment() -> Result<(), String> {
     let systemd_pid = env::var("SYSTEMD_EXEC_PID").ok().and_then(|pid| pid.parse().ok());
     // With a notification socket, systemd can be told about the new main process.
     let can_notify = env::var_os("NOTIFY_SOCKET").is_some();

@@ -1,7 +1,6 @@
 //! The view of the node and its peers that the ACME tasks share.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,12 +9,12 @@ use tidegate_acme::Contact;
 use tidegate_acme::message::{Request, Response};
 use tidegate_base::common::{Actor, NodeId, time};
 use tidegate_cluster::replication::channel;
-use tidegate_cluster::{MemberView, StartupSync};
+use tidegate_cluster::{Cluster, MemberView, StartupSync};
 use tokio::time::sleep;
 
 use super::state::Acme;
 use crate::change::shared_config::SharedConfig;
-use crate::instance::Node;
+use crate::state::{ActiveConfig, Phase};
 
 const LOG_TARGET: &str = "tidegate::node::acme::context";
 
@@ -29,11 +28,32 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a request is sent again to a peer that has not responded.
 const RESEND_DELAY: Duration = Duration::from_millis(250);
 
+/// Runs the ACME tasks whenever the state of the node allows it.
+pub(crate) struct AcmeService {
+    pub(super) phase: Arc<Phase>,
+    pub(super) config: Arc<ActiveConfig>,
+    pub(super) cluster: Option<Arc<Cluster>>,
+    shared_config: Option<Arc<SharedConfig>>,
+    pub(super) acme: Arc<Acme>,
+}
+
+impl AcmeService {
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        shared_config: Option<Arc<SharedConfig>>,
+        acme: Arc<Acme>,
+    ) -> Self {
+        AcmeService { phase, config, cluster, shared_config, acme }
+    }
+}
+
 /// A handle for tasks. It does not keep the node alive.
 #[derive(Clone)]
 pub(super) struct Context {
     pub(super) acme: Arc<Acme>,
-    node: Weak<Node>,
+    service: Weak<AcmeService>,
 }
 
 /// What the process is allowed to do.
@@ -66,23 +86,23 @@ impl Role {
 }
 
 impl Context {
-    pub(super) fn of(node: &Arc<Node>) -> Context {
-        Context { acme: Arc::clone(&node.services.acme), node: Arc::downgrade(node) }
+    pub(super) fn of(service: &Arc<AcmeService>) -> Context {
+        Context { acme: Arc::clone(&service.acme), service: Arc::downgrade(service) }
     }
 
     pub(super) fn role(&self) -> Role {
-        let Some(node) = self.node.upgrade() else { return Role::Detached };
-        if node.is_taking_over() || node.is_superseded() {
+        let Some(service) = self.service.upgrade() else { return Role::Detached };
+        if service.phase.is_taking_over() || service.phase.is_superseded() {
             return Role::Detached;
         }
-        let has_waited = self.has_waited_for_peers(&node);
+        let has_waited = self.has_waited_for_peers(&service);
         // The CA may validate through any node, and until the commit, some nodes lack the new
         // listeners. The revision may also be rolled back.
         let is_on_probation =
-            node.services.shared_config.as_ref().is_some_and(SharedConfig::is_on_probation);
-        if *node.draining.borrow() {
+            service.shared_config.as_deref().is_some_and(SharedConfig::is_on_probation);
+        if service.phase.is_draining() {
             Role::Stopping
-        } else if has_waited && !is_on_probation && node.serving.load(Relaxed) {
+        } else if has_waited && !is_on_probation && service.phase.is_serving() {
             Role::Active
         } else {
             Role::Waiting
@@ -91,18 +111,18 @@ impl Context {
 
     /// Whether a new process has taken over in an upgrade.
     pub(super) fn is_superseded(&self) -> bool {
-        self.node.upgrade().is_some_and(|node| node.is_superseded())
+        self.service.upgrade().is_some_and(|service| service.phase.is_superseded())
     }
 
     /// Whether the peers have had enough time to send their records since the node started.
-    fn has_waited_for_peers(&self, node: &Node) -> bool {
-        let Some(cluster) = &node.cluster else { return true };
+    fn has_waited_for_peers(&self, service: &AcmeService) -> bool {
+        let Some(cluster) = &service.cluster else { return true };
         // A node without `peers` and without an account may have lost its disk. Its former peers
         // need some time to find it.
         let is_synced = cluster.startup_sync() == StartupSync::Complete
             && (cluster.members().len() > 1 || self.has_account());
         let delay = if is_synced { START_DELAY } else { ISOLATED_START_DELAY };
-        time::now() >= node.started + delay
+        time::now() >= service.phase.started + delay
     }
 
     /// Whether this node has an account or a certificate for its configured names.
@@ -113,7 +133,8 @@ impl Context {
 
     /// This node's ID and its live peers.
     pub(super) fn members(&self) -> (NodeId, Vec<MemberView>) {
-        let members = self.node.upgrade().and_then(|node| Some(node.cluster.as_ref()?.members()));
+        let members =
+            self.service.upgrade().and_then(|service| Some(service.cluster.as_deref()?.members()));
         let members = members.unwrap_or_default();
         let local = members.iter().find(|member| member.is_local);
         let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());

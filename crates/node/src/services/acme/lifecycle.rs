@@ -10,15 +10,15 @@ use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 use tidegate_config::Plan;
 
-use super::context::Context;
+use super::context::{AcmeService, Context};
 use super::scheduler;
 use super::state::Acme;
-use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::metrics::certificates::collect_acme;
 use crate::services::{
-    Drain, Hook, LoadedState, Prepare, Reload, Service, Startup, UpgradeCheck, done,
+    Drain, Hook, LoadedState, Prepare, Reload, Reloadable, Service, Startup, UpgradeCheck, done,
 };
+use crate::state::Tasks;
 
 /// How long a starting node waits for certificates from its peers.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,27 +27,61 @@ const FETCH_PEERS: usize = 3;
 /// Maximum wait for the records to reach the disk in an upgrade.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Service for Arc<Acme> {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
-        let context = Context::of(node);
-        match (step, self.deps.channel.clone()) {
+impl Service for Arc<AcmeService> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        let context = Context::of(self);
+        match (step, self.acme.deps.channel.clone()) {
             // This starts early, so that peers wait until this node has loaded its records.
             (Startup::Reachable, Some(channel)) => {
                 let handler = move |request, _| std::future::ready(((), context.respond(request)));
-                node.spawn("ACME peers", async move { channel.serve(handler).await });
+                tasks.spawn("ACME peers", async move { channel.serve(handler).await });
             }
             (Startup::Joined, _) => return Box::pin(context.fetch_certificates()),
             (Startup::Serving, _) => {
-                node.spawn("ACME on demand", context.clone().admit_names());
-                node.spawn("ACME", context.maintain(node.is_successor));
+                tasks.spawn("ACME on demand", context.clone().admit_names());
+                tasks.spawn("ACME", context.maintain(self.phase.is_successor));
             }
             _ => {}
         }
         done()
     }
 
-    fn prepare(&self, node: &Node, plan: &Plan, step: Prepare) -> Result<(), BootError> {
-        let lacks_keys = node.cluster.is_some() && self.deps.channel.is_none();
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
+        match step {
+            Drain::Announced => {}
+            Drain::Closed => self.acme.waiting.shut_down(),
+            Drain::Idle { .. } => return Box::pin(Context::of(self).finish_txt_cleanups()),
+        }
+        done()
+    }
+
+    fn check_upgrade<'a>(&'a self, step: UpgradeCheck<'a>) -> Hook<'a, Result<(), String>> {
+        Box::pin(async move {
+            match step {
+                UpgradeCheck::Launch | UpgradeCheck::Handover => {
+                    self.acme.save_for_successor().await
+                }
+                UpgradeCheck::Successor(next) => {
+                    self.acme.check_successor(&self.config.boot_plan, &next.services)
+                }
+            }
+        })
+    }
+
+    fn report_loaded(&self, state: &mut LoadedState) {
+        state.state_dir.clone_from(&self.config.boot_plan.acme.state_dir);
+        state.missing_certificates = self.acme.names(false);
+    }
+
+    fn metrics(&self, out: &mut dyn Sink) {
+        collect_acme(&self.acme.statuses(), self.acme.counts(), out);
+        self.acme.collect_on_demand(out);
+    }
+}
+
+impl Reloadable for Arc<AcmeService> {
+    fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
+        let lacks_keys = self.cluster.is_some() && self.acme.deps.channel.is_none();
         if step == Prepare::Validate && lacks_keys && !plan.acme.names.is_empty() {
             return Err(BootError::AcmeWithoutKeys);
         }
@@ -56,43 +90,11 @@ impl Service for Arc<Acme> {
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         match step {
-            Reload::Load => return Box::pin(self.configure(plan)),
+            Reload::Load => return Box::pin(self.acme.configure(plan)),
             Reload::Switch => {}
-            Reload::Release => self.release_removed_names(&plan.acme),
+            Reload::Release => self.acme.release_removed_names(&plan.acme),
         }
         done()
-    }
-
-    fn drain<'a>(&'a self, node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
-        match step {
-            Drain::Announced => {}
-            Drain::Closed => self.waiting.shut_down(),
-            Drain::Idle { .. } => return Box::pin(Context::of(node).finish_txt_cleanups()),
-        }
-        done()
-    }
-
-    fn check_upgrade<'a>(
-        &'a self,
-        node: &'a Node,
-        step: UpgradeCheck<'a>,
-    ) -> Hook<'a, Result<(), String>> {
-        Box::pin(async move {
-            match step {
-                UpgradeCheck::Launch | UpgradeCheck::Handover => self.save_for_successor().await,
-                UpgradeCheck::Successor(next) => self.check_successor(node, &next.services),
-            }
-        })
-    }
-
-    fn report_loaded(&self, node: &Node, state: &mut LoadedState) {
-        state.state_dir.clone_from(&node.boot_plan.acme.state_dir);
-        state.missing_certificates = self.names(false);
-    }
-
-    fn metrics(&self, out: &mut dyn Sink) {
-        collect_acme(&self.statuses(), self.counts(), out);
-        self.collect_on_demand(out);
     }
 }
 
@@ -106,8 +108,8 @@ impl Acme {
 
     /// Rejects an upgrade that switches to another `state_dir`, if that directory lacks a
     /// certificate that this process has.
-    fn check_successor(&self, node: &Node, next: &LoadedState) -> Result<(), String> {
-        if next.state_dir != node.boot_plan.acme.state_dir {
+    fn check_successor(&self, boot_plan: &Plan, next: &LoadedState) -> Result<(), String> {
+        if next.state_dir != boot_plan.acme.state_dir {
             let issued = self.names(true);
             if let Some(name) = next.missing_certificates.iter().find(|n| issued.contains(n)) {
                 return Err(format!(

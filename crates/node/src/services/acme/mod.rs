@@ -17,9 +17,11 @@ mod order;
 mod persistence;
 mod renewal;
 mod scheduler;
+mod serving;
 mod state;
 mod sync;
 mod txt_values;
 mod waiting;
 
+pub(crate) use self::context::AcmeService;
 pub(crate) use state::{Acme, RenewError};

@@ -1,4 +1,4 @@
-//! The ACME state that a node owns, and its effect on the listeners.
+//! The ACME state that a node owns, and the changes of its records.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -11,16 +11,16 @@ use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tidegate_acme::message::PROTOCOL;
 use tidegate_acme::{
-    AskClient, Ca, CertificateError, CertificateStatus, ChallengeKind, DnsProvider, Entry,
-    FailureKind, FailureStatus, IssuerPlan, OnDemandPlan, OrderCounts, PeerTable, Queue, Record,
-    RecordId, RecordKey, Replica, SelfSigner, Store, Turns, Version, challenge_server_name,
+    AskClient, Ca, CertificateError, CertificateStatus, DnsProvider, FailureKind, FailureStatus,
+    IssuerPlan, OnDemandPlan, OrderCounts, PeerTable, Queue, Record, RecordId, RecordKey, Replica,
+    SelfSigner, Store, Turns, Version,
 };
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
-use tidegate_net::tls::{ChallengeResponses, ManagedCertificates};
+use tidegate_net::tls::ManagedCertificates;
 use tokio::sync::Notify;
 
 use super::waiting::WaitingHandshakes;
@@ -64,7 +64,7 @@ pub(crate) struct Acme {
     pub(super) waiting: Arc<WaitingHandshakes>,
     pub(super) issued: AtomicU64,
     pub(super) failed: AtomicU64,
-    signer: OnceLock<Result<SelfSigner, CertificateError>>,
+    pub(super) signer: OnceLock<Result<SelfSigner, CertificateError>>,
 }
 
 #[derive(Default)]
@@ -106,7 +106,7 @@ pub(super) struct State {
     pub(super) ask_error: Option<String>,
     /// When this process last warned about `max_orders_per_hour`.
     pub(super) order_limit_warned_at: Option<Instant>,
-    challenges: HashMap<RecordId, ServedChallenge>,
+    pub(super) challenges: HashMap<RecordId, ServedChallenge>,
 }
 
 /// The `on_demand` section, and the client for its `ask` URL.
@@ -123,7 +123,7 @@ pub(super) struct Session {
     pub(super) ca: Ca,
 }
 
-enum ServedChallenge {
+pub(super) enum ServedChallenge {
     Http { token: String, key_authorization: String },
     TlsAlpn { server_name: String, certificate: Arc<CertifiedKey> },
 }
@@ -319,52 +319,6 @@ impl Acme {
         self.wake.notify_one();
     }
 
-    /// Serves the certificate of an on-demand entry, or stops serving a deleted name.
-    pub(super) fn serve_on_demand(&self, entry: &Entry) {
-        let Some(name) = &entry.record.key.name else { return };
-        let served = self.deps.served.on_demand();
-        let Some(demand) = entry.demand() else { return served.remove(name) };
-        let certificate = entry.certificate.as_ref().map(|c| Arc::clone(&c.certified_key));
-        served.install(
-            name,
-            certificate,
-            entry.validity().map_or(0, |validity| validity.not_after_ms),
-        );
-        served.record_use(name, demand.used_ms);
-    }
-
-    /// The latest known handshake for an on-demand name, or 0.
-    pub(super) fn last_use(&self, key: &RecordKey) -> u64 {
-        key.name.as_ref().map_or(0, |name| self.deps.served.on_demand().last_use(name))
-    }
-
-    /// Notes a peer's latest handshake for an on-demand name.
-    pub(super) fn record_peer_use(&self, id: RecordId, used_ms: u64) {
-        let state = self.state.lock();
-        if let Some(name) = state.replica.get(id).and_then(|entry| entry.record.key.name.as_ref()) {
-            self.deps.served.on_demand().record_use(name, used_ms);
-        }
-    }
-
-    /// Serves the best certificate for the name of `key`, or else a self-signed one.
-    pub(super) fn install(&self, state: &State, key: &RecordKey) {
-        if let Some(name) = &key.name
-            && !self.serve_best(state, key)
-            && let Some(placeholder) = self.self_sign(|signer| signer.placeholder(name))
-        {
-            self.deps.served.install_placeholder(name, placeholder);
-        }
-    }
-
-    /// Serves the best certificate from any CA for the name of `key`. Returns false if there is
-    /// none.
-    fn serve_best(&self, state: &State, key: &RecordKey) -> bool {
-        let best = state.replica.best(key, time::unix_ms()).and_then(|e| e.certificate.as_ref());
-        let Some((name, best)) = key.name.as_ref().zip(best) else { return false };
-        self.deps.served.install(name, Arc::clone(&best.certified_key));
-        true
-    }
-
     /// Ends pauses, replaces expired certificates with spare ones, and forgets the old records of
     /// names that this node does not manage.
     pub(super) fn expire(&self, state: &mut State, now_ms: u64) {
@@ -382,51 +336,5 @@ impl Acme {
         if state.challenges.len() != before {
             self.publish_challenges(state);
         }
-    }
-
-    /// Builds the response that the listeners must serve for the record's pending challenge, if
-    /// any. A dns-01 challenge needs none.
-    fn respond_to_challenge(&self, record: &Record) -> Option<ServedChallenge> {
-        let (name, challenge) =
-            (record.key.name.as_ref()?, record.order.as_ref()?.challenge.as_ref()?);
-        let key_authorization = &challenge.key_authorization;
-        match challenge.kind {
-            ChallengeKind::Http01 => Some(ServedChallenge::Http {
-                token: challenge.token.clone(),
-                key_authorization: key_authorization.clone(),
-            }),
-            ChallengeKind::TlsAlpn01 => Some(ServedChallenge::TlsAlpn {
-                server_name: challenge_server_name(name),
-                certificate: self.self_sign(|signer| signer.challenge(name, key_authorization))?,
-            }),
-            ChallengeKind::Dns01 => None,
-        }
-    }
-
-    fn publish_challenges(&self, state: &State) {
-        let mut responses = ChallengeResponses::default();
-        // If two CAs have a challenge for one name, the newer order wins.
-        let mut challenges: Vec<_> = state.challenges.iter().collect();
-        challenges.sort_by_key(|(id, _)| state.replica.get(**id).map(|e| e.record.updated_ms));
-        for (_, challenge) in challenges {
-            match challenge {
-                ServedChallenge::Http { token, key_authorization } => {
-                    responses.http.insert(token.clone(), key_authorization.clone());
-                }
-                ServedChallenge::TlsAlpn { server_name, certificate } => {
-                    responses.tls_alpn.insert(server_name.clone(), Arc::clone(certificate));
-                }
-            }
-        }
-        self.deps.served.set_challenges(responses);
-    }
-
-    fn self_sign(
-        &self,
-        sign: impl FnOnce(&SelfSigner) -> Result<Arc<CertifiedKey>, CertificateError>,
-    ) -> Option<Arc<CertifiedKey>> {
-        let signer = self.signer.get_or_init(SelfSigner::new).as_ref().map_err(Clone::clone);
-        let result = signer.and_then(sign);
-        result.inspect_err(|error| tracing::error!(target: LOG_TARGET, %error, "cannot self-sign a certificate")).ok()
     }
 }

@@ -12,13 +12,19 @@ use parking_lot::Mutex;
 use tidegate_admin::api_types::AbsentMember;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
-use tidegate_cluster::MemberState;
+use tidegate_cluster::{Cluster, MemberState};
+use tidegate_net::Resolver;
 
+use super::maintenance::Maintenance;
 use super::{Hook, Service, Startup, done};
-use crate::instance::Node;
+use crate::state::{ActiveConfig, Tasks};
 
-#[derive(Default)]
+/// Tracks which of the configured peers are away.
 pub(crate) struct Attendance {
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    resolver: Resolver,
+    maintenance: Arc<Maintenance>,
     /// The name of each absent peer and the start of its absence, by address.
     absent: Mutex<BTreeMap<String, (String, Instant)>>,
     counts: Mutex<Counts>,
@@ -39,14 +45,30 @@ struct StateCounts {
 }
 
 impl Attendance {
-    pub(crate) fn absent_members(&self, node: &Node) -> Vec<AbsentMember> {
+    pub(crate) fn new(
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        resolver: Resolver,
+        maintenance: Arc<Maintenance>,
+    ) -> Self {
+        Attendance {
+            config,
+            cluster,
+            resolver,
+            maintenance,
+            absent: Mutex::default(),
+            counts: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn absent_members(&self) -> Vec<AbsentMember> {
         let mut members = Vec::new();
         for (address, (name, since)) in self.absent.lock().iter() {
             members.push(AbsentMember {
                 name: name.clone(),
                 address: address.clone(),
                 since_s: time::now().saturating_duration_since(*since).as_secs_f64(),
-                maintenance: node.services.maintenance.covers(name),
+                maintenance: self.maintenance.covers(name),
             });
         }
         members
@@ -60,7 +82,7 @@ impl Attendance {
 
     /// Replaces the absent peers with `peers`, given as address and name, and recounts all peers by
     /// state. A peer that was already absent keeps the start time of its absence.
-    fn update(&self, node: &Node, peers: Vec<(String, String)>) {
+    fn update(&self, peers: Vec<(String, String)>) {
         let mut absent = self.absent.lock();
         let previous = std::mem::take(&mut *absent);
         for (address, name) in peers {
@@ -69,11 +91,11 @@ impl Attendance {
         }
         let mut counts = Counts::default();
         for (name, _) in absent.values() {
-            counts.group_of(node, name).absent += 1;
+            counts.group(self.maintenance.covers(name)).absent += 1;
         }
-        let members = node.cluster.as_ref().map(|cluster| cluster.members()).unwrap_or_default();
+        let members = self.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         for member in members.iter().filter(|member| !member.is_local) {
-            let group = counts.group_of(node, &member.name.0);
+            let group = counts.group(self.maintenance.covers(&member.name.0));
             group.running += u32::from(member.state.is_active());
             group.failed += u32::from(member.state == MemberState::Failed);
         }
@@ -82,15 +104,15 @@ impl Attendance {
 }
 
 impl Counts {
-    fn group_of(&mut self, node: &Node, peer: &str) -> &mut StateCounts {
-        if node.services.maintenance.covers(peer) { &mut self.planned } else { &mut self.unplanned }
+    fn group(&mut self, is_planned: bool) -> &mut StateCounts {
+        if is_planned { &mut self.planned } else { &mut self.unplanned }
     }
 }
 
-impl Service for Attendance {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
-        if step == Startup::Complete && node.cluster.is_some() {
-            node.spawn("absent peers", monitor::run(Arc::downgrade(node)));
+impl Service for Arc<Attendance> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Complete && self.cluster.is_some() {
+            tasks.spawn("absent peers", monitor::run(Arc::downgrade(self)));
         }
         done()
     }
@@ -103,6 +125,28 @@ impl Service for Attendance {
         let StateCounts { running, failed, absent } = planned;
         for (state, count) in [("running", running), ("failed", failed), ("absent", absent)] {
             out.gauge("tidegate_peers_in_maintenance", help, &[("state", state)], count.into());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[tokio::test]
+    async fn absence_is_planned_only_if_all_absent_peers_are_in_maintenance() {
+        let config = fixtures::config("");
+        let maintenance = Arc::new(Maintenance::new(&config.plan(), &"a".into()));
+        maintenance
+            .merge(serde_json::from_str(r#"[{"node":"b","enabled":true,"version":1}]"#).unwrap());
+        let attendance = Attendance::new(config, None, fixtures::resolver(), maintenance);
+        for (absent, is_planned) in [(&["b"][..], true), (&["b", "c"], false), (&[], false)] {
+            attendance.update(
+                absent.iter().map(|name| (format!("{name}:7946"), name.to_string())).collect(),
+            );
+            assert_eq!(attendance.is_absence_planned(), is_planned, "{absent:?}");
+            assert_eq!(attendance.absent_members().len(), absent.len());
         }
     }
 }

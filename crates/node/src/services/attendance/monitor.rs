@@ -10,8 +10,8 @@ use tidegate_cluster::{Cluster, MemberState, resolve_seeds};
 use tidegate_net::Resolver;
 use tokio::time::sleep;
 
+use super::Attendance;
 use super::roll::{Entry, Roll};
-use crate::instance::Node;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -19,17 +19,17 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Updates the list of absent peers every second, and periodically resolves `cluster.peers` again.
 /// Runs until the node is dropped.
-pub(super) async fn run(node: Weak<Node>) {
+pub(super) async fn run(attendance: Weak<Attendance>) {
     let (mut peers, mut entries) = (Vec::<Endpoint>::new(), Vec::<Entry>::new());
     let (mut roll, mut next_lookup) = (Roll::default(), time::now());
     loop {
-        let Some(node) = node.upgrade() else { return };
+        let Some(attendance) = attendance.upgrade() else { return };
         // Unlike gossip, this list follows reloads, so that removing a peer clears its alert.
-        let configured = node.plan().cluster.as_ref().map(|plan| plan.peers.clone());
+        let configured = attendance.config.plan().cluster.as_ref().map(|plan| plan.peers.clone());
         let configured = configured.unwrap_or_default();
         if configured != peers || time::now() >= next_lookup {
-            let resolver = node.rule_deps.resolver.clone();
-            drop(node);
+            let resolver = attendance.resolver.clone();
+            drop(attendance);
             peers = configured;
             let lookups: Vec<_> =
                 peers.iter().map(|peer| resolve(&resolver, peer, &entries)).collect();
@@ -37,10 +37,10 @@ pub(super) async fn run(node: Weak<Node>) {
             next_lookup = time::now() + RESOLVE_INTERVAL;
             continue;
         }
-        if let Some(cluster) = &node.cluster {
-            compare(&node, cluster, &entries, &mut roll);
+        if let Some(cluster) = &attendance.cluster {
+            compare(&attendance, cluster, &entries, &mut roll);
         }
-        drop(node);
+        drop(attendance);
         sleep(INTERVAL).await;
     }
 }
@@ -58,10 +58,10 @@ async fn resolve(resolver: &Resolver, peer: &Endpoint, previous: &[Entry]) -> En
 }
 
 /// Updates `roll` from the member list, and publishes which of the configured `entries` are absent.
-fn compare(node: &Node, cluster: &Cluster, entries: &[Entry], roll: &mut Roll) {
+fn compare(attendance: &Attendance, cluster: &Cluster, entries: &[Entry], roll: &mut Roll) {
     let listed: HashSet<_> = entries.iter().flat_map(|entry| &entry.addresses).collect();
     roll.names.retain(|address, _| listed.contains(address));
-    for (address, name) in node.services.maintenance.nodes() {
+    for (address, name) in attendance.maintenance.nodes() {
         roll.names.entry(address).or_insert(name);
     }
     roll.awaited = cluster.absent_peers().iter().map(|peer| peer.address).collect();
@@ -85,5 +85,5 @@ fn compare(node: &Node, cluster: &Cluster, entries: &[Entry], roll: &mut Roll) {
     let mut absent = roll.find_absent(entries, cluster.address().0);
     // Failed members have their own alert.
     absent.retain(|(_, name)| !failed.contains(name));
-    node.services.attendance.update(node, absent);
+    attendance.update(absent);
 }

@@ -6,18 +6,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::events::EventKind;
-use tidegate_base::common::time;
-use tidegate_cluster::overrides::{BackendRef, OverrideKey, OverrideValue};
-use tidegate_proxy::upstream::Pool;
+use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::{NodeName, time};
+use tidegate_cluster::overrides::{BackendRef, OverrideKey, OverrideValue, Overrides};
+use tidegate_discovery::{PoolSources, Presence, Watches};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::feed::Feed;
-use super::tracker::Presence;
-use super::watches::Watches;
 use crate::change::moved_pools::with_originals;
-use crate::instance::Node;
+use crate::overrides::pools::PoolOverrides;
+use crate::state::{ActiveConfig, Phase, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::discovery::drains";
 
@@ -25,17 +23,28 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Batches a burst of overrides.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Lifts the drains of addresses that discovery no longer lists.
+pub(crate) struct ObsoleteDrains {
+    name: NodeName,
+    phase: Arc<Phase>,
+    config: Arc<ActiveConfig>,
+    overrides: Arc<Overrides>,
+    events: EventSink,
+    discovery: Arc<Watches>,
+    pool_overrides: Arc<PoolOverrides>,
+}
+
 /// Periodically lifts the drains of addresses that discovery no longer lists, until the node is
 /// dropped. While no address is drained, it sleeps until `overrides_changed` is notified.
-pub(super) async fn end_obsolete_drains(node: Weak<Node>, overrides_changed: Arc<Notify>) {
+async fn end_obsolete_drains(service: Weak<ObsoleteDrains>, overrides_changed: Arc<Notify>) {
     let mut timers = HashMap::new();
-    while let Some(node) = node.upgrade() {
-        let drains = address_drains(&node);
+    while let Some(service) = service.upgrade() {
+        let drains = service.address_drains();
         let is_idle = drains.is_empty();
-        if !is_idle && !node.is_superseded() {
-            timers = check_drains(&node, drains, &timers);
+        if !is_idle && !service.phase.is_superseded() {
+            timers = service.check_drains(drains, &timers);
         }
-        drop(node);
+        drop(service);
         sleep(MIN_INTERVAL).await;
         match is_idle {
             true => overrides_changed.notified().await,
@@ -75,110 +84,96 @@ impl DrainTimer {
     }
 }
 
-/// The origins of a pool's addresses.
-#[derive(Default)]
-struct PoolSources {
-    feeds: Vec<Arc<Feed>>,
-    /// The addresses that do not come from a service.
-    other_addresses: HashSet<SocketAddr>,
-    has_dns_name: bool,
-}
+impl ObsoleteDrains {
+    pub(crate) fn new(
+        name: NodeName,
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        overrides: Arc<Overrides>,
+        events: EventSink,
+        discovery: Arc<Watches>,
+        pool_overrides: Arc<PoolOverrides>,
+    ) -> Self {
+        ObsoleteDrains { name, phase, config, overrides, events, discovery, pool_overrides }
+    }
 
-impl PoolSources {
-    fn of(pool: &Pool, watches: &Watches) -> PoolSources {
-        let mut sources = PoolSources::default();
-        for members in pool.members().chunk_by(|left, right| left.0 == right.0) {
-            let name = &members[0].0;
-            if let Some(service) = name.service() {
-                sources.feeds.extend(watches.feed(&service));
+    /// The active drains of IP addresses that are not in the configuration, which is what a fingerprint
+    /// of 0 means.
+    fn address_drains(&self) -> Vec<AddressDrain> {
+        let (mut drains, now) = (Vec::new(), time::now());
+        self.overrides.with_store(|store| {
+            for (key, register) in store.backends() {
+                if let OverrideKey::Drain(target) = key
+                    && let OverrideValue::Drain { fingerprint: 0, .. } = register.value.value
+                    && let Some(address) = target.backend.literal()
+                    && register.value.is_active(now)
+                {
+                    drains.push(AddressDrain {
+                        target: target.clone(),
+                        address,
+                        version: register.version,
+                        is_issued_here: register.value.issued_by == self.name,
+                    });
+                }
+            }
+        });
+        drains
+    }
+
+    /// Ends the drains that are due, and returns the timers of the others.
+    fn check_drains(
+        &self,
+        drains: Vec<AddressDrain>,
+        previous: &HashMap<AddressDrain, DrainTimer>,
+    ) -> HashMap<AddressDrain, DrainTimer> {
+        let (snapshot, grace) = (self.config.snapshot(), self.config.plan().discovery.empty_grace);
+        let names: HashSet<_> = drains.iter().map(|drain| drain.target.rule.clone()).collect();
+        let pools: HashMap<_, _> = snapshot
+            .pools()
+            .filter(|pool| names.contains(&pool.plan().rule))
+            .map(|pool| (&pool.plan().rule, PoolSources::of(pool, &self.discovery)))
+            .collect();
+        let (mut timers, mut due) = (HashMap::new(), Vec::new());
+        for drain in drains {
+            let Some(sources) = pools.get(&drain.target.rule) else { continue };
+            let mut timer = previous.get(&drain).copied().unwrap_or_default();
+            // The issuing node had the address in this pool, even if it has restarted since.
+            timer.was_listed |= drain.is_issued_here && !sources.has_dns_name();
+            let is_due = timer.advance(sources.presence(drain.address), grace, time::now());
+            if is_due {
+                due.push(drain.target);
             } else {
-                sources.has_dns_name |= name.fixed_address().is_none();
-                let addresses = members.iter().filter_map(|(_, address)| address.tcp());
-                sources.other_addresses.extend(addresses);
+                timers.insert(drain, timer);
             }
         }
-        sources
+        if !due.is_empty() {
+            self.lift(&due);
+        }
+        timers
     }
 
-    /// Whether the pool's services list `address`. It counts as unlisted only if all of them agree,
-    /// and it does not also come from the configuration or from DNS.
-    fn presence(&self, address: SocketAddr) -> Presence {
-        if self.other_addresses.contains(&address) {
-            return Presence::Unknown;
+    /// Lifts the drains of `targets` in the whole cluster, and reports an event for each.
+    fn lift(&self, targets: &[BackendRef]) {
+        let keys = targets.iter().cloned().map(OverrideKey::Drain);
+        let lifts: Vec<_> = keys.map(|key| (key, OverrideValue::Lifted)).collect();
+        let lifts = with_originals(&lifts, &self.pool_overrides.superseded_overrides());
+        // The lowest possible version cannot undo a newer drain that is still in transit.
+        if let Err(error) = self.overrides.issue(time::now(), 0, &lifts, None) {
+            return tracing::warn!(target: LOG_TARGET, %error, "cannot end the drain of an unlisted instance");
         }
-        let reports = self.feeds.iter().map(|feed| feed.read(|tracker| tracker.presence(address)));
-        reports.max().unwrap_or(Presence::Unknown)
-    }
-}
-
-/// The active drains of IP addresses that are not in the configuration, which is what a fingerprint
-/// of 0 means.
-fn address_drains(node: &Node) -> Vec<AddressDrain> {
-    let (mut drains, now) = (Vec::new(), time::now());
-    node.overrides.with_store(|store| {
-        for (key, register) in store.backends() {
-            if let OverrideKey::Drain(target) = key
-                && let OverrideValue::Drain { fingerprint: 0, .. } = register.value.value
-                && let Some(address) = target.backend.literal()
-                && register.value.is_active(now)
-            {
-                drains.push(AddressDrain {
-                    target: target.clone(),
-                    address,
-                    version: register.version,
-                    is_issued_here: register.value.issued_by == node.name,
-                });
-            }
-        }
-    });
-    drains
-}
-
-/// Ends the drains that are due, and returns the timers of the others.
-fn check_drains(
-    node: &Node,
-    drains: Vec<AddressDrain>,
-    previous: &HashMap<AddressDrain, DrainTimer>,
-) -> HashMap<AddressDrain, DrainTimer> {
-    let (snapshot, grace) = (node.snapshot.current(), node.plan().discovery.empty_grace);
-    let names: HashSet<_> = drains.iter().map(|drain| drain.target.rule.clone()).collect();
-    let pools: HashMap<_, _> = snapshot
-        .pools()
-        .filter(|pool| names.contains(&pool.plan().rule))
-        .map(|pool| (&pool.plan().rule, PoolSources::of(pool, &node.services.discovery)))
-        .collect();
-    let (mut timers, mut due) = (HashMap::new(), Vec::new());
-    for drain in drains {
-        let Some(sources) = pools.get(&drain.target.rule) else { continue };
-        let mut timer = previous.get(&drain).copied().unwrap_or_default();
-        // The issuing node had the address in this pool, even if it has restarted since.
-        timer.was_listed |= drain.is_issued_here && !sources.has_dns_name;
-        let is_due = timer.advance(sources.presence(drain.address), grace, time::now());
-        if is_due {
-            due.push(drain.target);
-        } else {
-            timers.insert(drain, timer);
+        for BackendRef { rule, backend } in targets {
+            tracing::info!(target: LOG_TARGET, %rule, %backend, "drain of an unlisted instance ended");
+            let text =
+                format!("the drain of {backend} in {rule} has ended: it is no longer listed");
+            self.events.tell(EventKind::BackendUndrained, backend.to_string(), text);
         }
     }
-    if !due.is_empty() {
-        lift(node, &due);
-    }
-    timers
-}
 
-/// Lifts the drains of `targets` in the whole cluster, and reports an event for each.
-fn lift(node: &Node, targets: &[BackendRef]) {
-    let keys = targets.iter().cloned().map(OverrideKey::Drain);
-    let lifts: Vec<_> = keys.map(|key| (key, OverrideValue::Lifted)).collect();
-    let lifts = with_originals(&lifts, &node.superseded_overrides());
-    // The lowest possible version cannot undo a newer drain that is still in transit.
-    if let Err(error) = node.overrides.issue(time::now(), 0, &lifts, None) {
-        return tracing::warn!(target: LOG_TARGET, %error, "cannot end the drain of an unlisted instance");
-    }
-    for BackendRef { rule, backend } in targets {
-        tracing::info!(target: LOG_TARGET, %rule, %backend, "drain of an unlisted instance ended");
-        let text = format!("the drain of {backend} in {rule} has ended: it is no longer listed");
-        node.rule_deps.events.tell(EventKind::BackendUndrained, backend.to_string(), text);
+    pub(super) fn spawn(self: &Arc<Self>, tasks: &Tasks) {
+        let changed = Arc::new(Notify::new());
+        let task = end_obsolete_drains(Arc::downgrade(self), Arc::clone(&changed));
+        self.overrides.on_change(move || changed.notify_one());
+        tasks.spawn("discovery drains", task);
     }
 }
 

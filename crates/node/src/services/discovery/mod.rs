@@ -1,36 +1,13 @@
-//! Backends from Kubernetes and Consul. Each service has one watch, which all its pools share.
-//!
-//! ```text
-//! client ─▶ kubernetes ─┬─▶ Listing ─▶ filter ─▶ tracker ─▶ feed ─▶ pools
-//!       └─▶ consul ─────┘                           └─▶ store, report
-//! ```
+//! Connects the watches of `tidegate_discovery` to reloads, overrides, upgrades and `state_dir`.
 
-mod client;
-mod consul;
 mod drains;
-mod feed;
-mod filter;
-mod hosts;
-mod kubernetes;
 mod lifecycle;
-mod listing;
-mod overlap;
 mod preflight;
-mod readiness;
-mod relay;
 mod replacements;
-mod report;
 mod store;
-mod tracker;
-mod watch_health;
-mod watcher;
-mod watches;
 
-pub use self::consul::health::Health;
-pub(crate) use self::feed::ServiceStates;
-pub use self::kubernetes::slices::Slices;
-pub use self::listing::Listing;
-pub(crate) use self::relay::RELAY_INTERVAL;
+pub(crate) use self::drains::ObsoleteDrains;
+pub(crate) use self::lifecycle::DiscoveryService;
+pub(crate) use self::preflight::Preflight;
 pub(crate) use self::replacements::EmptyServices;
-pub(crate) use self::store::SavedList;
-pub(crate) use self::watches::Watches;
+pub(crate) use self::store::open_watches;

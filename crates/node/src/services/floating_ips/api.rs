@@ -6,26 +6,17 @@ use std::time::Duration;
 
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api_types::{FloatingIp, FloatingIpState, FloatingIps};
-use tidegate_admin::operations::Done;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
+use tidegate_cluster::Cluster;
 use tidegate_cluster::floating_ips::{Fitness, FloatingIpPlan, MoveError};
 
 use super::service::{FloatingIpService, wait_until};
-use crate::admin::serve::serve;
-use crate::instance::Node;
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 
 /// How long the holder waits for the target of a move. This is shorter than a peer call's timeout.
 const MOVE_TIMEOUT: Duration = Duration::from_millis(1500);
-
-serve! {
-    GetFloatingIps => |node, ()| Ok(node.services.floating_ips.view());
-    MoveFloatingIp => |node, request| {
-        Ok(Done { done: move_floating_ip(&node, request.address, request.node).await? })
-    };
-}
 
 impl FloatingIpService {
     /// Returns the addresses as this node sees them.
@@ -142,44 +133,45 @@ impl FloatingIpService {
             fix,
         }
     }
-}
 
-/// Asks the holder of `address` to hand it over to the node named `target`.
-async fn move_floating_ip(
-    node: &Node,
-    address: IpAddr,
-    target: String,
-) -> Result<String, CommandError> {
-    let ips = node.services.floating_ips.view().ips;
-    let Some(ip) = ips.into_iter().find(|ip| ip.address == address) else {
-        let error = format!("{address} is not a floating IP; see `tidegate ips`");
-        return Err(CommandError::NotFound(error));
-    };
-    let (Some(holder), Some(cluster)) = (ip.holder, &node.cluster) else {
-        let error = format!("no node holds {address}; `tidegate ips` shows why");
-        return Err(CommandError::Conflict(error));
-    };
-    let full_name = node.services.floating_ips.context.elections.resolve_name(&target);
-    let target = full_name.map_or(target, |name| name.to_string());
-    if holder == target {
-        return Ok(format!("{target} already holds {address}"));
-    }
-    let result = if holder == *node.name.0 {
-        node.services.floating_ips.hand_to(address, &target).await
-    } else {
-        let query = PeerQuery::MoveFloatingIp { address, node: target.clone() };
-        let query = serde_json::to_vec(&query).unwrap_or_default();
-        match cluster.call_peers(Some(&holder.as_str().into()), query).await.pop() {
-            Some(response) => match response.result {
-                Ok(envelope) => parse_envelope(&envelope),
-                Err(error) => Err(format!("{holder} {error}")),
-            },
-            None => Err(format!("cannot reach {holder}, which holds {address}; try again")),
+    /// Asks the holder of `address` to hand it over to the node named `target`.
+    pub(crate) async fn move_address(
+        &self,
+        cluster: Option<&Cluster>,
+        address: IpAddr,
+        target: String,
+    ) -> Result<String, CommandError> {
+        let ips = self.view().ips;
+        let Some(ip) = ips.into_iter().find(|ip| ip.address == address) else {
+            let error = format!("{address} is not a floating IP; see `tidegate ips`");
+            return Err(CommandError::NotFound(error));
+        };
+        let (Some(holder), Some(cluster)) = (ip.holder, cluster) else {
+            let error = format!("no node holds {address}; `tidegate ips` shows why");
+            return Err(CommandError::Conflict(error));
+        };
+        let full_name = self.context.elections.resolve_name(&target);
+        let target = full_name.map_or(target, |name| name.to_string());
+        if holder == target {
+            return Ok(format!("{target} already holds {address}"));
         }
-    };
-    result.map_err(CommandError::Conflict)?;
-    let message = format!("{address} moved from {holder} to {target}");
-    // Both holders report their part of the move, but only this node knows who requested it.
-    node.rule_deps.events.tell(EventKind::FloatingIpAcquired, address, &message);
-    Ok(message)
+        let result = if holder == *self.context.name.0 {
+            self.hand_to(address, &target).await
+        } else {
+            let query = PeerQuery::MoveFloatingIp { address, node: target.clone() };
+            let query = serde_json::to_vec(&query).unwrap_or_default();
+            match cluster.call_peers(Some(&holder.as_str().into()), query).await.pop() {
+                Some(response) => match response.result {
+                    Ok(envelope) => parse_envelope(&envelope),
+                    Err(error) => Err(format!("{holder} {error}")),
+                },
+                None => Err(format!("cannot reach {holder}, which holds {address}; try again")),
+            }
+        };
+        result.map_err(CommandError::Conflict)?;
+        let message = format!("{address} moved from {holder} to {target}");
+        // Both holders report their part of the move, but only this node knows who requested it.
+        self.context.events.tell(EventKind::FloatingIpAcquired, address, &message);
+        Ok(message)
+    }
 }

@@ -4,63 +4,82 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidegate_base::common::time;
+use tidegate_cluster::Cluster;
 use tidegate_cluster::floating_ips::Fitness;
+use tidegate_proxy::Workers;
 use tokio::time::{sleep, timeout};
 
 use super::backends::BackendMonitor;
 use super::served_pools;
-use crate::instance::Node;
+use super::service::FloatingIpService;
+use crate::lifecycle::upgrade::OldProcesses;
+use crate::services::maintenance::Maintenance;
+use crate::services::readiness::Readiness;
+use crate::state::{ActiveConfig, Phase};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const BACKEND_INTERVAL: Duration = Duration::from_millis(500);
 /// A worker that takes longer to respond is stalled rather than busy.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Connects the floating IPs to the node's health and lifecycle.
+pub(crate) struct FloatingIpMonitor {
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) floating_ips: Arc<FloatingIpService>,
+    pub(crate) readiness: Arc<Readiness>,
+}
+
 /// Periodically reports this node's fitness and the state of its pools for the elections. Runs
 /// until the node is dropped, and sleeps while no address is configured.
-pub(super) async fn monitor_health(node: Weak<Node>) {
+pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
     let (mut backends, mut next_count) = (BackendMonitor::default(), time::now());
     loop {
-        let Some(node) = node.upgrade() else { return };
-        if node.plan().floating_ips.is_empty() {
-            let configured = Arc::clone(&node.services.floating_ips.configured);
-            drop(node);
+        let Some(monitor) = monitor.upgrade() else { return };
+        if monitor.config.plan().floating_ips.is_empty() {
+            let configured = Arc::clone(&monitor.floating_ips.configured);
+            drop(monitor);
             configured.notified().await;
             continue;
         }
-        let previous = node.services.floating_ips.context.inputs.lock().health;
-        let health = if node.services.maintenance.is_enabled() {
+        let previous = monitor.floating_ips.context.inputs.lock().health;
+        let health = if monitor.maintenance.is_enabled() {
             Fitness::Leaving
-        } else if node.is_waiting_for_peers() {
+        } else if monitor.phase.is_waiting_for_peers(monitor.cluster.as_deref()) {
             // A new node stays ineligible, because it may not have reached the holder yet. A node
             // that rejoins after a failed upgrade keeps its addresses.
             previous
-        } else if !workers_respond(&node).await {
+        } else if !workers_respond(&monitor.workers).await {
             Fitness::Stalled
-        } else if node.check_ready().is_err() {
+        } else if monitor.readiness.check_ready().is_err() {
             Fitness::Unready
         } else {
             Fitness::Ready
         };
         // A node that has become ready must report its backends before it is offered an address.
         if health != previous || time::now() >= next_count {
-            let addresses: Vec<_> = node.plan().floating_ips.iter().map(|ip| ip.address).collect();
-            let pools = backends.update(time::now(), &node.snapshot.current(), &addresses);
-            for (address, served) in served_pools::list(&node.snapshot.current(), &addresses) {
-                node.services.floating_ips.context.elections.set_pools(address, served);
+            let addresses: Vec<_> =
+                monitor.config.plan().floating_ips.iter().map(|ip| ip.address).collect();
+            let pools = backends.update(time::now(), &monitor.config.snapshot(), &addresses);
+            for (address, served) in served_pools::list(&monitor.config.snapshot(), &addresses) {
+                monitor.floating_ips.context.elections.set_pools(address, served);
             }
             next_count = time::now() + BACKEND_INTERVAL;
-            node.services
+            monitor
                 .floating_ips
                 .update_inputs(|inputs| (inputs.health, inputs.pools) = (health, pools));
         }
-        drop(node);
+        drop(monitor);
         sleep(CHECK_INTERVAL).await;
     }
 }
 
-async fn workers_respond(node: &Node) -> bool {
-    let mut ping = std::pin::pin!(node.workers.answer());
+async fn workers_respond(workers: &Workers) -> bool {
+    let mut ping = std::pin::pin!(workers.answer());
     match timeout(WORKER_TIMEOUT, &mut ping).await {
         Ok(are_running) => are_running,
         // If the whole process was paused, the workers have not had their turn yet.

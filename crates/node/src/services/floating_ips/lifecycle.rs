@@ -8,86 +8,88 @@ use tidegate_cluster::floating_ips::Fitness;
 use tidegate_config::Plan;
 
 use super::context::SessionCloser;
-use super::health::monitor_health;
-use super::service::FloatingIpService;
+use super::health::{FloatingIpMonitor, monitor_health};
 use crate::admin::problems::ProblemCause;
-use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::services::{
-    Drain, Hook, InheritedState, Prepare, Reload, Service, Startup, Upgrade, done,
+    Drain, Hook, InheritedState, Prepare, Reload, Reloadable, Service, Startup, Upgrade, done,
 };
+use crate::state::Tasks;
 
-impl Service for FloatingIpService {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
-        self.context.session_closer.get_or_init(|| {
-            let old_processes = Arc::downgrade(&node.upgrade.old_processes);
+impl Service for Arc<FloatingIpMonitor> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        self.floating_ips.context.session_closer.get_or_init(|| {
+            let old_processes = Arc::downgrade(&self.old_processes);
             SessionCloser {
-                workers: Box::new(node.workers.datagram_session_closer()),
+                workers: Box::new(self.workers.datagram_session_closer()),
                 old_processes: Box::new(move |address| {
                     old_processes.upgrade().is_some_and(|old| old.close_datagram_sessions(address))
                 }),
             }
         });
         match step {
-            Startup::Accepting => self.resume(),
-            Startup::Complete => node.spawn("floating IPs", monitor_health(Arc::downgrade(node))),
+            Startup::Accepting => self.floating_ips.resume(),
+            Startup::Complete => tasks.spawn("floating IPs", monitor_health(Arc::downgrade(self))),
             _ => {}
         }
         done()
     }
 
-    fn prepare(&self, _: &Node, plan: &Plan, step: Prepare) -> Result<(), BootError> {
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
+        match step {
+            Drain::Announced => Box::pin(self.floating_ips.hand_over()),
+            Drain::Closed => done(),
+            Drain::Idle { remaining_timeout } => Box::pin(async move {
+                self.floating_ips.wait_for_delivery(remaining_timeout).await;
+                self.floating_ips.release().await;
+            }),
+        }
+    }
+
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
+        match step {
+            Upgrade::Requested => {}
+            Upgrade::Announce => return Box::pin(self.floating_ips.announce_upgrade()),
+            Upgrade::Suspend => self.floating_ips.suspend(),
+            Upgrade::Import(state) => {
+                self.floating_ips.restore(&state.floating_ips);
+                if self.maintenance.is_enabled() {
+                    self.floating_ips.update_inputs(|inputs| inputs.health = Fitness::Leaving);
+                }
+            }
+            Upgrade::Resume => self.floating_ips.resume(),
+            Upgrade::Stop => self.floating_ips.stop(),
+        }
+        done()
+    }
+
+    fn export(&self, state: &mut InheritedState) {
+        state.floating_ips = self.floating_ips.save();
+    }
+
+    fn metrics(&self, out: &mut dyn Sink) {
+        self.floating_ips.collect(out);
+    }
+
+    fn problems(&self) -> Vec<ProblemCause> {
+        let (text, error) =
+            ("has a problem with a floating IP", self.floating_ips.errors().into_iter().next());
+        vec![(ProblemKind::FloatingIp, text, error, "first-whatever-it-is")]
+    }
+}
+
+impl Reloadable for Arc<FloatingIpMonitor> {
+    fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
         if step == Prepare::Reserve {
-            self.start_threads(&plan.floating_ips).map_err(BootError::FloatingIps)?;
+            self.floating_ips.start_threads(&plan.floating_ips).map_err(BootError::FloatingIps)?;
         }
         Ok(())
     }
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         if step == Reload::Switch {
-            self.configure(&plan.floating_ips);
+            self.floating_ips.configure(&plan.floating_ips);
         }
         done()
-    }
-
-    fn drain<'a>(&'a self, _: &'a Arc<Node>, step: Drain) -> Hook<'a> {
-        match step {
-            Drain::Announced => Box::pin(self.hand_over()),
-            Drain::Closed => done(),
-            Drain::Idle { remaining_timeout } => Box::pin(async move {
-                self.wait_for_delivery(remaining_timeout).await;
-                self.release().await;
-            }),
-        }
-    }
-
-    fn upgrade<'a>(&'a self, node: &'a Node, step: Upgrade<'a>) -> Hook<'a> {
-        match step {
-            Upgrade::Requested => {}
-            Upgrade::Announce => return Box::pin(self.announce_upgrade()),
-            Upgrade::Suspend => self.suspend(),
-            Upgrade::Import(state) => {
-                self.restore(&state.floating_ips);
-                if node.services.maintenance.is_enabled() {
-                    self.update_inputs(|inputs| inputs.health = Fitness::Leaving);
-                }
-            }
-            Upgrade::Resume => self.resume(),
-            Upgrade::Stop => self.stop(),
-        }
-        done()
-    }
-
-    fn export(&self, state: &mut InheritedState) {
-        state.floating_ips = self.save();
-    }
-
-    fn metrics(&self, out: &mut dyn Sink) {
-        self.collect(out);
-    }
-
-    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
-        let (text, error) = ("has a problem with a floating IP", self.errors().into_iter().next());
-        vec![(ProblemKind::FloatingIp, text, error, "first-whatever-it-is")]
     }
 }

@@ -28,4 +28,5 @@ mod service;
 mod slot;
 mod warnings;
 
+pub(crate) use self::health::FloatingIpMonitor;
 pub(crate) use self::service::{FloatingIpService, InheritedAddress};

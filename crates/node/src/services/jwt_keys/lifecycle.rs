@@ -7,12 +7,12 @@ use tidegate_config::Plan;
 
 use super::{JwtKeys, store};
 use crate::admin::problems::ProblemCause;
-use crate::instance::Node;
-use crate::services::{Hook, InheritedState, Reload, Service, Startup, Upgrade, done};
+use crate::services::{Hook, InheritedState, Reload, Reloadable, Service, Startup, Upgrade, done};
+use crate::state::Tasks;
 use crate::storage::state_file::StateFile;
 
 impl Service for Arc<JwtKeys> {
-    fn start<'a>(&'a self, _node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+    fn start<'a>(&'a self, _tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Created {
             if let Some(dir) = self.fetcher.file.dir() {
                 self.import(&store::load(dir));
@@ -27,14 +27,7 @@ impl Service for Arc<JwtKeys> {
         done()
     }
 
-    fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
-        if step == Reload::Release {
-            self.activate(plan);
-        }
-        done()
-    }
-
-    fn upgrade<'a>(&'a self, _node: &'a Node, step: Upgrade<'a>) -> Hook<'a> {
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
         if let Upgrade::Import(state) = step
             && !state.jwt_keys.is_empty()
         {
@@ -56,7 +49,16 @@ impl Service for Arc<JwtKeys> {
         self.collect(out);
     }
 
-    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
+    fn problems(&self) -> Vec<ProblemCause> {
         self.problem_causes()
+    }
+}
+
+impl Reloadable for Arc<JwtKeys> {
+    fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
+        if step == Reload::Release {
+            self.activate(plan);
+        }
+        done()
     }
 }

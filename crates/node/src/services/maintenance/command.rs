@@ -1,5 +1,6 @@
 //! Starts and ends the maintenance of this node or of a peer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -9,17 +10,18 @@ use tidegate_admin::View;
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api_types::Status;
 use tidegate_admin::node_api::ChangeKind;
-use tidegate_admin::operations::{Done, MaintenanceRequest};
-use tidegate_base::common::events::EventKind;
+use tidegate_admin::operations::MaintenanceRequest;
+use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::{NodeName, time};
-use tidegate_cluster::MemberView;
+use tidegate_cluster::{Cluster, MemberView};
 use tokio::time::timeout;
 
 use super::records::MaintenanceRecord;
-use super::sync;
-use crate::admin::serve::serve;
-use crate::instance::Node;
-use crate::peers::peer_calls::PeerQuery;
+use super::state::Maintenance;
+use crate::lifecycle::upgrade::CommandGate;
+use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::services::floating_ips::FloatingIpService;
+use crate::services::readiness::Readiness;
 
 const LOG_TARGET: &str = "tidegate::node::maintenance";
 
@@ -29,8 +31,16 @@ const SEARCH_TIMEOUT: Duration = Duration::from_millis(1200);
 /// shorter than a peer call, which would otherwise report a failure for a change that took effect.
 const SWITCH_TIMEOUT: Duration = Duration::from_millis(1700);
 
-serve! {
-    SetMaintenance => |node, request| Ok(Done { done: run(&node, request).await? });
+/// Runs the maintenance commands, and keeps the peers informed.
+pub(crate) struct MaintenanceControl {
+    pub(crate) name: NodeName,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) gate: Arc<CommandGate>,
+    pub(crate) events: EventSink,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) floating_ips: Arc<FloatingIpService>,
+    pub(crate) readiness: Arc<Readiness>,
 }
 
 /// A node's response to a change of its state. The field names are a wire format.
@@ -40,7 +50,7 @@ pub(crate) struct Switched {
     warnings: Vec<String>,
 }
 
-impl Node {
+impl MaintenanceControl {
     /// Changes this node's state for a command that a peer has received.
     pub(crate) async fn switch_maintenance(
         &self,
@@ -48,63 +58,145 @@ impl Node {
         force: bool,
     ) -> Result<Switched, String> {
         let _permit = self
+            .gate
             .admit_change(ChangeKind::Command)
             .await
             .map_err(|error| format!("rejected the command: {error}"))?;
-        switch(self, enabled, force).await
+        self.switch(enabled, force).await
     }
-}
 
-/// Starts or ends the maintenance of the requested node, which is this node by default, and informs
-/// all peers. Returns the message for the operator, including any warnings.
-async fn run(node: &Node, request: MaintenanceRequest) -> Result<String, CommandError> {
-    let MaintenanceRequest { enabled, force, .. } = request;
-    let target = match &request.node {
-        Some(name) if *name != *node.name.0 => find_member(node, name)?,
-        _ => node.name.clone(),
-    };
-    let result = if target == node.name {
-        switch(node, enabled, force).await
-    } else {
-        node.query_peer(&target, &PeerQuery::SetMaintenance { enabled, force }).await
-    };
-    let Switched { records, mut warnings } =
-        result.map_err(|error| CommandError::Conflict(format!("{target} {error}")))?;
-    // The host may be switched off as soon as the command returns.
-    sync::send(node, None, &records).await;
-    node.services.maintenance.merge(records);
+    /// Starts or ends the maintenance of the requested node, which is this node by default, and informs
+    /// all peers. Returns the message for the operator, including any warnings.
+    pub(crate) async fn set_maintenance(
+        &self,
+        request: MaintenanceRequest,
+    ) -> Result<String, CommandError> {
+        let MaintenanceRequest { enabled, force, .. } = request;
+        let target = match &request.node {
+            Some(name) if *name != *self.name.0 => self.find_member(name)?,
+            _ => self.name.clone(),
+        };
+        let result = if target == self.name {
+            self.switch(enabled, force).await
+        } else {
+            self.peers.query_peer(&target, &PeerQuery::SetMaintenance { enabled, force }).await
+        };
+        let Switched { records, mut warnings } =
+            result.map_err(|error| CommandError::Conflict(format!("{target} {error}")))?;
+        // The host may be switched off as soon as the command returns.
+        self.send_records(None, &records).await;
+        self.maintenance.merge(records);
 
-    let (kind, mut message) = if enabled {
-        (EventKind::NodeStopping, format!("{target} is in maintenance"))
-    } else {
-        (EventKind::NodeStarted, format!("{target} is out of maintenance"))
-    };
-    node.rule_deps.events.tell(kind, &target, &message);
-    if enabled {
-        for address in node.services.floating_ips.wait_for_moves_from(&target.0).await {
-            warnings.push(format!("{target} keeps {address} until another node can take it"));
+        let (kind, mut message) = if enabled {
+            (EventKind::NodeStopping, format!("{target} is in maintenance"))
+        } else {
+            (EventKind::NodeStarted, format!("{target} is out of maintenance"))
+        };
+        self.events.tell(kind, &target, &message);
+        if enabled {
+            for address in self.floating_ips.wait_for_moves_from(&target.0).await {
+                warnings.push(format!("{target} keeps {address} until another node can take it"));
+            }
+        }
+        for warning in warnings {
+            message += &format!("\nwarning: {warning}");
+        }
+        Ok(message)
+    }
+
+    /// Returns the full name of the running member that `text` identifies.
+    fn find_member(&self, text: &str) -> Result<NodeName, CommandError> {
+        let members = self.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
+        let mut running =
+            members.iter().filter(|member| member.state.is_active() && is_called(member, text));
+        let text = text.escape_debug();
+        match (running.next(), running.next()) {
+            (Some(member), None) => Ok(member.name.clone()),
+            (Some(_), Some(_)) => Err(CommandError::Conflict(format!(
+                "several members are called `{text}`; run the command on the node itself, without a name"
+            ))),
+            (None, _) => Err(CommandError::NotFound(format!(
+                "no running member is called `{text}`; `tidegate members` lists the names and states"
+            ))),
         }
     }
-    for warning in warnings {
-        message += &format!("\nwarning: {warning}");
-    }
-    Ok(message)
-}
 
-/// Returns the full name of the running member that `text` identifies.
-fn find_member(node: &Node, text: &str) -> Result<NodeName, CommandError> {
-    let members = node.cluster.as_ref().map(|cluster| cluster.members()).unwrap_or_default();
-    let mut running =
-        members.iter().filter(|member| member.state.is_active() && is_called(member, text));
-    let text = text.escape_debug();
-    match (running.next(), running.next()) {
-        (Some(member), None) => Ok(member.name.clone()),
-        (Some(_), Some(_)) => Err(CommandError::Conflict(format!(
-            "several members are called `{text}`; run the command on the node itself, without a name"
-        ))),
-        (None, _) => Err(CommandError::NotFound(format!(
-            "no running member is called `{text}`; `tidegate members` lists the names and states"
-        ))),
+    /// Changes and saves this node's state. An error is a phrase to display after the node's name.
+    async fn switch(&self, enabled: bool, force: bool) -> Result<Switched, String> {
+        let started = time::now();
+        let maintenance = &self.maintenance;
+        // Peers do not count on a node that is switching, so concurrent commands cannot remove all nodes.
+        let _switching = maintenance.switching.lock().await;
+        if enabled && !force && self.readiness.check_ready().is_ok() {
+            let Ok(has_ready_peer) = timeout(SEARCH_TIMEOUT, self.find_ready_peer()).await else {
+                return Err(
+                    "may be the last ready node, because no ready peer responded in time; \
+                            try again, or use --force"
+                        .to_owned(),
+                );
+            };
+            if !has_ready_peer {
+                return Err(
+                    "is the last ready node, so clients would have no node to connect to; \
+                            use --force to proceed anyway"
+                        .to_owned(),
+                );
+            }
+        }
+        maintenance.set(
+            &self.name,
+            self.cluster.as_deref().map(|cluster| cluster.address().0),
+            enabled,
+        );
+        tracing::info!(target: LOG_TARGET, enabled, "maintenance state changed");
+        let remaining = SWITCH_TIMEOUT.saturating_sub(time::now() - started);
+        let is_flushed = maintenance.file.flush_within(remaining).await;
+
+        let mut warnings = Vec::new();
+        if enabled && maintenance.file.dir().is_none() {
+            let name = &self.name;
+            warnings.push(format!(
+                "{name} has no `state_dir`, so maintenance will not survive a restart"
+            ));
+        }
+        if let (_, problem, Some(error), _) = maintenance.file.problem() {
+            warnings.push(format!("{problem}, so a restart may undo this command: {error}"));
+        } else if !is_flushed {
+            warnings.push(format!(
+                "{} is still saving the maintenance state, so a restart may undo this command",
+                self.name
+            ));
+        }
+        let mut records = maintenance.records();
+        records.retain(|record| record.node == *self.name.0);
+        Ok(Switched { records, warnings })
+    }
+
+    /// Returns true as soon as one peer confirms that it stays ready.
+    async fn find_ready_peer(&self) -> bool {
+        let Some(cluster) = &self.cluster else { return false };
+        let members = cluster.members();
+        let mut queries = FuturesUnordered::new();
+        for member in members.iter() {
+            if !member.is_local && member.state.is_active() {
+                queries.push(self.stays_ready(&member.name));
+            }
+        }
+        while let Some(is_ready) = queries.next().await {
+            if is_ready {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn stays_ready(&self, peer: &NodeName) -> bool {
+        if let Ok(is_ready) = self.peers.query_peer::<bool>(peer, &PeerQuery::StaysReady).await {
+            return is_ready;
+        }
+        // An older version does not know that query, and cannot be entering maintenance.
+        let status = self.peers.query_peer::<Status>(peer, &PeerQuery::View(View::Status)).await;
+        status.is_ok_and(|status| status.ready)
     }
 }
 
@@ -112,73 +204,4 @@ fn find_member(node: &Node, text: &str) -> Result<NodeName, CommandError> {
 /// operator may omit.
 fn is_called(member: &MemberView, text: &str) -> bool {
     *member.name.0 == *text || *member.name.0 == format!("{text}:{}", member.address.0.port())
-}
-
-/// Changes and saves this node's state. An error is a phrase to display after the node's name.
-async fn switch(node: &Node, enabled: bool, force: bool) -> Result<Switched, String> {
-    let started = time::now();
-    let maintenance = &node.services.maintenance;
-    // Peers do not count on a node that is switching, so concurrent commands cannot remove all nodes.
-    let _switching = maintenance.switching.lock().await;
-    if enabled && !force && node.check_ready().is_ok() {
-        let Ok(has_ready_peer) = timeout(SEARCH_TIMEOUT, find_ready_peer(node)).await else {
-            return Err("may be the last ready node, because no ready peer responded in time; \
-                        try again, or use --force"
-                .to_owned());
-        };
-        if !has_ready_peer {
-            return Err("is the last ready node, so clients would have no node to connect to; \
-                        use --force to proceed anyway"
-                .to_owned());
-        }
-    }
-    maintenance.set(&node.name, node.cluster.as_ref().map(|cluster| cluster.address().0), enabled);
-    tracing::info!(target: LOG_TARGET, enabled, "maintenance state changed");
-    let remaining = SWITCH_TIMEOUT.saturating_sub(time::now() - started);
-    let is_flushed = maintenance.file.flush_within(remaining).await;
-
-    let mut warnings = Vec::new();
-    if enabled && maintenance.file.dir().is_none() {
-        let name = &node.name;
-        warnings
-            .push(format!("{name} has no `state_dir`, so maintenance will not survive a restart"));
-    }
-    if let (_, problem, Some(error), _) = maintenance.file.problem() {
-        warnings.push(format!("{problem}, so a restart may undo this command: {error}"));
-    } else if !is_flushed {
-        warnings.push(format!(
-            "{} is still saving the maintenance state, so a restart may undo this command",
-            node.name
-        ));
-    }
-    let mut records = maintenance.records();
-    records.retain(|record| record.node == *node.name.0);
-    Ok(Switched { records, warnings })
-}
-
-/// Returns true as soon as one peer confirms that it stays ready.
-async fn find_ready_peer(node: &Node) -> bool {
-    let Some(cluster) = &node.cluster else { return false };
-    let members = cluster.members();
-    let mut queries = FuturesUnordered::new();
-    for member in members.iter() {
-        if !member.is_local && member.state.is_active() {
-            queries.push(stays_ready(node, &member.name));
-        }
-    }
-    while let Some(is_ready) = queries.next().await {
-        if is_ready {
-            return true;
-        }
-    }
-    false
-}
-
-async fn stays_ready(node: &Node, peer: &NodeName) -> bool {
-    if let Ok(is_ready) = node.query_peer::<bool>(peer, &PeerQuery::StaysReady).await {
-        return is_ready;
-    }
-    // An older version does not know that query, and cannot be entering maintenance.
-    let status = node.query_peer::<Status>(peer, &PeerQuery::View(View::Status)).await;
-    status.is_ok_and(|status| status.ready)
 }

@@ -4,49 +4,50 @@ use std::sync::Arc;
 
 use tidegate_base::common::metrics::Sink;
 
-use super::state::{FILE_NAME, Maintenance};
+use super::command::MaintenanceControl;
+use super::state::FILE_NAME;
 use super::sync::keep_peers_informed;
-use crate::instance::Node;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
+use crate::state::Tasks;
 use crate::storage::state_file::{StateFile, json};
 
-impl Service for Maintenance {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+impl Service for Arc<MaintenanceControl> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Created
-            && let Some(dir) = self.file.dir()
+            && let Some(dir) = self.maintenance.file.dir()
         {
-            self.restore(json::load(dir, FILE_NAME));
+            self.maintenance.restore(json::load(dir, FILE_NAME));
         }
-        if step == Startup::Complete && node.cluster.is_some() {
-            node.spawn("maintenance", keep_peers_informed(Arc::downgrade(node)));
+        if step == Startup::Complete && self.cluster.is_some() {
+            tasks.spawn("maintenance", keep_peers_informed(Arc::downgrade(self)));
         }
         done()
     }
 
-    fn drain<'a>(&'a self, _node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         match step {
-            Drain::Idle { .. } => Box::pin(self.file.flush()),
+            Drain::Idle { .. } => Box::pin(self.maintenance.file.flush()),
             _ => done(),
         }
     }
 
-    fn upgrade<'a>(&'a self, _node: &'a Node, step: Upgrade<'a>) -> Hook<'a> {
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
         if let Upgrade::Import(state) = step {
-            self.restore(state.maintenance.clone());
+            self.maintenance.restore(state.maintenance.clone());
         }
         done()
     }
 
     fn export(&self, state: &mut InheritedState) {
-        state.maintenance = self.records();
+        state.maintenance = self.maintenance.records();
     }
 
     fn state_file(&self) -> Option<Arc<StateFile>> {
-        Some(self.file.clone())
+        Some(self.maintenance.file.clone())
     }
 
     fn metrics(&self, out: &mut dyn Sink) {
         let help = "1 while this node is in maintenance.";
-        out.flag("tidegate_maintenance", help, &[], self.is_enabled());
+        out.flag("tidegate_maintenance", help, &[], self.maintenance.is_enabled());
     }
 }

@@ -9,5 +9,6 @@ mod records;
 mod state;
 mod sync;
 
+pub(crate) use self::command::MaintenanceControl;
 pub(crate) use self::records::MaintenanceRecord;
 pub(crate) use self::state::Maintenance;

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 
 use super::store::{FILE_NAME, PurgeStore};
-use crate::instance::Node;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
+use crate::state::Tasks;
 use crate::storage::state_file::{StateFile, json};
 
 impl Service for Arc<PurgeStore> {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+    fn start<'a>(&'a self, _tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Created
-            && !node.is_successor
+            && !self.is_successor
             && let Some(dir) = self.file.dir()
         {
             for snapshot in json::load(dir, FILE_NAME) {
@@ -23,7 +22,7 @@ impl Service for Arc<PurgeStore> {
         done()
     }
 
-    fn drain<'a>(&'a self, _node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         Box::pin(async move {
             if matches!(step, Drain::Idle { .. }) {
                 self.file.flush().await;
@@ -31,7 +30,7 @@ impl Service for Arc<PurgeStore> {
         })
     }
 
-    fn upgrade<'a>(&'a self, _node: &'a Node, step: Upgrade<'a>) -> Hook<'a> {
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
         if let Upgrade::Import(InheritedState { purges: Some(snapshot), .. }) = step {
             self.purges.restore(time::now(), time::unix_ms(), snapshot.clone());
         }
@@ -47,6 +46,4 @@ impl Service for Arc<PurgeStore> {
     fn state_file(&self) -> Option<Arc<StateFile>> {
         Some(self.file.clone())
     }
-
-    fn metrics(&self, _out: &mut dyn Sink) {}
 }

@@ -3,67 +3,100 @@
 //! Gossip carries the purges. The peer call only waits for their numbers, so its size does not
 //! depend on the number or length of the URLs.
 
-mod confirm;
 mod lifecycle;
 mod store;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidegate_admin::api::purge::PurgeResult;
 use tidegate_admin::api_types::{MissingNode, NodeResponses};
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
-use tidegate_cluster::cache::purges::Purges;
-use tidegate_cluster::{CallError, MemberState, MemberView};
-use tidegate_http::cache::Purge;
+use tidegate_cluster::cache::purges::{PurgeRange, Purges};
+use tidegate_cluster::{CallError, Cluster, MemberState, MemberView};
+use tidegate_http::cache::{Caches, Purge};
 
-pub(crate) use self::confirm::confirm_purge;
 pub(crate) use self::store::PurgeStore;
 use super::{Hook, Service, Startup, done};
-use crate::admin::serve::serve;
-use crate::instance::Node;
-use crate::peers::peer_calls::PeerQuery;
+use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::state::Tasks;
 
-impl Service for Arc<Purges> {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+/// How long a node waits for a purge before it reports that it cannot confirm it. This is shorter
+/// than the timeout of a peer call.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1800);
+
+/// Issues purges, and applies the cluster's purges to the local caches.
+pub(crate) struct PurgeService {
+    cluster: Option<Arc<Cluster>>,
+    peers: Arc<PeerClient>,
+    caches: Arc<Caches>,
+    purges: Arc<Purges>,
+    purge_store: Arc<PurgeStore>,
+}
+
+impl Service for Arc<PurgeService> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Created {
-            let caches = node.rule_deps.caches.clone();
+            let caches = self.caches.clone();
             let task = self
+                .purges
                 .clone()
                 .apply_continuously(move |purge, issued_at| caches.purge(purge, issued_at));
-            node.spawn("purges", task);
+            tasks.spawn("purges", task);
         }
         done()
     }
 
     fn metrics(&self, out: &mut dyn Sink) {
-        self.collect(out);
+        self.purges.collect(out);
     }
 }
 
-serve! {
-    PurgeCache => |node, purges| Ok(purge(&node, purges).await);
-}
+impl PurgeService {
+    pub(crate) fn new(
+        cluster: Option<Arc<Cluster>>,
+        peers: Arc<PeerClient>,
+        caches: Arc<Caches>,
+        purges: Arc<Purges>,
+        purge_store: Arc<PurgeStore>,
+    ) -> Self {
+        PurgeService { cluster, peers, caches, purges, purge_store }
+    }
 
-/// Issues `purges`, and waits until every reachable node has applied them.
-async fn purge(node: &Arc<Node>, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
-    let range = node.services.purges.issue(time::now(), purges);
-    let mut responses = node.query_all(&PeerQuery::Purged(range)).await;
-    if let Some(cluster) = &node.cluster {
-        let members = cluster.members();
-        explain_missing_nodes(&mut responses, &members);
-        if members.iter().all(|member| member.is_local) {
-            // This node has never reached its seeds, which may be serving the old responses.
-            responses.missing.extend(cluster.absent_peers().iter().map(|seed| MissingNode {
-                node: seed.name.to_string(),
-                why: "is a configured peer that this node has not reached yet".to_owned(),
-            }));
+    /// Issues `purges`, and waits until every reachable node has applied them.
+    pub(crate) async fn purge(&self, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
+        let range = self.purges.issue(time::now(), purges);
+        let local = self.confirm_purge(range).await;
+        let mut responses = self.peers.query_all(&PeerQuery::Purged(range), local).await;
+        if let Some(cluster) = &self.cluster {
+            let members = cluster.members();
+            explain_missing_nodes(&mut responses, &members);
+            if members.iter().all(|member| member.is_local) {
+                // This node has never reached its seeds, which may be serving the old responses.
+                responses.missing.extend(cluster.absent_peers().iter().map(|seed| MissingNode {
+                    node: seed.name.to_string(),
+                    why: "is a configured peer that this node has not reached yet".to_owned(),
+                }));
+            }
+        }
+        if !responses.missing.is_empty() {
+            self.purge_store.request_save();
+        }
+        responses
+    }
+
+    /// Waits until this node has applied the purges in `range`.
+    ///
+    /// # Errors
+    /// A phrase to display after this node's name.
+    pub(crate) async fn confirm_purge(&self, range: PurgeRange) -> Result<PurgeResult, String> {
+        let applied = tokio::time::timeout(CONFIRM_TIMEOUT, self.purges.wait_until_applied(range));
+        match applied.await {
+            Ok(removed) => Ok(PurgeResult { removed, has_cache: self.caches.has_stores() }),
+            Err(_) => Err("has not finished receiving and applying the purge".to_owned()),
         }
     }
-    if !responses.missing.is_empty() {
-        node.services.purge_store.request_save();
-    }
-    responses
 }
 
 /// Adds the failed members, which are not queried but may be partitioned and still serving. Also

@@ -24,14 +24,16 @@ const POLICY: SavePolicy = SavePolicy {
 pub(crate) struct PurgeStore {
     pub(super) purges: Arc<Purges>,
     pub(super) is_clustered: bool,
+    /// The new process of an upgrade receives a newer log than the file has.
+    pub(super) is_successor: bool,
     pub(super) file: Arc<StateFile<Arc<Purges>>>,
 }
 
 impl PurgeStore {
-    pub(crate) fn new(plan: &Plan, purges: Arc<Purges>) -> Arc<Self> {
+    pub(crate) fn new(plan: &Plan, purges: Arc<Purges>, is_successor: bool) -> Arc<Self> {
         let dir = plan.cluster.as_ref().and_then(|cluster| cluster.state_dir.clone());
         let file = StateFile::new(dir, POLICY, Arc::clone(&purges));
-        Arc::new(PurgeStore { purges, is_clustered: plan.cluster.is_some(), file })
+        Arc::new(PurgeStore { purges, is_clustered: plan.cluster.is_some(), is_successor, file })
     }
 
     /// Saves the log in the background, in case the process crashes.

@@ -4,26 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidegate_admin::api_types::ProblemKind;
-use tidegate_base::common::metrics::Sink;
 
 use super::SpanExport;
 use crate::admin::problems::ProblemCause;
-use crate::instance::Node;
 use crate::services::{Drain, Hook, Service, done};
 
-impl Service for SpanExport {
-    fn drain<'a>(&'a self, _node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
+impl Service for Arc<SpanExport> {
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         match step {
             Drain::Idle { remaining_timeout } => Box::pin(self.stop(remaining_timeout)),
             Drain::Announced | Drain::Closed => done(),
         }
     }
 
-    /// Reports nothing here. The exporter's counters are reported with the traffic metrics, which
-    /// include old processes.
-    fn metrics(&self, _: &mut dyn Sink) {}
-
-    fn problems(&self, _node: &Node) -> Vec<ProblemCause> {
+    fn problems(&self) -> Vec<ProblemCause> {
         let (error, drop_cause) = if self.is_enabled.load(Relaxed) {
             (self.stats.error(), self.stats.drop_cause().map(str::to_owned))
         } else {

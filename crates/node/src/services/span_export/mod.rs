@@ -57,6 +57,7 @@ impl SpanExport {
         Some(Box::new(self.exporter.get()?.tracer(settings.sampler, log.secrets.clone())))
     }
 
+    /// Reports the exporter's counters. They belong to the traffic metrics, which include old processes.
     pub(crate) fn collect(&self, out: &mut dyn Sink) {
         if self.exporter.get().is_some() {
             self.stats.collect(out);

@@ -2,23 +2,21 @@
 
 use std::sync::Arc;
 
-use tidegate_base::common::metrics::Sink;
-
 use super::StandaloneUsage;
-use crate::instance::Node;
 use crate::services::{Drain, Hook, Service, Startup, done};
+use crate::state::Tasks;
 use crate::storage::state_file::StateFile;
 
-impl Service for StandaloneUsage {
-    fn start<'a>(&'a self, node: &'a Arc<Node>, step: Startup) -> Hook<'a> {
+impl Service for Arc<StandaloneUsage> {
+    fn start<'a>(&'a self, _tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         // A successor receives newer usage from the running process.
-        if step == Startup::Created && !node.is_successor {
+        if step == Startup::Created && !self.is_successor {
             self.restore();
         }
         done()
     }
 
-    fn drain<'a>(&'a self, _node: &'a Arc<Node>, step: Drain) -> Hook<'a> {
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
         Box::pin(async move {
             if matches!(step, Drain::Idle { .. }) {
                 self.file.flush().await;
@@ -31,6 +29,4 @@ impl Service for StandaloneUsage {
     fn state_file(&self) -> Option<Arc<StateFile>> {
         Some(self.file.clone())
     }
-
-    fn metrics(&self, _out: &mut dyn Sink) {}
 }

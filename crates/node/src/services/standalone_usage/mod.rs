@@ -32,6 +32,7 @@ const POLICY: SavePolicy = SavePolicy {
 /// Saves nothing in a cluster, or without `state_dir`.
 pub(crate) struct StandaloneUsage {
     file: Arc<StateFile<LocalUsage>>,
+    is_successor: bool,
 }
 
 struct LocalUsage {
@@ -42,14 +43,14 @@ struct LocalUsage {
 }
 
 impl StandaloneUsage {
-    pub(crate) fn new(plan: &Plan, limiters: Arc<LimiterRegistry>) -> Self {
+    pub(crate) fn new(plan: &Plan, limiters: Arc<LimiterRegistry>, is_successor: bool) -> Self {
         let dir = if plan.cluster.is_none() { plan.acme.state_dir.clone() } else { None };
         let usage = LocalUsage {
             limiters,
             saved_admissions: AtomicU64::new(0),
             file_existed: AtomicBool::new(false),
         };
-        StandaloneUsage { file: StateFile::new(dir, POLICY, usage) }
+        StandaloneUsage { file: StateFile::new(dir, POLICY, usage), is_successor }
     }
 
     /// Saves a change that is not an admission, such as a reset, and waits for the write.

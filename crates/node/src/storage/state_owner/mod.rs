@@ -24,7 +24,7 @@ use tidegate_config::Plan;
 use tidegate_net::Resolver;
 
 use self::evidence::{Doubt, Evidence};
-pub(crate) use self::monitor::maintain;
+pub(crate) use self::monitor::OwnerService;
 pub(crate) use self::record::OwnerRecord;
 use crate::change::shared_config::stored_revisions;
 

@@ -8,11 +8,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::{Cluster, ClusterPlan, Quarantine, resolve_seeds};
+use tidegate_net::Resolver;
 use tokio::time::sleep;
 
 use super::evidence::{Doubt, Evidence, Outcome};
 use super::{RESOLVE_TIMEOUT, StateOwner, query};
-use crate::instance::Node;
+use crate::change::shared_config::SharedConfig;
+use crate::services::{Hook, Service, Startup, done};
+use crate::state::{ActiveConfig, Phase, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::state_owner::monitor";
 
@@ -24,45 +27,78 @@ const QUERY_ATTEMPTS: u32 = 3;
 /// By this time, the gossip agent has resolved the seeds and lists the absent ones.
 const MIN_UPTIME: Duration = Duration::from_secs(5);
 
+/// Checks that peers have the state of the same cluster. It does nothing on a standalone node.
+pub(crate) struct OwnerService {
+    phase: Arc<Phase>,
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    resolver: Resolver,
+    state_owner: Option<Arc<StateOwner>>,
+    shared_config: Option<Arc<SharedConfig>>,
+}
+
 #[derive(Clone, Copy)]
 struct Monitor<'a> {
-    node: &'a Node,
+    service: &'a OwnerService,
     owner: &'a StateOwner,
     cluster: &'a Cluster,
     plan: &'a ClusterPlan,
 }
 
-impl Node {
+impl OwnerService {
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        resolver: Resolver,
+        state_owner: Option<Arc<StateOwner>>,
+        shared_config: Option<Arc<SharedConfig>>,
+    ) -> Self {
+        OwnerService { phase, config, cluster, resolver, state_owner, shared_config }
+    }
+
     /// Starts responding to queries and checking unknown nodes, which a join may depend on.
-    pub(crate) fn verify_state_owner(self: &Arc<Self>) {
+    fn verify_peers(self: &Arc<Self>, tasks: &Tasks) {
         let Some(owner) = &self.state_owner else { return };
         if let Some(channel) = owner.channel.clone() {
-            let node = Arc::downgrade(self);
+            let service = Arc::downgrade(self);
             let handler = move |source: Option<Option<Evidence>>, _: Bytes| {
-                let node = node.upgrade();
-                let monitor = node.as_deref().and_then(Monitor::of);
+                let service = service.upgrade();
+                let monitor = service.as_deref().and_then(Monitor::of);
                 let evidence = monitor.map(|monitor| monitor.respond(source.flatten().as_ref()));
                 std::future::ready((evidence, Bytes::new()))
             };
             let serving = async move { channel.serve(handler).await };
-            self.spawn("state owner queries", serving);
+            tasks.spawn("state owner queries", serving);
         }
         let checking = check_peers(Arc::downgrade(self), Arc::clone(&owner.quarantine));
-        self.spawn("quarantine", checking);
+        tasks.spawn("quarantine", checking);
+    }
+}
+
+impl Service for Arc<OwnerService> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Reachable {
+            self.verify_peers(tasks);
+        }
+        if step == Startup::Complete {
+            tasks.spawn("state owner", maintain(Arc::downgrade(self)));
+        }
+        done()
     }
 }
 
 /// Keeps the record and its file current. Runs until the node is dropped.
-pub(crate) async fn maintain(node: Weak<Node>) {
+async fn maintain(service: Weak<OwnerService>) {
     let mut has_failed = false;
     loop {
-        let Some(node) = node.upgrade() else { return };
-        let Some(monitor) = Monitor::of(&node) else { return };
+        let Some(service) = service.upgrade() else { return };
+        let Some(monitor) = Monitor::of(&service) else { return };
         monitor.update_record().await;
         // After an upgrade, the directory belongs to the new process.
-        let dir = if node.is_superseded() { None } else { monitor.plan.state_dir.clone() };
+        let dir = if service.phase.is_superseded() { None } else { monitor.plan.state_dir.clone() };
         let record = monitor.owner.record();
-        drop(node);
+        drop(service);
         if let Some(dir) = dir {
             let result = tokio::task::spawn_blocking(move || record.write(&dir)).await;
             let error = result.ok().and_then(Result::err);
@@ -76,25 +112,25 @@ pub(crate) async fn maintain(node: Weak<Node>) {
 }
 
 /// Checks the nodes that wait in the quarantine.
-async fn check_peers(node: Weak<Node>, quarantine: Arc<Quarantine>) {
+async fn check_peers(service: Weak<OwnerService>, quarantine: Arc<Quarantine>) {
     loop {
         let waiting = quarantine.take_waiting().await;
-        let Some(node) = node.upgrade() else { return };
-        let Some(monitor) = Monitor::of(&node) else { return };
+        let Some(service) = service.upgrade() else { return };
+        let Some(monitor) = Monitor::of(&service) else { return };
         let mut checks = Vec::new();
         for (id, address) in waiting {
             checks.push(monitor.check(id, address));
         }
         join_all(checks).await;
-        drop(node);
+        drop(service);
         sleep(CHECK_INTERVAL).await;
     }
 }
 
 impl<'a> Monitor<'a> {
-    fn of(node: &'a Node) -> Option<Monitor<'a>> {
-        let (owner, cluster) = (node.state_owner.as_ref()?, node.cluster.as_ref()?);
-        Some(Monitor { node, owner, cluster, plan: node.boot_plan.cluster.as_ref()? })
+    fn of(service: &'a OwnerService) -> Option<Monitor<'a>> {
+        let (owner, cluster) = (service.state_owner.as_deref()?, service.cluster.as_deref()?);
+        Some(Monitor { service, owner, cluster, plan: service.config.boot_plan.cluster.as_ref()? })
     }
 
     fn doubt(self) -> Option<Doubt> {
@@ -110,15 +146,14 @@ impl<'a> Monitor<'a> {
     fn evidence(self) -> Evidence {
         let mut record = self.owner.record();
         record.add_members(&self.cluster.members());
-        let revisions =
-            self.node.services.shared_config.as_ref().map(|shared| shared.revision_ids());
+        let revisions = self.service.shared_config.as_deref().map(|shared| shared.revision_ids());
         let address = self.plan.bind.to_string();
         let has_seeds = record.seeds.iter().any(|seed| *seed != address);
         let mut evidence = Evidence {
             address: Some(self.cluster.address().0),
             awaits_seed: has_seeds && (record.nodes.len() <= 1 || self.has_absent_seed()),
             revisions: revisions.unwrap_or_default(),
-            has_rules: !self.node.plan().rules.is_empty(),
+            has_rules: !self.service.config.plan().rules.is_empty(),
             ..record.evidence(time::unix_ms())
         };
         if let Some(source) = self.owner.source.lock().as_ref() {
@@ -134,11 +169,11 @@ impl<'a> Monitor<'a> {
             return;
         }
         self.owner.record.lock().is_foreign = false;
-        let is_early = time::now() < self.node.started + MIN_UPTIME;
+        let is_early = time::now() < self.service.phase.started + MIN_UPTIME;
         if self.has_absent_seed() || is_early || self.owner.conflict().is_some() {
             return;
         }
-        let resolver = &self.node.rule_deps.resolver;
+        let resolver = &self.service.resolver;
         if resolve_seeds(resolver, &self.plan.peers, RESOLVE_TIMEOUT).await.errors.is_empty() {
             self.owner.record.lock().doubt = None;
             if !self.plan.shared_config {

@@ -57,7 +57,7 @@ async fn new_crl_rejects_next_request_of_revoked_clients_only() {
         clients.push((http1, http2, status));
     }
     pki.revoke(&[&alice]);
-    assert_eq!(node.node.reload_certificates().await, ReloadOutcome::Applied);
+    assert_eq!(node.node.refresh_files().await, ReloadOutcome::Applied);
     for (http1, http2, status) in &mut clients {
         assert_eq!(http1.get("/", &[]).await, Some(*status));
         for _ in 0..2 {

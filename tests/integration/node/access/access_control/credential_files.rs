@@ -1,13 +1,16 @@
 //! Changes to htpasswd, keys and token files take effect, even if another file is invalid.
 
 use std::fs;
+use std::path::Path;
 
+use tidegate::admin::api_types::Status;
 use tidegate::auth::api_keys::KeyHash;
 use tidegate::config;
 use tidegate::node::{Node, ReloadOutcome};
 
 use super::client::{Client, VERSIONS, Version};
 use super::{ALWAYS_200, SECRET_HASH, http_rule};
+use crate::node::cluster::start_three_nodes;
 use crate::node::tls::certificates::self_signed;
 use crate::node::world::{TestNode, unique_host};
 
@@ -33,10 +36,10 @@ async fn removed_user_or_changed_password_applies_to_next_request() {
             ("not an htpasswd file\n".to_owned(), 200),
         ] {
             fs::write(&users, &alice).unwrap();
-            server.node.reload_certificates().await;
+            server.node.refresh_files().await;
             assert_eq!(client.log_in("alice:secret").await, Some(200));
             fs::write(&users, &text).unwrap();
-            server.node.reload_certificates().await;
+            server.node.refresh_files().await;
             assert_eq!(client.log_in("alice:secret").await, Some(status), "{version:?} {text}");
             assert_eq!(client.log_in("bob:secret").await, Some(401), "{version:?} {text}");
         }
@@ -89,9 +92,36 @@ async fn revoked_api_key_is_rejected_on_an_open_connection() {
         for (key, last_line, status) in [(b"old", "", 200), (b"new", "", 401), (b"old", "?", 401)] {
             let text = format!("user,sha256\nacme,{}\n{last_line}", KeyHash::of(key));
             fs::write(&file, &text).unwrap();
-            server.node.reload_certificates().await;
+            server.node.refresh_files().await;
             let found = client.get("/", &[("authorization", "Bearer old")]).await;
             assert_eq!(found, Some(status), "{version:?} {text}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_reports_an_emptied_or_unreadable_file_until_it_is_fixed() {
+    let dir = tempfile::tempdir().unwrap();
+    let users = dir.path().join("users");
+    let alice = format!("alice:{SECRET_HASH}\n");
+    fs::write(&users, &alice).unwrap();
+    let nodes =
+        start_three_nodes(&format!("protocol: http, auth: {{ basic: {users:?} }}, {ALWAYS_200}"))
+            .await;
+    for content in [Some(""), Some(&*alice), None, Some(&*alice)] {
+        match content {
+            Some(text) => fs::write(&users, text).unwrap(),
+            None => fs::remove_file(&users).unwrap(),
+        }
+        for server in &nodes {
+            server.node.refresh_files().await;
+            assert_eq!(has_problem_with(server, &users).await, content != Some(&*alice));
+        }
+    }
+}
+
+/// Whether a problem in the node's status names `file`.
+pub(super) async fn has_problem_with(node: &TestNode, file: &Path) -> bool {
+    let status: Status = node.get_json("/api/v1/status").await;
+    status.problems.iter().any(|problem| problem.text.contains(file.to_str().unwrap()))
 }

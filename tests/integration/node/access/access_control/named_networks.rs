@@ -5,7 +5,8 @@ use std::fs;
 use tempfile::NamedTempFile;
 use tidegate::node::ReloadOutcome;
 
-use super::{SECRET_HASH, http_rule};
+use super::credential_files::has_problem_with;
+use super::{ALWAYS_200, SECRET_HASH, http_rule};
 use crate::node::http::raw_http::{header, http_backend, send, status};
 use crate::node::world::{TestNode, backends_yaml, unique_host};
 
@@ -34,7 +35,7 @@ impl Site {
 
     async fn edit(&self, text: &str) -> ReloadOutcome {
         fs::write(&self.list, text).unwrap();
-        self.node.node.reload_certificates().await
+        self.node.node.refresh_files().await
     }
 
     /// The statuses for the clients [`INSIDE`] and [`OUTSIDE`].
@@ -157,5 +158,22 @@ async fn cached_responses_stay_with_their_route_across_edits() {
             assert_eq!(header(&response, "cache-status").unwrap().contains("hit"), is_hit);
         }
         site.edit("127.0.0.3").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_names_a_list_that_locks_everyone_out() {
+    for (access, content, is_lockout) in [
+        ("allow: office", "", true),
+        ("deny: office", "0.0.0.0/0", true),
+        ("deny: office", "", false),
+        ("allow: [office, 127.0.0.2]", "", false),
+        ("allow: 127.0.0.2, deny: office", "0.0.0.0/0", false),
+    ] {
+        let site = Site::start("", &format!("access: {{ {access} }}, {ALWAYS_200}")).await;
+        assert_eq!(site.edit(content).await, ReloadOutcome::Applied);
+        assert_eq!(has_problem_with(&site.node, site.list.path()).await, is_lockout, "{access}");
+        site.edit("127.0.0.2").await;
+        assert!(!has_problem_with(&site.node, site.list.path()).await, "{access}");
     }
 }

@@ -112,12 +112,12 @@ async fn file_with_100_000_overrides_is_read_again_and_kept_if_invalid() {
     assert_eq!(admitted(&nodes, "/", "customer-1", 12).await, 2);
 
     std::fs::write(&file, "customer-99996 9\n").unwrap();
-    assert_eq!(nodes[0].node.reload_certificates().await, ReloadOutcome::Applied);
+    assert_eq!(nodes[0].node.refresh_files().await, ReloadOutcome::Applied);
     assert_eq!(admitted(&nodes, "/", "customer-99996", 12).await, 2);
     assert_eq!(admitted(&nodes, "/", "customer-1", 12).await, 2, "2 of the default 4 are used");
 
     std::fs::write(&file, "customer-5 exempt\ncustomer-6\n").unwrap();
-    assert_eq!(nodes[0].node.reload_certificates().await, ReloadOutcome::Rejected);
+    assert_eq!(nodes[0].node.refresh_files().await, ReloadOutcome::Rejected);
     assert_eq!(admitted(&nodes, "/", "customer-5", 12).await, 4);
 }
 
@@ -127,7 +127,7 @@ async fn changed_overrides_file_updates_the_digest_and_is_not_reported_as_a_cert
     let node = start(&api_rule(&format!("limit: 4, overrides_file: {:?}", file.path()))).await;
     let before: Value = node.get_json("/api/v1/status").await;
     std::fs::write(&file, "gold 9\n").unwrap();
-    assert_eq!(node.node.reload_certificates().await, ReloadOutcome::Applied);
+    assert_eq!(node.node.refresh_files().await, ReloadOutcome::Applied);
     let after: Value = node.get_json("/api/v1/status").await;
     assert_ne!(after["config"]["digest"], before["config"]["digest"]);
     let events = || async { node.get_json::<Value>("/api/v1/events").await.to_string() };

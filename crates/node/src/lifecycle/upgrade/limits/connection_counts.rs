@@ -39,7 +39,11 @@ pub(in crate::lifecycle::upgrade) struct KeyPermits {
 impl ConnectionCounts {
     /// Counts the connections of this process alone, of which there are `total`. Free permits are
     /// given up, because the current process does not count them.
-    pub(super) fn measure(snapshot: &Snapshot, permits: &PermitStore, total: u64) -> Self {
+    pub(in crate::lifecycle::upgrade) fn measure(
+        snapshot: &Snapshot,
+        permits: &PermitStore,
+        total: u64,
+    ) -> Self {
         let rules = snapshot.rules.iter();
         let rules = rules.map(|rule| (rule.plan.name.to_string(), rule.stats.local_active()));
         let limits = local_limits(snapshot).map(|(name, caps)| (name, caps.local_usage()));

@@ -19,7 +19,7 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The limiters' client for the current process.
 #[derive(Default)]
-pub(in crate::lifecycle::upgrade) struct TokenDelegate {
+pub(crate) struct TokenDelegate {
     link: watch::Sender<Option<Arc<Link>>>,
     /// Delivers charges, because a worker's runtime can stop as soon as its last request ends.
     runtime: OnceLock<Handle>,

@@ -4,4 +4,4 @@ pub(super) mod connection_counts;
 pub(super) mod delegate;
 pub(super) mod delegated;
 pub(super) mod permit_requests;
-mod permits;
+pub(super) mod permits;

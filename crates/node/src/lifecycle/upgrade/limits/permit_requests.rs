@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The state of an old process's permit requests. A permit that was granted to a finished request is
 /// included in the counts of the same report.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::lifecycle::upgrade) struct PermitRequests {
+pub(crate) struct PermitRequests {
     next_id: u64,
     pending: BTreeSet<u64>,
 }

@@ -6,19 +6,22 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_base::common::time;
+use tidegate_cluster::Cluster;
 use tidegate_cluster::permits::RelativeRank;
 use tidegate_limits::{
     CapKey, OwnerClient, OwnerFuture, OwnerReply, OwnerRequest, PermitControl as _, PermitStore,
 };
 use tokio::time::{sleep, timeout};
 
-use super::connection_counts::{ConnectionCounts, KeyPermits};
+use super::connection_counts::KeyPermits;
 use super::delegate::TokenDelegate;
 use super::permit_requests::{PendingRequest, PermitRequests};
-use crate::instance::Node;
+use crate::lifecycle::upgrade::accounting::ProcessGroup;
 use crate::lifecycle::upgrade::link::{CallError, Responder};
 use crate::lifecycle::upgrade::old_process::OldProcess;
+use crate::lifecycle::upgrade::old_processes::OldProcesses;
 use crate::lifecycle::upgrade::protocol::Request;
+use crate::state::Phase;
 
 /// After this time, the process falls back to its equal share, as if no owner had responded.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,6 +33,16 @@ const QUEUE_WAIT: Duration = Duration::from_millis(500);
 /// Interval at which such a request checks whether a permit has been reserved for it.
 const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Passes the permits of cluster-wide limits between the processes of a node.
+pub(crate) struct PermitBroker {
+    phase: Arc<Phase>,
+    cluster: Option<Arc<Cluster>>,
+    old_processes: Arc<OldProcesses>,
+    delegate: Arc<TokenDelegate>,
+    permits: Arc<PermitStore>,
+    processes: Arc<ProcessGroup>,
+}
+
 /// Sends permit requests to the cluster, or to the process that has taken over from this one.
 struct PermitRouter {
     cluster: Arc<dyn OwnerClient>,
@@ -38,25 +51,27 @@ struct PermitRouter {
     store: Weak<PermitStore>,
 }
 
-impl Node {
+impl PermitBroker {
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        cluster: Option<Arc<Cluster>>,
+        old_processes: Arc<OldProcesses>,
+        delegate: Arc<TokenDelegate>,
+        permits: Arc<PermitStore>,
+        processes: Arc<ProcessGroup>,
+    ) -> Self {
+        PermitBroker { phase, cluster, old_processes, delegate, permits, processes }
+    }
+
     /// Connects the permit store to the cluster, if there is one.
     pub(crate) fn route_permit_requests(&self) {
         let Some(cluster) = &self.cluster else { return };
-        self.rule_deps.permits.set_owner_client(Arc::new(PermitRouter {
+        self.permits.set_owner_client(Arc::new(PermitRouter {
             cluster: cluster.owner_client(),
-            delegate: Arc::clone(&self.upgrade.delegate),
-            requests: Arc::clone(&self.upgrade.permit_requests),
-            store: Arc::downgrade(&self.rule_deps.permits),
+            delegate: Arc::clone(&self.delegate),
+            requests: Arc::clone(&self.processes.permit_requests),
+            store: Arc::downgrade(&self.permits),
         }));
-    }
-
-    /// The connections of this process alone, and the permit requests that they account for.
-    pub(in crate::lifecycle::upgrade) fn connection_counts(
-        &self,
-    ) -> (ConnectionCounts, PermitRequests) {
-        let requests = self.upgrade.permit_requests.lock();
-        let (snapshot, permits) = (self.snapshot.current(), &self.rule_deps.permits);
-        (ConnectionCounts::measure(&snapshot, permits, self.workers.live()), requests.clone())
     }
 
     /// Handles an old process's request for a permit of a cluster-wide connection limit, and
@@ -77,16 +92,16 @@ impl Node {
         }
         for _ in 0..MAX_ATTEMPTS {
             // If a handover succeeds, the old process repeats its request to the new process.
-            self.wait_until_current().await;
+            self.phase.wait_until_current().await;
             if self.acquire_permit_for(&process, id, permit) {
                 return responder.reply(true).await;
             }
-            match self.rule_deps.permits.request(key, permit.cap).await {
+            match self.permits.request(key, permit.cap).await {
                 // The node has received a permit, but another connection may take it before the
                 // next attempt does.
                 OwnerReply::Granted { .. } => {}
                 OwnerReply::Refused { .. } => break,
-                OwnerReply::Nobody if self.is_superseded() => {}
+                OwnerReply::Nobody if self.phase.is_superseded() => {}
                 OwnerReply::Nobody => return responder.fail("no owner responded".to_owned()).await,
             }
         }
@@ -104,9 +119,9 @@ impl Node {
     ) -> bool {
         let key = CapKey { limit: permit.limit, key: permit.key };
         let started_at = time::now();
-        let entry = self.rule_deps.permits.enqueue_inherited(key, rank.to_rank(started_at));
+        let entry = self.permits.enqueue_inherited(key, rank.to_rank(started_at));
         while entry.is_some() && time::now() < started_at + QUEUE_WAIT {
-            self.wait_until_current().await;
+            self.phase.wait_until_current().await;
             if self.acquire_permit_for(process, id, permit) {
                 return true;
             }
@@ -119,9 +134,9 @@ impl Node {
     /// remembered under the request `id` until the reports of that process include it.
     fn acquire_permit_for(&self, process: &OldProcess, id: u64, permit: KeyPermits) -> bool {
         // This lock serializes updates of the inherited counts.
-        let _counts = self.upgrade.old_processes.backends.lock();
+        let _counts = self.old_processes.backends.lock();
         let key = CapKey { limit: permit.limit, key: permit.key };
-        let is_acquired = self.rule_deps.permits.acquire_inherited(key, permit.cap);
+        let is_acquired = self.permits.acquire_inherited(key, permit.cap);
         if is_acquired {
             let mut state = process.state.lock();
             state.counts.add_permits([permit]);

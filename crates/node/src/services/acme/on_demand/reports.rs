@@ -12,25 +12,13 @@ use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 use tidegate_cluster::MemberView;
 
-use crate::instance::Node;
-use crate::services::acme::context::{Context, Reply};
+use crate::services::acme::context::{AcmeService, Context, Reply};
 use crate::services::acme::state::Acme;
 
 /// How long a listing waits for the peers' last uses.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Acme {
-    /// Learns when clients last requested each on-demand name from the peers of `node`.
-    pub(crate) async fn fetch_last_uses(&self, node: &Arc<Node>) {
-        if self.state.lock().replica.on_demand_len() == 0 {
-            return;
-        }
-        let context = Context::of(node);
-        let (_, peers) = context.members();
-        let fetching = join_all(peers.iter().map(|peer| context.fetch_uses(peer)));
-        let _ = tokio::time::timeout(PEER_TIMEOUT, fetching).await;
-    }
-
     /// Describes each on-demand name, which all of `rules` serve.
     pub(crate) fn on_demand_certificates(&self, rules: &[String]) -> Vec<Certificate> {
         let now_ms = time::unix_ms();
@@ -78,6 +66,19 @@ impl Acme {
             let (labels, count) = ([("result", outcome.label())], self.waiting.count(outcome));
             out.counter("tidegate_acme_on_demand_handshakes_total", help, &labels, count);
         }
+    }
+}
+
+impl AcmeService {
+    /// Learns when clients last requested each on-demand name from the peers.
+    pub(crate) async fn fetch_last_uses(self: &Arc<Self>) {
+        if self.acme.state.lock().replica.on_demand_len() == 0 {
+            return;
+        }
+        let context = Context::of(self);
+        let (_, peers) = context.members();
+        let fetching = join_all(peers.iter().map(|peer| context.fetch_uses(peer)));
+        let _ = tokio::time::timeout(PEER_TIMEOUT, fetching).await;
     }
 }
 

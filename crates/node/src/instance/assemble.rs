@@ -2,46 +2,38 @@
 
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventSink;
-use tidegate_base::common::{
-    Actor, BootId, NodeId, drain_signal, publish_and_view, stable_hash, time,
-};
+use tidegate_base::common::{Actor, BootId, NodeId, drain_signal, stable_hash, time};
 use tidegate_base::health::NoVotes;
 use tidegate_cluster::machine::MachineDeps;
 use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::{Cluster, ClusterDeps, PeerRequest, PeerRequestSender};
-use tidegate_config::{AdminPlan, Plan};
+use tidegate_config::Plan;
 use tidegate_http::balancing::sticky_cookie::CookieKeys;
-use tidegate_limits::Bans;
 use tidegate_net::Resolver;
 use tidegate_net::socket_registry::SocketRegistry;
 use tidegate_net::tls::TicketKeys;
+use tidegate_proxy::Workers;
 use tidegate_proxy::upstream::Checker;
-use tidegate_proxy::{Snapshot, Workers};
 use tokio::sync::mpsc::Receiver;
-use tokio::sync::{Notify, watch};
 
+use super::wiring::{Core, Stores};
+use crate::admin::servers::{AdminServers, ControlListeners, bind_control_listeners};
 use crate::change::build::RuleDeps;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::round_robin::round_robin_start;
 use crate::events::{self, EventRing};
 use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
-use crate::lifecycle::upgrade::{Takeover, UpgradeState};
-use crate::listeners::ControlListener;
+use crate::lifecycle::upgrade::{CommandGate, Takeover};
+use crate::peers::peer_calls::PeerClient;
 use crate::peers::peer_channels;
-use crate::services::Services;
 use crate::services::cache::{self, PeerListener};
 use crate::services::memory::{MemoryMonitor, MemorySource};
-use crate::storage::disk_writes::DiskWriteStats;
+use crate::state::{ActiveConfig, Phase};
 use crate::storage::state_owner::{Predecessor, StateOwner};
-
-/// The admin listener and the health endpoint.
-pub(super) type ControlListeners = (ControlListener, Option<ControlListener>);
 
 /// The sockets and channels that no task reads yet.
 pub(super) struct Inputs {
@@ -49,8 +41,6 @@ pub(super) struct Inputs {
     pub(super) cache_listener: Option<PeerListener>,
     pub(super) tls_streams: Receiver<TcpStream>,
     pub(super) queries: Receiver<PeerRequest>,
-    pub(super) bans_changed: Arc<Notify>,
-    pub(super) backends_changed: Arc<Notify>,
 }
 
 /// Creates a node that has no rules yet: binds its admin and cluster sockets, claims `state_dir`,
@@ -59,45 +49,46 @@ pub(super) struct Inputs {
 pub(super) async fn assemble(
     plan: Plan,
     memory_source: Box<dyn MemorySource>,
-    takeover: Option<Arc<Takeover>>,
-) -> Result<(Arc<Node>, Inputs), BootError> {
-    let started = time::now();
-    let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
-    let mut rule_deps = standalone_deps(&plan, events::sink(&events), takeover.as_deref())?;
-    let sockets = takeover.as_deref().map_or_else(SocketRegistry::default, Takeover::sockets);
+    takeover: Option<&Takeover>,
+) -> Result<(Node, Inputs), BootError> {
+    let phase = Arc::new(Phase::new(time::now(), takeover.is_some()));
+    let event_ring = Arc::new(Mutex::new(EventRing::new(rand::random())));
+    let mut rule_deps = standalone_deps(&plan, events::sink(&event_ring), takeover)?;
+    let sockets = takeover.map_or_else(SocketRegistry::default, Takeover::sockets);
     // Bind the admin address first, so that probes get a response during startup.
     let control_listeners = bind_control_listeners(&sockets, &plan.admin)?;
     let cache_listener = PeerListener::bind(&sockets, &plan).map_err(BootError::CachePeers)?;
 
     let name = plan.cluster.as_ref().map_or("local".into(), |cluster| cluster.node_name.clone());
     let overrides = Overrides::new(new_writer_id(), &name);
-    let inherited = takeover.as_ref().map(|from| from.inherit(&overrides, &rule_deps.tickets));
+    let inherited = takeover.map(|from| from.inherit(&overrides, &rule_deps.tickets));
     let inherited = inherited.transpose().map_err(BootError::Takeover)?;
-    let predecessor = takeover.as_ref().map(|takeover| Predecessor {
+    let predecessor = takeover.map(|takeover| Predecessor {
         record: takeover.owner_record(),
         has_overrides: !overrides.rows(time::now()).is_empty(),
     });
     let owner = Box::pin(StateOwner::claim(&plan, &rule_deps.resolver, predecessor)).await;
     let owner = owner.map_err(BootError::ForeignState)?;
-    let services = Services::open(&plan, &name, &rule_deps)?;
-    rule_deps.discovery = Some(services.discovery.clone());
+    let stores = Stores::open(&plan, &name, &rule_deps, owner, phase.is_successor)?;
+    rule_deps.discovery = Some(stores.discovery.clone());
 
-    let (digest, config_digest) = publish_and_view(plan.digest.clone());
+    let config = Arc::new(ActiveConfig::new(plan));
+    let plan = &config.boot_plan;
     let (tls_stream_sender, tls_streams) = peer_channels::connection_queue();
     let (query_sender, queries) = PeerRequestSender::channel();
     let cluster = plan.cluster.clone().map(|cluster| {
         let deps = ClusterDeps {
-            machine: machine_deps(&rule_deps, &services, &overrides, owner.as_ref()),
+            machine: machine_deps(&rule_deps, &stores, &overrides),
             cache_addr: cache_listener.as_ref().map(|listener| listener.address),
             queries: query_sender,
             tls_streams: cluster.keys.is_some().then_some(tls_stream_sender),
-            config_digest,
+            config_digest: config.digest_view(),
             resolver: rule_deps.resolver.clone(),
             sockets: sockets.clone(),
         };
         Cluster::start_as(cluster, deps, inherited)
     });
-    let cluster = cluster.transpose()?;
+    let cluster = cluster.transpose()?.map(Arc::new);
     if let Some((cluster, plan)) = cluster.as_ref().zip(plan.cluster.as_ref()) {
         rule_deps.limiters.set_owner_client(cluster.owner_client());
         rule_deps.votes = cluster.vote_source();
@@ -108,13 +99,8 @@ pub(super) async fn assemble(
     }
 
     let (signal, drain) = drain_signal();
-    let (snapshot, view) = publish_and_view(Snapshot::empty());
-    let [bans_changed, backends_changed] = [(); 2].map(|()| Arc::new(Notify::new()));
-    for notify in [Arc::clone(&bans_changed), Arc::clone(&backends_changed)] {
-        overrides.on_change(move || notify.notify_one());
-    }
-    let workers = Workers::start(plan.workers, view, drain).map_err(BootError::Workers)?;
-    workers.report_offenses_to(&services.auto_bans.queue);
+    let workers =
+        Workers::start(plan.workers, config.snapshot_view(), drain).map_err(BootError::Workers)?;
     let memory = MemoryMonitor::start(
         plan.max_memory,
         memory_source,
@@ -123,76 +109,37 @@ pub(super) async fn assemble(
     )
     .map_err(BootError::Workers)?;
 
-    let node = Arc::new(Node {
-        name,
-        started,
+    let core = Core {
         admin_address: control_listeners.0.address().unwrap_or(plan.admin.listen),
-        is_successor: takeover.is_some(),
-        reload_status: ReloadStatus::new(&plan.digest),
-        events,
-        boot_plan: plan.clone().without_rules(),
-        plan: ArcSwap::from_pointee(plan),
-        snapshot,
-        digest,
-        rule_deps,
-        sockets,
-        listeners: tokio::sync::Mutex::default(),
-        workers,
-        quic_router: Arc::default(),
-        quic_secret: Default::default(),
-        memory,
+        reload_status: Arc::new(ReloadStatus::new(&config.plan().digest)),
+        peers: Arc::new(PeerClient::new(name.clone(), cluster.clone())),
+        gate: Arc::new(CommandGate::new(Arc::clone(&phase))),
+        name,
+        phase,
+        config,
         cluster,
-        state_owner: owner,
-        services,
         overrides,
-        bans: publish_and_view(Bans::default()).0,
-        closing_bans: Mutex::default(),
-        closing_drains: Mutex::default(),
-        pool_update_lock: Mutex::new(()),
-        tasks: Mutex::default(),
-        draining: watch::channel(false).0,
-        serving: AtomicBool::new(false),
-        drain: signal,
-        admin_drain: drain_signal().0,
-        upgrade: UpgradeState::new(takeover),
-        leave_request: tokio::sync::Notify::new(),
-        leave_caller: Default::default(),
-        auth_failures: Default::default(),
-        reload_request: tokio::sync::Notify::new(),
-        accepts_reloads: AtomicBool::new(false),
-        config_from_pipe: AtomicBool::new(false),
-        keys_error: Mutex::new(None),
-        certificates_error: Mutex::new(None),
-        last_good_writes: DiskWriteStats::default(),
-        rejected_files: Mutex::default(),
-        reload_lock: tokio::sync::Mutex::default(),
-        traffic: Mutex::default(),
-        problem_times: Mutex::default(),
-        overviews: Mutex::default(),
-        admin_tasks: Mutex::default(),
-    });
-
+        sockets,
+        event_ring,
+        rule_deps: Arc::new(rule_deps),
+        workers: Arc::new(workers),
+        memory: Arc::new(memory),
+        drain: Arc::new(signal),
+        admin_servers: Arc::new(AdminServers::new()),
+        listeners: Arc::default(),
+        quic_router: Arc::default(),
+        old_processes: Arc::default(),
+        delegate: Arc::default(),
+        reload_lock: Arc::default(),
+        last_good_writes: Arc::default(),
+        problem_times: Arc::default(),
+        traffic: Arc::default(),
+        auth_failures: Arc::default(),
+    };
     Ok((
-        node,
-        Inputs {
-            control_listeners,
-            cache_listener,
-            tls_streams,
-            queries,
-            bans_changed,
-            backends_changed,
-        },
+        Node::connect(core, stores),
+        Inputs { control_listeners, cache_listener, tls_streams, queries },
     ))
-}
-
-fn bind_control_listeners(
-    sockets: &SocketRegistry,
-    plan: &AdminPlan,
-) -> Result<ControlListeners, BootError> {
-    let admin = ControlListener::admin(sockets, plan.listen)
-        .map_err(|error| BootError::Admin { address: plan.listen, error })?;
-    let health = plan.health.map(|address| ControlListener::health(sockets, address));
-    Ok((admin, health.transpose().map_err(BootError::Health)?))
 }
 
 /// The state that all rules share, before it is connected to the cluster.
@@ -235,12 +182,7 @@ fn standalone_deps(
     })
 }
 
-fn machine_deps(
-    rules: &RuleDeps,
-    services: &Services,
-    overrides: &Arc<Overrides>,
-    owner: Option<&StateOwner>,
-) -> MachineDeps {
+fn machine_deps(rules: &RuleDeps, stores: &Stores, overrides: &Arc<Overrides>) -> MachineDeps {
     MachineDeps {
         usage: rules.limiters.clone(),
         levels: rules.limiters.clone(),
@@ -253,8 +195,14 @@ fn machine_deps(
         cache_owners: rules.caches.peers.owners.clone(),
         events: rules.events.clone(),
         overrides: overrides.clone(),
-        quarantine: owner.map(|owner| owner.quarantine.clone()).unwrap_or_default(),
-        ..services.machine_deps()
+        quarantine: stores
+            .state_owner
+            .as_ref()
+            .map(|owner| owner.quarantine.clone())
+            .unwrap_or_default(),
+        purges: stores.purges.clone(),
+        floating_ips: stores.floating_ips.elections(),
+        ..MachineDeps::empty()
     }
 }
 

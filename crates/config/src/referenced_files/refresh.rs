@@ -1,0 +1,112 @@
+//! Reads the files of a running plan again.
+
+use std::sync::Arc;
+
+use tidegate_net::tls::MaterialError;
+
+use super::material::{Material, update_material};
+use super::saved_copies::Originals;
+use super::{FileCache, file_error, network_uses, reload};
+use crate::plan::Plan;
+use crate::plan::digest::with_files;
+
+/// A group of referenced files whose changes and errors are reported together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileKind {
+    /// TLS files, users, keys, admin tokens and error pages. They are not part of the digest.
+    Credentials,
+    /// The `overrides_file` of a rate limit.
+    Overrides,
+    /// The files of `networks:`.
+    Networks,
+}
+
+/// A file that is unreadable or invalid.
+#[derive(Debug, PartialEq)]
+pub struct FileError {
+    /// The group of the file.
+    pub kind: FileKind,
+    /// The cause, which names the file.
+    pub error: MaterialError,
+}
+
+/// The result of [`Plan::refresh_files`].
+pub struct Refresh {
+    /// The plan with the current content of all valid files.
+    pub plan: Plan,
+    /// The groups in which some content has changed.
+    pub changed: Vec<FileKind>,
+    /// One error for each unusable file, ordered by group.
+    pub errors: Vec<FileError>,
+}
+
+impl Plan {
+    /// Reads the referenced files again. An unusable file keeps its previous content and does not
+    /// hold back the others, which may contain revocations.
+    pub fn refresh_files(&self) -> Refresh {
+        let mut refresh = Refresh { plan: self.clone(), changed: Vec::new(), errors: Vec::new() };
+        for kind in [FileKind::Credentials, FileKind::Overrides, FileKind::Networks] {
+            let mut plan = refresh.plan.clone();
+            let errors = reload_kind(&mut plan, kind, &Originals::of(self));
+            refresh.errors.extend(errors.into_iter().map(|error| FileError { kind, error }));
+            if plan != refresh.plan {
+                refresh.changed.push(kind);
+            }
+            refresh.plan = plan;
+        }
+        refresh
+    }
+
+    /// Like [`Plan::refresh_files`], but returns only the plan and the errors.
+    pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
+        let Refresh { plan, errors, .. } = self.refresh_files();
+        (plan, errors.into_iter().map(|file| file.error).collect())
+    }
+}
+
+/// Updates `plan` from the files of one group, and returns their errors.
+fn reload_kind(plan: &mut Plan, kind: FileKind, originals: &Originals<'_>) -> Vec<MaterialError> {
+    let mut cache = FileCache::default();
+    let mut errors = Vec::new();
+    let visit = |material: Material<'_>| {
+        if kind_of(&material) == kind
+            && let Err(error) = reload(material, originals, &mut cache)
+            && !errors.contains(&error)
+        {
+            errors.push(error);
+        }
+    };
+    match kind {
+        FileKind::Credentials => {
+            update_material(plan, visit);
+            errors.extend(plan.node.admin.reload_tokens().into_iter().map(file_error));
+        }
+        FileKind::Overrides => {
+            update_material(plan, visit);
+            plan.digest = with_files(plan);
+        }
+        FileKind::Networks => update_networks(plan, visit),
+    }
+    errors
+}
+
+fn kind_of(material: &Material<'_>) -> FileKind {
+    match material {
+        Material::Overrides(_) => FileKind::Overrides,
+        Material::Networks(_) => FileKind::Networks,
+        _ => FileKind::Credentials,
+    }
+}
+
+/// Visits the network lists, and passes each changed list on to the settings that name it.
+fn update_networks(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
+    for (index, old) in plan.rules.network_files.lists.clone().into_iter().enumerate() {
+        let mut list = Arc::clone(&old);
+        visit(Material::Networks(&mut list));
+        if list != old {
+            network_uses::replace_list(&mut plan.rules, &old, &list);
+            plan.rules.network_files.lists[index] = list;
+            plan.digest = with_files(plan);
+        }
+    }
+}

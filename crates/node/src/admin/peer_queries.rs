@@ -1,0 +1,126 @@
+//! Routes each query from a peer to the service that handles it.
+
+use std::sync::{Arc, Weak};
+
+use serde_json::value::RawValue;
+use tidegate_base::common::time;
+use tidegate_cluster::PeerRequest;
+use tokio::sync::mpsc::Receiver;
+
+use super::cache_explain::CacheExplainer;
+use super::cluster_events::EventFeed;
+use super::connections::LiveConnections;
+use super::connectivity::Connectivity;
+use super::handlers::AdminApi;
+use super::key_usage::LimitKeys;
+use super::limited_clients::LimitedClientList;
+use super::node_api::AdminView;
+use super::overview::OverviewService;
+use super::splits::SplitCommands;
+use crate::change::moved_pools::PoolLayout;
+use crate::change::obsolete_splits::ObsoleteSplits;
+use crate::change::shared_config::SharedConfig;
+use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
+use crate::services::floating_ips::FloatingIpService;
+use crate::services::maintenance::{Maintenance, MaintenanceControl};
+use crate::services::purges::PurgeService;
+use crate::services::readiness::Readiness;
+use crate::state::ActiveConfig;
+
+/// The services that respond to peers.
+pub(crate) struct QueryServer {
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) shared_config: Option<Arc<SharedConfig>>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) floating_ips: Arc<FloatingIpService>,
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) purge_service: Arc<PurgeService>,
+    pub(crate) maintenance_control: Arc<MaintenanceControl>,
+    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) connections: Arc<LiveConnections>,
+    pub(crate) limited: Arc<LimitedClientList>,
+    pub(crate) overview: Arc<OverviewService>,
+    pub(crate) event_feed: Arc<EventFeed>,
+    pub(crate) connectivity: Arc<Connectivity>,
+    pub(crate) limit_keys: Arc<LimitKeys>,
+    pub(crate) cache_explainer: Arc<CacheExplainer>,
+    pub(crate) split_commands: Arc<SplitCommands>,
+    pub(crate) api: Arc<AdminApi>,
+}
+
+/// Handles queries from peers until the node is dropped.
+pub(crate) async fn serve_peer_queries(
+    server: Weak<QueryServer>,
+    mut incoming: Receiver<PeerRequest>,
+) {
+    while let Some(request) = incoming.recv().await {
+        let Some(server) = server.upgrade() else { return };
+        // The cluster layer bounds the number of concurrent queries.
+        tokio::spawn(async move {
+            let reply = match serde_json::from_slice::<PeerQuery>(&request.body) {
+                Ok(query) => match server.handle_query(query).await {
+                    Ok(response) => ResponseEnvelope::Answer(response),
+                    Err(error) => ResponseEnvelope::Refused(error),
+                },
+                Err(_) => ResponseEnvelope::UnknownQuestion,
+            };
+            // Dropping the query without a reply rejects it.
+            if let Ok(reply) = serde_json::to_vec(&reply) {
+                request.reply(reply);
+            }
+        });
+    }
+}
+
+impl QueryServer {
+    /// Runs a query on this node.
+    async fn handle_query(&self, query: PeerQuery) -> Result<Box<RawValue>, String> {
+        match query {
+            PeerQuery::View(view) => AdminView(Arc::downgrade(&self.api)).read(view).await,
+            PeerQuery::Overview { points, backends } => {
+                to_json(&self.overview.overview_report(points, backends))
+            }
+            PeerQuery::Events { after } => self.event_feed.local_events(&after),
+            PeerQuery::Hearing { id, name } => {
+                to_json(&self.connectivity.probe_caller(&id, &name).await)
+            }
+            PeerQuery::SharedConfig => to_json(&self.shared_config.is_some()),
+            PeerQuery::SetMaintenance { enabled, force } => {
+                to_json(&self.maintenance_control.switch_maintenance(enabled, force).await?)
+            }
+            PeerQuery::MaintenanceRecords(records) => {
+                self.maintenance.merge(records);
+                to_json(&true)
+            }
+            PeerQuery::StaysReady => {
+                to_json(&(!self.maintenance.is_switching() && self.readiness.check_ready().is_ok()))
+            }
+            PeerQuery::Time => to_json(&time::unix_ms()),
+            PeerQuery::LimitedClients { rule } => {
+                to_json(&self.limited.limited_clients(rule.as_deref()))
+            }
+            PeerQuery::KeyUsage { buckets, reset, reset_id } => {
+                to_json(&self.limit_keys.local_key_usage(&buckets, reset, reset_id).await?)
+            }
+            PeerQuery::Purged(range) => to_json(&self.purge_service.confirm_purge(range).await?),
+            PeerQuery::Split { route, weights } => {
+                self.split_commands.confirm_split(&route, &weights).await?;
+                to_json(&true)
+            }
+            PeerQuery::SplitRoutes => to_json(&self.obsolete_splits.split_route_ids()),
+            PeerQuery::PoolLayout { unless_digest } => {
+                let plan = self.config.plan();
+                to_json(&(plan.digest != unless_digest).then(|| PoolLayout::new(plan.rules.iter())))
+            }
+            PeerQuery::MoveFloatingIp { address, node } => {
+                to_json(&self.floating_ips.hand_to(address, &node).await?)
+            }
+            PeerQuery::ExplainCache(query) => {
+                to_json(&self.cache_explainer.respond_to_query(&query)?)
+            }
+            PeerQuery::Connections(operation) => {
+                self.connections.respond_to_query(&operation).await
+            }
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Reloads the configuration. A reload either applies completely, or changes nothing and logs the
+//! errors.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidegate_admin::caller;
+use tidegate_base::common::NodeName;
+use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::text::first_fault;
+use tidegate_config::FileFingerprints;
+
+use super::gossip_keys::GossipKeys;
+use super::referenced_files::FileRefresher;
+use super::{LOG_TARGET, PIPE_RELOAD_ERROR, ReloadOutcome, log_error_lines};
+use crate::admin::problems::LIST_ERRORS_HINT;
+use crate::change::activator::PlanActivator;
+use crate::change::check::{Change, ChangeCheck};
+use crate::change::dns_failures::dns_failure;
+use crate::change::obsolete_splits::ObsoleteSplits;
+use crate::change::reload_status::ReloadStatus;
+use crate::change::shared_config::SharedConfig;
+use crate::change::summary::{ConfigChanges, keys_requiring_restart};
+use crate::change::warnings::ChangeWarnings;
+use crate::lifecycle::logging::log_warnings;
+use crate::services::discovery::Preflight;
+use crate::services::expiry::ExpiryMonitor;
+use crate::state::{ActiveConfig, ReloadLock};
+
+/// Maximum number of changed rules that are logged individually.
+const MAX_LOGGED_RULES: usize = 20;
+
+/// Maximum number of changed rules that an event lists.
+const MAX_EVENT_RULES: usize = 3;
+
+/// Reads the node's configuration file again.
+pub(crate) struct Reloader {
+    pub(crate) name: NodeName,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) reload_lock: Arc<ReloadLock>,
+    pub(crate) reload_status: Arc<ReloadStatus>,
+    pub(crate) events: EventSink,
+    pub(crate) shared_config: Option<Arc<SharedConfig>>,
+    pub(crate) preflight: Arc<Preflight>,
+    pub(crate) expiry: Arc<ExpiryMonitor>,
+    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) check: Arc<ChangeCheck>,
+    pub(crate) activator: Arc<PlanActivator>,
+    pub(crate) gossip_keys: Arc<GossipKeys>,
+    pub(crate) files: Arc<FileRefresher>,
+    /// The files referenced by a rejected configuration. Empty after a successful reload.
+    pub(crate) rejected_files: Mutex<FileFingerprints>,
+}
+
+impl Reloader {
+    /// Reads the file at `path` again and applies all of it, or nothing.
+    pub(crate) async fn reload(&self, path: &Path) -> ReloadOutcome {
+        let _guard = self.reload_lock.lock().await;
+        self.reload_status.record_start();
+        self.preflight.cancel_reload_retry();
+        let client = self.reload_status.take_caller();
+        let outcome = caller::scope(client, Box::pin(self.read_and_apply(path))).await;
+        match outcome {
+            // An error elsewhere in the configuration must not block certificate rotation.
+            ReloadOutcome::Rejected => drop(self.files.refresh_plan().await),
+            ReloadOutcome::Applied | ReloadOutcome::Unchanged => self.files.clear_errors(),
+        }
+        outcome
+    }
+
+    /// Reloads the gossip keys, then loads the configuration at `path` and applies it if it is
+    /// valid and has changed. Reports the outcome in the log, the events and the status.
+    async fn read_and_apply(&self, path: &Path) -> ReloadOutcome {
+        // An error elsewhere in the configuration must not block key rotation.
+        let keys_result = self.gossip_keys.reload_keys();
+        let tidegate_config::Loaded { plan, warnings, fingerprints, .. } =
+            match tidegate_config::reload(path) {
+                Ok(loaded) => loaded,
+                Err(errors) => {
+                    *self.rejected_files.lock() = errors.fingerprints().clone();
+                    return self.reject_reload(&errors);
+                }
+            };
+        *self.rejected_files.lock() =
+            if keys_result.is_ok() { FileFingerprints::default() } else { fingerprints };
+        if let Err(error) = keys_result {
+            return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
+        }
+        let Some(shared) = &self.shared_config else {
+            // Only a file that enables shared configuration may omit the rules.
+            if plan.rules.is_empty() {
+                let reason = "the file has no rules, and `cluster.shared_config` takes effect only \
+                              after a restart; restart the node, or keep its rules until then";
+                return self.reject_reload(&reason);
+            }
+            return self.apply_loaded(plan, &warnings, path).await;
+        };
+        if shared.would_lose_rules(&plan) {
+            let reason = "the file has no rules, and this node has no shared configuration yet; \
+                          keep the rules in the file until `tidegate apply` has succeeded";
+            return self.reject_reload(&reason);
+        }
+        let outcome = match shared.with_active_rules(&plan) {
+            Ok(combined) => self.apply_loaded(combined, &warnings, path).await,
+            Err(errors) => self.reject_reload(&errors),
+        };
+        if outcome != ReloadOutcome::Rejected {
+            shared.set_file_plan(plan);
+        }
+        outcome
+    }
+
+    /// Applies the valid `plan` that was read from `path`, if it has changed.
+    async fn apply_loaded(
+        &self,
+        mut plan: tidegate_config::Plan,
+        warnings: &[tidegate_config::ConfigError],
+        path: &Path,
+    ) -> ReloadOutcome {
+        if plan == *self.config.plan() {
+            // An invalid file may have been reverted.
+            if !self.reload_status.status().ok {
+                let text = format!(
+                    "{} has a valid configuration file again, identical to the running \
+                         configuration",
+                    self.name
+                );
+                self.events.tell(EventKind::ConfigReloaded, &self.name, text);
+            }
+            // A referenced file may have changed and already have been applied by its watcher.
+            let changes = Some(ConfigChanges::between(&self.config.plan(), &plan))
+                .filter(|diff| !diff.is_empty());
+            match &changes {
+                Some(changes) => log_changes(changes),
+                None => tracing::info!(target: LOG_TARGET, "reload: no changes"),
+            }
+            self.reload_status.record_applied(&plan.digest, changes);
+            // The plan is equivalent, but its source text may differ.
+            plan.share_unchanged_rules(&self.config.plan());
+            self.config.set_plan(Arc::new(plan));
+            return ReloadOutcome::Unchanged;
+        }
+        let checked = self.check.check_change(Change::Reload(&plan)).await;
+        let ChangeWarnings { routing, unresolved_names } = match checked {
+            Ok(warnings) => warnings,
+            Err(error) => return self.reject_reload(&error),
+        };
+        log_warnings(warnings, path);
+        let restart_keys = keys_requiring_restart(&self.config.boot_plan, &plan);
+        if !restart_keys.is_empty() {
+            tracing::warn!(target: LOG_TARGET, keys = restart_keys.join(", "), "changed settings require a restart");
+        }
+        let previous_restart_keys =
+            keys_requiring_restart(&self.config.boot_plan, &self.config.plan());
+        let mut changes =
+            ConfigChanges::applied(&self.config.boot_plan, &self.config.plan(), &plan);
+        changes.warnings = routing;
+        let digest = plan.digest.clone();
+        match self.activator.apply_plan(plan).await {
+            Ok(()) => {
+                changes
+                    .warnings
+                    .extend(unresolved_names.or_else(|| dns_failure(&self.config.snapshot())));
+                log_changes(&changes);
+                Box::pin(self.obsolete_splits.end_obsolete_splits()).await;
+                let summary = match changes.rules.len() {
+                    0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),
+                    0 if restart_keys.is_empty() && !previous_restart_keys.is_empty() => {
+                        format!(
+                            "a restart is no longer needed for {}",
+                            previous_restart_keys.join(", ")
+                        )
+                    }
+                    0 if restart_keys.is_empty() => "referenced files changed".to_owned(),
+                    0 => format!("a restart will apply {}", restart_keys.join(", ")),
+                    1..=MAX_EVENT_RULES => {
+                        let rules: Vec<_> = changes.rules.iter().map(ToString::to_string).collect();
+                        rules.join(", ")
+                    }
+                    more => format!("{more} rules added, changed or removed"),
+                };
+                let text = format!("{} reloaded its configuration: {summary}", self.name);
+                self.events.tell(EventKind::ConfigReloaded, &self.name, text);
+                self.expiry.emit_expiry_events();
+                self.reload_status.record_applied(&digest, Some(changes));
+                tracing::info!(target: LOG_TARGET, digest = &digest[..12.min(digest.len())], "reloaded");
+                ReloadOutcome::Applied
+            }
+            Err(error) => self.reject_reload(&error),
+        }
+    }
+
+    /// Reports that the file was rejected at startup with `reason`, and that the configuration
+    /// saved at `saved_at` is running. `files` are the files that the rejected configuration
+    /// references.
+    pub(crate) fn report_fallback(&self, saved_at: &str, reason: &str, files: FileFingerprints) {
+        *self.rejected_files.lock() = files;
+        log_error_lines(
+            &format!(
+                "configuration rejected at startup, running the last good configuration from \
+             {saved_at}"
+            ),
+            reason,
+        );
+        self.emit_rejected(reason);
+        self.reload_status.record_fallback(saved_at, reason.to_owned());
+    }
+
+    /// Emits the rejection event, unless the first error is the same as last time.
+    fn emit_rejected(&self, reason: &str) {
+        let first_error = reason.lines().next().unwrap_or_default();
+        let previous = self.reload_status.status().error;
+        if previous
+            .is_none_or(|previous| previous.lines().next().unwrap_or_default() != first_error)
+        {
+            let reason = first_fault(reason, LIST_ERRORS_HINT);
+            let text = format!("{} rejected its configuration: {reason}", self.name);
+            self.events.tell(EventKind::ConfigRefused, &self.name, text);
+        }
+    }
+
+    /// Handles a reload signal when the configuration came from a pipe. Keys and certificates can
+    /// still be reloaded.
+    pub(crate) async fn reload_without_file(&self) {
+        tracing::info!(target: LOG_TARGET, "{PIPE_RELOAD_ERROR}; reloading only keys and certificates");
+        self.files.refresh_files().await;
+    }
+
+    /// Fingerprints of the files referenced by a rejected configuration. A change in one of them
+    /// may make it valid. Empty after a successful reload.
+    pub(crate) fn rejected_files(&self) -> FileFingerprints {
+        self.rejected_files.lock().clone()
+    }
+
+    fn reject_reload(&self, reason: &dyn std::fmt::Display) -> ReloadOutcome {
+        let reason = reason.to_string();
+        log_error_lines("reload rejected, keeping the previous configuration", &reason);
+        self.emit_rejected(&reason);
+        self.reload_status.record_rejected(reason);
+        ReloadOutcome::Rejected
+    }
+}
+
+fn log_changes(changes: &ConfigChanges) {
+    for change in changes.rules.iter().take(MAX_LOGGED_RULES) {
+        tracing::info!(target: LOG_TARGET, "reload: {change}");
+    }
+    let more = changes.rules.len().saturating_sub(MAX_LOGGED_RULES);
+    if more > 0 {
+        tracing::info!(target: LOG_TARGET, "reload: {more} more rules added, changed or removed");
+    }
+    if !changes.keys.is_empty() {
+        tracing::info!(target: LOG_TARGET, "reload: {} changed", changes.keys.join(", "));
+    }
+    for warning in &changes.warnings {
+        tracing::warn!(target: LOG_TARGET, "reload: {warning}");
+    }
+}

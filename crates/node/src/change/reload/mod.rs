@@ -1,0 +1,31 @@
+//! Reads the configuration, or only the files that it references, again.
+
+mod config_file;
+mod gossip_keys;
+mod referenced_files;
+
+pub(crate) use self::config_file::Reloader;
+pub(crate) use self::gossip_keys::GossipKeys;
+pub(crate) use self::referenced_files::FileRefresher;
+
+const LOG_TARGET: &str = "tidegate::node::reload";
+
+/// The message for a reload of a configuration that came from a pipe.
+pub(crate) const PIPE_RELOAD_ERROR: &str =
+    "cannot reload a configuration that was read from standard input or a pipe";
+
+/// The result of a reload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReloadOutcome {
+    /// The new configuration is active.
+    Applied,
+    /// The file is equivalent to the running configuration.
+    Unchanged,
+    /// The file was rejected, and the previous configuration stays active.
+    Rejected,
+}
+
+/// Logs each line of `errors` as a separate record.
+fn log_error_lines(prefix: &str, errors: &str) {
+    errors.lines().for_each(|error| tracing::error!(target: LOG_TARGET, "{prefix}: {error}"));
+}

@@ -1,0 +1,116 @@
+//! Applies changes of the files that the running configuration names, without reading the
+//! configuration itself. An error in the configuration therefore cannot delay a revocation.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidegate_base::common::NodeName;
+use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_config::{FileError, FileKind, Refresh};
+
+use super::gossip_keys::GossipKeys;
+use super::{LOG_TARGET, ReloadOutcome, log_error_lines};
+use crate::change::activator::PlanActivator;
+use crate::change::reload_status::ReloadStatus;
+use crate::services::expiry::ExpiryMonitor;
+use crate::state::{ActiveConfig, ReloadLock};
+
+/// The one path by which certificates, credentials, tokens, keys and lists are refreshed.
+pub(crate) struct FileRefresher {
+    pub(crate) name: NodeName,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) reload_lock: Arc<ReloadLock>,
+    pub(crate) reload_status: Arc<ReloadStatus>,
+    pub(crate) events: EventSink,
+    pub(crate) expiry: Arc<ExpiryMonitor>,
+    pub(crate) activator: Arc<PlanActivator>,
+    pub(crate) gossip_keys: Arc<GossipKeys>,
+    pub(crate) rejections: Mutex<Vec<Rejection>>,
+}
+
+/// A file whose previous content stays in use.
+pub(crate) struct Rejection {
+    kind: FileKind,
+    cause: String,
+}
+
+impl FileRefresher {
+    /// Reads all referenced files again, applies the valid ones, and reports the others.
+    pub(crate) async fn refresh_files(&self) -> ReloadOutcome {
+        // The keys are not part of the snapshot, so they need not wait for a reload.
+        let keys = self.gossip_keys.reload_keys();
+        let _guard = self.reload_lock.lock().await;
+        let outcome = self.refresh_plan().await;
+        if keys.is_ok() { outcome } else { ReloadOutcome::Rejected }
+    }
+
+    /// One line for each rejected file, other than the key file.
+    pub(crate) fn error(&self) -> Option<String> {
+        let mut lines = Vec::new();
+        for Rejection { kind, cause } in self.rejections.lock().iter() {
+            lines.push(match kind {
+                FileKind::Credentials => cause.clone(),
+                FileKind::Overrides | FileKind::Networks => format!("{}: {cause}", label(*kind)),
+            });
+        }
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+
+    /// Records that a reload has read all files successfully.
+    pub(super) fn clear_errors(&self) {
+        self.rejections.lock().clear();
+    }
+
+    /// Refreshes the files other than the key file. The caller must hold `reload_lock`.
+    pub(super) async fn refresh_plan(&self) -> ReloadOutcome {
+        let Refresh { plan, changed, errors } = self.config.plan().refresh_files();
+        let mut rejections = Vec::new();
+        for FileError { kind, error } in errors {
+            rejections.push(Rejection { kind, cause: error.to_string() });
+        }
+        if let Some(&kind) = changed.first() {
+            match self.activator.apply_plan(plan).await {
+                Ok(()) => changed.iter().for_each(|kind| self.report_change(*kind)),
+                Err(error) => rejections.push(Rejection { kind, cause: error.to_string() }),
+            }
+        }
+        for Rejection { kind, cause } in &rejections {
+            log_error_lines(&format!("keeping the previous {}", label(*kind)), cause);
+        }
+        let is_rejected = !rejections.is_empty();
+        let previous = std::mem::replace(&mut *self.rejections.lock(), rejections);
+        if is_rejected {
+            return ReloadOutcome::Rejected;
+        }
+        if !changed.is_empty() {
+            return ReloadOutcome::Applied;
+        }
+        if let Some(Rejection { kind, .. }) = previous.first() {
+            tracing::info!(target: LOG_TARGET, "{} are valid again and unchanged", label(*kind));
+        }
+        ReloadOutcome::Unchanged
+    }
+
+    fn report_change(&self, kind: FileKind) {
+        tracing::info!(target: LOG_TARGET, "{} reloaded", label(kind));
+        let text = format!("{} reloaded its {}", self.name, label(kind));
+        match kind {
+            FileKind::Credentials => {
+                self.events.tell(EventKind::CertificatesRenewed, &self.name, text);
+                self.expiry.warn_about_expiry();
+            }
+            FileKind::Overrides | FileKind::Networks => {
+                self.reload_status.record_activation(&self.config.plan().digest);
+                self.events.tell(EventKind::ConfigReloaded, &self.name, text);
+            }
+        }
+    }
+}
+
+fn label(kind: FileKind) -> &'static str {
+    match kind {
+        FileKind::Credentials => "certificates and credentials",
+        FileKind::Overrides => "rate limit overrides",
+        FileKind::Networks => "networks",
+    }
+}

@@ -1,0 +1,42 @@
+//! The dependencies with which unit tests construct a service without a node.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tidegate_base::common::drain::DrainSignal;
+use tidegate_base::common::{Actor, BootId, NodeId, drain_signal, time};
+use tidegate_cluster::overrides::Overrides;
+use tidegate_net::Resolver;
+use tidegate_proxy::Workers;
+
+use crate::state::{ActiveConfig, Phase};
+
+/// A configuration whose rule `web` has two backends and the additional `keys`. Nothing is bound.
+pub(crate) fn config(keys: &str) -> Arc<ActiveConfig> {
+    let text = format!(
+        "rules: [{{ name: web, listen: '127.0.0.1:8000', \
+         backends: ['127.0.0.1:1', '127.0.0.1:2'], {keys} }}]"
+    );
+    let loaded = tidegate_config::parse(&text, "lb.yaml", Path::new("")).unwrap();
+    Arc::new(ActiveConfig::new(loaded.plan))
+}
+
+/// The phase of a process that is starting.
+pub(crate) fn phase() -> Arc<Phase> {
+    Arc::new(Phase::new(time::now(), false))
+}
+
+pub(crate) fn overrides() -> Arc<Overrides> {
+    Overrides::new(Actor { node: NodeId(1), boot: BootId::new(0) }, &"local".into())
+}
+
+/// A resolver whose server does not exist.
+pub(crate) fn resolver() -> Resolver {
+    Resolver::with_nameserver(([127, 0, 0, 1], 1).into())
+}
+
+/// One worker without listeners.
+pub(crate) fn workers(config: &ActiveConfig) -> (Arc<Workers>, DrainSignal) {
+    let (signal, drain) = drain_signal();
+    (Arc::new(Workers::start(1, config.snapshot_view(), drain).unwrap()), signal)
+}

@@ -1,0 +1,197 @@
+//! The loop of `tidegate run`, which reacts to signals, commands and changed files until shutdown.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use tidegate_base::common::spawn_supervised;
+use tidegate_config::FileWatcher;
+use tidegate_net::release_free_memory;
+
+use super::Node;
+use super::wiring::{Lifecycle, Upgrades};
+use crate::lifecycle::last_good::{LastGoodStore, RetrySchedule};
+use crate::lifecycle::logging::LogHandle;
+use crate::lifecycle::requests::UpgradeRequest;
+use crate::lifecycle::service_manager;
+use crate::lifecycle::signals::{ReloadSignals, StopSignals};
+use crate::lifecycle::upgrade::Takeover;
+
+const LOG_TARGET: &str = "tidegate::node::run";
+
+/// The configuration file and the last good directory.
+pub(crate) struct ConfigFiles<'a> {
+    pub(crate) path: &'a Path,
+    /// `None` if the configuration came from a pipe.
+    pub(crate) watcher: Option<FileWatcher>,
+    pub(crate) last_good: Option<LastGoodStore>,
+}
+
+/// An event that the running node reacts to.
+enum RunEvent {
+    Reload(&'static str),
+    FilesChanged,
+    /// It is time to retry saving the last good configuration.
+    RetrySave,
+    Upgrade(UpgradeRequest),
+    Stop(&'static str),
+}
+
+impl Node {
+    /// Handles reloads until the node is stopped or upgraded, and then drains it.
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        mut config: ConfigFiles<'_>,
+        signals: (ReloadSignals, ReloadSignals),
+        mut stop_signals: StopSignals,
+        takeover: Option<Arc<Takeover>>,
+        binary: &io::Result<PathBuf>,
+        log: &LogHandle,
+    ) {
+        let (mut reload_signals, rotation_signals) = signals;
+        let Lifecycle { requests, reporter, last_good, .. } = &self.lifecycle;
+        let Upgrades { successor, upgrader, .. } = &self.upgrades;
+        let preflight = &self.features.preflight;
+        if let Some(takeover) = takeover {
+            successor.report_upgrade(&takeover);
+        }
+        let mut files = FileWatcher::default();
+        self.watch_files(&mut files);
+        if self.plan().written.uses_copies() {
+            // This reports the files that the saved copies stand in for.
+            Box::pin(self.refresh_files()).await;
+        }
+        let mut retry = RetrySchedule::default();
+        last_good.save_last_good(config.last_good.as_ref(), &mut retry);
+        let _rotation = spawn_supervised(
+            "log rotation",
+            reopen_log_on_signal(rotation_signals, Arc::downgrade(self)),
+        );
+        reporter.notify_ready();
+        let _watchdog =
+            spawn_supervised("watchdog", service_manager::run_watchdog(Arc::downgrade(reporter)));
+        loop {
+            // Loading a large configuration takes more memory than running it.
+            release_free_memory();
+            let event = tokio::select! {
+                name = reload_signals.recv() => RunEvent::Reload(name),
+                () = requests.reload_requested() => RunEvent::Reload("`tidegate reload`"),
+                () = wait_for_change(&mut config.watcher) => RunEvent::Reload("the file changed"),
+                () = preflight.awaited_services_ready() => {
+                    RunEvent::Reload("a service has instances now")
+                }
+                changed = files.changed() => self.event_for(&changed),
+                name = stop_signals.recv() => RunEvent::Stop(name),
+                () = self.leave_requested() => RunEvent::Stop("`tidegate leave`"),
+                request = requests.upgrade_requested() => RunEvent::Upgrade(request),
+                () = wait_until(retry.next_attempt()) => RunEvent::RetrySave,
+            };
+            match event {
+                RunEvent::Reload(_) if config.watcher.is_none() => tokio::select! {
+                    () = self.changes.reloader.reload_without_file() => {}
+                    name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
+                },
+                RunEvent::Reload(why) => {
+                    tracing::info!(target: LOG_TARGET, why, "reload");
+                    // This reload reads the file, so a pending change must not trigger another.
+                    config.watcher = Some(FileWatcher::for_config(config.path));
+                    service_manager::notify_reloading();
+                    // A reload waits for health checks, and must not delay a stop signal.
+                    tokio::select! {
+                        _ = self.reload(config.path) => log.set_level(&self.plan().log),
+                        name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
+                    }
+                    reporter.notify_ready();
+                    self.watch_files(&mut files);
+                }
+                RunEvent::FilesChanged => tokio::select! {
+                    // The admin token may have changed.
+                    _ = self.refresh_files() => reporter.publish_admin_access(),
+                    name = stop_signals.recv() => break tracing::info!(target: LOG_TARGET, why = name, "stop"),
+                },
+                RunEvent::RetrySave => {}
+                RunEvent::Upgrade(request) => {
+                    let mut stop_reason = None;
+                    let stop = async {
+                        stop_reason = Some(tokio::select! {
+                            name = stop_signals.recv() => name,
+                            () = self.leave_requested() => "`tidegate leave`",
+                        });
+                    };
+                    if let Some(retired) =
+                        Box::pin(upgrader.upgrade_binary(request, binary, stop)).await
+                    {
+                        let reload_signal = async || {
+                            tokio::select! {
+                                _ = reload_signals.recv() => {}
+                                () = requests.reload_requested() => {}
+                            }
+                        };
+                        retired.drain(async || _ = stop_signals.recv().await, reload_signal).await;
+                        return;
+                    }
+                    if let Some(why) = stop_reason {
+                        break tracing::info!(target: LOG_TARGET, why, "stop");
+                    }
+                }
+                RunEvent::Stop(why) => break tracing::info!(target: LOG_TARGET, why, "stop"),
+            }
+            last_good.save_last_good(config.last_good.as_ref(), &mut retry);
+        }
+        tokio::select! {
+            biased;
+            // Polled first, because the drain of an idle node can complete in its first poll.
+            _ = reporter.notify_draining() => {}
+            _ = self.drain() => {}
+            name = stop_signals.recv() => tracing::warn!(target: LOG_TARGET, name, "second signal: stopping immediately"),
+        }
+    }
+
+    /// Watches the files of the running configuration, and those of a rejected one.
+    fn watch_files(&self, watcher: &mut FileWatcher) {
+        self.plan().watch_files(self.keys_file(), watcher);
+        watcher.watch_since(self.changes.reloader.rejected_files());
+    }
+
+    /// Decides how to react to the `changed` files. A change may make a rejected configuration valid.
+    fn event_for(&self, changed: &[PathBuf]) -> RunEvent {
+        let rejected = self.changes.reloader.rejected_files();
+        // The key file in use can fail a reload even if the new configuration names another one.
+        let has_new_keys = changed.iter().any(|file| Some(file.as_path()) == self.keys_file());
+        if rejected.contains_any(changed) || (has_new_keys && !rejected.is_empty()) {
+            RunEvent::Reload("a file referenced by the rejected configuration changed")
+        } else {
+            RunEvent::FilesChanged
+        }
+    }
+
+    fn keys_file(&self) -> Option<&Path> {
+        Some(&self.core.config.boot_plan.cluster.as_ref()?.keys.as_ref()?.file)
+    }
+}
+
+/// Waits for the watched file to change, or forever if there is no watcher.
+async fn wait_for_change(watcher: &mut Option<FileWatcher>) {
+    match watcher {
+        Some(watcher) => _ = watcher.changed().await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn wait_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Reopens the access log on every reload signal. This is a separate task, because log rotation
+/// must not wait for a reload or a drain.
+async fn reopen_log_on_signal(mut signals: ReloadSignals, node: Weak<Node>) {
+    loop {
+        signals.recv().await;
+        let Some(node) = node.upgrade() else { return };
+        node.reopen_access_log();
+    }
+}

@@ -1,0 +1,264 @@
+//! Connects the handlers of admin operations and of peer queries.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::changes::Changes;
+use super::features::Features;
+use super::serving::Serving;
+use super::stores::Stores;
+use super::{Core, Lifecycle};
+use crate::admin::cache_explain::CacheExplainer;
+use crate::admin::cluster_events::EventFeed;
+use crate::admin::commands::{BackendPlanner, CertificateCommands, Commands};
+use crate::admin::connectivity::Connectivity;
+use crate::admin::explain::RequestExplainer;
+use crate::admin::handlers::AdminApi;
+use crate::admin::key_usage::LimitKeys;
+use crate::admin::limited_clients::LimitedClientList;
+use crate::admin::overview::OverviewService;
+use crate::admin::peer_queries::QueryServer;
+use crate::admin::running_config::ConfigPrinter;
+use crate::admin::splits::SplitCommands;
+use crate::admin::view::{MemberList, ProblemList, RuleViews, StatusView};
+use crate::metrics::NodeMetrics;
+use crate::services::Services;
+
+pub(crate) struct Admin {
+    pub(crate) overview: Arc<OverviewService>,
+    pub(crate) api: Arc<AdminApi>,
+    pub(crate) query_server: Arc<QueryServer>,
+}
+
+impl Admin {
+    pub(crate) fn connect(
+        core: &Core,
+        stores: &Stores,
+        serving: &Serving,
+        features: &Features,
+        changes: &Changes,
+        services: &Arc<Services>,
+        lifecycle: &Lifecycle,
+    ) -> Self {
+        let members = Arc::new(MemberList::new(
+            core.name.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            stores.maintenance.clone(),
+            features.attendance.clone(),
+        ));
+        let problems = Arc::new(ProblemList {
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            reload_status: core.reload_status.clone(),
+            last_good_writes: core.last_good_writes.clone(),
+            problem_times: core.problem_times.clone(),
+            attendance: features.attendance.clone(),
+            gossip_keys: changes.gossip_keys.clone(),
+            files: changes.files.clone(),
+            services: services.clone(),
+        });
+        let status = Arc::new(StatusView {
+            name: core.name.clone(),
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            old_processes: core.old_processes.clone(),
+            reload_status: core.reload_status.clone(),
+            last_good_writes: core.last_good_writes.clone(),
+            problem_times: core.problem_times.clone(),
+            traffic: core.traffic.clone(),
+            tickets: core.rule_deps.tickets.clone(),
+            state_owner: stores.state_owner.clone(),
+            shared_config: stores.shared_config.clone(),
+            maintenance: stores.maintenance.clone(),
+            floating_ips: stores.floating_ips.clone(),
+            acme: stores.acme.clone(),
+            readiness: serving.readiness.clone(),
+            bans: serving.bans.clone(),
+            pool_overrides: serving.pool_overrides.clone(),
+            processes: serving.processes.clone(),
+            attendance: features.attendance.clone(),
+            gossip_keys: changes.gossip_keys.clone(),
+            files: changes.files.clone(),
+            members: members.clone(),
+            problems: problems.clone(),
+        });
+        let views = Arc::new(RuleViews::new(
+            core.name.clone(),
+            core.config.clone(),
+            stores.acme.clone(),
+            stores.discovery.clone(),
+            serving.bans.clone(),
+            changes.files.clone(),
+        ));
+        let metrics = Arc::new(NodeMetrics {
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            overrides: core.overrides.clone(),
+            memory: core.memory.clone(),
+            old_processes: core.old_processes.clone(),
+            reload_status: core.reload_status.clone(),
+            last_good_writes: core.last_good_writes.clone(),
+            auth_failures: core.auth_failures.clone(),
+            permits: core.rule_deps.permits.clone(),
+            caches: core.rule_deps.caches.clone(),
+            tickets: core.rule_deps.tickets.clone(),
+            readiness: serving.readiness.clone(),
+            pool_overrides: serving.pool_overrides.clone(),
+            processes: serving.processes.clone(),
+            files: changes.files.clone(),
+            services: services.clone(),
+        });
+        let limited = Arc::new(LimitedClientList::new(
+            core.name.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.peers.clone(),
+        ));
+        let overview = Arc::new(OverviewService {
+            name: core.name.clone(),
+            config: core.config.clone(),
+            peers: core.peers.clone(),
+            problem_times: core.problem_times.clone(),
+            traffic: core.traffic.clone(),
+            floating_ips: stores.floating_ips.clone(),
+            members: members.clone(),
+            problems: problems.clone(),
+            status: status.clone(),
+            views: views.clone(),
+            limited: limited.clone(),
+            overviews: Mutex::default(),
+        });
+        let event_feed = Arc::new(EventFeed::new(
+            core.phase.clone(),
+            core.peers.clone(),
+            core.drain.clone(),
+            core.event_ring.clone(),
+        ));
+        let connectivity = Arc::new(Connectivity::new(
+            core.config.clone(),
+            core.cluster.clone(),
+            core.rule_deps.resolver.clone(),
+        ));
+        let limit_keys = Arc::new(LimitKeys::new(
+            core.config.clone(),
+            core.cluster.clone(),
+            core.peers.clone(),
+            core.rule_deps.limiters.clone(),
+            stores.usage.clone(),
+        ));
+        let cache_explainer = Arc::new(CacheExplainer::new(
+            core.name.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.peers.clone(),
+            core.rule_deps.caches.clone(),
+        ));
+        let explainer = Arc::new(RequestExplainer::new(
+            core.name.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            limit_keys.clone(),
+            cache_explainer.clone(),
+        ));
+        let config_printer = Arc::new(ConfigPrinter::new(
+            core.name.clone(),
+            core.config.clone(),
+            core.memory.clone(),
+            core.reload_lock.clone(),
+            core.reload_status.clone(),
+            serving.pool_overrides.clone(),
+        ));
+        let split_commands = Arc::new(SplitCommands {
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            peers: core.peers.clone(),
+            overrides: core.overrides.clone(),
+            old_processes: core.old_processes.clone(),
+            events: core.rule_deps.events.clone(),
+            pool_overrides: serving.pool_overrides.clone(),
+            snapshots: serving.snapshots.clone(),
+        });
+        let planner = Arc::new(BackendPlanner::new(
+            core.config.clone(),
+            core.rule_deps.resolver.clone(),
+            serving.pool_overrides.clone(),
+        ));
+        let renewals = Arc::new(CertificateCommands::new(
+            core.name.clone(),
+            core.rule_deps.events.clone(),
+            stores.shared_config.clone(),
+            stores.acme.clone(),
+        ));
+        let commands = Arc::new(Commands {
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            overrides: core.overrides.clone(),
+            old_processes: core.old_processes.clone(),
+            events: core.rule_deps.events.clone(),
+            bans: serving.bans.clone(),
+            pool_overrides: serving.pool_overrides.clone(),
+            snapshots: serving.snapshots.clone(),
+            moved_pools: changes.moved_pools.clone(),
+            planner: planner.clone(),
+            renewals: renewals.clone(),
+        });
+        let api = Arc::new(AdminApi {
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            peers: core.peers.clone(),
+            gate: core.gate.clone(),
+            auth_failures: core.auth_failures.clone(),
+            shared_config: stores.shared_config.clone(),
+            floating_ips: stores.floating_ips.clone(),
+            readiness: serving.readiness.clone(),
+            processes: serving.processes.clone(),
+            purge_service: features.purge_service.clone(),
+            maintenance_control: features.maintenance_control.clone(),
+            acme_service: features.acme_service.clone(),
+            tail_service: features.tail_service.clone(),
+            files: changes.files.clone(),
+            replicator: changes.replicator.clone(),
+            requests: lifecycle.requests.clone(),
+            connections: serving.connections.clone(),
+            members: members.clone(),
+            status: status.clone(),
+            views: views.clone(),
+            metrics: metrics.clone(),
+            limited: limited.clone(),
+            overview: overview.clone(),
+            event_feed: event_feed.clone(),
+            connectivity: connectivity.clone(),
+            limit_keys: limit_keys.clone(),
+            cache_explainer: cache_explainer.clone(),
+            explainer: explainer.clone(),
+            config_printer: config_printer.clone(),
+            split_commands: split_commands.clone(),
+            commands: commands.clone(),
+        });
+        let query_server = Arc::new(QueryServer {
+            config: core.config.clone(),
+            shared_config: stores.shared_config.clone(),
+            maintenance: stores.maintenance.clone(),
+            floating_ips: stores.floating_ips.clone(),
+            readiness: serving.readiness.clone(),
+            purge_service: features.purge_service.clone(),
+            maintenance_control: features.maintenance_control.clone(),
+            obsolete_splits: changes.obsolete_splits.clone(),
+            connections: serving.connections.clone(),
+            limited: limited.clone(),
+            overview: overview.clone(),
+            event_feed: event_feed.clone(),
+            connectivity: connectivity.clone(),
+            limit_keys: limit_keys.clone(),
+            cache_explainer: cache_explainer.clone(),
+            split_commands: split_commands.clone(),
+            api: api.clone(),
+        });
+        Admin { overview, api, query_server }
+    }
+}

@@ -1,0 +1,163 @@
+//! Connects the services that check and apply a change of the configuration.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::Core;
+use super::features::Features;
+use super::serving::Serving;
+use super::stores::Stores;
+use crate::change::activator::PlanActivator;
+use crate::change::check::ChangeCheck;
+use crate::change::moved_pools::MovedPools;
+use crate::change::obsolete_splits::ObsoleteSplits;
+use crate::change::reload::{FileRefresher, GossipKeys, Reloader};
+use crate::change::shared_config::{Replicator, SharedConfigService};
+use crate::services::Reloadables;
+
+pub(crate) struct Changes {
+    pub(crate) moved_pools: Arc<MovedPools>,
+    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) check: Arc<ChangeCheck>,
+    pub(crate) activator: Arc<PlanActivator>,
+    pub(crate) gossip_keys: Arc<GossipKeys>,
+    pub(crate) files: Arc<FileRefresher>,
+    pub(crate) reloader: Arc<Reloader>,
+    pub(crate) replicator: Option<Arc<Replicator>>,
+    pub(crate) shared_config_service: Arc<SharedConfigService>,
+}
+
+impl Changes {
+    pub(crate) fn connect(
+        core: &Core,
+        stores: &Stores,
+        serving: &Serving,
+        features: &Features,
+    ) -> Self {
+        let moved_pools = Arc::new(MovedPools::new(
+            core.phase.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.overrides.clone(),
+            stores.layout_store.clone(),
+            serving.pool_overrides.clone(),
+            serving.snapshots.clone(),
+        ));
+        let obsolete_splits = Arc::new(ObsoleteSplits::new(
+            core.phase.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.overrides.clone(),
+            core.rule_deps.events.clone(),
+            stores.shared_config.clone(),
+            serving.pool_overrides.clone(),
+        ));
+        let check = Arc::new(ChangeCheck::new(
+            core.config.clone(),
+            core.rule_deps.resolver.clone(),
+            serving.pool_overrides.clone(),
+            features.preflight.clone(),
+            moved_pools.clone(),
+            obsolete_splits.clone(),
+        ));
+        let activator = Arc::new(PlanActivator {
+            reloadables: reloadables(stores, features),
+            config: core.config.clone(),
+            sockets: core.sockets.clone(),
+            listeners: core.listeners.clone(),
+            workers: core.workers.clone(),
+            quic_router: core.quic_router.clone(),
+            memory: core.memory.clone(),
+            rule_deps: core.rule_deps.clone(),
+            old_processes: core.old_processes.clone(),
+            discovery: stores.discovery.clone(),
+            pool_overrides: serving.pool_overrides.clone(),
+            snapshots: serving.snapshots.clone(),
+            quic_resets: features.quic_resets.clone(),
+            moved_pools: moved_pools.clone(),
+        });
+        let gossip_keys = Arc::new(GossipKeys::new(
+            core.config.clone(),
+            core.cluster.clone(),
+            core.rule_deps.caches.clone(),
+            core.rule_deps.cookie_keys.clone(),
+            stores.channels.clone(),
+        ));
+        let files = Arc::new(FileRefresher {
+            name: core.name.clone(),
+            config: core.config.clone(),
+            reload_lock: core.reload_lock.clone(),
+            reload_status: core.reload_status.clone(),
+            events: core.rule_deps.events.clone(),
+            expiry: features.expiry.clone(),
+            activator: activator.clone(),
+            gossip_keys: gossip_keys.clone(),
+            rejections: Mutex::default(),
+        });
+        let reloader = Arc::new(Reloader {
+            name: core.name.clone(),
+            config: core.config.clone(),
+            reload_lock: core.reload_lock.clone(),
+            reload_status: core.reload_status.clone(),
+            events: core.rule_deps.events.clone(),
+            shared_config: stores.shared_config.clone(),
+            preflight: features.preflight.clone(),
+            expiry: features.expiry.clone(),
+            obsolete_splits: obsolete_splits.clone(),
+            check: check.clone(),
+            activator: activator.clone(),
+            gossip_keys: gossip_keys.clone(),
+            files: files.clone(),
+            rejected_files: Mutex::default(),
+        });
+        let replicator = stores.shared_config.clone().map(|shared| {
+            Arc::new(Replicator {
+                shared,
+                name: core.name.clone(),
+                phase: core.phase.clone(),
+                config: core.config.clone(),
+                cluster: core.cluster.clone(),
+                workers: core.workers.clone(),
+                old_processes: core.old_processes.clone(),
+                reload_lock: core.reload_lock.clone(),
+                reload_status: core.reload_status.clone(),
+                events: core.rule_deps.events.clone(),
+                state_owner: stores.state_owner.clone(),
+                maintenance: stores.maintenance.clone(),
+                jwt_keys: stores.jwt_keys.clone(),
+                readiness: serving.readiness.clone(),
+                expiry: features.expiry.clone(),
+                obsolete_splits: obsolete_splits.clone(),
+                check: check.clone(),
+                activator: activator.clone(),
+            })
+        });
+        let shared_config_service = Arc::new(SharedConfigService::new(
+            core.config.clone(),
+            stores.shared_config.clone(),
+            replicator.clone(),
+        ));
+        Changes {
+            moved_pools,
+            obsolete_splits,
+            check,
+            activator,
+            gossip_keys,
+            files,
+            reloader,
+            replicator,
+            shared_config_service,
+        }
+    }
+}
+
+fn reloadables(stores: &Stores, features: &Features) -> Reloadables {
+    Reloadables(vec![
+        Box::new(features.floating_ip_monitor.clone()),
+        Box::new(features.acme_service.clone()),
+        Box::new(stores.jwt_keys.clone()),
+        Box::new(features.discovery_service.clone()),
+        Box::new(stores.lockouts.clone()),
+    ])
+}

@@ -1,0 +1,142 @@
+//! Connects the optional features, such as ACME, discovery and floating IPs.
+
+use std::sync::Arc;
+
+use super::Core;
+use super::serving::Serving;
+use super::stores::Stores;
+use crate::admin::tail::TailService;
+use crate::services::acme::AcmeService;
+use crate::services::attendance::Attendance;
+use crate::services::discovery::{DiscoveryService, ObsoleteDrains, Preflight};
+use crate::services::expiry::ExpiryMonitor;
+use crate::services::floating_ips::FloatingIpMonitor;
+use crate::services::maintenance::MaintenanceControl;
+use crate::services::purges::PurgeService;
+use crate::services::quic::QuicResets;
+use crate::storage::state_owner::OwnerService;
+
+pub(crate) struct Features {
+    pub(crate) purge_service: Arc<PurgeService>,
+    pub(crate) maintenance_control: Arc<MaintenanceControl>,
+    pub(crate) attendance: Arc<Attendance>,
+    pub(crate) floating_ip_monitor: Arc<FloatingIpMonitor>,
+    pub(crate) acme_service: Arc<AcmeService>,
+    pub(crate) preflight: Arc<Preflight>,
+    pub(crate) discovery_service: Arc<DiscoveryService>,
+    pub(crate) tail_service: Arc<TailService>,
+    pub(crate) quic_resets: Arc<QuicResets>,
+    pub(crate) expiry: Arc<ExpiryMonitor>,
+    pub(crate) owner_service: Arc<OwnerService>,
+}
+
+impl Features {
+    pub(crate) fn connect(core: &Core, stores: &Stores, serving: &Serving) -> Self {
+        let purge_service = Arc::new(PurgeService::new(
+            core.cluster.clone(),
+            core.peers.clone(),
+            core.rule_deps.caches.clone(),
+            stores.purges.clone(),
+            stores.purge_store.clone(),
+        ));
+        let maintenance_control = Arc::new(MaintenanceControl {
+            name: core.name.clone(),
+            cluster: core.cluster.clone(),
+            peers: core.peers.clone(),
+            gate: core.gate.clone(),
+            events: core.rule_deps.events.clone(),
+            maintenance: stores.maintenance.clone(),
+            floating_ips: stores.floating_ips.clone(),
+            readiness: serving.readiness.clone(),
+        });
+        let attendance = Arc::new(Attendance::new(
+            core.config.clone(),
+            core.cluster.clone(),
+            core.rule_deps.resolver.clone(),
+            stores.maintenance.clone(),
+        ));
+        let floating_ip_monitor = Arc::new(FloatingIpMonitor {
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            workers: core.workers.clone(),
+            old_processes: core.old_processes.clone(),
+            maintenance: stores.maintenance.clone(),
+            floating_ips: stores.floating_ips.clone(),
+            readiness: serving.readiness.clone(),
+        });
+        let acme_service = Arc::new(AcmeService::new(
+            core.phase.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            stores.shared_config.clone(),
+            stores.acme.clone(),
+        ));
+        let preflight = Arc::new(Preflight::new(
+            core.config.clone(),
+            stores.discovery.clone(),
+            serving.pool_overrides.clone(),
+        ));
+        let obsolete_drains = Arc::new(ObsoleteDrains::new(
+            core.name.clone(),
+            core.phase.clone(),
+            core.config.clone(),
+            core.overrides.clone(),
+            core.rule_deps.events.clone(),
+            stores.discovery.clone(),
+            serving.pool_overrides.clone(),
+        ));
+        let discovery_service = Arc::new(DiscoveryService::new(
+            core.phase.clone(),
+            core.config.clone(),
+            stores.discovery.clone(),
+            stores.discovery_file.clone(),
+            serving.readiness.clone(),
+            preflight.clone(),
+            obsolete_drains.clone(),
+        ));
+        let tail_service = Arc::new(TailService::new(
+            core.name.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.workers.clone(),
+            core.old_processes.clone(),
+            stores.tails.clone(),
+        ));
+        let quic_resets = Arc::new(QuicResets::new(
+            core.name.clone(),
+            core.phase.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.quic_router.clone(),
+            core.rule_deps.tickets.clone(),
+        ));
+        let expiry = Arc::new(ExpiryMonitor::new(
+            core.config.clone(),
+            core.problem_times.clone(),
+            core.rule_deps.events.clone(),
+            stores.acme.clone(),
+        ));
+        let owner_service = Arc::new(OwnerService::new(
+            core.phase.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.rule_deps.resolver.clone(),
+            stores.state_owner.clone(),
+            stores.shared_config.clone(),
+        ));
+        Features {
+            purge_service,
+            maintenance_control,
+            attendance,
+            floating_ip_monitor,
+            acme_service,
+            preflight,
+            discovery_service,
+            tail_service,
+            quic_resets,
+            expiry,
+            owner_service,
+        }
+    }
+}

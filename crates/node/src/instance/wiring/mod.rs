@@ -1,0 +1,112 @@
+//! Gives each service the handles that it needs. The groups exist only here: a service never
+//! receives one, and can depend only on services that are constructed before it.
+//!
+//! ```text
+//! Core, Stores ─▶ Serving ─▶ Features ─▶ Changes ─▶ Lifecycle ─▶ Upgrades, Admin
+//! ```
+
+mod admin;
+mod changes;
+mod features;
+mod lifecycle;
+mod serving;
+mod stores;
+mod upgrades;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidegate_admin::guard::AuthFailures;
+use tidegate_admin::overview::history::TrafficHistory;
+use tidegate_base::common::NodeName;
+use tidegate_base::common::drain::DrainSignal;
+use tidegate_cluster::Cluster;
+use tidegate_cluster::overrides::Overrides;
+use tidegate_net::socket_registry::SocketRegistry;
+use tidegate_proxy::{QuicRouter, Workers};
+
+pub(super) use self::admin::Admin;
+pub(super) use self::changes::Changes;
+pub(super) use self::features::Features;
+pub(super) use self::lifecycle::Lifecycle;
+pub(super) use self::serving::Serving;
+pub(super) use self::stores::Stores;
+pub(super) use self::upgrades::Upgrades;
+use crate::admin::problems::ProblemTimes;
+use crate::admin::servers::AdminServers;
+use crate::change::build::RuleDeps;
+use crate::change::reload_status::ReloadStatus;
+use crate::events::EventRing;
+use crate::lifecycle::upgrade::{CommandGate, OldProcesses, TokenDelegate};
+use crate::listeners::Listeners;
+use crate::peers::peer_calls::PeerClient;
+use crate::services::Services;
+use crate::services::memory::MemoryMonitor;
+use crate::state::{ActiveConfig, Phase, ReloadLock};
+use crate::storage::disk_writes::DiskWriteStats;
+
+/// The threads, sockets and tables that the services share. Fields are dropped in this order, so
+/// the workers stop before gossip does.
+pub(crate) struct Core {
+    pub(super) name: NodeName,
+    /// The address that the admin listener is bound to.
+    pub(super) admin_address: SocketAddr,
+    pub(super) phase: Arc<Phase>,
+    pub(super) config: Arc<ActiveConfig>,
+    pub(super) rule_deps: Arc<RuleDeps>,
+    pub(super) sockets: SocketRegistry,
+    /// The rule listeners. This lock also serializes snapshot changes.
+    pub(super) listeners: Arc<tokio::sync::Mutex<Listeners>>,
+    pub(super) workers: Arc<Workers>,
+    pub(super) quic_router: Arc<QuicRouter>,
+    pub(super) memory: Arc<MemoryMonitor>,
+    pub(super) peers: Arc<PeerClient>,
+    pub(super) cluster: Option<Arc<Cluster>>,
+    pub(super) overrides: Arc<Overrides>,
+    pub(super) drain: Arc<DrainSignal>,
+    pub(super) admin_servers: Arc<AdminServers>,
+    pub(super) gate: Arc<CommandGate>,
+    pub(super) old_processes: Arc<OldProcesses>,
+    pub(super) delegate: Arc<TokenDelegate>,
+    pub(super) reload_lock: Arc<ReloadLock>,
+    pub(super) reload_status: Arc<ReloadStatus>,
+    pub(super) last_good_writes: Arc<DiskWriteStats>,
+    /// When each current problem started.
+    pub(super) problem_times: Arc<Mutex<ProblemTimes>>,
+    /// Traffic of the last minutes.
+    pub(super) traffic: Arc<Mutex<TrafficHistory>>,
+    pub(super) auth_failures: Arc<Mutex<AuthFailures>>,
+    /// This node's recent events.
+    pub(super) event_ring: Arc<Mutex<EventRing>>,
+}
+
+/// Lists the services that follow the lifecycle, in the order in which each step runs them.
+pub(super) fn services(
+    stores: &Stores,
+    serving: &Serving,
+    features: &Features,
+    changes: &Changes,
+) -> Services {
+    Services(vec![
+        Box::new(features.purge_service.clone()),
+        Box::new(stores.purge_store.clone()),
+        Box::new(serving.auto_bans.clone()),
+        Box::new(changes.shared_config_service.clone()),
+        Box::new(features.maintenance_control.clone()),
+        Box::new(features.attendance.clone()),
+        Box::new(features.floating_ip_monitor.clone()),
+        Box::new(features.acme_service.clone()),
+        Box::new(stores.jwt_keys.clone()),
+        Box::new(features.discovery_service.clone()),
+        Box::new(stores.usage.clone()),
+        Box::new(changes.moved_pools.clone()),
+        Box::new(features.tail_service.clone()),
+        Box::new(stores.spans.clone()),
+        Box::new(changes.obsolete_splits.clone()),
+        Box::new(features.expiry.clone()),
+        Box::new(features.owner_service.clone()),
+        Box::new(features.quic_resets.clone()),
+        Box::new(stores.lockouts.clone()),
+    ])
+}

@@ -1,0 +1,94 @@
+//! Connects the services that act on the workers and their connections.
+
+use std::sync::Arc;
+
+use super::Core;
+use super::stores::Stores;
+use crate::admin::connections::LiveConnections;
+use crate::change::snapshots::SnapshotPublisher;
+use crate::lifecycle::upgrade::ProcessGroup;
+use crate::overrides::bans::BanEnforcer;
+use crate::overrides::pools::PoolOverrides;
+use crate::overrides::updates::OverrideUpdates;
+use crate::services::auto_bans::AutoBans;
+use crate::services::readiness::Readiness;
+
+pub(crate) struct Serving {
+    pub(crate) readiness: Arc<Readiness>,
+    pub(crate) bans: Arc<BanEnforcer>,
+    pub(crate) pool_overrides: Arc<PoolOverrides>,
+    pub(crate) auto_bans: Arc<AutoBans>,
+    pub(crate) snapshots: Arc<SnapshotPublisher>,
+    pub(crate) override_updates: Arc<OverrideUpdates>,
+    pub(crate) processes: Arc<ProcessGroup>,
+    pub(crate) connections: Arc<LiveConnections>,
+}
+
+impl Serving {
+    pub(crate) fn connect(core: &Core, stores: &Stores) -> Self {
+        let readiness = Arc::new(Readiness::new(
+            core.phase.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            stores.state_owner.clone(),
+            stores.shared_config.clone(),
+            stores.maintenance.clone(),
+            stores.discovery.clone(),
+        ));
+        let bans = Arc::new(BanEnforcer::new(core.overrides.clone(), core.workers.clone()));
+        let pool_overrides =
+            Arc::new(PoolOverrides::new(core.config.clone(), core.overrides.clone()));
+        let auto_bans = Arc::new(AutoBans::new(
+            core.cluster.is_some(),
+            core.overrides.clone(),
+            core.rule_deps.events.clone(),
+            core.rule_deps.salt,
+            core.rule_deps.secret,
+            bans.clone(),
+        ));
+        core.workers.report_offenses_to(&auto_bans.queue);
+        let snapshots = Arc::new(SnapshotPublisher {
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            listeners: core.listeners.clone(),
+            workers: core.workers.clone(),
+            memory: core.memory.clone(),
+            rule_deps: core.rule_deps.clone(),
+            spans: stores.spans.clone(),
+            bans: bans.clone(),
+            pool_overrides: pool_overrides.clone(),
+            auto_bans: auto_bans.clone(),
+        });
+        let override_updates = Arc::new(OverrideUpdates::new(
+            core.config.clone(),
+            core.overrides.clone(),
+            bans.clone(),
+            pool_overrides.clone(),
+            snapshots.clone(),
+        ));
+        let processes = Arc::new(ProcessGroup::new(
+            core.phase.clone(),
+            core.config.clone(),
+            core.workers.clone(),
+            core.old_processes.clone(),
+            core.rule_deps.permits.clone(),
+            stores.spans.clone(),
+        ));
+        let connections = Arc::new(LiveConnections::new(
+            core.config.clone(),
+            core.peers.clone(),
+            core.workers.clone(),
+            core.old_processes.clone(),
+        ));
+        Serving {
+            readiness,
+            bans,
+            pool_overrides,
+            auto_bans,
+            snapshots,
+            override_updates,
+            processes,
+            connections,
+        }
+    }
+}

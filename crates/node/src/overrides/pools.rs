@@ -1,0 +1,187 @@
+//! Combines the overrides of backends and splits with the running configuration.
+
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidegate_admin::api_types::BackendOverride;
+use tidegate_base::common::{RuleName, time};
+use tidegate_cluster::overrides::{
+    BackendRef, IssuedSplit, OverrideKey, OverrideStore, OverrideValue, Overrides,
+};
+use tidegate_config::Plan;
+use tidegate_proxy::Snapshot;
+use tidegate_proxy::upstream::Source;
+
+use super::backend_overrides;
+use super::split_overrides::{self, SplitRoute};
+use crate::change::route_table::RouteTable;
+use crate::state::ActiveConfig;
+
+const GROUPS_DIFFER: &str = "the route's configured groups differ from when the split was issued";
+
+/// Lists the overrides of pools, and applies those that need no new snapshot.
+pub(crate) struct PoolOverrides {
+    config: Arc<ActiveConfig>,
+    overrides: Arc<Overrides>,
+    /// The currently applied drains that close open connections, with their versions.
+    closing_drains: Mutex<HashMap<BackendRef, u64>>,
+    /// Serializes updates of the pools' drained backends, so that the latest state wins.
+    pool_update_lock: Mutex<()>,
+}
+
+impl PoolOverrides {
+    pub(crate) fn new(config: Arc<ActiveConfig>, overrides: Arc<Overrides>) -> Self {
+        PoolOverrides {
+            config,
+            overrides,
+            closing_drains: Mutex::default(),
+            pool_update_lock: Mutex::default(),
+        }
+    }
+
+    /// The overrides of backends, without those that a move has superseded.
+    pub(crate) fn backend_overrides(&self) -> Vec<backend_overrides::OverrideEntry> {
+        let (plan, now) = (self.config.plan(), time::now());
+        let superseded = self.superseded_keys();
+        let mut entries =
+            self.overrides.with_store(|store| backend_overrides::list_overrides(&plan, store, now));
+        entries.retain(|entry| {
+            !superseded.contains(&match entry.value {
+                OverrideValue::Drain { .. } => OverrideKey::Drain(entry.target.clone()),
+                _ => OverrideKey::Backend(entry.target.clone()),
+            })
+        });
+        entries
+    }
+
+    /// The keys of the overrides that a move has superseded, each with the key of a copy.
+    pub(crate) fn superseded_overrides(&self) -> Vec<(OverrideKey, OverrideKey)> {
+        let (plan, now) = (self.config.plan(), time::now());
+        self.overrides
+            .with_store(|store| crate::change::moved_pools::superseded_overrides(&plan, store, now))
+    }
+
+    fn superseded_keys(&self) -> HashSet<OverrideKey> {
+        self.superseded_overrides().into_iter().map(|(original, _)| original).collect()
+    }
+
+    /// The number of active overrides, by kind.
+    pub(crate) fn override_counts(&self) -> Vec<(&'static str, u64)> {
+        let now = time::now();
+        let superseded = self.superseded_keys();
+        let mut counts = [("ban", 0), ("drain", 0), ("backend", 0), ("split", 0)];
+        self.overrides.with_store(|store| {
+            counts[3].1 = store.splits().len() as u64;
+            let entries = store
+                .clients()
+                .chain(store.backends().filter(|(key, _)| !superseded.contains(*key)));
+            for (key, _) in entries.filter(|(_, register)| register.value.is_active(now)) {
+                let index = match key {
+                    OverrideKey::Client(_) => 0,
+                    OverrideKey::Drain(_) => 1,
+                    OverrideKey::Backend(_) => 2,
+                };
+                counts[index].1 += 1;
+            }
+        });
+        counts.into()
+    }
+
+    /// Gives each pool of `snapshot` the backends that `tidegate backend add` has added.
+    pub(crate) fn update_added_backends(&self, plan: &Plan, snapshot: &Snapshot) {
+        // Serialized, so that an older list cannot overwrite a newer one.
+        let _guard = self.pool_update_lock.lock();
+        let added = self
+            .overrides
+            .with_store(|store| backend_overrides::added_backends(plan, store, time::now()));
+        for pool in snapshot.pools() {
+            let backends = added.get(&pool.plan().rule).cloned().unwrap_or_default();
+            pool.update(Source::Admin, backends);
+        }
+    }
+
+    /// The plan from which pools are built: the configuration file with the operator's backend
+    /// removals, weight changes and splits applied.
+    pub(crate) fn plan_for_build<'a>(&self, plan: &'a Plan) -> Cow<'a, Plan> {
+        self.overrides.with_store(|store| {
+            let overridden = backend_overrides::plan_for_build(plan, store, time::now());
+            split_overrides::apply(overridden, plan, &store.splits())
+        })
+    }
+
+    /// Updates the added and drained backends of each pool in `snapshot`.
+    pub(crate) fn sync_pool_overrides(&self, plan: &Plan, snapshot: &Snapshot) {
+        self.update_added_backends(plan, snapshot);
+        // Hold the lock throughout, or an older state might be set last.
+        let _guard = self.pool_update_lock.lock();
+        let now = time::now();
+        let mut drained = self
+            .overrides
+            .with_store(|store| backend_overrides::drained_backends(plan, store, now));
+        let closing_drains =
+            self.overrides.with_store(|store| backend_overrides::closing_drains(plan, store, now));
+        let mut previous = self.closing_drains.lock();
+        let is_new =
+            |(target, version): &(&BackendRef, &u64)| previous.get(*target) != Some(version);
+        let new_drains: Vec<&BackendRef> =
+            closing_drains.iter().filter(is_new).map(|(target, _)| target).collect();
+        for pool in snapshot.pools() {
+            let name = &pool.plan().rule;
+            let pool_drains = closing_drains.keys().filter(|target| target.rule == *name);
+            pool.dismiss_clients(pool_drains.map(|target| target.backend.clone()).collect());
+            if let Some(drained) = drained.remove(name) {
+                pool.drain(drained);
+            }
+            // Close after draining, so that a connection in progress is either closed or sent
+            // elsewhere.
+            for target in new_drains.iter().filter(|target| target.rule == *name) {
+                pool.cut_drained(&target.backend);
+            }
+        }
+        *previous = closing_drains;
+    }
+
+    /// The configured plan with the overrides applied.
+    pub(crate) fn running_plan(&self) -> Plan {
+        let (plan, now) = (self.config.plan(), time::now());
+        self.overrides.with_store(|store| backend_overrides::apply(&plan, store, now))
+    }
+
+    pub(crate) fn splits(&self) -> HashMap<RuleName, IssuedSplit> {
+        self.overrides.with_store(OverrideStore::splits)
+    }
+
+    /// The splits as `status` lists them, including those that do not apply on this node.
+    pub(crate) fn split_overrides(&self) -> Vec<BackendOverride> {
+        let splits = self.splits();
+        if splits.is_empty() {
+            return Vec::new();
+        }
+        let table = RouteTable::of_split_routes(&self.config.plan());
+        let routes: HashMap<_, _> =
+            SplitRoute::all(&table).into_iter().map(|route| (route.name.clone(), route)).collect();
+        let describe = |IssuedSplit { split, issued_by, since_ms }| {
+            let route = routes.get(&split.route).filter(|route| route.accepts(&split));
+            let weights = route.map(|route| route.describe(Some(&split)));
+            BackendOverride {
+                rule: split.route.to_string(),
+                backend: weights.unwrap_or_else(|| format!("{:?}", split.weights)),
+                label: None,
+                act: "split".to_owned(),
+                weight: None,
+                by: issued_by.to_string(),
+                since: time::rfc3339(since_ms),
+                idle: route.is_none().then(|| GROUPS_DIFFER.to_owned()),
+            }
+        };
+        let mut entries: Vec<_> = splits.into_values().map(describe).collect();
+        entries.sort_by(|a, b| a.rule.cmp(&b.rule));
+        entries
+    }
+
+    pub(crate) fn has_backend_overrides(&self) -> bool {
+        self.overrides.with_store(|store| store.backends().next().is_some())
+    }
+}

@@ -1,0 +1,109 @@
+//! Passes the certificates and challenges of the ACME records to the listeners.
+
+use std::sync::Arc;
+
+use rustls::sign::CertifiedKey;
+use tidegate_acme::{
+    CertificateError, ChallengeKind, Entry, Record, RecordId, RecordKey, SelfSigner,
+    challenge_server_name,
+};
+use tidegate_base::common::time;
+use tidegate_net::tls::ChallengeResponses;
+
+use super::state::{Acme, ServedChallenge, State};
+
+const LOG_TARGET: &str = "tidegate::node::acme::state";
+
+impl Acme {
+    /// Serves the certificate of an on-demand entry, or stops serving a deleted name.
+    pub(super) fn serve_on_demand(&self, entry: &Entry) {
+        let Some(name) = &entry.record.key.name else { return };
+        let served = self.deps.served.on_demand();
+        let Some(demand) = entry.demand() else { return served.remove(name) };
+        let certificate = entry.certificate.as_ref().map(|c| Arc::clone(&c.certified_key));
+        served.install(
+            name,
+            certificate,
+            entry.validity().map_or(0, |validity| validity.not_after_ms),
+        );
+        served.record_use(name, demand.used_ms);
+    }
+
+    /// The latest known handshake for an on-demand name, or 0.
+    pub(super) fn last_use(&self, key: &RecordKey) -> u64 {
+        key.name.as_ref().map_or(0, |name| self.deps.served.on_demand().last_use(name))
+    }
+
+    /// Notes a peer's latest handshake for an on-demand name.
+    pub(super) fn record_peer_use(&self, id: RecordId, used_ms: u64) {
+        let state = self.state.lock();
+        if let Some(name) = state.replica.get(id).and_then(|entry| entry.record.key.name.as_ref()) {
+            self.deps.served.on_demand().record_use(name, used_ms);
+        }
+    }
+
+    /// Serves the best certificate for the name of `key`, or else a self-signed one.
+    pub(super) fn install(&self, state: &State, key: &RecordKey) {
+        if let Some(name) = &key.name
+            && !self.serve_best(state, key)
+            && let Some(placeholder) = self.self_sign(|signer| signer.placeholder(name))
+        {
+            self.deps.served.install_placeholder(name, placeholder);
+        }
+    }
+
+    /// Serves the best certificate from any CA for the name of `key`. Returns false if there is
+    /// none.
+    pub(super) fn serve_best(&self, state: &State, key: &RecordKey) -> bool {
+        let best = state.replica.best(key, time::unix_ms()).and_then(|e| e.certificate.as_ref());
+        let Some((name, best)) = key.name.as_ref().zip(best) else { return false };
+        self.deps.served.install(name, Arc::clone(&best.certified_key));
+        true
+    }
+
+    /// Builds the response that the listeners must serve for the record's pending challenge, if
+    /// any. A dns-01 challenge needs none.
+    pub(super) fn respond_to_challenge(&self, record: &Record) -> Option<ServedChallenge> {
+        let (name, challenge) =
+            (record.key.name.as_ref()?, record.order.as_ref()?.challenge.as_ref()?);
+        let key_authorization = &challenge.key_authorization;
+        match challenge.kind {
+            ChallengeKind::Http01 => Some(ServedChallenge::Http {
+                token: challenge.token.clone(),
+                key_authorization: key_authorization.clone(),
+            }),
+            ChallengeKind::TlsAlpn01 => Some(ServedChallenge::TlsAlpn {
+                server_name: challenge_server_name(name),
+                certificate: self.self_sign(|signer| signer.challenge(name, key_authorization))?,
+            }),
+            ChallengeKind::Dns01 => None,
+        }
+    }
+
+    pub(super) fn publish_challenges(&self, state: &State) {
+        let mut responses = ChallengeResponses::default();
+        // If two CAs have a challenge for one name, the newer order wins.
+        let mut challenges: Vec<_> = state.challenges.iter().collect();
+        challenges.sort_by_key(|(id, _)| state.replica.get(**id).map(|e| e.record.updated_ms));
+        for (_, challenge) in challenges {
+            match challenge {
+                ServedChallenge::Http { token, key_authorization } => {
+                    responses.http.insert(token.clone(), key_authorization.clone());
+                }
+                ServedChallenge::TlsAlpn { server_name, certificate } => {
+                    responses.tls_alpn.insert(server_name.clone(), Arc::clone(certificate));
+                }
+            }
+        }
+        self.deps.served.set_challenges(responses);
+    }
+
+    fn self_sign(
+        &self,
+        sign: impl FnOnce(&SelfSigner) -> Result<Arc<CertifiedKey>, CertificateError>,
+    ) -> Option<Arc<CertifiedKey>> {
+        let signer = self.signer.get_or_init(SelfSigner::new).as_ref().map_err(Clone::clone);
+        let result = signer.and_then(sign);
+        result.inspect_err(|error| tracing::error!(target: LOG_TARGET, %error, "cannot self-sign a certificate")).ok()
+    }
+}

@@ -1,0 +1,72 @@
+//! Reports the referenced files that are in effect and reject every client.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidegate_admin::api_types::ProblemKind;
+use tidegate_config::Plan;
+
+use super::{Hook, Reload, Reloadable, Service, done};
+use crate::admin::problems::ProblemCause;
+
+const LOG_TARGET: &str = "tidegate::node::reload";
+
+/// The lockouts of the running plan, whether a start, a reload, an apply or an edited file caused them.
+#[derive(Default)]
+pub(crate) struct Lockouts(Mutex<BTreeSet<String>>);
+
+impl Reloadable for Arc<Lockouts> {
+    fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
+        if step == Reload::Release {
+            let found = plan.lockouts();
+            let mut known = self.0.lock();
+            for cause in found.difference(&known) {
+                tracing::warn!(target: LOG_TARGET, cause, "a referenced file locks clients out");
+            }
+            *known = found;
+        }
+        done()
+    }
+}
+
+impl Service for Arc<Lockouts> {
+    fn problems(&self) -> Vec<ProblemCause> {
+        let known = self.0.lock();
+        let summary = known.first().map(|first| match known.len() - 1 {
+            0 => first.clone(),
+            more => format!("{first} (and {more} more in the log)"),
+        });
+        vec![(
+            ProblemKind::Other,
+            "a file locks clients out",
+            summary,
+            "TidegateCertificatesRefused",
+        )]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[tokio::test]
+    async fn problem_lasts_while_the_running_plan_has_the_empty_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().to_str().unwrap();
+        let lockouts = Arc::new(Lockouts::default());
+        for (content, auth) in [
+            ("", format!("basic: {path}")),
+            ("", format!("api_keys: {{ file: {path} }}")),
+            (r#"{"keys":[]}"#, format!("jwt: {{ issuer: a, audience: b, jwks_file: {path} }}")),
+        ] {
+            std::fs::write(path, content).unwrap();
+            let locked = fixtures::config(&format!("protocol: http, auth: {{ {auth} }}"));
+            lockouts.reload(&locked.plan(), Reload::Release).await;
+            assert!(lockouts.problems()[0].2.as_ref().unwrap().starts_with(path), "{auth}");
+            lockouts.reload(&fixtures::config("").plan(), Reload::Release).await;
+            assert_eq!(lockouts.problems()[0].2, None);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Decides whether the node should receive new traffic.
+
+use std::sync::Arc;
+
+use tidegate_cluster::Cluster;
+use tidegate_discovery::Watches;
+
+use super::maintenance::Maintenance;
+use crate::change::shared_config::SharedConfig;
+use crate::state::{ActiveConfig, Phase};
+use crate::storage::state_owner::StateOwner;
+
+/// Combines the conditions behind `/readyz`.
+pub(crate) struct Readiness {
+    phase: Arc<Phase>,
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    state_owner: Option<Arc<StateOwner>>,
+    shared_config: Option<Arc<SharedConfig>>,
+    maintenance: Arc<Maintenance>,
+    discovery: Arc<Watches>,
+}
+
+impl Readiness {
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        state_owner: Option<Arc<StateOwner>>,
+        shared_config: Option<Arc<SharedConfig>>,
+        maintenance: Arc<Maintenance>,
+        discovery: Arc<Watches>,
+    ) -> Self {
+        Readiness { phase, config, cluster, state_owner, shared_config, maintenance, discovery }
+    }
+
+    /// Returns every reason why this node should not get new traffic.
+    pub(crate) fn check_ready(&self) -> Result<(), Vec<String>> {
+        let mut reasons = Vec::new();
+        if self.phase.is_draining() {
+            reasons.push("draining".to_owned());
+        }
+        if self.maintenance.is_enabled() {
+            reasons.push("in maintenance until `tidegate maintenance off`".to_owned());
+        }
+        if !self.phase.is_serving() {
+            reasons.push(
+                "starting: initial health checks are pending and listeners are not open".to_owned(),
+            );
+        }
+        if let Some(cluster) = &self.cluster {
+            if self.phase.is_waiting_for_peers(Some(cluster)) {
+                reasons.push("no cluster peer has responded yet".to_owned());
+            }
+            if cluster.is_impaired() {
+                reasons.push(
+                    "impaired: this node cannot reach most backends that its peers can reach"
+                        .to_owned(),
+                );
+            }
+        }
+        reasons.extend(self.discovery.not_ready_reason());
+        let shared = self.shared_config.as_deref();
+        reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.config.plan())));
+        reasons.extend(self.state_owner.as_deref().and_then(StateOwner::not_ready_reason));
+        if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[tokio::test]
+    async fn node_is_ready_only_between_startup_and_shutdown() {
+        let phase = fixtures::phase();
+        let config = fixtures::config("");
+        let maintenance = Arc::new(Maintenance::new(&config.plan(), &"local".into()));
+        let watches = Arc::new(Watches::new(&config.plan(), fixtures::resolver(), || {}));
+        let readiness =
+            Readiness::new(phase.clone(), config, None, None, None, maintenance, watches);
+        assert!(readiness.check_ready().unwrap_err()[0].starts_with("starting"));
+        phase.start_serving();
+        assert_eq!(readiness.check_ready(), Ok(()));
+        phase.start_draining();
+        assert_eq!(readiness.check_ready().unwrap_err(), ["draining"]);
+    }
+}
