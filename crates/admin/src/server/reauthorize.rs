@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::StatusCode;
-use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 use tidegate_base::common::time;
 use tokio::time::sleep;
@@ -48,10 +47,10 @@ impl Credentials {
         let reader = self.guard.select_reader(time::unix_ms() / 1000, head);
         let guard = reader.unwrap_or_else(|| self.guard.select(time::now(), &head.headers));
         let mut result = routes::authorize(head, conn, &guard);
-        // An operator who has replaced the token cannot query the status to find the cause.
+        // An operator who has replaced the token cannot query the status to find the cause. The
+        // request may have no token at all, because the client may be unable to read the file too.
         if let Err(rejection) = &mut result
             && rejection.status() == StatusCode::UNAUTHORIZED
-            && head.headers.contains_key(AUTHORIZATION)
             && self.api.is_token_file_unusable()
         {
             *rejection.body_mut() =

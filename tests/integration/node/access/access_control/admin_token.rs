@@ -77,3 +77,25 @@ async fn new_token_ends_sessions_streams_and_pending_commands() {
         assert_eq!(keep_alive.get("/api/v1/status", &[("authorization", token)]).await, Some(200));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unusable_token_file_is_explained_with_and_without_a_token() {
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let (file, token) = (dir.path().join("lb.yaml"), dir.path().join("token"));
+    let admin = format!("workers: 1\nadmin: {{ listen: \"{host}:9900\", token_file: token }}\n");
+    fs::write(&file, admin + &http_rule(host, ALWAYS_200)).unwrap();
+    fs::write(&token, "old").unwrap();
+    let node = Node::start(config::load(&file).unwrap().plan).await.unwrap();
+    for (content, is_unusable) in [("", true), ("fixed", false)] {
+        fs::write(&token, content).unwrap();
+        node.refresh_files().await;
+        for header in ["", "Authorization: Bearer new\r\n"] {
+            let mut stream = TcpStream::connect((host, 9900)).await.unwrap();
+            let request = format!("GET /api/v1/status HTTP/1.1\r\nHost: localhost\r\n{header}\r\n");
+            stream.write_all(request.as_bytes()).await.unwrap();
+            let response = read_until(&mut stream, "}").await;
+            assert!(response.starts_with("HTTP/1.1 401 "), "{response}");
+            assert_eq!(response.contains("cannot read a valid token"), is_unusable, "{response}");
+        }
+    }
+}
