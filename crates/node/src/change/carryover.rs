@@ -21,6 +21,9 @@ pub(crate) fn export_backends(snapshot: &Snapshot) -> Carryover {
 /// Makes new pools start with the backend state in `earlier`, plus the addresses that the
 /// running pools have resolved, until the guard is dropped. The caller must hold the
 /// `listeners` lock.
+///
+/// For example, a rule is renamed during a DNS outage. Its pool has no predecessor, but still
+/// starts with the last addresses of its backends.
 pub(crate) fn carry_over<'a>(
     shared: &'a SharedCarryover,
     snapshot: &Snapshot,

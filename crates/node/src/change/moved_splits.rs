@@ -60,6 +60,9 @@ pub(super) fn check_splits(
 /// backends. A split identifies inline groups only by position, so reordering them shifts traffic.
 /// An edit in which no remaining backend loses weight is allowed, such as replacing the stable
 /// backends with the canary's.
+///
+/// For example, the groups `[stable]` and `[canary]` are split 100 to 0. Listing `[canary]` first
+/// would give the canary all traffic.
 fn swaps_weights(old: &SplitRoute<'_>, new: &SplitRoute<'_>, split: &Split) -> bool {
     // With another fingerprint, the split no longer applies, so it cannot swap anything.
     if new.fingerprint() != split.fingerprint {
@@ -90,6 +93,9 @@ fn inline_weights<'a>(route: &SplitRoute<'a>, split: &Split) -> HashMap<&'a str,
 }
 
 /// Whether `split` ends although the groups keep their backends and configured weights.
+///
+/// For example, the upstream `canary` is renamed to `next`. The split refers to the old name, so
+/// the route would return to its configured weights.
 fn renames_groups(old: &SplitRoute<'_>, new: &SplitRoute<'_>, split: &Split) -> bool {
     if old.has_weights {
         return !new.accepts(split) && unnamed_groups(old) == unnamed_groups(new);
@@ -106,12 +112,16 @@ fn unnamed_groups<'a>(route: &SplitRoute<'a>) -> BTreeSet<(u32, Vec<&'a str>)> {
 
 /// Whether the groups of `old` have left for another route, with their configured weights. This finds
 /// a route whose name and match both change.
+///
+/// For example, `web/api` with the groups `stable` and `canary` becomes `web/v2` with another path.
+/// `web/v2` now has two of those groups, and had none before, while `web/api` keeps none. If
+/// `web/api` kept both groups, `web/v2` would be a copy, and the split would continue.
 fn moves_groups_to_another_route<'a>(
     matches: &RouteMatches<'_, SplitRoute<'a>>,
     old: &SplitRoute<'a>,
     split: &Split,
 ) -> bool {
-    let remaining = count_common_groups(old, matches.new.same_name(old));
+    let kept_by_old_route = count_common_groups(old, matches.new.same_name(old));
     for new in matches.new.routes() {
         let keeps_weights = new.fingerprint() == split.fingerprint
             || fingerprint_as(new, old) == Some(split.fingerprint);
@@ -119,8 +129,9 @@ fn moves_groups_to_another_route<'a>(
             continue;
         }
         // Routes can share backends, so only a gain is evidence of a move.
-        let already_shared = count_common_groups(old, matches.old.same_name(new));
-        if count_common_groups(old, Some(new)) > remaining.max(already_shared) {
+        let had_before = count_common_groups(old, matches.old.same_name(new));
+        let has_now = count_common_groups(old, Some(new));
+        if has_now > had_before && has_now > kept_by_old_route {
             return true;
         }
     }
@@ -128,6 +139,9 @@ fn moves_groups_to_another_route<'a>(
 }
 
 /// Whether the match of `old` now belongs to a nested route that uses the groups of `parent`.
+///
+/// For example, the route for `/api/v2` loses its groups and is nested under `/api`. Its requests
+/// then follow the split of `/api` instead of its own.
 fn becomes_child_of(new_table: &RouteTable, old: &SplitRoute<'_>, parent: &SplitRoute<'_>) -> bool {
     let Some(children) = new_table.inheriting.get(&parent.name) else { return false };
     // A route of another rule may have had this match all along.

@@ -67,6 +67,9 @@ impl<'a> RouteEdit<'a> {
     }
 
     /// The old pools whose backends move to the pool `to` of the group at `index`.
+    ///
+    /// For example, the groups `[a, b]` and `[b]` become two upstreams. Both old pools contain `b`,
+    /// but each upstream inherits only from the group with exactly its backends.
     fn sources(&self, index: usize, to: &RuleName) -> Vec<&'a RuleName> {
         let sources: Vec<_> =
             self.before.pools.iter().filter(|from| self.is_source(from, to)).collect();

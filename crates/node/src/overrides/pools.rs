@@ -16,6 +16,7 @@ use tidegate_proxy::upstream::Source;
 
 use super::backend_overrides;
 use super::split_overrides::{self, SplitRoute};
+use crate::change::moved_pools::{self, SupersededOverride};
 use crate::change::route_table::RouteTable;
 use crate::state::ActiveConfig;
 
@@ -57,14 +58,13 @@ impl PoolOverrides {
     }
 
     /// The keys of the overrides that a move has superseded, each with the key of a copy.
-    pub(crate) fn superseded_overrides(&self) -> Vec<(OverrideKey, OverrideKey)> {
+    pub(crate) fn superseded_overrides(&self) -> Vec<SupersededOverride> {
         let (plan, now) = (self.config.plan(), time::now());
-        self.overrides
-            .with_store(|store| crate::change::moved_pools::superseded_overrides(&plan, store, now))
+        self.overrides.with_store(|store| moved_pools::superseded_overrides(&plan, store, now))
     }
 
     fn superseded_keys(&self) -> HashSet<OverrideKey> {
-        self.superseded_overrides().into_iter().map(|(original, _)| original).collect()
+        self.superseded_overrides().into_iter().map(|superseded| superseded.original).collect()
     }
 
     /// The number of active overrides, by kind.

@@ -15,11 +15,18 @@ use crate::overrides::backend_overrides::applies_to;
 /// The effect of a change of routes on the overrides.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// The overrides to issue. Each keeps the version of its original, so that a node that reloads
-    /// late cannot undo a newer command.
-    pub(super) overrides: Vec<(OverrideKey, OverrideValue, u64)>,
+    /// The overrides to issue.
+    pub(super) overrides: Vec<CopiedOverride>,
     /// Describes each override that cannot follow its backend.
     pub(super) conflicts: BTreeSet<String>,
+}
+
+/// An override under the key of its backend's new pool.
+pub(super) struct CopiedOverride {
+    pub(super) key: OverrideKey,
+    pub(super) value: OverrideValue,
+    /// The version of the original, so that a node that reloads late cannot undo a newer command.
+    pub(super) version: u64,
 }
 
 impl Copies {
@@ -43,8 +50,10 @@ impl Copies {
             let originals = pools.filter_map(|pool| keys.get(pool)).flatten();
             for key in originals.map(|key| key_in(to, key)).collect::<HashSet<_>>() {
                 match change.resolve(&key, &moves) {
-                    Some(Ok(state)) => copies.overrides.push((key, state.value, state.version)),
-                    Some(Err(conflict)) => _ = copies.conflicts.insert(conflict),
+                    Some(Resolution::Copy(State { value, version, .. })) => {
+                        copies.overrides.push(CopiedOverride { key, value, version });
+                    }
+                    Some(Resolution::Conflict(conflict)) => _ = copies.conflicts.insert(conflict),
                     None => {}
                 }
             }
@@ -104,6 +113,13 @@ struct State<'a> {
     version: u64,
 }
 
+/// The effect of a move on one override.
+enum Resolution<'a> {
+    Copy(State<'a>),
+    /// The merged pools disagree, as the message describes.
+    Conflict(String),
+}
+
 impl State<'_> {
     fn is_active(&self) -> bool {
         self.value != OverrideValue::Lifted
@@ -113,11 +129,11 @@ impl State<'_> {
 impl PoolChange<'_> {
     /// The state to copy to `key`, or the conflict that prevents a copy. All `moves` lead to the
     /// pool of `key`. Returns `None` if the stored state is up to date.
-    fn resolve<'a>(
-        &self,
-        key: &OverrideKey,
-        moves: &[Move<'a>],
-    ) -> Option<Result<State<'a>, String>> {
+    ///
+    /// For example, `web/a` and `web/b` both list `x:80`, and are merged into a new upstream. If
+    /// `x:80` is drained in both, the newer drain is copied. If it is drained only in `web/a`, that
+    /// is a conflict: a copy would also drain it for `web/b`, and no copy would end the drain.
+    fn resolve<'a>(&self, key: &OverrideKey, moves: &[Move<'a>]) -> Option<Resolution<'a>> {
         let BackendRef { rule: to, backend } = target(key)?;
         let address = backend.to_string();
         let configured = self.new.backends(to).get(&address);
@@ -142,7 +158,9 @@ impl PoolChange<'_> {
         };
         sources.retain(|state| state.is_active() || had_backend(state.pool));
         let conflict = |first: &RuleName, second: &RuleName| {
-            Err(format!("{backend} has different overrides in {first} and {second}"))
+            Resolution::Conflict(format!(
+                "{backend} has different overrides in {first} and {second}"
+            ))
         };
         let current = self.state(to, key, configured);
         // If the destination already had the backend, nothing is copied, and only a conflict can
@@ -179,7 +197,7 @@ impl PoolChange<'_> {
         };
         match moves.iter().map(|moved| moved.from).find(lacks_override) {
             Some(pool) if newest.is_active() => Some(conflict(newest.pool, pool)),
-            _ => Some(Ok(newest)),
+            _ => Some(Resolution::Copy(newest)),
         }
     }
 

@@ -13,7 +13,7 @@ use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::copies::{Copies, find_emptied_pool, target};
+use super::copies::{CopiedOverride, Copies, find_emptied_pool, target};
 use super::layout::{PoolLayout, inlined};
 use super::store::LayoutStore;
 use super::uses_upstream;
@@ -265,7 +265,7 @@ impl MovedPools {
     /// Issues each copied override with the version of its original. Skips overrides whose pool key
     /// is too long for the wire format, and stops at the first error.
     fn issue_copies(&self, copies: Copies) {
-        for (key, value, version) in copies.overrides {
+        for CopiedOverride { key, value, version } in copies.overrides {
             if target(&key).is_some_and(|target| target.fits_wire_format())
                 && let Err(error) =
                     self.overrides.issue(time::now(), version, &[(key, value)], None)

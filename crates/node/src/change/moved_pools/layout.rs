@@ -35,7 +35,7 @@ struct SplitDetails {
 impl PoolLayout {
     /// The layout for peers and for the state directory. It has no hashes of matches, because a match
     /// can contain secrets.
-    pub(super) fn new<'a>(rules: impl IntoIterator<Item = &'a RuleSpec>) -> Self {
+    pub(crate) fn new<'a>(rules: impl IntoIterator<Item = &'a RuleSpec>) -> Self {
         let mut layout = PoolLayout::for_upgrade(RouteTable::new(rules));
         layout.split_routes.clear();
         layout

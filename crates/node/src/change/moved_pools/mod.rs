@@ -21,6 +21,12 @@ pub(crate) use self::store::LayoutStore;
 use super::moves::moves_between;
 use super::route_table::{RouteTable, is_upstream};
 
+/// An override that stayed behind when its backend moved, and one of its copies.
+pub(crate) struct SupersededOverride {
+    pub(crate) original: OverrideKey,
+    pub(crate) copy: OverrideKey,
+}
+
 /// The old and the new pool key of each move from the `old` to the `new` rules. Only moves that
 /// start or stop a pool are certain to be included.
 pub(super) fn find_moves<'a>(
@@ -55,13 +61,12 @@ pub(crate) fn adopt_connections(previous: &Snapshot, next: &Snapshot) {
 }
 
 /// Finds the active overrides that stayed behind in a pool that `plan` no longer has, after being
-/// copied to the backend's new pool. Returns pairs of the original's key and the copy's key. A copy
-/// has the same backend, version and value as its original.
+/// copied to the backend's new pool. A copy has the same backend, version and value as its original.
 pub(crate) fn superseded_overrides(
     plan: &Plan,
     store: &OverrideStore,
     now: Instant,
-) -> Vec<(OverrideKey, OverrideKey)> {
+) -> Vec<SupersededOverride> {
     let running: HashSet<_> = plan.rules.pools().map(|pool| &pool.rule).collect();
     let mut copies: HashMap<_, Vec<_>> = HashMap::new();
     let mut unused = Vec::new();
@@ -79,21 +84,30 @@ pub(crate) fn superseded_overrides(
         // Every move has an upstream on at least one side.
         let inline = if is_upstream { copies.get(&(id, false)) } else { None };
         let candidates = copies.get(&(id, true)).into_iter().chain(inline).flatten();
-        let equal = candidates.filter(|copy| copy.1 == value);
-        pairs.extend(equal.map(|copy| (original.clone(), copy.0.clone())));
+        for &(copy, copied_value) in candidates {
+            if copied_value == value {
+                pairs.push(SupersededOverride { original: original.clone(), copy: copy.clone() });
+            }
+        }
     }
     pairs
 }
 
 /// Adds the `superseded` originals to the overrides of a command that changes all of their copies.
 /// Otherwise, an original would apply again when the move is undone.
+///
+/// For example, the drain of `a:80` in `web` was copied to `upstream:app`. Undraining it there also
+/// lifts the drain in `web`.
 pub(crate) fn with_originals(
     overrides: &[(OverrideKey, OverrideValue)],
-    superseded: &[(OverrideKey, OverrideKey)],
+    superseded: &[SupersededOverride],
 ) -> Vec<(OverrideKey, OverrideValue)> {
     let changed: HashMap<_, _> = overrides.iter().cloned().collect();
     let mut originals = HashMap::new();
-    for (original, copy) in superseded.iter().filter(|pair| !changed.contains_key(&pair.0)) {
+    for SupersededOverride { original, copy } in superseded {
+        if changed.contains_key(original) {
+            continue;
+        }
         let value = changed.get(copy).copied();
         let common = originals.entry(original).or_insert(value);
         // The entry becomes `None`, and stays so, as soon as one copy is not changed by the

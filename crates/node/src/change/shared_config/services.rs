@@ -51,6 +51,14 @@ pub(super) fn fail_pending_checks(services: &mut [Service]) {
 
 /// Finds a service that is down and receives requests that were served `before`, and returns its name
 /// and the cause. Removing a service is not a loss, and neither is adding one for new requests.
+///
+/// A service that is down can receive such requests in three ways:
+///
+/// 1. It was serving under the same name. For example, `web/api` gets a mistyped backend.
+/// 2. Requests fall through to it. For example, the route for `/api` is removed, and the rule's
+///    default backends are down.
+/// 3. It shadows a working service. For example, a new route for `/api/v2` has no healthy backend,
+///    and `/api` used to serve that path.
 pub(super) fn find_lost<'a>(
     before: &[Service],
     after: &'a [Service],
@@ -64,15 +72,13 @@ pub(super) fn find_lost<'a>(
     let remaining = PortIndex::new(after.iter().filter(|new| new.failure().is_none()));
     // A service that was already down is the least likely cause, so it is reported last.
     down.sort_by_cached_key(|new| unserved_predecessor(&matches, new).is_some());
-    let mut by_address = HashMap::new();
+    let mut neighbors_by_address = HashMap::new();
     for new in down {
-        let neighbors = by_address
+        let neighbors = neighbors_by_address
             .entry((new.id.is_udp, &new.id.listen))
             .or_insert_with(|| Neighbors::new(new, &served, &remaining, &matches));
         let was_serving = matches.old.same_name(new).is_some_and(Service::is_serving);
-        if was_serving
-            || neighbors.leave_requests_to(new)
-            || neighbors.lose_requests_to(new, &matches)
+        if was_serving || neighbors.fall_through_to(new) || neighbors.are_shadowed_by(new, &matches)
         {
             return Some((new.name.as_str(), new.failure()?));
         }
@@ -124,7 +130,7 @@ impl<'a> Neighbors<'a> {
     }
 
     /// Whether `down` receives the requests of a service that was removed or whose rule was renamed.
-    fn leave_requests_to(&self, down: &'a Service) -> bool {
+    fn fall_through_to(&self, down: &'a Service) -> bool {
         let is_address_down = self.remaining.is_empty() && !self.served.is_empty();
         if is_address_down || self.routes.contains(&down.route()) {
             return true;
@@ -134,7 +140,7 @@ impl<'a> Neighbors<'a> {
     }
 
     /// Whether `down` takes precedence over a service for requests that this service used to serve.
-    fn lose_requests_to(&self, down: &'a Service, matches: &RouteMatches<'_, Service>) -> bool {
+    fn are_shadowed_by(&self, down: &'a Service, matches: &RouteMatches<'_, Service>) -> bool {
         let previous = unserved_predecessor(matches, down);
         for old in self.served.candidates(&down.scope) {
             if old.is_error_page || !down.scope.may_precede(&old.scope) {

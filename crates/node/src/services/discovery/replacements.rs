@@ -90,6 +90,9 @@ impl BackendScopes {
     }
 
     /// The backends that `next` adds to the scopes from which it removes a `resolved` backend.
+    ///
+    /// For example, changing `[a, b]` to `[a, service]` returns `service`, which must then have
+    /// instances. Changing it to `[a, b, service]` returns nothing, because no capacity is lost.
     pub(super) fn replacements(
         &self,
         next: &BackendScopes,
@@ -150,6 +153,9 @@ impl BackendScopes {
     /// The `resolved` backends whose removal in `next` would count as a replacement. A backend is
     /// left out if it only leaves pools that are scaled down, meaning that they gain no backend and
     /// keep a resolved one.
+    ///
+    /// For example, one route shrinks from `[a, b]` to `[a]`, while another route of the rule gains
+    /// a service. That service does not replace `b`.
     fn replaceable(&self, next: &BackendScopes, resolved: &HashSet<String>) -> HashSet<&String> {
         let mut names = HashSet::new();
         for (scope, old) in self.counts.iter().filter(|(scope, _)| scope.starts_with(POOL_PREFIX)) {
