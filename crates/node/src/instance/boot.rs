@@ -87,6 +87,7 @@ impl Node {
         self.upgrades.permit_broker.route_permit_requests();
         let old_processes = Arc::clone(&self.core.old_processes);
         self.core.overrides.on_change(move || old_processes.overrides_changed());
+        self.changes.files.record_startup_errors();
         let mut control_listeners = Some(inputs.control_listeners);
         // A successor leaves probes to the running process until it is ready itself.
         if !self.core.phase.is_successor

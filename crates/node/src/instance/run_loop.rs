@@ -59,7 +59,7 @@ impl Node {
         let mut files = FileWatcher::default();
         self.watch_files(&mut files);
         if self.plan().written.uses_copies() {
-            // This reports the files that the saved copies stand in for.
+            // This logs the files that the saved copies stand in for.
             Box::pin(self.refresh_files()).await;
         }
         let mut retry = RetrySchedule::default();

@@ -44,6 +44,16 @@ impl FileRefresher {
         if keys.is_ok() { outcome } else { ReloadOutcome::Rejected }
     }
 
+    /// Records the errors of the files that saved copies stand in for. Call this before the admin API
+    /// is served, which would otherwise reject a new token without a cause until startup has ended.
+    pub(crate) fn record_startup_errors(&self) {
+        let plan = self.config.plan();
+        if plan.written.uses_copies() {
+            let errors = plan.refresh_files().errors;
+            *self.rejections.lock() = errors.into_iter().map(Rejection::from).collect();
+        }
+    }
+
     /// One line for each rejected file, other than the key file.
     pub(crate) fn error(&self) -> Option<String> {
         let mut lines = Vec::new();
@@ -64,10 +74,7 @@ impl FileRefresher {
     /// Refreshes the files other than the key file. The caller must hold `reload_lock`.
     pub(super) async fn refresh_plan(&self) -> ReloadOutcome {
         let Refresh { plan, changed, errors } = self.config.plan().refresh_files();
-        let mut rejections = Vec::new();
-        for FileError { kind, error } in errors {
-            rejections.push(Rejection { kind, cause: error.to_string() });
-        }
+        let mut rejections = Vec::from_iter(errors.into_iter().map(Rejection::from));
         if let Some(&kind) = changed.first() {
             match self.activator.apply_plan(plan).await {
                 Ok(()) => changed.iter().for_each(|kind| self.report_change(*kind)),
@@ -104,6 +111,12 @@ impl FileRefresher {
                 self.events.tell(EventKind::ConfigReloaded, &self.name, text);
             }
         }
+    }
+}
+
+impl From<FileError> for Rejection {
+    fn from(file: FileError) -> Self {
+        Rejection { kind: file.kind, cause: file.error.to_string() }
     }
 }
 

@@ -82,13 +82,18 @@ async fn new_token_ends_sessions_streams_and_pending_commands() {
 async fn unusable_token_file_is_explained_with_and_without_a_token() {
     let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
     let (file, token) = (dir.path().join("lb.yaml"), dir.path().join("token"));
-    let admin = format!("workers: 1\nadmin: {{ listen: \"{host}:9900\", token_file: token }}\n");
+    let admin = format!("workers: 1\nadmin: {{ listen: \"{host}:9900\", token_file: copy }}\n");
     fs::write(&file, admin + &http_rule(host, ALWAYS_200)).unwrap();
-    fs::write(&token, "old").unwrap();
-    let node = Node::start(config::load(&file).unwrap().plan).await.unwrap();
-    for (content, is_unusable) in [("", true), ("fixed", false)] {
-        fs::write(&token, content).unwrap();
-        node.refresh_files().await;
+    let copy = dir.path().join("copy");
+    fs::write(&copy, "old").unwrap();
+    // As with `--last-good`, a saved copy stands in for the missing file from the start.
+    let plan = config::load(&file).unwrap().plan.prefer_originals([(token.clone(), copy)].into());
+    let node = Node::start(plan).await.unwrap();
+    for (edit, is_unusable) in [(None, true), (Some("fixed"), false), (Some(""), true)] {
+        if let Some(content) = edit {
+            fs::write(&token, content).unwrap();
+            node.refresh_files().await;
+        }
         for header in ["", "Authorization: Bearer new\r\n"] {
             let mut stream = TcpStream::connect((host, 9900)).await.unwrap();
             let request = format!("GET /api/v1/status HTTP/1.1\r\nHost: localhost\r\n{header}\r\n");
