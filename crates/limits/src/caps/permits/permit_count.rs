@@ -69,9 +69,19 @@ impl PermitCount {
     /// other nodes are waiting for the free ones. `min_reserve` is the lowest target for free
     /// permits.
     pub(super) fn needs_agent(self, min_reserve: u32) -> bool {
+        self.used == 0 || self.is_off_target(min_reserve)
+    }
+
+    /// Like [`PermitCount::needs_agent`] for a long-lived key. Such a key keeps its reserve while it
+    /// is unused, which a lightly loaded backend is after almost every request.
+    pub(super) fn long_lived_needs_agent(self, min_reserve: u32) -> bool {
+        (self.used == 0 && min_reserve == 0) || self.is_off_target(min_reserve)
+    }
+
+    fn is_off_target(self, min_reserve: u32) -> bool {
         let spare = spare_permits(self.used, min_reserve);
         let too_few = self.free() < spare.div_ceil(2);
-        let too_many = self.free() > 2 * spare || self.used == 0;
+        let too_many = self.free() > 2 * spare;
         too_few || too_many || self.contended && self.free() > 0
     }
 
@@ -111,6 +121,14 @@ mod tests {
                 assert_eq!(PermitCount::from_bits(count.to_bits()), count);
             }
         }
+    }
+
+    #[test]
+    fn unused_reserve_of_long_lived_key_does_not_wake_the_agent() {
+        let count = PermitCount::default().add(2);
+        assert!(!count.long_lived_needs_agent(2));
+        assert!(count.needs_agent(2) && count.long_lived_needs_agent(0));
+        assert!(PermitCount { contended: true, ..count }.long_lived_needs_agent(2));
     }
 
     #[test]

@@ -181,7 +181,7 @@ impl SharedCap {
         let mut should_mark = false;
         let apply = |bits| {
             let mut count = change(PermitCount::from_bits(bits))?;
-            should_mark = count.needs_agent(reserve) && !count.marked;
+            should_mark = count.long_lived_needs_agent(reserve) && !count.marked;
             count.marked |= should_mark;
             Some(count.to_bits())
         };
