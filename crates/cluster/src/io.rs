@@ -11,7 +11,8 @@ use tidegate_base::common::{Actor, NodeId, NodeName};
 use tidegate_base::health::{CircuitTable, LocalVerdicts};
 use tidegate_base::shared_cache::Owners;
 use tidegate_limits::{
-    LevelSink, NoCluster, OwnerReply, OwnerRequest, PacerControl, PermitControl, UsageSource,
+    LevelSink, NoCluster, OwnerReply, OwnerRequest, PacerControl, PermitControl, TokenTerms,
+    UsageSource,
 };
 use tidegate_net::tls::{TICKET_LIFETIME, TicketKeys};
 
@@ -217,14 +218,14 @@ pub enum Input<'a> {
         /// The request.
         request: OwnerRequest,
     },
-    /// Like [`Input::Request`], for a request that needs all of `cost` tokens or none.
+    /// Like [`Input::Request`], for a request with other terms than one token now.
     WeightedRequest {
         /// Unique ID chosen by the caller.
         id: RequestId,
         /// The request.
         request: OwnerRequest,
-        /// The number of tokens, at least 1. It has no effect on a request for permits.
-        cost: u32,
+        /// The terms have no effect on a request for permits.
+        terms: TokenTerms,
     },
     /// The seeds' addresses, requested by [`Output::ResolveSeeds`].
     Seeds(Vec<SocketAddr>),

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::LeaseSizes;
 use super::limiter::meter::Meter;
 use super::plan::{Algorithm, Quota};
 use tidegate_base::common::{KeyHash, LimitId};
@@ -80,6 +81,12 @@ pub trait UsageSource: Send + Sync {
     #[doc(hidden)]
     fn take_outcomes(&self, _out: &mut Vec<TokenOutcome>) {}
 
+    /// The report that renews the lease of a key, unless the lease is unspent or was just reported.
+    #[doc(hidden)]
+    fn lease_report(&self, _now: Instant, _limit: LimitId, _key: KeyHash) -> Option<UsageReport> {
+        None
+    }
+
     /// A number that changes whenever any limit admits a request.
     #[doc(hidden)]
     fn admissions(&self) -> u64 {
@@ -109,6 +116,29 @@ pub trait LevelSink: Send + Sync {
 
     /// The spec of `limit`, with ticks counted from `start`. `None` if this node lacks the limit.
     fn limit_spec(&self, limit: LimitId, start: Instant) -> Option<LimitSpec>;
+
+    /// The sizes of the leases of `limit`, or `None` if it uses no leases on this node.
+    #[doc(hidden)]
+    fn lease_sizes(&self, _limit: LimitId) -> Option<LeaseSizes> {
+        None
+    }
+
+    /// Resizes the lease of a key for the level that its owner has announced. Returns the report
+    /// that confirms this, unless the owner needs none.
+    #[doc(hidden)]
+    fn apply_announcement(
+        &self,
+        _now: Instant,
+        _limit: LimitId,
+        _key: KeyHash,
+        _level: f32,
+    ) -> Option<UsageReport> {
+        None
+    }
+
+    /// Replaces the cached level of a key, if this node's cumulative admissions are still `total`.
+    #[doc(hidden)]
+    fn correct_level(&self, _now: Instant, _key: (LimitId, KeyHash), _level: f64, _total: u32) {}
 
     /// Sets whether any peer is running. Unlike the cluster size, this includes peers that are
     /// leaving.
@@ -257,6 +287,11 @@ pub enum TokenUse {
     },
     /// The request no longer holds its tokens.
     HoldEnded,
+    /// The request was admitted earlier, and returns its tokens because no backend has received it.
+    Refunded {
+        /// The owners have been sent all of this node's admissions.
+        was_reported: bool,
+    },
 }
 
 impl TokenUse {
@@ -296,6 +331,8 @@ pub struct LimitCatalog {
     pub parents: BTreeMap<LimitId, LimitId>,
     /// The metered limits and their tiers.
     pub metered: BTreeSet<LimitId>,
+    /// The limits that count failed logins. Nodes check logins against their local tables.
+    pub login_limits: BTreeSet<LimitId>,
     /// For each limit with plans: its own ID, and the IDs of its plans' tiers.
     pub plans: BTreeMap<LimitId, Arc<[LimitId]>>,
     /// The limits with node scope. Owner tables can still have their usage with cluster scope.

@@ -63,6 +63,8 @@ pub use cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitSpec, NoCluster, UsageReport, UsageSource,
 };
 pub use limiter::cluster::owner_client::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
+#[doc(hidden)]
+pub use limiter::cluster::{lease_sizes::LeaseSizes, owner_client::TokenTerms};
 pub use limiter::counts::LimitCounts;
 pub use limiter::queue::QueuePlace;
 pub use limiter::registry::LimiterRegistry;

@@ -52,8 +52,8 @@ pub struct Sharing {
 /// Whether a decision waits for the key's owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// Strict for limits of at most 100 per second whose burst the nodes could far exceed before
-    /// they learn of each other's usage, and optimistic otherwise.
+    /// Strict for slow or small limits. Under other limits, a node spends a lease without waiting,
+    /// and queries the key's owner when the lease is used up.
     #[default]
     Auto,
     /// Decides from the local table without waiting.

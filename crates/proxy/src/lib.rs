@@ -29,6 +29,7 @@ mod outcome;
 pub mod plan;
 mod pool_uses;
 mod quic;
+mod request_admission;
 mod rule;
 mod session_record;
 mod stats;

@@ -280,11 +280,12 @@ impl<'a> AgentLoop<'a> {
     /// ID.
     fn handle_requests(&mut self, first: QueuedRequest, requests: &mut Receiver<QueuedRequest>) {
         let queued = std::iter::from_fn(|| requests.try_recv().ok());
-        for ((request, cost), sender) in std::iter::once(first).chain(queued).take(MAX_BATCH_SIZE) {
+        for ((request, terms), sender) in std::iter::once(first).chain(queued).take(MAX_BATCH_SIZE)
+        {
             self.last_request_id += 1;
             let id = RequestId(self.last_request_id);
-            self.pending_requests.insert(id, ((request, cost), sender));
-            self.machine.handle(time::now(), Input::WeightedRequest { id, request, cost });
+            self.pending_requests.insert(id, ((request, terms), sender));
+            self.machine.handle(time::now(), Input::WeightedRequest { id, request, terms });
         }
     }
 
@@ -321,14 +322,14 @@ impl<'a> AgentLoop<'a> {
                 Output::MembersChanged => members_changed = true,
                 Output::VotesChanged => votes_changed = true,
                 Output::Reply { id, reply } => {
-                    let Some(((request, cost), sender)) = self.pending_requests.remove(&id) else {
+                    let Some(((request, terms), sender)) = self.pending_requests.remove(&id) else {
                         continue;
                     };
                     // If the worker has stopped waiting, release the tokens that it was granted.
                     if let (Err(OwnerReply::Granted { .. }), OwnerRequest::Token(report)) =
                         (sender.send(reply), request)
                     {
-                        self.machine.release_token(time::now(), report, cost);
+                        self.machine.release_token(time::now(), report, terms.cost);
                     }
                 }
                 Output::Query { stream, query } => self.forward_query(stream, query),

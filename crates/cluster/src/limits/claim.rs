@@ -14,14 +14,13 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
-use tidegate_limits::{OwnerReply, UsageReport};
+use tidegate_limits::{OwnerReply, TokenTerms, UsageReport};
 
 use super::requests::RequestId;
-use crate::wire::usage::{ClaimRow, GrantRow};
+use super::supply::ROUNDING_TOLERANCE;
+use crate::wire::usage::{ClaimRow, ClaimTerms, GrantRow};
 
-/// Maximum wait for a token. After that, the worker decides from its local table.
-const MAX_WAIT: Duration = Duration::from_millis(2500);
-/// A granted token is released if its outcome does not arrive within this time.
+/// A granted token is released if its outcome does not arrive within this time and its delay.
 const MAX_HOLD: Duration = Duration::from_secs(2);
 /// A request that has waited this long makes the chosen node decide, even if nodes still disagree
 /// about who owns the key.
@@ -32,14 +31,12 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(100);
 const METERED_RENEW_INTERVAL: Duration = Duration::from_millis(500);
 const MIN_RETRY: Duration = Duration::from_millis(1);
 const MAX_RETRY: Duration = Duration::from_millis(10);
-/// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
-pub(super) const ROUNDING_TOLERANCE: f64 = 1e-4;
 
-/// A request that waits for all of `cost` tokens.
+/// A request that waits for tokens.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter {
     pub(super) id: RequestId,
-    pub(super) cost: u32,
+    pub(super) terms: TokenTerms,
     since: Instant,
 }
 
@@ -62,7 +59,7 @@ pub(super) struct Claim {
     pub(super) report: UsageReport,
     /// Requests that wait for a token, oldest first.
     pub(super) waiting: VecDeque<Waiter>,
-    /// When each undecided request received its tokens, and their number.
+    /// When the tokens of each undecided request expire, and their number.
     held: VecDeque<(Instant, u32)>,
     /// The tokens that admitted requests of a metered limit hold until they are settled.
     unsettled: u64,
@@ -73,6 +70,12 @@ pub(super) struct Claim {
     /// The admissions that both owners have, or that the grantor will forward to them.
     replicated: u64,
     replicas: Vec<Replica>,
+    /// Refunded tokens that have not been passed to the `replicas`.
+    refunded: u32,
+    /// The delay that all of the last waiting requests accepted.
+    max_delay: Duration,
+    /// The local table may count tokens that were only reserved, or that were refunded.
+    pub(super) has_stale_level: bool,
     /// Tokens are not requested again before this time.
     retry_at: Instant,
     /// Admissions and releases are not reported before this time, so that they can be batched.
@@ -85,6 +88,8 @@ struct Replica {
     node: Actor,
     admitted: u64,
     reserved: u32,
+    /// Refunded tokens that have not been sent to the node.
+    refunded: u32,
     updated_at: Instant,
     in_flight: Option<InFlight>,
 }
@@ -109,6 +114,9 @@ impl Claim {
             admitted: 0,
             replicated: 0,
             replicas: Vec::new(),
+            refunded: 0,
+            max_delay: Duration::ZERO,
+            has_stale_level: false,
             retry_at: now,
             report_at: None,
         }
@@ -118,7 +126,7 @@ impl Claim {
     pub(super) fn enqueue_request(
         &mut self,
         now: Instant,
-        (id, cost): (RequestId, u32),
+        (id, terms): (RequestId, TokenTerms),
         report: UsageReport,
     ) {
         // While tokens are held, the total may include an admission whose outcome is still queued.
@@ -126,7 +134,8 @@ impl Claim {
             self.report = report;
         }
         self.report.level = report.level;
-        self.waiting.push_back(Waiter { id, cost, since: now });
+        self.has_stale_level |= terms.is_tentative;
+        self.waiting.push_back(Waiter { id, terms, since: now });
     }
 
     /// Moves the claim to the limit's new ID after a reload. The new ID selects other owners, so
@@ -138,7 +147,7 @@ impl Claim {
 
     /// Records that `cost` tokens were passed to a request.
     pub(super) fn hold_tokens(&mut self, now: Instant, cost: u32) {
-        self.held.push_back((now, cost));
+        self.held.push_back((now + MAX_HOLD, cost));
     }
 
     /// Records whether a request was admitted or released its token. The outcome is reported to the
@@ -150,6 +159,12 @@ impl Claim {
             TokenUse::HoldStarted { was_granted } => {
                 self.unsettled += u64::from(outcome.cost);
                 was_granted
+            }
+            TokenUse::Refunded { .. } => {
+                self.refunded = self.refunded.saturating_add(outcome.cost);
+                self.report.total = self.report.total.max(outcome.report.total);
+                self.has_stale_level = true;
+                false
             }
             TokenUse::HoldEnded => {
                 self.unsettled = self.unsettled.saturating_sub(outcome.cost.into());
@@ -184,16 +199,20 @@ impl Claim {
     }
 
     /// Drops tokens and requests that have timed out, and returns those requests.
-    pub(super) fn expire(&mut self, now: Instant) -> impl Iterator<Item = RequestId> {
-        self.held.retain(|(since, _)| now < *since + MAX_HOLD);
-        let expired = self.waiting.partition_point(|waiter| now >= waiter.since + MAX_WAIT);
+    pub(super) fn expire(
+        &mut self,
+        now: Instant,
+        max_wait: Duration,
+    ) -> impl Iterator<Item = RequestId> {
+        self.held.retain(|(expires_at, _)| now < *expires_at);
+        let expired = self.waiting.partition_point(|waiter| now >= waiter.since + max_wait);
         self.waiting.drain(..expired).map(|waiter| waiter.id)
     }
 
     /// Postpones all timeouts by the time that this node was stalled.
     pub(super) fn postpone(&mut self, stall: Duration) {
         self.waiting.iter_mut().for_each(|waiter| waiter.since += stall);
-        self.held.iter_mut().for_each(|(since, _)| *since += stall);
+        self.held.iter_mut().for_each(|(expires_at, _)| *expires_at += stall);
     }
 
     /// Returns the messages to send now for this key, each with its recipient. The granting node is
@@ -213,12 +232,19 @@ impl Claim {
         // so that two nodes do not block each other with their parts.
         self.is_probing &= !self.waiting.is_empty();
         let may_request = now >= self.retry_at && !self.is_probing;
-        let needed = self.waiting.iter().map(|waiter| waiter.cost).fold(0, u32::saturating_add);
+        let needed =
+            self.waiting.iter().map(|waiter| waiter.terms.cost).fold(0, u32::saturating_add);
         let held = self.held.iter().map(|(_, cost)| *cost).fold(0, u32::saturating_add);
         let unsettled = u32::try_from(self.unsettled).unwrap_or(u32::MAX);
         let renew_interval = if held > 0 { RENEW_INTERVAL } else { METERED_RENEW_INTERVAL };
+        if let Some(max_delay) = self.waiting.iter().map(|waiter| waiter.terms.max_delay).min() {
+            self.max_delay = max_delay;
+        }
+        let max_delay_ms = self.max_delay.as_millis().try_into().unwrap_or(u32::MAX);
+        let refunded = std::mem::take(&mut self.refunded);
         let mut rows = Vec::new();
         for replica in &mut self.replicas {
+            replica.refunded = replica.refunded.saturating_add(refunded);
             let is_grantor = Some(replica.node) == targets.grantor;
             let wanted = if is_grantor && may_request { needed } else { 0 };
             // A former grantor must keep its reservation while the tokens are still held.
@@ -234,14 +260,18 @@ impl Claim {
                 wanted,
                 force: targets.failover || overdue,
                 forward: is_grantor && targets.owner_missing && self.replicated < self.admitted,
+                terms: ClaimTerms { max_delay_ms, refunded: replica.refunded },
             };
             let outdated = row.unacked > 0
                 || row.forward
+                || row.terms.refunded > 0
                 || row.held != replica.reserved
                 || (row.held > 0 && now >= replica.updated_at + renew_interval);
-            // A request for tokens may replace a pure report, but never another request for tokens.
+            // A request for tokens may replace a pure report, but not a request or a refund.
             let send = match replica.in_flight {
-                Some(in_flight) => wanted > 0 && in_flight.row.wanted == 0,
+                Some(in_flight) => {
+                    wanted > 0 && in_flight.row.wanted == 0 && in_flight.row.terms.refunded == 0
+                }
                 None => {
                     wanted > 0
                         || (is_grantor && self.is_probing)
@@ -249,6 +279,7 @@ impl Claim {
                 }
             };
             if send {
+                replica.refunded = 0;
                 replica.in_flight = Some(InFlight {
                     seq: None,
                     admitted: self.admitted,
@@ -278,14 +309,16 @@ impl Claim {
     }
 
     /// Applies the response of `node` to token request `seq`. `level` is the number of tokens that
-    /// the key has left. Returns replies for the waiting requests, oldest first: each is granted a
-    /// token or rejected, unless the response says to retry and it keeps waiting.
+    /// the key has left, and `bookable` more refill within the accepted delay. Returns replies for
+    /// the waiting requests, oldest first: each is granted a token or rejected, unless the response
+    /// says to retry and it keeps waiting.
     pub(super) fn record_grant(
         &mut self,
         now: Instant,
         (node, seq): (Actor, u32),
         grant: GrantRow,
         level: f64,
+        bookable: f64,
     ) -> Vec<(RequestId, OwnerReply)> {
         let Some((replica, sent)) = take_in_flight(&mut self.replicas, node, seq) else {
             return Vec::new();
@@ -301,17 +334,21 @@ impl Claim {
         // After a grant, `level` also excludes reservations, which may still be released.
         let is_level_final = sent.to_grantor && granted == 0;
         let (mut undecided, mut assigned, mut replies) = (sent.row.wanted, 0, Vec::new());
-        self.waiting.retain(|&Waiter { id, cost, .. }| {
+        self.waiting.retain(|&Waiter { id, terms, .. }| {
+            let cost = terms.cost;
             // Requests that arrived after the message was sent are not covered by its grant.
             let was_requested = undecided > 0;
             undecided = undecided.saturating_sub(cost);
-            let is_too_expensive = cost > 1 && level + ROUNDING_TOLERANCE < f64::from(cost);
+            let is_too_expensive =
+                cost > 1 && level + bookable + ROUNDING_TOLERANCE < f64::from(cost);
             if was_requested && cost <= granted - assigned {
                 assigned += cost;
-                self.held.push_back((now, cost));
+                self.held.push_back((now + MAX_HOLD + terms.max_delay, cost));
                 replies.push((id, OwnerReply::Granted { level: level - f64::from(assigned) }));
             } else if (was_requested && !grant.retry) || (is_level_final && is_too_expensive) {
-                replies.push((id, OwnerReply::Refused { level }));
+                replies.push((id, OwnerReply::Refused { level: level - f64::from(assigned) }));
+            } else if was_requested && terms.is_tentative {
+                replies.push((id, OwnerReply::CONTESTED));
             } else {
                 self.is_probing |= was_requested && cost > 1 && granted > 0;
                 return true;
@@ -368,8 +405,14 @@ impl Claim {
         for node in nodes() {
             if self.replicas.iter().all(|replica| replica.node != node) {
                 let admitted = self.replicated;
-                let replica =
-                    Replica { node, admitted, reserved: 0, updated_at: now, in_flight: None };
+                let replica = Replica {
+                    node,
+                    admitted,
+                    reserved: 0,
+                    refunded: 0,
+                    updated_at: now,
+                    in_flight: None,
+                };
                 self.replicas.push(replica);
             }
         }

@@ -10,10 +10,13 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::Actor;
 
 use super::LimitedKey;
+use super::round_trip::RoundTrip;
 use crate::wire::usage::{Body, Relay, Request, Response, UsageMessage, UsageRecords};
 
 /// Minimum silence before a peer is unresponsive. It allows about 15 attempts on two routes.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(150);
+/// Maximum silence before a peer is unresponsive. It leaves a request time to reach the backup.
+const MAX_TIMEOUT: Duration = Duration::from_millis(1200);
 /// Timeout for a peer that has never responded, whose round-trip time is therefore unknown.
 const INITIAL_TIMEOUT: Duration = Duration::from_millis(250);
 const MIN_RETRANSMIT: Duration = Duration::from_millis(10);
@@ -92,7 +95,7 @@ struct Link {
     last_direct_attempt: Option<Instant>,
     /// The relay through which the peer is reached, if the direct route does not work.
     via: Option<Actor>,
-    rtt: Option<Duration>,
+    rtt: Option<RoundTrip>,
 }
 
 #[derive(Debug)]
@@ -153,9 +156,14 @@ impl Links {
         self.peers.get(&peer).map_or(INITIAL_TIMEOUT, Link::timeout)
     }
 
+    /// The smoothed round-trip time to `peer`, or zero if it is unknown.
+    pub(super) fn rtt(&self, peer: Actor) -> Duration {
+        self.peers.get(&peer).and_then(|link| link.rtt).map_or(Duration::ZERO, |rtt| rtt.smoothed)
+    }
+
     /// The highest smoothed round-trip time, or zero if none is known.
     pub(super) fn slowest_rtt(&self) -> Duration {
-        self.peers.values().filter_map(|link| link.rtt).max().unwrap_or_default()
+        self.peers.values().filter_map(|link| Some(link.rtt?.smoothed)).max().unwrap_or_default()
     }
 
     /// Returns a sequence number that is higher than all earlier ones.
@@ -286,7 +294,7 @@ impl Links {
     }
 
     /// Takes the messages to send, each with its next hop. The caller sets their `owners_digest`,
-    /// `has_backlog`, `extension` and `recent` fields.
+    /// `has_backlog`, `extension`, `recent` and `terms` fields.
     pub(super) fn take_output(&mut self) -> Vec<(Actor, UsageMessage)> {
         std::mem::take(&mut self.outbox)
     }
@@ -308,18 +316,21 @@ impl Links {
         }
         // A relay is not needed while the direct path works.
         link.via = if is_recent(link.last_direct_response, now) { None } else { via };
-        link.unresponsive = false;
+        let had_timed_out = std::mem::take(&mut link.unresponsive);
         link.last_response = Some(now);
         let is_stale = response == Response::Stale;
         let pending = if is_stale { None } else { link.pending.remove(&seq) };
         link.waiting_since = (!link.pending.is_empty()).then_some(now);
+        // A response that arrives after the timeout counts too, or a distant peer would never get a
+        // longer timeout.
+        if pending.is_some() || (had_timed_out && !is_stale) {
+            link.rtt = Some(RoundTrip::after(link.rtt, rtt));
+        }
         if is_stale {
             // The peer is back, and its new epoch is known.
             self.transmit(now, actor, seq, via);
         }
         let PendingRequest { request, .. } = pending?;
-        let link = self.peers.get_mut(&actor)?;
-        link.rtt = Some(link.rtt.map_or(rtt, |smoothed| (smoothed * 7 + rtt) / 8));
         Some(Incoming::Response(SentRequest { to: actor, seq, request }, response))
     }
 
@@ -356,6 +367,7 @@ impl Links {
             body,
             extension: None,
             recent: Vec::new(),
+            terms: Vec::new(),
         };
         self.outbox.push((via.unwrap_or(to), message));
     }
@@ -386,7 +398,7 @@ impl Link {
     }
 
     fn timeout(&self) -> Duration {
-        self.rtt.map_or(INITIAL_TIMEOUT, |rtt| MIN_TIMEOUT.max(8 * rtt))
+        self.rtt.map_or(INITIAL_TIMEOUT, |rtt| (8 * rtt.smoothed).clamp(MIN_TIMEOUT, MAX_TIMEOUT))
     }
 
     /// When the peer becomes unresponsive if it stays silent, or `None` if no response is awaited.
@@ -401,7 +413,11 @@ impl Link {
             // A legacy peer gets one attempt, in case it was classified wrongly.
             ProtocolSupport::Legacy => self.timeout(),
             _ if self.unresponsive => PROBE_INTERVAL,
-            _ => MIN_RETRANSMIT.max(self.rtt.map_or(2 * MIN_RETRANSMIT, |rtt| 2 * rtt)),
+            _ => {
+                let timeout =
+                    self.rtt.map_or(2 * MIN_RETRANSMIT, RoundTrip::retransmission_timeout);
+                timeout.clamp(MIN_RETRANSMIT, self.timeout() / 3)
+            }
         };
         let eligible = self.pending.iter().enumerate().filter(|(index, (_, pending))| {
             *index < MAX_BLIND_RETRANSMITS || self.last_response > Some(pending.last_sent)

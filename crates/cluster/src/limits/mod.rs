@@ -1,7 +1,8 @@
 //! Cluster-wide rate limits. An owner and a backup track the usage of each key. Optimistic limits
 //! report to them in the background, and exact limits reserve each token before they admit a
-//! request.
+//! request. Leased limits do the former within a lease, and the latter beyond it.
 
+mod announcement;
 pub(crate) mod bf16;
 mod claim;
 mod links;
@@ -14,6 +15,8 @@ pub mod reporters;
 pub mod requests;
 mod reservations;
 mod reset_log;
+mod round_trip;
+mod supply;
 pub mod sync;
 pub mod usage_file;
 pub mod usage_store;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
-use tidegate_limits::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
+use tidegate_limits::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest, TokenTerms};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -19,8 +19,8 @@ const GRACE_PERIOD: Duration = Duration::from_millis(10);
 /// not cause a limit to be exceeded.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request, its cost in tokens, and the channel for its reply.
-pub(crate) type QueuedRequest = ((OwnerRequest, u32), oneshot::Sender<OwnerReply>);
+/// A request, its terms, and the channel for its reply.
+pub(crate) type QueuedRequest = ((OwnerRequest, TokenTerms), oneshot::Sender<OwnerReply>);
 
 /// The workers' side of the channel.
 pub(crate) struct RequestQueue {
@@ -60,14 +60,14 @@ impl RequestQueue {
 
 impl OwnerClient for RequestQueue {
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_> {
-        self.ask_tokens(request, 1)
+        self.ask_tokens(request, TokenTerms::immediate(1))
     }
 
     /// Passes a worker's request to the gossip agent, and waits for the reply of the key's owner.
     /// Resolves to `OwnerReply::Nobody` if the queue is full, or the agent stalls or restarts.
-    fn ask_tokens(&self, request: OwnerRequest, cost: u32) -> OwnerFuture<'_> {
+    fn ask_tokens(&self, request: OwnerRequest, terms: TokenTerms) -> OwnerFuture<'_> {
         let (reply_tx, mut reply_rx) = oneshot::channel();
-        if self.requests.try_send(((request, cost), reply_tx)).is_err() {
+        if self.requests.try_send(((request, terms), reply_tx)).is_err() {
             self.clock.queue_full_failures.fetch_add(1, Ordering::Relaxed);
             return Box::pin(std::future::ready(OwnerReply::Nobody));
         }

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{KeyHash, LimitId};
 
+use super::round_trip::MAX_ROUND_TRIP;
+
 /// Unacknowledged reports are resent after this time or three round trips, whichever is longer.
 const RESEND_TIMEOUT: Duration = Duration::from_millis(25);
 /// Other nodes' usage is estimated after this time or two round trips, whichever is longer.
@@ -39,6 +41,9 @@ pub struct InFlightBatch {
 pub struct OwnerLink {
     in_flight: VecDeque<InFlightBatch>,
     rtt: Duration,
+    /// A batch whose response is timed even if it arrives after a timeout. Otherwise, a round trip
+    /// above the timeouts could never be learned.
+    timed: Option<(u32, Instant)>,
     last_response: Instant,
     backup_until: Option<Instant>,
 }
@@ -60,8 +65,16 @@ impl OwnerLink {
         OwnerLink {
             in_flight: VecDeque::new(),
             rtt: Duration::ZERO,
+            timed: None,
             last_response: now,
             backup_until: None,
+        }
+    }
+
+    /// Uses `rtt` until this link has measured a round trip.
+    pub fn assume_rtt(&mut self, rtt: Duration) {
+        if self.rtt.is_zero() {
+            self.rtt = rtt;
         }
     }
 
@@ -70,6 +83,9 @@ impl OwnerLink {
         if self.in_flight.is_empty() {
             // Silence is measured from the first outstanding report.
             self.last_response = now;
+        }
+        if self.timed.is_none_or(|(_, sent_at)| now >= sent_at + 2 * MAX_ROUND_TRIP) {
+            self.timed = Some((seq, now));
         }
         if self.in_flight.len() == MAX_IN_FLIGHT {
             self.in_flight.pop_front();
@@ -88,9 +104,14 @@ impl OwnerLink {
     /// Records the response to batch `seq`.
     pub fn record_response(&mut self, now: Instant, seq: u32) {
         self.last_response = now;
-        let Some(index) = self.in_flight.iter().position(|batch| batch.seq == seq) else { return };
-        let Some(batch) = self.in_flight.remove(index) else { return };
-        let rtt_sample = now.saturating_duration_since(batch.first_sent);
+        let index = self.in_flight.iter().position(|batch| batch.seq == seq);
+        let batch = index.and_then(|index| self.in_flight.remove(index));
+        let sent_at = match (batch, self.timed.take_if(|(timed, _)| *timed == seq)) {
+            (Some(batch), _) => batch.first_sent,
+            (None, Some((_, sent_at))) => sent_at,
+            (None, None) => return,
+        };
+        let rtt_sample = now.saturating_duration_since(sent_at).min(MAX_ROUND_TRIP);
         // Smoothed as in RFC 6298, without the variance term.
         self.rtt = match self.rtt {
             Duration::ZERO => rtt_sample,
@@ -116,6 +137,7 @@ impl OwnerLink {
     /// Shifts all timers by `stall`, so that this node's own stall does not count as peer silence.
     pub fn discount_stall(&mut self, stall: Duration) {
         self.last_response += stall;
+        self.timed = None;
         for batch in &mut self.in_flight {
             (batch.first_sent, batch.last_sent, batch.estimated_until) =
                 (batch.first_sent + stall, batch.last_sent + stall, batch.estimated_until + stall);

@@ -85,6 +85,17 @@ impl Owners {
             .map(|(_, member)| member)
     }
 
+    /// All members, in the order in which they would take over `key`.
+    pub(super) fn ranked(
+        &self,
+        limit: LimitId,
+        key: KeyHash,
+    ) -> impl Iterator<Item = Actor> + use<> {
+        let mut scores: Vec<_> = self.scores(limit, key).collect();
+        scores.sort_unstable();
+        scores.into_iter().rev().map(|(_, member)| member)
+    }
+
     /// Returns each member's rendezvous hash score for `key`. The highest score owns the key.
     fn scores(&self, limit: LimitId, key: KeyHash) -> impl Iterator<Item = (u64, Actor)> {
         let limit = if self.separates_tiers { limit } else { self.family(limit) };

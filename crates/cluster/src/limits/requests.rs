@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use tidegate_limits::{OwnerReply, OwnerRequest};
 
+use super::round_trip::MAX_ROUND_TRIP;
+
 /// Maximum number of open requests. Further requests are not sent.
 const MAX_OPEN_REQUESTS: usize = 16_384;
 /// Lower bound on the assumed round-trip time, because a peer's agent also has other work.
 const MIN_ROUND_TRIP: Duration = Duration::from_millis(5);
 /// Minimum interval at which a waiting worker checks that the agent is still running.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Upper bound on the assumed round-trip time.
-const MAX_ROUND_TRIP: Duration = Duration::from_millis(100);
 /// Timeout for a permit request. By then the owner has replied or been replaced, unless no node can
 /// take over. See [`crate::permits`].
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -25,6 +25,8 @@ pub(super) struct Reservation {
     /// The part of `tokens` that this claim added.
     pub(super) granted: u32,
     pub(super) renewed_at: Instant,
+    /// The tokens may belong to delayed requests.
+    pub(super) is_booking: bool,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +85,16 @@ impl Reservations {
         ));
     }
 
+    /// Ends the reservation of the tokens that a report with the cumulative `total` has counted
+    /// ahead of the holder's next claim.
+    pub(super) fn settle(&mut self, key: LimitedKey, holder: Actor, total: u32) {
+        let Some(&reservation) = self.get(key, holder) else { return };
+        if let Ok(counted) = total.wrapping_sub(reservation.total).cast_signed().try_into() {
+            let tokens = reservation.tokens.saturating_sub(counted);
+            self.set(key, holder, Reservation { total, tokens, ..reservation });
+        }
+    }
+
     /// Tokens of `key` that are reserved for nodes other than `except`.
     pub(super) fn reserved(&self, key: LimitedKey, except: Option<Actor>) -> u32 {
         let holders = self.active.get(&key).into_iter().flatten();
@@ -128,7 +140,14 @@ mod tests {
     fn claim_arriving_after_release_reserves_nothing() {
         let (now, holder) = (time::now(), Actor { node: NodeId(1), boot: BootId::new(1) });
         let mut reservations = Reservations::default();
-        let claim = Reservation { seq: u32::MAX, total: 0, tokens: 2, granted: 2, renewed_at: now };
+        let claim = Reservation {
+            seq: u32::MAX,
+            total: 0,
+            tokens: 2,
+            granted: 2,
+            renewed_at: now,
+            is_booking: false,
+        };
         reservations.set(KEY, holder, claim);
         assert_eq!(reservations.granted_if_duplicate(KEY, holder, u32::MAX), Some(2));
         assert_eq!(

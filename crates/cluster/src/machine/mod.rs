@@ -30,6 +30,7 @@ use rand::{Rng, SeedableRng};
 use tidegate_base::common::{Actor, NodeId};
 use tidegate_base::health::Vote;
 use tidegate_limits::ClusterSize;
+use tidegate_limits::TokenTerms;
 
 use crate::calls::pending::PendingCalls;
 use crate::limits::requests::PendingRequests;
@@ -220,9 +221,11 @@ impl GossipMachine {
                     self.record_rejected(now, from, reason);
                 }
             }
-            Input::Request { id, request } => self.start_request(now, id, request, 1),
-            Input::WeightedRequest { id, request, cost } => {
-                self.start_request(now, id, request, cost)
+            Input::Request { id, request } => {
+                self.start_request(now, id, request, TokenTerms::immediate(1))
+            }
+            Input::WeightedRequest { id, request, terms } => {
+                self.start_request(now, id, request, terms)
             }
             Input::Seeds(addresses) => {
                 self.own_address.seeds.clone_from(&addresses);

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use tidegate_base::common::{KeyHash, LimitId};
-use tidegate_limits::{CapKey, OwnerReply, OwnerRequest, UsageReport};
+use tidegate_limits::{CapKey, OwnerReply, OwnerRequest, TokenTerms, UsageReport};
 
 use super::{GossipMachine, Output};
 use crate::limits::requests::RequestId;
@@ -65,7 +65,7 @@ impl GossipMachine {
         now: Instant,
         id: RequestId,
         request: OwnerRequest,
-        cost: u32,
+        terms: TokenTerms,
     ) {
         if !self.requests.open(now, id, &request) {
             self.outputs.push_back(Output::Reply { id, reply: OwnerReply::Nobody });
@@ -77,10 +77,8 @@ impl GossipMachine {
                 self.reply(id, OwnerReply::Nobody);
             }
             OwnerRequest::Token(report) => {
-                // Other requests may have been admitted while this one was queued. With its older
-                // total, the owner would take those admissions for tokens that are still unused.
-                let current = self.deps.usage.report(now, report.limit, report.key);
-                self.limit_sync.request_token(now, id, current.unwrap_or(report), cost);
+                let (usage, levels) = (&*self.deps.usage, &*self.deps.levels);
+                self.limit_sync.request_token(now, (id, terms), report, usage, levels);
             }
             OwnerRequest::Permits { limit, key, cap } => {
                 self.request_permits(now, id, CapKey { limit, key }, cap);

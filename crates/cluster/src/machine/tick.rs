@@ -258,7 +258,8 @@ impl GossipMachine {
         for (id, reply) in self.limit_sync.take_replies() {
             self.reply(id, reply);
         }
-        for (to, payload) in exchanged.into_iter().chain(self.limit_sync.take_payloads(now)) {
+        // Reports go first, because a claim may rely on the usage in them.
+        for (to, payload) in self.limit_sync.take_payloads(now).into_iter().chain(exchanged) {
             if let Some(row) = self.roster.row(to) {
                 let to = row.identity;
                 self.send(now, Kind::Counters, to, &payload, Priority::Counters);

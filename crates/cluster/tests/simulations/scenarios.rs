@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tidegate_cluster::Profile;
 use tidegate_cluster::machine::Input;
-use tidegate_limits::{Algorithm, LimitPlan, OnPartition, Sharing};
+use tidegate_limits::{Algorithm, Consistency, LimitPlan, OnPartition, Sharing};
 
 use crate::fabric::{Fabric, Links};
 use crate::world::{BURST, Counts, RATE, World, even_demand, plan, skewed_demand};
@@ -19,6 +19,7 @@ pub(crate) struct Topology {
     pub(crate) links: Links,
     pub(crate) profile: Profile,
     pub(crate) interval: Duration,
+    pub(crate) consistency: Consistency,
     pub(crate) seed: u64,
 }
 
@@ -64,13 +65,20 @@ impl Pattern {
 }
 
 impl Topology {
+    /// The same cluster with `consistency: auto`.
+    pub(crate) fn with_defaults(self) -> Topology {
+        Topology { consistency: Consistency::Auto, ..self }
+    }
+
     /// Starts a simulated cluster with this topology that shares the limit `plan`.
     pub(crate) fn world(&self, plan: &LimitPlan) -> World {
         let (interval, profile) = (self.interval, self.profile);
         let configure = |fabric: &mut Fabric| {
             (fabric.interval, fabric.profile) = (interval, profile);
         };
-        World::new(self.seed, self.links, self.nodes, plan, configure)
+        let mut plan = plan.clone();
+        plan.sharing.consistency = self.consistency;
+        World::new(self.seed, self.links, self.nodes, &plan, configure)
     }
 
     /// Offers `total_rate` connections per second for `seconds`, spread according to `pattern`.
@@ -221,7 +229,7 @@ impl Topology {
         burst: f64,
         multiplier: f64,
     ) -> ((f64, f64), Counts, Duration) {
-        let mut world = self.world(&plan(rate, burst));
+        let mut world = self.with_defaults().world(&plan(rate, burst));
         self.apply_load(&mut world, Pattern::Even, multiplier * rate, 20);
         let total_wait: Duration = world.waits.iter().sum();
         let mean_wait = total_wait / (world.waits.len() as u32).max(1);
@@ -235,7 +243,7 @@ impl Topology {
     /// Sends three bursts of a small limit simultaneously, spread over the nodes, then three times
     /// its rate for a second. Returns the excess tokens in the worst second.
     pub(crate) fn simultaneous_burst(&self, rate: f64, burst: f64) -> f64 {
-        let mut world = self.world(&plan(rate, burst));
+        let mut world = self.with_defaults().world(&plan(rate, burst));
         (0..(3.0 * burst) as usize).for_each(|client| {
             world.connect(client % self.nodes);
         });

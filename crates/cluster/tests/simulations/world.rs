@@ -210,6 +210,7 @@ impl World {
             let limiter = self.fabric.hosts[node].limiter.clone().expect("a limit");
             let decision = limiter.answered(request, reply, now);
             self.count_decision(node, decision);
+            self.fabric.wake_if_urgent(node);
         }
     }
 

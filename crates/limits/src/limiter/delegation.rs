@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::cluster::owner_client::{OwnerClient, OwnerReply};
+use super::cluster::owner_client::{OwnerClient, OwnerReply, TokenTerms};
 use super::table::TableKey;
 use super::{Decision, Limiter};
 use tidegate_base::common::KeyHash;
@@ -41,9 +41,9 @@ impl Limiter {
             return self.check_delegated(key, cost, now).await;
         }
         let key = TableKey::new(key.0);
-        let mut decision = self.lock(key, now()).with_cost(cost).take();
+        let mut decision = self.lock(key, now()).with_cost(cost).take().into_decision();
         if let Decision::Ask(request) = decision {
-            let reply = self.asker().ask_tokens(request, cost).await;
+            let reply = self.asker().ask_tokens(request, TokenTerms::immediate(cost)).await;
             decision = self.apply_reply((request, cost), reply, now());
         }
         let level = self.lock(key, now()).level();

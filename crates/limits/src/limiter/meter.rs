@@ -152,6 +152,38 @@ impl Meter {
         }
     }
 
+    /// The tokens per second that the limit admits in the long run.
+    #[doc(hidden)]
+    pub fn average_rate(&self) -> f64 {
+        match &self.0 {
+            Kind::Bucket(_) => self.rate(),
+            Kind::Window(window) => window.limit as f64 * TICKS_PER_SECOND / window.length as f64,
+        }
+    }
+
+    /// The tokens that become available within `span`. A fixed window ends after `window_left`.
+    #[doc(hidden)]
+    pub fn refill_within(&self, span: Duration, window_left: Duration) -> f64 {
+        if self.refills() {
+            return self.rate() * span.as_secs_f64();
+        }
+        let Some(rest) = span.checked_sub(window_left) else { return 0.0 };
+        self.burst() * (1 + ticks_of(rest) / self.period()) as f64
+    }
+
+    /// The inverse of [`Meter::refill_within`]: the time until `tokens` more are available.
+    #[doc(hidden)]
+    pub fn time_to_refill(&self, tokens: f64, window_left: Duration) -> Duration {
+        match &self.0 {
+            Kind::Bucket(bucket) => duration((tokens * bucket.ticks_per_token as f64) as Ticks),
+            Kind::Window(_) if tokens <= 0.0 => Duration::ZERO,
+            Kind::Window(window) => {
+                let further_windows = ((tokens / self.burst()).ceil() - 1.0) as u64;
+                window_left + duration(window.length.saturating_mul(further_windows))
+            }
+        }
+    }
+
     /// The rate and burst of a token bucket, or `None` for a fixed window.
     pub fn quota(&self) -> Option<Quota> {
         self.refills().then(|| Quota { rate: self.rate(), burst: self.burst() })
@@ -258,6 +290,43 @@ impl Meter {
         }
     }
 
+    /// Like [`Meter::debit`], but free of rounding as long as the bucket has the tokens.
+    #[inline]
+    pub(super) fn debit_whole(&self, used: BucketState, now: Ticks, tokens: u32) -> BucketState {
+        self.take_tokens(used, now, tokens).unwrap_or_else(|_| self.debit(used, now, tokens.into()))
+    }
+
+    /// Returns `tokens` to a bucket, up to its size.
+    #[doc(hidden)]
+    pub fn credit(&self, used: BucketState, now: Ticks, tokens: u32) -> BucketState {
+        self.subtract(used, now, tokens, |bucket| bucket.ticks_per_token)
+    }
+
+    /// Reverses [`Meter::add_local_usage`].
+    pub(super) fn remove_local_usage(
+        &self,
+        local: BucketState,
+        now: Ticks,
+        nodes: u32,
+        tokens: u32,
+    ) -> BucketState {
+        self.subtract(local, now, tokens, |bucket| bucket.leak_interval(nodes))
+    }
+
+    fn subtract(
+        &self,
+        state: BucketState,
+        now: Ticks,
+        tokens: u32,
+        ticks_per_token: impl Fn(&Bucket) -> Ticks,
+    ) -> BucketState {
+        let unit = match &self.0 {
+            Kind::Bucket(bucket) => ticks_per_token(bucket),
+            Kind::Window(_) => 1,
+        };
+        BucketState(state.0.saturating_sub(unit.saturating_mul(tokens.into()))).max(self.full(now))
+    }
+
     /// Tokens left; below zero after a debit.
     pub fn level(&self, used: BucketState, now: Ticks) -> f64 {
         match &self.0 {
@@ -296,6 +365,11 @@ impl Meter {
     /// Whether the period is at least that of `other`, apart from rounding.
     pub fn lasts_as_long_as(&self, other: &Meter) -> bool {
         self.period() >= other.period() - other.period() / 1000
+    }
+
+    /// Whether the period is at least `span`, apart from rounding.
+    pub(crate) fn lasts_for(&self, span: Duration) -> bool {
+        self.period() >= ticks_of(span) - ticks_of(span) / 1000
     }
 
     /// The time until the bucket is full or the window ends.

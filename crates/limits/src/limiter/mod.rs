@@ -38,8 +38,9 @@ use cluster::owner_client::{OwnerClient, OwnerReply, OwnerRequest};
 use cluster::rate_share::FULL_RATE;
 use cluster::urgent::UrgentLimits;
 use counts::{LimitCounts, StripedCounters, add};
+use decision::Bookings;
 pub use decision::Decision;
-pub(super) use decision::{Grant, LockedKey};
+pub(super) use decision::{Grant, LockedKey, Verdict};
 use dirty_bits::DirtyBits;
 pub use keys::parse_client;
 use meter::Meter;
@@ -127,8 +128,8 @@ pub struct Limiter {
     /// Set for the limits of HTTP rules and routes.
     alternate_ids: OnceLock<AlternateIds>,
     queue: Queue,
-    /// The most tokens that one request takes.
-    max_cost: AtomicU32,
+    /// Whether some keys count the failed logins of an address.
+    counts_logins: bool,
     /// Keys whose usage this limiter takes over when it is registered.
     incoming: Mutex<IncomingKeys>,
     /// Set for a tier: the limit that has the override.
@@ -178,9 +179,10 @@ struct LimiterState {
     counts: Arc<StripedCounters>,
     /// Until when, in ticks, the limit is reported as having a full table.
     full_until: AtomicU64,
+    bookings: Bookings,
     /// Recently rejected clients.
     refusals: Refusals,
-    /// The number of metered costs that were added.
+    /// The number of metered costs and refunds.
     charges: AtomicU64,
     /// Identifies the current or next period in which the limit has node scope.
     node_period: AtomicU64,
@@ -227,6 +229,7 @@ impl Limiter {
             evicted: Mutex::default(),
             counts: Arc::default(),
             full_until: AtomicU64::new(0),
+            bookings: Bookings::default(),
             refusals: Refusals::default(),
             charges: AtomicU64::new(0),
             node_period: AtomicU64::new(stable_hash(secret, &origin.unix_ms.to_le_bytes())),
@@ -299,9 +302,8 @@ impl Limiter {
         self.parent.unwrap_or(self.plan.id)
     }
 
-    /// Sets the most tokens that one request takes, which affects `consistency: auto`.
-    pub(super) fn set_max_cost(&self, cost: u32) {
-        self.max_cost.store(cost.max(1), Ordering::Relaxed);
+    pub(super) fn counting_logins(self, counts_logins: bool) -> Self {
+        Limiter { counts_logins, ..self }
     }
 
     /// Builds a limiter around `state`, which is either new or shared with the limiter it replaces.
@@ -332,7 +334,7 @@ impl Limiter {
             exact: OnceLock::new(),
             alternate_ids: OnceLock::new(),
             queue: Queue::new(queue_size),
-            max_cost: AtomicU32::new(1),
+            counts_logins: false,
             incoming: Mutex::default(),
             parent: None,
             tier_index: Mutex::default(),

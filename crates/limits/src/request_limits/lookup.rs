@@ -86,7 +86,7 @@ impl RequestLimits {
         value: impl Fn(&str) -> Option<&'v [u8]>,
     ) -> Vec<Option<KeyBucket>> {
         let find = |index: usize| {
-            let (limit, key) = (self.get(index), keys.0[index]?);
+            let (limit, key) = (self.get(index), keys.hashes[index]?);
             let mut bucket = KeyBucket::of_client(limit.limiter(), client);
             if limit.failed_login_key(TableKey::new(bucket.key.0)) == Some(key) {
                 bucket.by = FAILED_LOGINS.to_owned();

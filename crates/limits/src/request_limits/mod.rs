@@ -1,21 +1,14 @@
 //! Applies the limits of a request's rule and route atomically: either all of them admit the
 //! request, or it takes a token from none.
 //!
-//! Admissions are reported through counters that only increase, so a token cannot be returned. The
-//! shards of all the request's keys are therefore locked and checked before any token is taken.
-//!
-//! ```text
-//!   admit ─ lock a ─ a.check ─ lock b ─ b.check ─┬─ all admit ─ b.take, unlock b ─ a.take, unlock a
-//!                                                ├─ one rejects ─ unlock both
-//!                                                └─ an owner must be queried ─ PendingAdmission
-//! ```
-//!
-//! An exact limit needs a reservation from the key's owner. No lock is held during that query, and
-//! reserved tokens are taken last. If another limit rejects the request, they are released.
+//! [`RequestLimits::keys`] computes the request's keys, and [`RequestLimits::admit`] decides about
+//! them. If the request must wait for the owner of a key or for a token, a [`PendingAdmission`]
+//! repeats the decision until it is final.
 
 mod accounts;
 mod authorization_header;
 pub mod charge;
+mod decision;
 mod identity;
 mod key_parts;
 mod limit;
@@ -23,6 +16,7 @@ mod lookup;
 mod pending;
 mod per_user;
 mod plans;
+mod refund;
 mod rejections;
 mod reservation;
 
@@ -36,16 +30,16 @@ pub use self::key_parts::COMBINATION_SEPARATOR;
 pub use self::limit::overrides::{KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax};
 pub use self::limit::{RequestLimit, RequestLimitPlan};
 pub use self::lookup::KeyBucket;
-pub use self::pending::PendingAdmission;
+pub use self::pending::{AdmissionStep, OwnerQuery, PendingAdmission};
 use self::plans::PlanIndex;
 pub use self::plans::{MAX_PLANS, PlanSource, Plans, Principal};
 pub use self::rejections::ShadowRejections;
 pub use self::reservation::{MAX_CHARGE, Reservation};
 pub use super::limiter::reload::renames::find_counterparts;
 use super::limiter::table::TableKey;
-use super::limiter::{Decision, Grant, LockedKey, Remaining};
-use super::{Action, LimitSubject, Limiter, OwnerRequest};
-use tidegate_base::common::{KeyHash, LimitId};
+use super::limiter::{LockedKey, Remaining};
+use super::{Action, LimitSubject, Limiter};
+use tidegate_base::common::LimitId;
 
 /// Maximum number of limits on one request.
 pub const MAX_REQUEST_LIMITS: usize = 8;
@@ -76,13 +70,21 @@ impl Default for RequestLimits {
 
 /// A request's key and plan for each of its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestKeys([Option<TableKey>; MAX_REQUEST_LIMITS], [PlanIndex; MAX_REQUEST_LIMITS]);
+pub struct RequestKeys {
+    /// `None` where the request is exempt from the limit.
+    hashes: [Option<TableKey>; MAX_REQUEST_LIMITS],
+    plans: [PlanIndex; MAX_REQUEST_LIMITS],
+}
 
 impl RequestKeys {
     /// The keys that differ from those in `other`, or `None` if all are equal. They have no plans.
     pub fn difference(&self, other: &RequestKeys) -> Option<RequestKeys> {
-        let differing = |index: usize| self.0[index].filter(|key| Some(*key) != other.0[index]);
-        (self.0 != other.0).then(|| RequestKeys(std::array::from_fn(differing), Default::default()))
+        let differing =
+            |index: usize| self.hashes[index].filter(|key| Some(*key) != other.hashes[index]);
+        (self.hashes != other.hashes).then(|| RequestKeys {
+            hashes: std::array::from_fn(differing),
+            plans: Default::default(),
+        })
     }
 }
 
@@ -93,13 +95,10 @@ pub enum RequestDecision {
     Admit,
     /// The request is rejected, and takes no token from any limit.
     Reject(LimitExceeded),
-    /// A key's owner must be queried. Continue with [`RequestLimits::wait_for_owners`].
-    QueryOwner {
-        /// The limit's index for [`RequestLimits::get`].
-        limit: usize,
-        /// The request to the owner.
-        request: OwnerRequest,
-    },
+    /// The owner of a key must be queried. Continue with a [`PendingAdmission`].
+    QueryOwners,
+    /// The request may wait for its tokens. Continue with a [`PendingAdmission`].
+    Delay(LimitExceeded),
 }
 
 /// A rejection by a limit.
@@ -125,14 +124,6 @@ pub struct RemainingQuota {
     pub remaining: u64,
     /// `t`: seconds until the window ends, or the bucket is full.
     pub reset: u64,
-}
-
-/// The replies received so far from the owners of a request's keys.
-#[derive(Clone, Copy, Debug, Default)]
-struct OwnerReplies {
-    granted: [Option<Grant>; MAX_REQUEST_LIMITS],
-    /// No owner replied, so the local table decides.
-    no_reply: [bool; MAX_REQUEST_LIMITS],
 }
 
 impl RequestLimits {
@@ -221,7 +212,7 @@ impl RequestLimits {
                 plan.mark_unlimited();
             }
         }
-        RequestKeys(keys, plans)
+        RequestKeys { hashes: keys, plans }
     }
 
     /// Decides whether to admit the request, taking a token from every limit or from none. Blocks
@@ -238,23 +229,21 @@ impl RequestLimits {
         now: Instant,
         shadow_rejections: &mut ShadowRejections,
     ) -> RequestDecision {
-        if self.limits.is_empty() {
-            return RequestDecision::Admit;
-        }
-        let decision = self.decide(0, keys, None, (RequestDecision::Admit, shadow_rejections), now);
-        self.finish(decision, keys, now)
+        self.decide(keys, None, shadow_rejections, now)
     }
 
-    /// After `RequestDecision::QueryOwner`, returns the state that collects the replies from the
-    /// nodes that own the request's keys, until there is a decision.
-    pub fn wait_for_owners(&self, keys: &RequestKeys, now: Instant) -> PendingAdmission<'_> {
-        PendingAdmission::new(self, *keys, now)
+    /// How long a request may wait for a token of the limit at `index`, if it may wait at all.
+    pub fn max_delay(&self, index: usize) -> Option<Duration> {
+        match self.get(index).limiter().plan().action {
+            Action::Delay { max, .. } => Some(max),
+            Action::Reject | Action::Drop => None,
+        }
     }
 
     /// The client's remaining quota for each limit that it is not exempt from.
     pub fn quotas(&self, keys: &RequestKeys, now: Instant) -> impl Iterator<Item = RemainingQuota> {
-        let plans = keys.1;
-        let keys = keys.0.into_iter().zip(&self.limits).enumerate();
+        let plans = keys.plans;
+        let keys = keys.hashes.into_iter().zip(&self.limits).enumerate();
         keys.filter_map(move |(limit, (key, request_limit))| {
             let key = key?;
             let Remaining { quota, window, tokens, reset } =
@@ -277,128 +266,7 @@ impl RequestLimits {
 
     /// The limiter that counts `key` in the limit at `index`, under the plan in `keys`.
     fn limiter(&self, keys: &RequestKeys, index: usize, key: TableKey) -> &Limiter {
-        self.get(index).limiter_in_plan(key, keys.1[index])
-    }
-
-    /// Recursively evaluates the limits from `index` on, given the `decision` of the earlier ones
-    /// and any `replies` from the nodes that own the keys. Each limit stays locked until all have
-    /// decided, and tokens are taken only if the request is admitted. A shadow limit never rejects,
-    /// and is recorded in `shadow_rejections` instead.
-    fn decide(
-        &self,
-        index: usize,
-        keys: &RequestKeys,
-        replies: Option<&OwnerReplies>,
-        (decision, shadow_rejections): (RequestDecision, &mut ShadowRejections),
-        now: Instant,
-    ) -> RequestDecision {
-        let Some(limit) = self.limits.get(index) else { return decision };
-        let Some(key) = keys.0[index] else {
-            return self.decide(index + 1, keys, replies, (decision, shadow_rejections), now);
-        };
-        let (limiter, hash) = (limit.limiter_in_plan(key, keys.1[index]), KeyHash(key.hash()));
-        let is_blocked = limit.is_blocked(key);
-        let mut account = limit.accounts().map(|accounts| accounts.lock(key));
-        let mut key =
-            limiter.lock(key, now).with_cost(limit.reserve().unwrap_or(self.costs[index]));
-        if replies.is_some_and(|replies| replies.no_reply[index]) {
-            key = key.without_owner();
-        }
-        let grant = replies.and_then(|replies| replies.granted[index].as_ref());
-        let limit_decision = match &account {
-            _ if is_blocked => Decision::Refuse { retry_after: BLOCKED_RETRY_AFTER },
-            _ if grant.is_some() => Decision::Admit,
-            Some(account) => key.check_with_holds(account.held()),
-            None => key.check(),
-        };
-        let is_shadow_rejection = limiter.plan().shadow && limit_decision != Decision::Admit;
-        let combined = match (decision, limit_decision) {
-            _ if is_shadow_rejection => decision,
-            // Of two limits that need their owner's reply, the one that refills faster goes first.
-            (RequestDecision::QueryOwner { limit: other, .. }, Decision::Ask(request))
-                if keys.0[other].is_some_and(|other_key| {
-                    limiter.query_order() < self.limiter(keys, other, other_key).query_order()
-                }) =>
-            {
-                RequestDecision::QueryOwner { limit: index, request }
-            }
-            _ => decision.combine(index, limit_decision),
-        };
-        let decision =
-            self.decide(index + 1, keys, replies, (combined, &mut *shadow_rejections), now);
-        if !matches!(decision, RequestDecision::Admit) {
-            return decision;
-        }
-        if is_shadow_rejection {
-            limiter.count_rejection();
-            shadow_rejections.add(index);
-        }
-        // A metered limit only holds tokens for now, because the response determines the cost.
-        if let Some(account) = &mut account
-            && let Some(reserve) = limit.reserve()
-        {
-            account.hold(reserve);
-            key.start_hold(grant);
-        } else if !is_shadow_rejection {
-            match grant {
-                Some(grant) => key.take_granted(grant),
-                None => key.take(),
-            };
-            if account.is_some() || limit.is_outdated() {
-                limit.mirror(limiter, hash, self.costs[index], now);
-            }
-        }
-        decision
-    }
-
-    /// Extends a rejection's `retry_after` to cover every exhausted limit, and counts the rejection
-    /// unless the request may still wait in a queue. Other decisions are returned unchanged.
-    fn finish(
-        &self,
-        mut decision: RequestDecision,
-        keys: &RequestKeys,
-        now: Instant,
-    ) -> RequestDecision {
-        if matches!(decision, RequestDecision::Reject(_)) && self.limits.len() > 1 {
-            // The owners of the other exact limits were not queried. `Retry-After` must still cover
-            // the limits that are known to be exhausted.
-            for (index, (limit, key)) in self.limits.iter().zip(keys.0).enumerate() {
-                if let Some(key) = key
-                    && !limit.plan().limit.shadow
-                {
-                    let cached = self.lock(keys, index, key, now).without_owner().check();
-                    decision = decision.combine(index, cached);
-                }
-            }
-        }
-        if let RequestDecision::Reject(LimitExceeded { limit, .. }) = decision {
-            let limiter = self.get(limit).limiter();
-            if !matches!(limiter.plan().action, Action::Delay { .. }) {
-                limiter.count_rejection();
-            }
-        }
-        decision
-    }
-}
-
-impl RequestDecision {
-    /// Combines this decision with that of `limit`. A rejection takes precedence over an owner
-    /// query, and the longer of two rejections wins.
-    fn combine(self, limit: usize, limit_decision: Decision) -> Self {
-        match (self, limit_decision) {
-            (RequestDecision::Reject(exceeded), Decision::Refuse { retry_after })
-                if exceeded.retry_after >= retry_after =>
-            {
-                self
-            }
-            (_, Decision::Refuse { retry_after }) => {
-                RequestDecision::Reject(LimitExceeded { limit, retry_after })
-            }
-            (RequestDecision::Admit, Decision::Ask(request)) => {
-                RequestDecision::QueryOwner { limit, request }
-            }
-            _ => self,
-        }
+        self.get(index).limiter_in_plan(key, keys.plans[index])
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use super::plans::PlanIndex;
 use super::{LimitExceeded, Principal, RequestKeys, RequestLimit, RequestLimits};
-use crate::limiter::Decision;
+use crate::limiter::Verdict;
 use crate::limiter::table::TableKey;
 use crate::{Action, LimitKey};
 
@@ -36,17 +36,18 @@ impl RequestLimits {
             });
         for (index, limit) in self.limits.iter().enumerate() {
             if let Some(plans) = &limit.plan().plans {
-                keys.1[index] = plans.find(|name| principal.has_plan(&plans.source, name));
+                keys.plans[index] = plans.find(|name| principal.has_plan(&plans.source, name));
                 // A key's own override or block takes precedence over an exempt plan.
-                if plans.is_exempt(keys.1[index]) {
-                    keys.0[index]
+                if plans.is_exempt(keys.plans[index]) {
+                    keys.hashes[index]
                         .take_if(|key| limit.tier_of(*key).is_none() && !limit.is_blocked(*key));
                 }
             }
             // If a plan or an override exempts the request, its cost is still measured for billing.
-            let applies = anonymous.0[index].is_some() || anonymous.1[index].is_unlimited();
-            if applies && keys.0[index].is_none() {
-                keys.1[index].mark_unlimited();
+            let applies =
+                anonymous.hashes[index].is_some() || anonymous.plans[index].is_unlimited();
+            if applies && keys.hashes[index].is_none() {
+                keys.plans[index].mark_unlimited();
             }
         }
         keys
@@ -54,7 +55,7 @@ impl RequestLimits {
 
     /// The distinct names of the plans in `keys`, sorted and separated by commas.
     pub fn plan_names(&self, keys: &RequestKeys) -> String {
-        let plans = self.limits.iter().zip(keys.1);
+        let plans = self.limits.iter().zip(keys.plans);
         let mut names: Vec<&str> =
             plans.filter_map(|(limit, plan)| limit.plan().plans.as_ref()?.name(plan)).collect();
         names.sort_unstable();
@@ -68,7 +69,7 @@ impl RequestLimits {
     pub fn keys_for_failed_login(&self, anonymous: &RequestKeys) -> RequestKeys {
         let is_active_ip_limit =
             |(limit, key): (_, Option<TableKey>)| key.is_some() && is_ip_limit(limit);
-        if self.limits.iter().map(|limit| &**limit).zip(anonymous.0).any(is_active_ip_limit) {
+        if self.limits.iter().map(|limit| &**limit).zip(anonymous.hashes).any(is_active_ip_limit) {
             return self.keys_without_user_limits(anonymous);
         }
         self.map_user_keys(anonymous, RequestLimit::failed_login_key)
@@ -88,7 +89,7 @@ impl RequestLimits {
         let mut keys = *keys;
         for (index, limit) in self.limits.iter().enumerate() {
             if is_exempt(limit) {
-                (keys.0[index], keys.1[index]) = (None, PlanIndex::default());
+                (keys.hashes[index], keys.plans[index]) = (None, PlanIndex::default());
             }
         }
         keys
@@ -105,9 +106,9 @@ impl RequestLimits {
             if plan.limit.shadow {
                 return None;
             }
-            let key = keys.0[index]?;
-            let cached = self.lock(keys, index, key, now).without_owner().check();
-            let Decision::Refuse { retry_after } = cached else {
+            let key = keys.hashes[index]?;
+            let cached = self.lock(keys, index, key, now).skip_owner().check();
+            let (Verdict::Delay(retry_after) | Verdict::Reject(retry_after)) = cached else {
                 return None;
             };
             // A request waits for its token after authentication. A successful login takes no token
@@ -152,7 +153,7 @@ impl RequestLimits {
         replace: impl Fn(&RequestLimit, TableKey) -> Option<TableKey>,
     ) -> RequestKeys {
         let mut keys = *anonymous;
-        for (key, limit) in keys.0.iter_mut().zip(&self.limits) {
+        for (key, limit) in keys.hashes.iter_mut().zip(&self.limits) {
             if limit.plan().needs_auth() {
                 *key = key.and_then(|ip_key| replace(limit, ip_key));
             }

@@ -40,8 +40,8 @@ impl RequestLimits {
         header: impl Fn(&str) -> Option<&'h [u8]>,
         now: Instant,
     ) {
-        let plan = keys.1[limit];
-        let (limit, Some(key)) = (self.get(limit), keys.0[limit]) else { return };
+        let plan = keys.plans[limit];
+        let (limit, Some(key)) = (self.get(limit), keys.hashes[limit]) else { return };
         let limiter = limit.limiter_in_plan(key, plan);
         let is_client_key = || limiter.key(client).map(|key| TableKey::new(key.0)) == Some(key);
         match &limit.plan().header {

@@ -33,7 +33,7 @@ impl RequestLimits {
     /// because nothing else releases the held tokens.
     pub fn take_reservations(&self, keys: &RequestKeys) -> Vec<Reservation> {
         let reservation = |(index, limit): (usize, &Arc<RequestLimit>)| {
-            let (key, plan, tokens) = (keys.0[index], keys.1[index], limit.reserve()?);
+            let (key, plan, tokens) = (keys.hashes[index], keys.plans[index], limit.reserve()?);
             if key.is_none() && !plan.is_unlimited() {
                 return None;
             }

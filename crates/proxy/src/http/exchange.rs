@@ -15,7 +15,7 @@ use tidegate_http::uri::path::has_dot_segments;
 use super::downstream::disposition::Disposition;
 use super::downstream::forwarded_client::ForwardedClient;
 use super::error::{ProxyError, RequestReason};
-use super::filter::{RequestContext, ResponseSource};
+use super::filter::{RequestContext, ResponseSource, refund_quota};
 use super::forward::forward;
 use super::request::buffer;
 use super::response::end::{deliver, is_blocked};
@@ -188,6 +188,9 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
             }
             _ => meter.refund(),
         }
+    }
+    if let Reply::Error(error) = reply {
+        refund_quota(cx, error);
     }
     match reply {
         Reply::Error(ProxyError::CLIENT_GONE) => return cx.finish_disconnected(),

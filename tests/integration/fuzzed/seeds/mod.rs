@@ -135,7 +135,8 @@ fn reset_batch() -> Vec<u8> {
         bypassed: false,
         body: usage::Body::Response(usage::Response::Status { in_sync: false }),
         extension: Some(usage::Extension { resets_logged: 1, resets, ..Default::default() }),
-        recent: Vec::new(),
+        recent: vec![1],
+        terms: vec![usage::ClaimTerms { max_delay_ms: 1000, refunded: 1 }],
     };
     Record::Usage(message).to_bytes()
 }

@@ -59,9 +59,7 @@ impl OwnerTable {
         entry.used = meter.without_new_debt(before, entry.used, now.ticks);
         // A reporter's level may have included these tokens already.
         entry.excess = Bf16::new((entry.excess.get() - f64::from(fresh)).max(0.0));
-        if !std::mem::replace(&mut entry.changed, true) {
-            self.changed.push(KeySlot(entry.key));
-        }
+        self.mark_changed(index);
     }
 
     /// Attributes up to `tokens` of the key's usage to `reporter` in total. It takes them only from
@@ -100,6 +98,31 @@ impl OwnerTable {
             let ahead = row.counter.total().wrapping_sub(total).cast_signed();
             ahead.max(0).cast_unsigned().min(row.share.round() as u32)
         })
+    }
+
+    /// Returns `tokens` that `reporter` has used to the bucket of `key`.
+    pub fn refund(
+        &mut self,
+        now: TableTime,
+        meter: &Meter,
+        (key, reporter): (KeyHash, Reporter),
+        tokens: u32,
+    ) {
+        let Some(index) = self.find(KeySlot::from_key(key)) else { return };
+        let entry = &mut self.entries[index];
+        entry.used = meter.credit(entry.used, now.ticks, tokens);
+        if let Some(row) = self.rows.find_mut(entry.first_row, reporter) {
+            row.share = (row.share - f64::from(tokens)).max(0.0);
+        }
+        self.mark_changed(index);
+    }
+
+    /// Includes the key at `index` in the next periodic update of its reporters.
+    pub(super) fn mark_changed(&mut self, index: usize) {
+        let entry = &mut self.entries[index];
+        if !std::mem::replace(&mut entry.changed, true) {
+            self.changed.push(KeySlot(entry.key));
+        }
     }
 
     /// Refills the bucket of `key`. The reporters' totals stay, so that a repeated report of

@@ -28,6 +28,15 @@ pub struct LevelMessage {
     pub remote_rate: f32,
 }
 
+/// The recent usage of a key, in tokens per second.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReportedRate {
+    /// The usage of all nodes.
+    pub total: f64,
+    /// The highest usage of one node.
+    pub busiest_node: f64,
+}
+
 /// Whether a key runs low.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LowLevelCheck {
@@ -149,14 +158,25 @@ impl OwnerTable {
         slots
     }
 
+    /// The tokens per second that all nodes have recently reported for a key.
+    pub fn reported_rate(&self, now: TableTime, slot: KeySlot) -> ReportedRate {
+        let mut reported = ReportedRate::default();
+        for (_, rate) in self.find(slot).into_iter().flat_map(|index| self.rates(now, index)) {
+            reported.total += rate;
+            reported.busiest_node = reported.busiest_node.max(rate);
+        }
+        reported
+    }
+
     /// Returns the tokens per second that all nodes except `reporter` use of the key at `index`.
     fn rate_of_others(&self, now: TableTime, index: usize, reporter: Reporter) -> f64 {
-        let others = self
-            .rows
-            .iter_list(self.entries[index].first_row)
-            .filter(|row| row.reporter() != reporter);
-        others
-            .map(|row| row.rate.get() * decay_factor(elapsed_since(row.reported_at, now.stamp())))
-            .sum()
+        self.rates(now, index).filter(|(node, _)| *node != reporter).map(|(_, rate)| rate).sum()
+    }
+
+    fn rates(&self, now: TableTime, index: usize) -> impl Iterator<Item = (Reporter, f64)> {
+        self.rows.iter_list(self.entries[index].first_row).map(move |row| {
+            let decay = decay_factor(elapsed_since(row.reported_at, now.stamp()));
+            (row.reporter(), row.rate.get() * decay)
+        })
     }
 }

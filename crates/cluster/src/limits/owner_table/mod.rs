@@ -39,7 +39,7 @@ use tidegate_limits::limiter::ticks::ticks_of;
 
 pub use self::copies::KeyCopy;
 use self::messages::MIN_LEVEL_INTERVAL;
-pub use self::messages::{LevelMessage, LowLevelCheck};
+pub use self::messages::{LevelMessage, LowLevelCheck, ReportedRate};
 use self::rows::{END_OF_LIST, Row, RowPool};
 pub use self::table_time::TableTime;
 use self::table_time::elapsed_since;
@@ -185,10 +185,9 @@ impl OwnerTable {
         };
         self.add_share(index, reporter, new_tokens - backdated);
         let entry = &mut self.entries[index];
-        entry.used = meter.debit(entry.used, now.ticks, f64::from(new_tokens - backdated));
-        if !std::mem::replace(&mut entry.changed, true) {
-            self.changed.push(KeySlot(entry.key));
-        }
+        entry.used =
+            meter.debit(entry.used, now.ticks, f64::from(new_tokens - backdated)).max(entry.used);
+        self.mark_changed(index);
         self.track_lowest_level(now, meter, index, (new_tokens, was_active), reporter_level);
         Some(KeySlot(self.entries[index].key))
     }
@@ -384,6 +383,11 @@ impl Default for KeyEntry {
 }
 
 impl KeySlot {
+    /// The key.
+    pub fn key(self) -> KeyHash {
+        KeyHash(self.0)
+    }
+
     fn from_key(key: KeyHash) -> KeySlot {
         // 0 marks an unused entry.
         KeySlot(key.0.max(1))

@@ -3,6 +3,9 @@
 //! After a membership change, a stall or an outage, an owner's table may be incomplete until the
 //! peers have copied their usage to it. That can take many seconds with large tables. In the
 //! meantime, the owner fetches a key from those peers before it grants any of the key's tokens.
+//!
+//! After a stall, only the next members in rank can have granted a key's tokens. The owner fetches
+//! the key from them alone, and spreads out its status requests, because it may be overloaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,6 +23,20 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 const LEGACY_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time for which a fetch stays valid. It must cover the requester's next attempt.
 const FETCH_TTL: Duration = Duration::from_millis(50);
+/// The peers that may have stood in for a key's owner.
+const STAND_INS: usize = 3;
+/// Interval between the status requests to different peers after a stall.
+const STATUS_SPACING: Duration = Duration::from_millis(20);
+
+/// The keys of which a peer may have usage that this node lacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Missing {
+    #[default]
+    NoKeys,
+    /// The keys for which the peer is one of the `STAND_INS`.
+    StandInKeys,
+    AnyKeys,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
@@ -33,8 +50,9 @@ pub(super) struct CatchUp {
 
 #[derive(Debug, Default)]
 struct PeerStatus {
-    /// The peer may have usage that this node lacks.
-    may_have_newer_usage: bool,
+    missing: Missing,
+    /// The last status request went to a legacy peer.
+    was_legacy: bool,
     /// The sequence number of the status request in flight, and whether the peer was marked out of
     /// sync again after that request was sent.
     request: Option<(u32, bool)>,
@@ -75,25 +93,45 @@ impl CatchUp {
     /// Assumes that every peer may have usage that this node lacks, and abandons all fetches.
     pub(super) fn mark_all_out_of_sync(&mut self, now: Instant) {
         self.mark_peers_out_of_sync(now);
+        self.abandon_fetches();
+    }
+
+    /// Assumes that other nodes have stood in for this node, and abandons all fetches. A peer that
+    /// has `returned` after its silence may have granted the tokens of any key.
+    pub(super) fn record_interruption(&mut self, now: Instant, returned: Option<Actor>) {
+        if let Some(status) = returned.and_then(|peer| self.peers.get_mut(&peer)) {
+            status.mark_out_of_sync(Missing::AnyKeys, now);
+        }
+        self.mark_stand_ins(now);
+        self.abandon_fetches();
+    }
+
+    fn mark_stand_ins(&mut self, now: Instant) {
+        for (position, status) in (0..).zip(self.peers.values_mut()) {
+            status.mark_out_of_sync(Missing::StandInKeys, now + position * STATUS_SPACING);
+        }
+    }
+
+    fn abandon_fetches(&mut self) {
         self.fetches.clear();
         self.unsent.clear();
     }
 
     /// Like [`CatchUp::mark_all_out_of_sync`], but lets the fetches in progress complete.
     pub(super) fn mark_peers_out_of_sync(&mut self, now: Instant) {
-        self.peers.values_mut().for_each(|status| status.mark_out_of_sync(now));
+        self.peers.values_mut().for_each(|status| status.mark_out_of_sync(Missing::AnyKeys, now));
     }
 
     /// Updates the sync status from a message header. The sender is out of sync if it still has
-    /// keys queued for this node. All peers are if the sender considered this node unresponsive.
+    /// keys queued for this node. The stand-ins are if it considered this node unresponsive.
     pub(super) fn record_header(&mut self, now: Instant, from: Actor, message: &UsageMessage) {
         if message.bypassed {
-            self.mark_peers_out_of_sync(now);
+            self.mark_stand_ins(now);
         }
         let Some(status) = self.peers.get_mut(&from) else { return };
         status.owners_digest = Some(message.owners_digest);
         if message.has_backlog {
-            status.mark_out_of_sync(now);
+            status.mark_out_of_sync(Missing::AnyKeys, now);
         }
     }
 
@@ -124,8 +162,11 @@ impl CatchUp {
         let Some((_, outdated)) = status.request.take_if(|(sent_seq, _)| *sent_seq == seq) else {
             return;
         };
-        status.may_have_newer_usage &= outdated || !in_sync;
-        status.next_request_at = status.may_have_newer_usage.then_some(now + STATUS_INTERVAL);
+        if in_sync && !outdated {
+            status.missing = Missing::NoKeys;
+        }
+        status.next_request_at =
+            (status.missing != Missing::NoKeys).then_some(now + STATUS_INTERVAL);
     }
 
     /// Forgets the failed status request `seq`, so that another one can be sent.
@@ -186,9 +227,12 @@ impl CatchUp {
 impl PeerStatus {
     /// Notes that the peer may have usage that this node lacks, and schedules a status request. The
     /// response to a request that is already in flight cannot clear this state.
-    fn mark_out_of_sync(&mut self, now: Instant) {
-        self.may_have_newer_usage = true;
-        self.next_request_at.get_or_insert(now);
+    fn mark_out_of_sync(&mut self, missing: Missing, request_at: Instant) {
+        self.missing = self.missing.max(missing);
+        let scheduled = self.next_request_at.get_or_insert(request_at);
+        if !self.was_legacy {
+            *scheduled = (*scheduled).min(request_at + STATUS_INTERVAL);
+        }
         if let Some((_, outdated)) = &mut self.request {
             *outdated = true;
         }
@@ -220,8 +264,15 @@ impl LimitSync {
             Some(fetch) if now < fetch.updated_at + ttl => return Some(fetch.result),
             _ => {}
         }
-        let sources = peers.iter().filter(|(peer, status)| {
-            status.may_have_newer_usage && self.peers.is_responsive(**peer)
+        let mut stand_ins = Vec::new();
+        if peers.values().any(|status| status.missing == Missing::StandInKeys) {
+            let ranked = self.owners.ranked(key.0, key.1);
+            stand_ins.extend(ranked.filter(|peer| self.peers.is_responsive(*peer)).take(STAND_INS));
+        }
+        let sources = peers.iter().filter(|(peer, status)| match status.missing {
+            Missing::NoKeys => false,
+            Missing::StandInKeys => stand_ins.contains(peer),
+            Missing::AnyKeys => self.peers.is_responsive(**peer),
         });
         let sources: BTreeSet<Actor> = sources.map(|(peer, _)| *peer).collect();
         if sources.is_empty() {
@@ -261,16 +312,13 @@ impl LimitSync {
             }
             let is_legacy = self.peers.support(*peer) == ProtocolSupport::Legacy;
             // A peer that turned out not to be a legacy node must not wait for the slow recheck.
-            if !is_legacy
-                && status
-                    .next_request_at
-                    .is_some_and(|request_at| request_at > now + STATUS_INTERVAL)
-            {
+            if !is_legacy && std::mem::take(&mut status.was_legacy) {
                 status.next_request_at = Some(now);
             }
             if status.request.is_none()
                 && status.next_request_at.is_some_and(|request_at| now >= request_at)
             {
+                status.was_legacy = is_legacy;
                 status.request = Some((self.peers.send(now, *peer, Request::Status), false));
                 status.next_request_at =
                     Some(if is_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });

@@ -1,121 +1,56 @@
 //! The requester's side of an exact limit: obtains tokens for this node's workers, and reports to
 //! the owners whether they were used.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::{Actor, KeyHash, LimitId};
+use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
-use tidegate_limits::{LevelSink, OwnerReply, UsageReport, UsageSource};
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::{LevelSink, OwnerReply, TokenTerms, UsageReport, UsageSource};
 
 use super::LimitSync;
+use super::open_claims::key_of;
 use crate::limits::LimitedKey;
-use crate::limits::claim::{Claim, Targets};
+use crate::limits::claim::Targets;
 use crate::limits::links::ProtocolSupport;
 use crate::limits::owners::KeyOwners;
 use crate::limits::requests::RequestId;
-use crate::wire::usage::{ClaimRow, GrantRow, LimitInfo, MAX_CLAIMS, Request, Response};
+use crate::wire::usage::{
+    ClaimRow, GrantRow, LimitInfo, MAX_CLAIMS, MAX_CLAIMS_WITH_TERMS, Request, Response,
+};
 
 /// How long admissions are collected before they are reported. Their reservations cover them
 /// meanwhile.
 const REPORT_DELAY: Duration = Duration::from_millis(2);
-
-#[derive(Debug, Default)]
-pub(super) struct Claims {
-    /// Each claim, and its entry in `timers`.
-    open: BTreeMap<LimitedKey, (Claim, Option<Instant>)>,
-    /// Claims that have changed since they were last advanced.
-    changed: BTreeSet<LimitedKey>,
-    timers: BTreeSet<(Instant, LimitedKey)>,
-    /// When the next batch of admissions is reported.
-    next_report: Option<Instant>,
-    pub(super) replies: Vec<(RequestId, OwnerReply)>,
-}
-
-impl Claims {
-    /// Whether all requests are decided, and the owners have all usage.
-    pub(super) fn are_reported(&self) -> bool {
-        self.open.values().all(|(claim, _)| claim.has_only_holds())
-    }
-
-    pub(super) fn has_work(&self) -> bool {
-        !self.changed.is_empty() || !self.replies.is_empty()
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
-    }
-
-    /// Returns the claim on the key of `report`, which is created if needed, and schedules it.
-    pub(super) fn get_or_create(&mut self, now: Instant, report: UsageReport) -> &mut Claim {
-        let key = (report.limit, report.key);
-        self.changed.insert(key);
-        &mut self.open.entry(key).or_insert_with(|| (Claim::new(now, report), None)).0
-    }
-
-    /// Moves the claims of limits whose ID has changed. `aliases` maps old IDs to new ones.
-    pub(super) fn rename_limits(&mut self, aliases: &BTreeMap<LimitId, LimitId>) {
-        let renamed = |old: &LimitedKey| Some((*old, (*aliases.get(&old.0)?, old.1)));
-        for (old, new) in self.open.keys().filter_map(renamed).collect::<Vec<_>>() {
-            if !self.open.contains_key(&new)
-                && let Some((mut claim, timer)) = self.open.remove(&old)
-            {
-                timer.map(|at| self.timers.remove(&(at, old)));
-                claim.set_limit_id(new.0);
-                self.open.insert(new, (claim, None));
-                self.changed.insert(new);
-            }
-        }
-    }
-
-    /// Adjusts the tokens left that each claim has cached, by adding `offset(limit)`.
-    pub(super) fn shift_levels(&mut self, offset: impl Fn(LimitId) -> f32) {
-        for ((limit, _), (claim, _)) in &mut self.open {
-            claim.report.level = claim.report.level.map(|level| level + offset(*limit));
-        }
-    }
-
-    /// Postpones the timeouts of all token requests by the time that this node was stalled.
-    pub(super) fn postpone(&mut self, stall: Duration) {
-        self.open.values_mut().for_each(|(claim, _)| claim.postpone(stall));
-    }
-
-    /// Records that token request `seq` to the node `to` failed, and schedules its keys for a
-    /// retry.
-    pub(super) fn record_failure(
-        &mut self,
-        (to, seq): (Actor, u32),
-        limit: &LimitInfo,
-        rows: &[ClaimRow],
-    ) {
-        for key in rows.iter().map(|row| key_of(limit, row)) {
-            if let Some((claim, _)) = self.open.get_mut(&key) {
-                claim.record_failure(to, seq);
-                self.changed.insert(key);
-            }
-        }
-    }
-
-    /// Sets the claim's timer, or removes the claim if it is finished.
-    fn reschedule(&mut self, now: Instant, key: LimitedKey) {
-        let Some((claim, timer)) = self.open.get_mut(&key) else { return };
-        let deadline = claim.next_deadline(now);
-        if let Some(at) = std::mem::replace(timer, deadline) {
-            self.timers.remove(&(at, key));
-        }
-        match deadline {
-            Some(at) => _ = self.timers.insert((at, key)),
-            None => _ = self.open.remove(&key),
-        }
-    }
-}
+/// Maximum wait for a token. After that, the worker decides from its local table.
+const MAX_WAIT: Duration = Duration::from_millis(2500);
+/// The same for a leased limit, to which four round trips are added. It covers one failover.
+const MAX_LEASED_WAIT: Duration = Duration::from_millis(200);
 
 impl LimitSync {
-    /// Requests `cost` tokens for a worker. The reply appears in [`LimitSync::take_replies`].
-    pub fn request_token(&mut self, now: Instant, id: RequestId, report: UsageReport, cost: u32) {
+    /// Requests tokens for a worker. The reply appears in [`LimitSync::take_replies`].
+    pub fn request_token(
+        &mut self,
+        now: Instant,
+        (id, terms): (RequestId, TokenTerms),
+        mut report: UsageReport,
+        usage: &dyn UsageSource,
+        levels: &dyn LevelSink,
+    ) {
         self.detect_stall(now);
-        let report = UsageReport { limit: self.resolve_limit_id(report.limit.0), ..report };
-        self.claims.get_or_create(now, report).enqueue_request(now, (id, cost), report);
+        if levels.lease_sizes(report.limit).is_none() {
+            // Other requests may have been admitted while this one was queued. With its older
+            // total, the owner would take those admissions for tokens that are still unused.
+            report = usage.report(now, report.limit, report.key).unwrap_or(report);
+        } else if let Some(spent) = usage.lease_report(now, report.limit, report.key) {
+            // The lease is used up, so its renewal must not wait for the next poll.
+            report.total = spent.total;
+            self.route_report(now, spent, levels);
+            self.poll_soon(now);
+        }
+        report.limit = self.resolve_limit_id(report.limit.0);
+        self.claims.get_or_create(now, report).enqueue_request(now, (id, terms), report);
     }
 
     /// Releases the tokens that were granted to a request which no longer waits for it.
@@ -172,6 +107,13 @@ impl LimitSync {
         for mut outcome in outcomes {
             outcome.report.limit = self.resolve_limit_id(outcome.report.limit.0);
             let key = (outcome.report.limit, outcome.report.key);
+            if let TokenUse::Refunded { was_reported: false } = outcome.token {
+                // The owners must count an admission before they can refund it.
+                for owner in self.owners.for_key(key.0, key.1).into_iter().flat_map(KeyOwners::iter)
+                {
+                    self.deliver_report(now, owner, &outcome.report, false, levels);
+                }
+            }
             let grantor = self.token_grantor(now, key);
             // An admission that only this node knows about would be lost with it.
             let reserved_on_peer = outcome.token == TokenUse::Taken && grantor != Some(self.local);
@@ -206,7 +148,8 @@ impl LimitSync {
             }
             for ((to, limit), rows) in batches {
                 let Some(info) = self.limit_info(now, limit, levels) else { continue };
-                rows.chunks(MAX_CLAIMS)
+                let has_terms = rows.iter().any(ClaimRow::has_terms);
+                rows.chunks(if has_terms { MAX_CLAIMS_WITH_TERMS } else { MAX_CLAIMS })
                     .for_each(|rows| self.send_claims(now, to, &info, rows, levels));
             }
         }
@@ -226,8 +169,11 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         let Some(meter) = self.meter(LimitId(info.id), levels) else { return };
+        // The owner has rounded down, and a booked token must not be used before its window.
+        let owner_window_left = Duration::from_millis(window_left.saturating_add(1));
         let same_window =
             meter.same_window(self.table_time(now).ticks, Duration::from_millis(window_left));
+        let is_leased = levels.lease_sizes(LimitId(info.id)).is_some();
         let is_metered = self.is_metered(LimitId(info.id));
         for (row, grant) in rows {
             let key = key_of(info, row);
@@ -236,12 +182,31 @@ impl LimitSync {
                 levels.raise_usage(now, key.0, key.1, grant.used.into());
             }
             let Some((claim, _)) = self.claims.open.get_mut(&key) else { continue };
-            // Usage from another window must not be cached for this node's window.
-            let level = meter.burst() - if same_window { f64::from(grant.used) } else { 0.0 };
-            let replies = claim.record_grant(now, request, grant, level);
+            let is_booking = row.terms.max_delay_ms > 0;
+            // Usage from another window must not be cached for this node's window, but a booking
+            // must wait for the owner's window to end.
+            let used = if same_window || is_booking { f64::from(grant.used) } else { 0.0 };
+            let level = meter.burst() - used;
+            let bookable = meter.refill_within(row.terms.max_delay(), owner_window_left);
+            let replies = claim.record_grant(now, request, grant, level, bookable);
+            // The response to a mere report shows the level without reservations.
+            let corrects_level = claim.has_stale_level && row.wanted == 0 && row.held == 0;
+            if corrects_level
+                && same_window
+                && !(is_metered || is_leased || is_booking || self.is_outdated(request.0, key.1))
+                && self.token_grantor(now, key) == Some(request.0)
+            {
+                levels.correct_level(now, key, level, row.total);
+            }
             self.claims.replies.extend(replies.into_iter().map(|(id, reply)| match reply {
                 // The granted tokens will only be held, so they do not lower the level.
                 OwnerReply::Granted { .. } if is_metered => (id, OwnerReply::Granted { level }),
+                OwnerReply::Refused { .. } if is_metered && reply != OwnerReply::CONTESTED => {
+                    (id, OwnerReply::Refused { level })
+                }
+                OwnerReply::Granted { level } if is_booking && level < 0.0 => {
+                    (id, booking_reply(&meter, -level, owner_window_left))
+                }
                 _ => (id, reply),
             }));
             self.claims.changed.insert(key);
@@ -260,6 +225,10 @@ impl LimitSync {
         let spec = levels.limit_spec(key.0, self.started_at);
         let grantor = self.token_grantor(now, key);
         let targets = self.owners.for_key(key.0, key.1).map(|owners| self.targets(owners, grantor));
+        let max_wait = match levels.lease_sizes(key.0).and(grantor) {
+            Some(grantor) => MAX_LEASED_WAIT + 4 * self.peers.rtt(grantor),
+            None => MAX_WAIT,
+        };
         let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return Vec::new() };
         let (Some(spec), Some(targets)) = (spec, targets) else {
             // A reload has removed the limit.
@@ -270,17 +239,22 @@ impl LimitSync {
             self.claims.open.remove(&key);
             return Vec::new();
         };
-        self.claims.replies.extend(claim.expire(now).map(|id| (id, OwnerReply::Nobody)));
+        self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
         let cached = claim.report.level.map_or(0.0, |level| spec.meter.burst() as f32 - level);
         let is_responsive = |node| node == self.local || self.peers.is_responsive(node);
         let rows = claim.rows_to_send(now, &targets, is_responsive, cached);
         if targets.grantor.is_none() {
             let (report, waiting) = (claim.report, std::mem::take(&mut claim.waiting));
             for waiter in waiting {
+                // A legacy owner cannot take back a token that proves unnecessary.
+                if waiter.terms.is_tentative {
+                    self.claims.replies.push((waiter.id, OwnerReply::CONTESTED));
+                    continue;
+                }
                 self.request_legacy_token(
                     now,
                     (waiter.id, grantor),
-                    (report, waiter.cost),
+                    (report, waiter.terms.cost),
                     spec.algorithm.into(),
                 );
             }
@@ -354,6 +328,9 @@ impl LimitSync {
     }
 }
 
-fn key_of(limit: &LimitInfo, row: &ClaimRow) -> LimitedKey {
-    (LimitId(limit.id), KeyHash::from_be_bytes(row.key))
+/// The grant for a request that must wait until `missing` tokens have refilled. See
+/// [`TokenTerms::max_delay`].
+fn booking_reply(meter: &Meter, missing: f64, window_left: Duration) -> OwnerReply {
+    let delay = meter.time_to_refill(missing, window_left);
+    OwnerReply::Granted { level: -delay.as_secs_f64() * meter.average_rate() }
 }

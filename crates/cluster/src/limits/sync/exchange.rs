@@ -127,7 +127,7 @@ impl LimitSync {
         }
         if !was_responsive && origin.is_some_and(|origin| self.peers.is_responsive(origin)) {
             // This node may be the one that was cut off.
-            self.catch_up.mark_all_out_of_sync(now);
+            self.catch_up.record_interruption(now, origin);
         }
     }
 
@@ -197,9 +197,10 @@ impl LimitSync {
         for sent in self.peers.resume() {
             self.handle_failure(sent);
         }
+        self.last_stall = Some(now - gap..now);
         self.claims.postpone(gap);
         self.reservations.renew_all(now);
-        self.catch_up.mark_all_out_of_sync(now);
+        self.catch_up.record_interruption(now, None);
     }
 
     /// Passes a peer's response to the component that sent the request. A response that does not

@@ -7,16 +7,14 @@ use tidegate_limits::LevelSink;
 use tidegate_limits::limiter::meter::Meter;
 
 use super::LimitSync;
+use super::leases::LeasedKey;
+use super::levels::Audience;
 use crate::crdt::CounterReport;
 use crate::limits::LimitedKey;
-use crate::limits::claim::ROUNDING_TOLERANCE;
 use crate::limits::owner_table::KeyCopy;
 use crate::limits::reservations::Reservation;
+use crate::limits::supply::Supply;
 use crate::wire::usage::{ClaimRow, GrantRow, LimitInfo, Response};
-
-/// From this many tokens per second, reserved tokens count as used. Waiting to see whether one is
-/// released would take about as long as waiting for the next.
-const FAST_RATE_THRESHOLD: f64 = 50.0;
 
 /// The holds of a metered limit end if their node has not renewed them for this long.
 const METERED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,11 +57,17 @@ impl LimitSync {
             let added =
                 claim.unacked > 0 && self.count_claim(now, &meter, (key, from), &claim, levels);
             self.merge_siblings(now, key, levels);
+            if claim.terms.refunded > 0
+                && is_current
+                && self.reservations.granted_if_duplicate(key, from, seq).is_none()
+            {
+                self.refund(now, key, from, claim.terms.refunded, levels);
+            }
             // The requester cannot reach an owner, or may have reported to the wrong owners.
             if claim.forward || (added && !same_view) {
                 self.forward_to_owners(key, None);
             }
-            self.reserve(now, &meter, (key, from), (seq, same_view), &claim)
+            self.reserve(now, &meter, (key, from), (seq, same_view), &claim, levels)
         };
         let rows = claims.iter().map(serve).collect();
         Response::Grants { window_left_ms: meter.window_left(ticks).as_millis() as u64, rows }
@@ -123,6 +127,8 @@ impl LimitSync {
         self.prepare_plans(now, key, levels);
         // Reserved tokens are debited as of their reservation, so that later refill counts.
         let granted_at = match self.reservations.get(key, node) {
+            // A booking for the next window is renewed in the current one.
+            Some(reservation) if reservation.is_booking && !meter.refills() => now,
             Some(reservation) if !self.is_metered(key.0) => reservation.renewed_at,
             _ => now,
         };
@@ -137,9 +143,9 @@ impl LimitSync {
         self.change_count += 1;
         self.mirror_to_plans(now, (key, node), (total, fresh), levels);
         self.follow_move(now, key, levels);
-        if self.is_primary(key) {
+        if self.is_primary(key) && levels.lease_sizes(key.0).is_none() {
             // Lets a node that is later cut off reject this client from its local table.
-            self.warn_if_low(now, key.0, meter, slot, levels);
+            self.warn_if_low(now, (key.0, slot), meter, Audience::Successors, levels);
         }
         true
     }
@@ -159,7 +165,12 @@ impl LimitSync {
     ) -> bool {
         // A node's count of its recent usage decays more slowly than the bucket refills.
         let max_recent = if meter.refills() { claim.cached.round() as u32 } else { u32::MAX };
-        let recent = claim.recent.min(max_recent);
+        // Under a fast bucket, a larger gap than one lease is from a failover, and has refilled.
+        let max_gap = match levels.lease_sizes(key.0) {
+            Some(sizes) if meter.refills() => claim.unacked.saturating_add(sizes.lease(0)),
+            _ => u32::MAX,
+        };
+        let recent = claim.recent.min(max_recent).min(max_gap);
         let Some(reporter) = self.reporters.get_or_assign(now, node) else { return false };
         let report = CounterReport { total: claim.total, tenure: recent, recent: claim.unacked };
         let table = self.tables.get(&key.0);
@@ -183,6 +194,7 @@ impl LimitSync {
         (key, node): (LimitedKey, Actor),
         (seq, same_view): (u32, bool),
         claim: &ClaimRow,
+        levels: &dyn LevelSink,
     ) -> GrantRow {
         let duplicate = self.reservations.granted_if_duplicate(key, node, seq);
         let needs_decision = claim.wanted > 0 && duplicate.is_none();
@@ -190,11 +202,19 @@ impl LimitSync {
         let reserved_elsewhere = needs_decision
             .then(|| self.prepare_to_grant(now, key, claim.force, same_view))
             .flatten();
+        let leased = levels.lease_sizes(key.0).map(|sizes| LeasedKey { key, meter, sizes });
         if reserved_elsewhere.is_some() {
             self.adopt_cached_usage(now, meter, key, claim.cached.into());
+            if let Some(leased) = leased {
+                self.reservations.settle(key, node, claim.total);
+                self.fit_leases(now, leased, claim.wanted, levels);
+            }
         }
-        let level = self.level(now, key.0, key.1, meter).unwrap_or(meter.burst())
-            + f64::from(self.prepaid_tokens(now, key, node, claim.total));
+        // The report of a lease can overtake a claim, whose lower total then proves no prepayment.
+        let credit = match leased {
+            Some(_) => self.lag_credit(now, key),
+            None => self.prepaid_tokens(now, key, node, claim.total).into(),
+        };
         let reserved = [
             self.reservations.reserved(key, Some(node)),
             self.siblings(key)
@@ -203,34 +223,33 @@ impl LimitSync {
             reserved_elsewhere.unwrap_or(0),
             claim.held,
         ];
-        let free = level - reserved.into_iter().map(f64::from).sum::<f64>();
+        let supply = Supply {
+            meter,
+            level: self.level(now, key.0, key.1, meter).unwrap_or(meter.burst()) + credit,
+            reserved: reserved.into_iter().map(f64::from).sum(),
+            leased: leased.map_or(0, |leased| self.leased_tokens(now, leased)).into(),
+            window_left: meter.window_left(self.table_time(now).ticks),
+            round_trip: self.peers.rtt(node),
+            is_metered: self.is_metered(key.0),
+        };
         let granted = match (duplicate, reserved_elsewhere) {
             (Some(granted), _) => granted,
-            (None, Some(_)) => ((free + ROUNDING_TOLERANCE) as u32).min(claim.wanted),
+            (None, Some(_)) => supply.grantable(claim),
             (None, None) => 0,
         };
-        if duplicate.is_none()
-            && (claim.wanted > 0 || claim.held > 0 || self.reservations.get(key, node).is_some())
-        {
-            let tokens = claim.held.saturating_add(granted);
-            self.reservations.set(
-                key,
-                node,
-                Reservation { seq, total: claim.total, tokens, granted, renewed_at: now },
-            );
+        let must_not_repeat = claim.wanted > 0 || claim.held > 0 || claim.terms.refunded > 0;
+        if duplicate.is_none() && (must_not_repeat || self.reservations.get(key, node).is_some()) {
+            let reservation = Reservation {
+                seq,
+                total: claim.total,
+                tokens: claim.held.saturating_add(granted),
+                granted,
+                renewed_at: now,
+                is_booking: claim.terms.max_delay_ms > 0,
+            };
+            self.reservations.set(key, node, reservation);
         }
-        if self.is_metered(key.0) {
-            // Holds last too long to wait for, but they are not usage.
-            let retry = granted < claim.wanted && reserved_elsewhere.is_none();
-            return GrantRow { granted, used: (meter.burst() - level) as f32, retry };
-        }
-        // Below `FAST_RATE_THRESHOLD`, only used tokens justify a denial, because reserved tokens
-        // may still be released. At that rate and above, reserved tokens count as used.
-        let level =
-            if meter.rate() >= FAST_RATE_THRESHOLD { free - f64::from(granted) } else { level };
-        let denied = reserved_elsewhere.is_some() && level + ROUNDING_TOLERANCE < 1.0;
-        let used = meter.burst() - if granted > 0 { free } else { level };
-        GrantRow { granted, used: used as f32, retry: granted < claim.wanted && !denied }
+        supply.response(claim, granted, reserved_elsewhere.is_some())
     }
 
     /// Checks that this node may grant tokens of `key`, and returns the tokens reserved on other

@@ -8,6 +8,7 @@ use tidegate_limits::limiter::meter::Meter;
 use tidegate_limits::{LevelSink, LevelUpdate};
 
 use super::LimitSync;
+use super::leases::LeasedKey;
 use crate::crdt::CounterReport;
 use crate::limits::owner_table::{KeySlot, LevelMessage, LowLevelCheck, Reporter};
 use crate::wire::limits::{LevelRow, LowKeyRow};
@@ -18,6 +19,18 @@ pub(super) struct ReportSource {
     pub(super) seq: u32,
     pub(super) wants_response: bool,
 }
+
+/// The members that are warned when a key runs low.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// Every node of an optimistic limit decides from its local table.
+    AllMembers,
+    /// Under an exact limit, a level matters only to the nodes that would take over the key.
+    Successors,
+}
+
+/// The number of [`Audience::Successors`], including the owner.
+const SUCCESSORS: usize = 3;
 
 impl LimitSync {
     /// Merges a report into the owner table, responds to it, and updates other reporters as needed.
@@ -32,16 +45,21 @@ impl LimitSync {
     ) {
         self.merge_siblings(now, (limit, key), levels);
         let has_plans = self.prepare_plans(now, (limit, key), levels);
-        let table_time = self.table_time(now);
+        let leased =
+            levels.lease_sizes(limit).map(|sizes| LeasedKey { key: (limit, key), meter, sizes });
+        let debit_at = if leased.is_some() { self.lease_debit_time(now, meter) } else { now };
+        let table_time = self.table_time(debit_at);
         let Some(reporter) = self.reporters.get_or_assign(now, source.actor) else { return };
         let Some(table) = self.tables.get_mut(&limit) else { return };
         // The new tokens also count in the limit's other plans. They must be determined before the
         // report is merged, because they are no longer new afterward.
         let fresh = if has_plans { table.keys.unseen_tokens(key, reporter, counter) } else { 0 };
+        // A node with a lease reports no level, and needs no updates between announcements.
+        let subscribes = source.wants_response && (leased.is_none() || reporter_level.is_some());
         let Some(slot) = table.keys.apply_report(
             table_time,
             meter,
-            (key, reporter, source.wants_response),
+            (key, reporter, subscribes),
             counter,
             reporter_level,
         ) else {
@@ -55,8 +73,19 @@ impl LimitSync {
             self.mirror_to_plans(now, ((limit, key), source.actor), (counter.total, fresh), levels);
         }
         self.follow_move(now, (limit, key), levels);
+        if leased.is_some() {
+            self.reservations.settle((limit, key), source.actor, counter.total);
+        }
+        if !source.wants_response
+            && let Some(announcement) = self.announcements.get_mut(&(limit, key))
+        {
+            announcement.confirm(source.actor);
+        }
         if let Some(response) = response {
-            if let Some(message) = response {
+            if let Some(mut message) = response {
+                if let Some(leased) = leased {
+                    message.level = self.unreserved_level(now, leased) as f32;
+                }
                 self.send_level(now, limit, source.actor, source.seq, message, levels);
             }
         } else if self.owners.for_key(limit, key).is_none_or(|owners| owners.primary != self.local)
@@ -66,16 +95,19 @@ impl LimitSync {
         }
         // Only large differences are sent now (`strict` is false). Periodic updates do the rest.
         self.update_outdated_reporters(now, limit, meter, slot, false, levels);
-        self.warn_if_low(now, limit, meter, slot, levels);
+        match leased {
+            Some(leased) => self.fit_leases(now, leased, 0, levels),
+            None => self.warn_if_low(now, (limit, slot), meter, Audience::AllMembers, levels),
+        }
     }
 
-    /// Warns all members when a key runs low, and again while it keeps falling.
+    /// Warns `audience` when a key runs low, and again while it keeps falling.
     pub(super) fn warn_if_low(
         &mut self,
         now: Instant,
-        limit: LimitId,
+        (limit, slot): (LimitId, KeySlot),
         meter: &Meter,
-        slot: KeySlot,
+        audience: Audience,
         levels: &dyn LevelSink,
     ) {
         let table_time = self.table_time(now);
@@ -83,11 +115,11 @@ impl LimitSync {
         match table.keys.check_low_level(table_time, meter, slot) {
             LowLevelCheck::Warn { key, level, reporters } => {
                 self.falling.remove(&(limit, slot));
-                self.send_low_warning(now, limit, (key, level), &reporters, levels);
+                self.send_low_warning(now, limit, (key, level), audience, &reporters, levels);
             }
             // Warnings are rate limited, so the key is checked again with the periodic updates.
             LowLevelCheck::AlreadyWarned => {
-                self.falling.insert((limit, slot));
+                self.falling.insert((limit, slot), audience);
             }
             LowLevelCheck::NotLow => {
                 self.falling.remove(&(limit, slot));
@@ -152,6 +184,7 @@ impl LimitSync {
         now: Instant,
         limit: LimitId,
         (key, level): (KeyHash, f32),
+        audience: Audience,
         reporters: &[Reporter],
         levels: &dyn LevelSink,
     ) {
@@ -161,7 +194,15 @@ impl LimitSync {
             key: key.0.to_be_bytes(),
             level: self.outgoing_level(limit, level, levels),
         };
-        for &member in self.owners.members() {
+        // Any node may receive the next guess of a client that has used up its failed logins.
+        let blocks_logins = level < 1.0
+            && self.catalog.as_ref().is_some_and(|catalog| catalog.login_limits.contains(&limit));
+        let members = if audience == Audience::AllMembers || blocks_logins {
+            self.owners.members().to_vec()
+        } else {
+            self.owners.ranked(limit, key).take(SUCCESSORS).collect()
+        };
+        for member in members {
             if member == self.local {
                 levels.apply_low_level(now, limit, key, level);
             } else if !reporters.contains(&member) {
@@ -186,13 +227,17 @@ impl LimitSync {
         for limit in limits {
             let Some(meter) = self.meter(limit, levels) else { continue };
             let Some(table) = self.tables.get_mut(&limit) else { continue };
+            let leases = levels.lease_sizes(limit);
             for slot in table.keys.take_changed() {
+                if let Some(sizes) = leases {
+                    self.announce_if_busy(now, (limit, slot), &meter, sizes, levels);
+                }
                 self.update_outdated_reporters(now, limit, &meter, slot, true, levels);
             }
         }
-        for (limit, slot) in self.falling.clone() {
+        for ((limit, slot), audience) in self.falling.clone() {
             match self.meter(limit, levels) {
-                Some(meter) => self.warn_if_low(now, limit, &meter, slot, levels),
+                Some(meter) => self.warn_if_low(now, (limit, slot), &meter, audience, levels),
                 None => {
                     self.falling.remove(&(limit, slot));
                 }

@@ -9,7 +9,8 @@
 //!                          └─▶ the backup's table (no response)
 //! ```
 //!
-//! The diagram shows optimistic limits. Exact limits reserve tokens instead (`claims`, `grants`).
+//! The diagram shows optimistic limits. Exact limits reserve tokens instead (`claims`, `grants`),
+//! and `leases` combines both.
 //!
 //! Reports are cumulative, so loss, duplication and reordering are harmless. If an owner is silent,
 //! the node deducts the estimated usage of other nodes, resends its report, and finally switches to
@@ -25,10 +26,12 @@ mod exchange;
 mod grants;
 mod handover;
 mod keys;
+mod leases;
 mod legacy;
 mod levels;
 mod limit_tables;
 mod moves;
+mod open_claims;
 mod outbox;
 mod plans;
 mod rate_shares;
@@ -39,6 +42,7 @@ mod tiers;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -50,16 +54,18 @@ use tidegate_limits::limiter::ticks::ticks;
 use tidegate_limits::{LevelSink, LevelUpdate, UsageReport, UsageSource};
 
 use self::catch_up::CatchUp;
-use self::claims::Claims;
 use self::handover::Handover;
 use self::legacy::LegacyRequest;
-use self::levels::ReportSource;
+use self::levels::{Audience, ReportSource};
 use self::limit_tables::{ForeignLimits, LimitTable};
 use self::moves::Moves;
+use self::open_claims::Claims;
 use self::outbox::{Outbox, PeerQueue};
 pub use self::records::Snapshot;
 use self::resets::Resets;
 use self::tiers::TierKeys;
+use super::LimitedKey;
+use super::announcement::Announcement;
 use super::links::Links;
 use super::newcomers::Newcomers;
 use super::owner_link::OwnerLink;
@@ -134,6 +140,8 @@ pub struct LimitSync {
     reservations: Reservations,
     catch_up: CatchUp,
     last_run: Instant,
+    /// The start and the end of this node's last stall.
+    last_stall: Option<Range<Instant>>,
     /// When the datagrams sent so far would have been sent at the sustained rate.
     paced_until: Instant,
     /// The largest send budget seen, in bytes. Handover uses only the upper half of it.
@@ -144,8 +152,9 @@ pub struct LimitSync {
     seq: u32,
     /// Keys with an outdated reporter whose next level is delayed, because it just received one.
     delayed: BTreeSet<(LimitId, KeySlot)>,
-    /// Low keys that kept falling after all members were warned.
-    falling: BTreeSet<(LimitId, KeySlot)>,
+    /// Low keys that kept falling after a warning.
+    falling: BTreeMap<(LimitId, KeySlot), Audience>,
+    announcements: BTreeMap<LimitedKey, Announcement>,
     outbox: Outbox,
     /// Queued requests and replies by peer, which are batched under load.
     queued: BTreeMap<Actor, PeerQueue>,
@@ -197,6 +206,7 @@ impl LimitSync {
             reservations: Reservations::default(),
             catch_up: CatchUp::default(),
             last_run: now,
+            last_stall: None,
             paced_until: now,
             full_budget: 0,
             change_count: 0,
@@ -204,7 +214,8 @@ impl LimitSync {
             owner_links: BTreeMap::new(),
             seq: 0,
             delayed: BTreeSet::new(),
-            falling: BTreeSet::new(),
+            falling: BTreeMap::new(),
+            announcements: BTreeMap::new(),
             outbox: Outbox::default(),
             queued: BTreeMap::new(),
             last_poll: now,
@@ -338,6 +349,7 @@ impl LimitSync {
             self.next_interval = now + if has_more { BUSY_POLL_INTERVAL } else { self.interval };
             self.realign_windows(now, levels);
             self.send_periodic_levels(now, levels);
+            self.announcements.retain(|_, last| now < last.expires_at);
             self.sweep(now, levels);
         }
         let busy = self.last_traffic.is_some_and(|at| now.duration_since(at) < IDLE_AFTER)
@@ -358,6 +370,7 @@ impl LimitSync {
         reports: &Reports,
         levels: &dyn LevelSink,
     ) {
+        self.detect_stall(now);
         let limit = self.resolve_limit_id(reports.limit);
         let Some(meter) = self.ensure_table(now, limit, Some(reports.algorithm), levels) else {
             return;
@@ -420,9 +433,16 @@ impl LimitSync {
     ) {
         let limit = self.resolve_limit_id(low_keys.limit);
         let offset = self.level_offset(limit, low_keys.withheld, levels);
+        let is_leased = levels.lease_sizes(limit).is_some();
         for LowKeyRow { key, level } in low_keys.rows.iter().take(MAX_LOW_KEY_ROWS).copied() {
             let key = KeyHash::from_be_bytes(key);
-            if self.responder(now, limit, key) == Some(from) && !self.is_outdated(from, key) {
+            if self.is_outdated(from, key) {
+                continue;
+            }
+            // A smaller lease rejects nobody, so any node that grants the key's tokens may demand it.
+            if is_leased {
+                self.obey_announcement(now, from, (limit, key), level + offset, levels);
+            } else if self.responder(now, limit, key) == Some(from) {
                 levels.apply_low_level(now, limit, key, level + offset);
                 self.last_traffic = Some(now);
             }

@@ -120,6 +120,7 @@ impl LimitSync {
         self.seq = self.seq.wrapping_add(1).max(1);
         let keys = rows.iter().map(|row| KeyHash::from_be_bytes(row.key)).collect();
         let link = self.owner_links.entry(to).or_insert_with(|| OwnerLink::new(now));
+        link.assume_rtt(self.peers.rtt(to));
         link.record_sent(now, self.seq, limit, keys);
         self.seq
     }

@@ -110,6 +110,29 @@ impl LimitSync {
         }
     }
 
+    /// Returns `tokens` that `node` has used under `limit` to that limit and to its other plans.
+    pub(super) fn refund(
+        &mut self,
+        now: Instant,
+        (limit, key): LimitedKey,
+        node: Actor,
+        tokens: u32,
+        levels: &dyn LevelSink,
+    ) {
+        let table_time = self.table_time(now);
+        let plans = self.plan_tiers(limit).unwrap_or_default();
+        for tier in plans.iter().copied().filter(|tier| *tier != limit).chain([limit]) {
+            let name = if tier == limit { node } else { self.rename_for_tier(node, limit, tier) };
+            if let Some(meter) = self.meter(tier, levels)
+                && let Some(reporter) = self.reporters.get_or_assign(now, name)
+                && let Some(table) = self.tables.get_mut(&tier)
+            {
+                table.keys.refund(table_time, &meter, (key, reporter), tokens);
+            }
+        }
+        self.change_count += 1;
+    }
+
     /// Whether `from` and `to` are plans, and `from` has counted `key` since `to` was configured.
     pub(super) fn was_mirrored(&self, now: Instant, (from, key): LimitedKey, to: LimitId) -> bool {
         let Some((since, table)) = self.plans_since.get(&to).zip(self.tables.get(&from)) else {

@@ -4,6 +4,8 @@
 
 mod row;
 
+use std::time::Duration;
+
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use tidegate_base::common::Actor;
@@ -14,6 +16,8 @@ use super::limits::WireAlgorithm;
 /// Maximum rows in one [`Request::Claims`]. A row takes at most 39 bytes, including its entry in
 /// [`UsageMessage::recent`].
 pub const MAX_CLAIMS: usize = 26;
+/// Like [`MAX_CLAIMS`], for rows that also have an entry in [`UsageMessage::terms`].
+pub const MAX_CLAIMS_WITH_TERMS: usize = 20;
 /// Maximum rows in one [`ResetBatch`]. A row takes at most 31 bytes.
 pub const MAX_RESET_ROWS: usize = 32;
 /// Maximum keys in one [`Request::Fetch`].
@@ -47,17 +51,23 @@ pub struct UsageMessage {
     pub extension: Option<Extension>,
     /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions.
     /// A message with entries here must have an `extension`, because fields are encoded by position.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "require_items")]
     pub recent: Vec<u32>,
+    /// [`ClaimRow::terms`] of each row in a [`Request::Claims`]. Empty if all rows have the default.
+    /// A message with entries here must have entries in `recent`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub terms: Vec<ClaimTerms>,
 }
 
 impl UsageMessage {
-    /// Copies each claim's `recent` count to the end of the message, where older nodes ignore it.
-    /// Call this before encoding. The counts are omitted if no claim reports new admissions.
+    /// Copies each claim's `recent` count and `terms` to the end of the message, where older nodes
+    /// ignore them. Call this before encoding. Fields that no claim needs are omitted.
     pub fn pack_claims(&mut self) {
-        if let Body::Request(Request::Claims(_, rows)) = &self.body
-            && rows.iter().any(|row| row.unacked > 0)
-        {
+        let Body::Request(Request::Claims(_, rows)) = &self.body else { return };
+        if rows.iter().any(ClaimRow::has_terms) {
+            self.terms = rows.iter().map(|row| row.terms).collect();
+        }
+        if !self.terms.is_empty() || rows.iter().any(|row| row.unacked > 0) {
             self.recent = rows.iter().map(|row| row.recent).collect();
         }
     }
@@ -66,6 +76,7 @@ impl UsageMessage {
     pub fn unpack_claims(&mut self) {
         if let Body::Request(Request::Claims(_, rows)) = &mut self.body {
             rows.iter_mut().zip(&self.recent).for_each(|(row, recent)| row.recent = *recent);
+            rows.iter_mut().zip(&self.terms).for_each(|(row, terms)| row.terms = *terms);
         }
     }
 }
@@ -198,6 +209,32 @@ pub struct ClaimRow {
     pub force: bool,
     /// The sender cannot reach an owner, so the recipient must copy the key to it.
     pub forward: bool,
+    /// The value is sent in [`UsageMessage::terms`], which nodes before 0.5.0 ignore and do not relay.
+    #[serde(skip)]
+    pub terms: ClaimTerms,
+}
+
+impl ClaimRow {
+    /// Whether the row needs an entry in [`UsageMessage::terms`].
+    pub fn has_terms(&self) -> bool {
+        self.terms != ClaimTerms::default()
+    }
+}
+
+/// The parts of a claim that concern delayed and failed requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimTerms {
+    /// The sender accepts tokens that refill within this many milliseconds, and waits for them.
+    pub max_delay_ms: u32,
+    /// Tokens to return to the bucket. Only one request carries them, so they count at most once.
+    pub refunded: u32,
+}
+
+impl ClaimTerms {
+    /// `max_delay_ms` as a duration.
+    pub fn max_delay(self) -> Duration {
+        Duration::from_millis(self.max_delay_ms.into())
+    }
 }
 
 /// The owner's decision about one [`ClaimRow`].
@@ -286,6 +323,12 @@ impl RecordsBuilder {
     }
 }
 
+/// Rejects an encoded empty list, for the same reason as [`require_some`].
+fn require_items<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<u32>, D::Error> {
+    let items = Vec::deserialize(input)?;
+    if items.is_empty() { Err(D::Error::custom("empty list")) } else { Ok(items) }
+}
+
 /// Rejects an encoded `None`. Encoding it again would omit it, and shift the fields that follow.
 fn require_some<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Extension>, D::Error> {
     Option::deserialize(input)?.map(Some).ok_or_else(|| D::Error::custom("empty extension"))
@@ -328,8 +371,11 @@ mod tests {
         let stores = [0, 1, RecordsBuilder::MAX_TOTALS as u64].into_iter().flat_map(|actors| {
             [1.0, 4_000_000_001.0].map(|tokens| Request::Store(full_records(actors, tokens)))
         });
-        for request in stores.chain([Request::Claims(LIMIT, vec![row; MAX_CLAIMS])]) {
-            let has_claims = matches!(request, Request::Claims(..));
+        let claims =
+            [MAX_CLAIMS, MAX_CLAIMS_WITH_TERMS].map(|rows| Request::Claims(LIMIT, vec![row; rows]));
+        for request in stores.chain(claims) {
+            let rows = if let Request::Claims(_, rows) = &request { rows.len() } else { 0 };
+            let terms = ClaimTerms { max_delay_ms: MAX, refunded: MAX };
             let record = Record::Usage(UsageMessage {
                 relay: Some(Relay { from: actor(0), to: actor(1) }),
                 seq: MAX,
@@ -345,7 +391,8 @@ mod tests {
                     resets_applied: MAX,
                     ..Extension::default()
                 }),
-                recent: vec![MAX; if has_claims { MAX_CLAIMS } else { 0 }],
+                recent: vec![MAX; rows],
+                terms: vec![terms; if rows == MAX_CLAIMS { 0 } else { rows }],
             });
             let bytes = record.to_bytes();
             assert!(bytes.len() <= MAX_PAYLOAD, "{} bytes", bytes.len());

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tidegate_cluster::Profile;
 use tidegate_cluster::limits::sync::REPORT_INTERVAL;
-use tidegate_limits::{Algorithm, Sharing};
+use tidegate_limits::{Algorithm, Consistency, Sharing};
 
 use crate::fabric::{LAN, LOSSY, Links};
 use crate::limits::many_keys;
@@ -29,9 +29,16 @@ const WAN: Links = Links {
     jitter: Duration::from_millis(2),
 };
 
-/// A topology of `nodes` nodes on a lossless LAN, with the default report interval.
+/// A topology of `nodes` nodes on a lossless LAN, with optimistic limits.
 fn lan(nodes: usize) -> Topology {
-    Topology { nodes, links: LAN, interval: REPORT_INTERVAL, profile: Profile::Lan, seed: 1 }
+    Topology {
+        nodes,
+        links: LAN,
+        interval: REPORT_INTERVAL,
+        profile: Profile::Lan,
+        consistency: Consistency::Optimistic,
+        seed: 1,
+    }
 }
 
 fn lossy_lan(nodes: usize) -> Topology {
@@ -221,6 +228,26 @@ pub(crate) fn fixed_window_is_shared_by_all_nodes() {
         assert_at_most(&format!("{} nodes, fullest window", topology.nodes), overshoot, 0.08);
         assert_eq!(below_limit.rejected, 0);
     }
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn leased_limit_stays_accurate_through_failures() {
+    for topology in [lan(3), lan(10)].map(Topology::with_defaults) {
+        for scenario in [Topology::owner_killed, Topology::owner_left] {
+            let ((worst_1s, worst_10s), _) = without_first_release(|| scenario(&topology, 2.0));
+            assert_at_most("worst second", worst_1s, 0.10);
+            assert_at_most("worst ten seconds", worst_10s, 0.02);
+        }
+    }
+    let topology = lan(3).with_defaults();
+    assert_at_most("owner killed", topology.owner_killed(0.8).1.false_rejection_rate(), 0.001);
+    let (partitioned, healed, _) = topology.partition(0.8, Sharing::default());
+    assert_at_most("partitioned", partitioned.false_rejection_rate(), 0.0);
+    assert_at_most("healed", healed.false_rejection_rate(), 0.001);
+    assert_at_most("join", topology.late_join(), 0.10);
+    let (share, _) = lossy_lan(3).with_defaults().steady_overload();
+    assert_at_most("packet loss", (share - 1.0).abs(), 0.02);
 }
 
 /// Small limits are strict: each admission waits for the node that owns the key. The decisions

@@ -27,8 +27,8 @@ use tidegate_cluster::wire::records::{
     ViewDigest, ViewPart,
 };
 use tidegate_cluster::wire::usage::{
-    Body, ClaimRow, FetchedRow, GrantRow, LimitInfo, Relay, Request, Response, UsageMessage,
-    UsageRecords, UsageRow,
+    Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, LimitInfo, Relay, Request, Response,
+    UsageMessage, UsageRecords, UsageRow,
 };
 
 /// The year 2096.
@@ -398,6 +398,7 @@ const CLAIM: ClaimRow = ClaimRow {
     wanted: 3,
     force: true,
     forward: false,
+    terms: ClaimTerms { max_delay_ms: 0, refunded: 0 },
 };
 const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true };
 const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
@@ -446,6 +447,7 @@ fn usage(body: Body) -> Record {
         body,
         extension: None,
         recent: Vec::new(),
+        terms: Vec::new(),
     })
 }
 

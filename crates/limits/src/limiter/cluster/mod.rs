@@ -1,7 +1,10 @@
 //! A limiter's side of cluster-wide limits: reports to the owners of keys, and requests to them.
 
+pub(super) mod coordination;
 pub(super) mod exact;
-pub(super) mod optimistic;
+pub(crate) mod lease_sizes;
+pub(super) mod leases;
+mod levels;
 pub(crate) mod owner_client;
 pub(super) mod rate_share;
 pub(super) mod urgent;

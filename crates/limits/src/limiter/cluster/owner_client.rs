@@ -6,6 +6,7 @@
 
 use std::future::{Future, ready};
 use std::pin::Pin;
+use std::time::Duration;
 
 use crate::cluster_api::{DelegatedCharge, NoCluster, UsageReport};
 use tidegate_base::common::{KeyHash, LimitId};
@@ -43,6 +44,33 @@ pub enum OwnerReply {
     Nobody,
 }
 
+impl OwnerReply {
+    /// The reply to a [tentative](TokenTerms::is_tentative) query that would have to wait.
+    #[doc(hidden)]
+    pub const CONTESTED: OwnerReply = OwnerReply::Refused { level: f64::MAX };
+}
+
+/// The terms on which a request queries the owner of its key.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TokenTerms {
+    /// The request needs all of these tokens or none.
+    pub cost: u32,
+    /// The owner may grant tokens that refill within this time. The level of such a grant is
+    /// negative, and the request must wait until the limit's average rate has raised it to zero.
+    pub max_delay: Duration,
+    /// The request must not wait for tokens that other requests have reserved, because they may be
+    /// waiting for its tokens of another limit.
+    pub is_tentative: bool,
+}
+
+impl TokenTerms {
+    /// The terms of a request that needs `cost` tokens now.
+    pub fn immediate(cost: u32) -> Self {
+        TokenTerms { cost, max_delay: Duration::ZERO, is_tentative: false }
+    }
+}
+
 /// A pending reply.
 pub type OwnerFuture<'a> = Pin<Box<dyn Future<Output = OwnerReply> + Send + 'a>>;
 
@@ -53,9 +81,9 @@ pub trait OwnerClient: Send + Sync {
     /// future may be dropped at any time.
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_>;
 
-    /// Like [`OwnerClient::ask`], for a request that needs all of `cost` tokens or none.
+    /// Like [`OwnerClient::ask`], for a request with other `terms` than one token now.
     #[doc(hidden)]
-    fn ask_tokens(&self, request: OwnerRequest, _cost: u32) -> OwnerFuture<'_> {
+    fn ask_tokens(&self, request: OwnerRequest, _terms: TokenTerms) -> OwnerFuture<'_> {
         self.ask(request)
     }
 

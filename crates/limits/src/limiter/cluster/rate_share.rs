@@ -59,7 +59,7 @@ impl Limiter {
 
     /// Scales `full_meter` to the share of the rate that applies while peers are unreachable. A
     /// share of 0 leaves it unscaled, because `active_meter` then rejects all requests.
-    fn scale_to_share(&self, full_meter: Meter) -> Meter {
+    pub(in crate::limiter) fn scale_to_share(&self, full_meter: Meter) -> Meter {
         match self.rate_share.load(Ordering::Relaxed) {
             0 | FULL_RATE => full_meter,
             share => full_meter.slowed(f64::from(share) / f64::from(FULL_RATE)),

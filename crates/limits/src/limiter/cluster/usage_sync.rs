@@ -1,4 +1,4 @@
-//! A limiter's exchange with the owners of its keys: it sends reports and applies levels.
+//! The reports that a limiter sends to the owners of its keys.
 //!
 //! ```text
 //!   admit ───────▶ the key's slot: take a token, total += 1, unreported += 1
@@ -10,10 +10,7 @@
 //! Quiet keys are not reported, because their usage does not affect other nodes. A key is quiet if
 //! no owner reports that it runs low, its bucket is at least half full and refills within 10 s, and
 //! this node's recent usage is below a quarter of its share of the burst. Once the key stops being
-//! quiet, its cumulative total is reported.
-//!
-//! A level excludes admissions after the total that it acknowledges. Those are subtracted, but only
-//! up to this node's recent usage, because the rest has already refilled.
+//! quiet, its cumulative total is reported. A [`Lease`] has thresholds of its own.
 //!
 //! An evicted key's bucket is the fullest in its set, so it rarely has usage
 //! worth reporting. If it does, its report goes to a small list that the next drain takes first.
@@ -22,13 +19,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster_api::{LevelUpdate, UsageReport};
+use super::leases::Lease;
+use crate::cluster_api::UsageReport;
 use crate::limiter::Limiter;
 use crate::limiter::counts::add;
 use crate::limiter::dirty_bits::Visit;
 use crate::limiter::meter::Meter;
 use crate::limiter::table::{
-    Entry, Insertion, KeyState, Location, MIN_OVERFLOW_PERIOD, ReportState, Slot, TableKey,
+    Entry, KeyState, Location, MIN_OVERFLOW_PERIOD, ReportState, Slot, TableKey,
 };
 use crate::limiter::ticks::{Ticks, duration, ticks_of};
 use tidegate_base::common::KeyHash;
@@ -39,25 +37,28 @@ const MIN_REPORT_INTERVAL_MS: u16 = 5;
 const MAX_EVICTED_REPORTS: usize = 256;
 /// How long a key counts as low after its owner has reported so, in tenths of a second.
 const LOW_LEVEL_TTL_TENTHS: u16 = 20;
+/// How long an announcement determines a lease, in tenths of a second.
+pub(super) const ANNOUNCEMENT_TTL_TENTHS: u16 = 40;
 /// Usage that takes longer than this to refill is always reported, however small, because this node
 /// may be gone by then.
 const SLOW_REFILL: Duration = Duration::from_secs(10);
 
 impl Limiter {
-    /// Records that `tokens` were taken, and marks the key for the next usage report. Wakes the
-    /// cluster agent if enough tokens are unreported.
-    pub(in crate::limiter) fn record_admission(
+    /// Marks a key for the next usage report. Wakes the cluster agent if enough tokens are
+    /// unreported.
+    #[inline]
+    pub(in crate::limiter) fn schedule_report(
         &self,
-        mut entry: Entry<'_>,
+        entry: &Entry<'_>,
         meter: &Meter,
+        lease: Option<Lease<'_>>,
         (location, now): (Location, Ticks),
-        tokens: u32,
     ) {
-        entry.slot.local_usage =
-            meter.add_local_usage(entry.slot.local_usage, now, self.nodes(), tokens);
-        entry.record_admission(tokens);
         self.state.dirty.mark(location.dirty_bit());
-        if f64::from(entry.slot.unreported()) >= self.urgent_threshold(entry.slot, meter, now) {
+        if lease.is_some_and(|lease| lease.is_quiet(entry)) {
+            return;
+        }
+        if f64::from(entry.slot.unreported()) >= self.urgent_threshold(entry, meter, lease, now) {
             self.state.urgent.mark(location.dirty_bit());
             self.list_as_urgent();
             if let Some(urgent) = self.urgent_limits.get() {
@@ -66,114 +67,34 @@ impl Limiter {
         }
     }
 
-    /// Sets the bucket of `key` to the tokens left cluster-wide, as reported by the node that owns
-    /// the key, minus recent local admissions that it has not counted. Ignores stale updates.
-    pub(crate) fn apply_level(&self, now: Instant, key: KeyHash, update: LevelUpdate) {
-        let (now, key) = (self.ticks(now), TableKey::new(key.0));
-        let location = self.state.table.locate(key);
-        let mut shard = self.state.table.lock(location);
-        let Some(meter) = self.active_meter(shard.meter()) else { return };
-        // A key that has been evicted meanwhile had little usage.
-        let Some(Entry { slot, reports }) = shard.find(location, key) else { return };
-        let unsynced = match (slot.total as u32).wrapping_sub(update.acked) {
-            // The owner already counts tokens that it granted and this node has not taken.
-            ahead if ahead > i32::MAX as u32 => 0,
-            unsynced => unsynced.min(reports.tenure(slot)),
-        };
-        if unsynced > reports.unacked(slot) || !update.level.is_finite() {
-            // The update is older than one already applied, or invalid.
-            return;
-        }
-        reports.ack(slot, unsynced);
-        reports.remote_rate = update.remote;
-        let unacked_usage =
-            f64::from(unsynced).min(meter.local_usage(slot.local_usage, now, self.nodes()));
-        let (local_level, level) =
-            (meter.level(slot.used, now), f64::from(update.level) - unacked_usage);
-        // The level may lack usage that another plan has yet to report. A single node has seen it all.
-        let is_complete = self.accounting.has_plans && self.nodes() == 1;
-        slot.used = meter.at_level(if is_complete { level.min(local_level) } else { level }, now);
-        if f64::from(update.level) < meter.burst() / 2.0 {
-            slot.low_level_at = wrapping_tenths(now);
-            if slot.unreported() > 0 {
-                // The key may have been quiet until now.
-                self.state.dirty.mark(location.dirty_bit());
-            }
-        }
-        drop(shard);
-        let counts = self.state.counts.stripe();
-        add(&counts.levels_received, 1);
-        add(&counts.unsynced, u64::from(unsynced));
-        add(&counts.level_error, (local_level - level).abs().round() as u64);
-        add(&counts.remote_tokens, (local_level - level).max(0.0).round() as u64);
-    }
-
-    /// Applies a warning from the key's owner node that only `level` tokens are left. Inserts the
-    /// key if necessary, never adds tokens, and briefly makes even small usage worth reporting.
-    pub(crate) fn apply_low_level(&self, now: Instant, key: KeyHash, level: f32) {
-        let (now, key) = (self.ticks(now), TableKey::new(key.0));
-        let location = self.state.table.locate(key);
-        let mut shard = self.state.table.lock(location);
-        let Some(meter) = self.active_meter(shard.meter()) else { return };
-        if !level.is_finite() {
-            return;
-        }
-        let initial_state = meter.at_level(level.into(), now);
-        let mut local_level = meter.burst();
-        let slot = match self.state.table.find_or_insert(
-            &mut shard,
-            (location, key),
-            initial_state,
-            meter.full(now),
-        ) {
-            Insertion::Found(Entry { slot, reports }) => {
-                // The owner's level does not include unacknowledged local usage.
-                let unacked_usage = f64::from(reports.unacked(slot)).min(meter.local_usage(
-                    slot.local_usage,
-                    now,
-                    self.nodes(),
-                ));
-                let used = meter.at_level(f64::from(level) - unacked_usage, now);
-                local_level = meter.level(slot.used, now);
-                slot.used = slot.used.max(used);
-                slot
-            }
-            Insertion::New(entry, evicted) => {
-                self.init_slot(entry.slot, evicted, &meter, now);
-                entry.slot
-            }
-        };
-        slot.low_level_at = wrapping_tenths(now);
-        if slot.unreported() > 0 {
-            self.state.dirty.mark(location.dirty_bit());
-        }
-        let level_drop = local_level - meter.level(slot.used, now);
-        drop(shard);
-        add(&self.state.counts.stripe().remote_tokens, level_drop.max(0.0).round() as u64);
-    }
-
-    /// Deducts the tokens that other nodes probably used during `silence`, a further period in
-    /// which the node that owns `key` sent no update.
-    pub(crate) fn apply_owner_silence(&self, now: Instant, key: KeyHash, silence: Duration) {
-        let (now, key) = (self.ticks(now), TableKey::new(key.0));
-        let location = self.state.table.locate(key);
-        let mut shard = self.state.table.lock(location);
-        let Some(meter) = self.active_meter(shard.meter()) else { return };
-        let Some(Entry { slot, reports }) = shard.find(location, key) else { return };
-        // Other nodes cannot sustain more than the refill rate.
-        let tokens = f64::from(reports.remote_rate).min(meter.rate()) * silence.as_secs_f64();
-        slot.used = meter.debit(slot.used, now, tokens);
-    }
-
     /// Returns the current report of `key`, and marks its usage as reported.
     pub(crate) fn report(&self, now: Instant, key: KeyHash) -> Option<UsageReport> {
+        self.report_if(now, key, |_| true)
+    }
+
+    /// Like [`Limiter::report`], but only if a lease waits for a report that is not in flight.
+    pub(crate) fn lease_report(&self, now: Instant, key: KeyHash) -> Option<UsageReport> {
+        let millis = wrapping_millis(self.ticks(now));
+        self.report_if(now, key, |Entry { slot, reports }| {
+            let is_overdue = millis.wrapping_sub(slot.reported_at) >= MIN_REPORT_INTERVAL_MS;
+            slot.unreported() > 0 || (reports.unacked(slot) > 0 && is_overdue)
+        })
+    }
+
+    fn report_if(
+        &self,
+        now: Instant,
+        key: KeyHash,
+        is_needed: impl Fn(&Entry<'_>) -> bool,
+    ) -> Option<UsageReport> {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
         let location = self.state.table.locate(key);
         let mut shard = self.state.table.lock(location);
         let meter = self.active_meter(shard.meter())?;
-        let Entry { slot, reports } = shard.find(location, key)?;
-        slot.mark_reported(wrapping_millis(now));
-        Some(self.build_report(key, slot, reports, &meter, now))
+        let entry = shard.find(location, key).filter(is_needed)?;
+        let report = self.report_for_owner(key, &entry, &meter, now);
+        entry.slot.mark_reported(wrapping_millis(now));
+        Some(report)
     }
 
     /// Appends usage reports to `out` until it contains `max`. With `include_all`, it covers every
@@ -201,22 +122,26 @@ impl Limiter {
                 return Visit::Stop;
             }
             let mut outcome = Visit::Done;
-            state.table.visit(dirty_bit, |table_meter, key, Entry { slot, reports }| {
+            state.table.visit(dirty_bit, |table_meter, key, entry| {
                 let Some(meter) = self.active_meter(table_meter) else { return false };
-                let threshold =
-                    if include_all { 1.0 } else { self.urgent_threshold(slot, &meter, now) };
-                if f64::from(slot.unreported()) < threshold || self.is_quiet(slot, &meter, now) {
+                let unreported = f64::from(entry.slot.unreported());
+                if unreported == 0.0 {
                     return true;
                 }
-                if !include_all
-                    && wrapping_millis(now).wrapping_sub(slot.reported_at) < MIN_REPORT_INTERVAL_MS
-                {
+                let lease = self.lease(&meter, now);
+                let is_due =
+                    include_all || unreported >= self.urgent_threshold(&entry, &meter, lease, now);
+                if !is_due || self.is_quiet(&entry, &meter, lease, now) {
+                    return true;
+                }
+                let silence = wrapping_millis(now).wrapping_sub(entry.slot.reported_at);
+                if !include_all && silence < MIN_REPORT_INTERVAL_MS {
                     outcome = Visit::Revisit;
                 } else if out.len() >= max {
                     outcome = Visit::Stop;
                 } else {
-                    out.push(self.build_report(key, slot, reports, &meter, now));
-                    slot.mark_reported(wrapping_millis(now));
+                    out.push(self.report_for_owner(key, &entry, &meter, now));
+                    entry.slot.mark_reported(wrapping_millis(now));
                 }
                 outcome != Visit::Stop
             });
@@ -238,11 +163,11 @@ impl Limiter {
     ) {
         // Backdate both timestamps, so that the key counts as neither just reported nor low.
         slot.reported_at = wrapping_millis(now).wrapping_sub(MIN_REPORT_INTERVAL_MS);
-        slot.low_level_at = wrapping_tenths(now).wrapping_sub(LOW_LEVEL_TTL_TENTHS);
+        slot.low_level_at = wrapping_tenths(now).wrapping_sub(ANNOUNCEMENT_TTL_TENTHS);
         // A fast limit routinely evicts keys with less usage than the new one, and loses little by it.
         let is_fast = meter.period() < ticks_of(MIN_OVERFLOW_PERIOD);
         let harmless = if is_fast { slot.used } else { meter.full(now) };
-        let Some(KeyState { key, slot, reports }) = evicted else { return };
+        let Some(KeyState { key, mut slot, mut reports }) = evicted else { return };
         if slot.used > harmless {
             add(&self.state.counts.stripe().untracked, 1);
             self.record_full_table(now);
@@ -256,7 +181,8 @@ impl Limiter {
                 if evicted.capacity() == 0 {
                     evicted.reserve_exact(MAX_EVICTED_REPORTS);
                 }
-                evicted.push(self.build_report(key, &slot, &reports, meter, now));
+                let entry = Entry { slot: &mut slot, reports: &mut reports };
+                evicted.push(self.report_for_owner(key, &entry, meter, now));
                 self.list_as_urgent();
             }
             _ => add(&self.state.counts.stripe().unreported, u64::from(slot.unreported())),
@@ -280,30 +206,68 @@ impl Limiter {
             key: KeyHash(key.hash()),
             total: slot.total,
             tenure: reports.tenure(slot),
-            recent: meter.local_usage(slot.local_usage, now, self.nodes()).round() as u32,
+            recent: self.local_usage(slot, meter, now).round() as u32,
             level: is_acked.then(|| meter.level(slot.used, now) as f32),
         }
     }
 
+    /// Builds a report that is sent by itself, and not as part of a claim.
+    pub(in crate::limiter) fn report_for_owner(
+        &self,
+        key: TableKey,
+        entry: &Entry<'_>,
+        meter: &Meter,
+        now: Ticks,
+    ) -> UsageReport {
+        let report = self.build_report(key, entry.slot, entry.reports, meter, now);
+        self.lease(meter, now).map_or(report, |lease| lease.trim(entry, report))
+    }
+
+    /// The tokens that this node has used, and that its share of the rate has not refilled.
+    pub(super) fn local_usage(&self, slot: &Slot, meter: &Meter, now: Ticks) -> f64 {
+        meter.local_usage(slot.local_usage, now, self.rate_divisor(self.lease_sizes(meter)))
+    }
+
     /// Whether the key's usage is too small to matter to other nodes.
-    fn is_quiet(&self, slot: &Slot, meter: &Meter, now: Ticks) -> bool {
+    fn is_quiet(
+        &self,
+        entry: &Entry<'_>,
+        meter: &Meter,
+        lease: Option<Lease<'_>>,
+        now: Ticks,
+    ) -> bool {
+        let slot = &*entry.slot;
+        if slot.used > meter.full(now.saturating_add(ticks_of(SLOW_REFILL))) {
+            return false;
+        }
+        if let Some(lease) = lease {
+            return lease.is_quiet(entry);
+        }
         let (burst, nodes) = (meter.burst(), self.nodes());
         wrapping_tenths(now).wrapping_sub(slot.low_level_at) >= LOW_LEVEL_TTL_TENTHS
             && meter.level(slot.used, now) >= burst / 2.0
-            && slot.used <= meter.full(now.saturating_add(ticks_of(SLOW_REFILL)))
             && meter.local_usage(slot.local_usage, now, nodes)
                 < (burst / 4.0 / f64::from(nodes)).max(1.0)
     }
 
     /// The number of unreported tokens that triggers an urgent report. A fixed window cannot make
     /// up for an excess by refilling, so it reports more often as its quota runs out.
-    fn urgent_threshold(&self, slot: &Slot, meter: &Meter, now: Ticks) -> f64 {
+    fn urgent_threshold(
+        &self,
+        entry: &Entry<'_>,
+        meter: &Meter,
+        lease: Option<Lease<'_>>,
+        now: Ticks,
+    ) -> f64 {
+        if let Some(lease) = lease {
+            return lease.renewal_threshold(entry);
+        }
         let (burst, nodes) = (meter.burst(), f64::from(self.nodes()));
         let base_threshold = (burst / 2.0 / nodes).min(burst / 20.0);
         if meter.refills() {
             base_threshold.max(1.0)
         } else {
-            base_threshold.min(meter.level(slot.used, now) / 4.0 / nodes).max(1.0)
+            base_threshold.min(meter.level(entry.slot.used, now) / 4.0 / nodes).max(1.0)
         }
     }
 }
@@ -315,7 +279,7 @@ pub(in crate::limiter) fn wrapping_millis(now: Ticks) -> u16 {
 }
 
 /// Converts `now` to 16-bit tenths of a second, which wrap every 6,553 s. At worst, a wrap makes a
-/// key count as low on tokens for 2 s.
-fn wrapping_tenths(now: Ticks) -> u16 {
+/// key count as low on tokens for a few seconds.
+pub(super) fn wrapping_tenths(now: Ticks) -> u16 {
     (duration(now).as_millis() / 100) as u16
 }

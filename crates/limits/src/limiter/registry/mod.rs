@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::cluster::exact::ExactChannel;
+use super::cluster::lease_sizes::LeaseSizes;
 use super::cluster::owner_client::OwnerClient;
 use super::cluster::urgent::UrgentLimits;
 use super::limiter_set::LimiterSet;
@@ -323,6 +324,10 @@ impl UsageSource for LimiterRegistry {
         self.shared.current().get(&limit)?.report(now, key)
     }
 
+    fn lease_report(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<UsageReport> {
+        self.shared.current().get(&limit)?.lease_report(now, key)
+    }
+
     fn on_urgent(&self, wake: Box<dyn Fn() + Send + Sync>) {
         let wake: Arc<dyn Fn() + Send + Sync> = wake.into();
         for wakeup in [&self.urgent.wakeup, &self.exact.wakeup] {
@@ -362,6 +367,34 @@ impl LevelSink for LimiterRegistry {
     fn apply_low_level(&self, now: Instant, limit: LimitId, key: KeyHash, level: f32) {
         if let Some(limiter) = self.shared.current().get(&limit) {
             limiter.apply_low_level(now, key, level);
+        }
+    }
+
+    fn lease_sizes(&self, limit: LimitId) -> Option<LeaseSizes> {
+        let shared = self.shared.current();
+        let limiter = shared.get(&limit)?;
+        limiter.lease_sizes(&limiter.scale_to_share(limiter.spec.meter))
+    }
+
+    fn apply_announcement(
+        &self,
+        now: Instant,
+        limit: LimitId,
+        key: KeyHash,
+        level: f32,
+    ) -> Option<UsageReport> {
+        self.shared.current().get(&limit)?.apply_announcement(now, key, level)
+    }
+
+    fn correct_level(
+        &self,
+        now: Instant,
+        (limit, key): (LimitId, KeyHash),
+        level: f64,
+        total: u32,
+    ) {
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.correct_level(now, key, level, total);
         }
     }
 
@@ -538,6 +571,9 @@ fn build_catalog(
         match limiter.parent {
             Some(parent) => _ = catalog.parents.insert(*id, parent),
             None => _ = catalog.base_limits.insert(*id),
+        }
+        if limiter.counts_logins {
+            catalog.login_limits.insert(*id);
         }
         if limiter.is_metered() {
             catalog.metered.insert(*id);

@@ -9,7 +9,7 @@
 //! Fields that only reports need are stored separately.
 
 use super::TableKey;
-use crate::limiter::meter::BucketState;
+use crate::limiter::meter::{BucketState, Meter, Ticks};
 
 /// Slots per set: their keys fill one cache line.
 pub(super) const WAYS: usize = 8;
@@ -56,9 +56,12 @@ pub(crate) struct ReportState {
     /// The low bits of the latest `total` that the owner has acknowledged.
     acked: u32,
     /// Other nodes' usage per second, according to the owner's last level.
-    pub(crate) remote_rate: f32,
-    /// When the owner last denied a token, in wrapping milliseconds. 0 means never.
-    pub(crate) denied_at: u32,
+    /// It keeps the upper half of an `f32`.
+    remote_rate: u16,
+    /// The stage of the lease, as of [`Slot::low_level_at`].
+    pub(crate) lease_stage: u8,
+    /// When the owner last rejected a request, in wrapping milliseconds. 0 means never.
+    pub(crate) rejected_at: u32,
 }
 
 /// One key in its set.
@@ -162,6 +165,14 @@ impl Slot {
 }
 
 impl ReportState {
+    pub(crate) fn remote_rate(&self) -> f32 {
+        f32::from_bits(u32::from(self.remote_rate) << 16)
+    }
+
+    pub(crate) fn set_remote_rate(&mut self, rate: f32) {
+        self.remote_rate = (rate.to_bits() >> 16) as u16;
+    }
+
     /// Tokens admitted since the key was inserted. Saturates somewhere above 2³¹.
     pub(crate) fn tenure(&self, slot: &Slot) -> u32 {
         (slot.total as u32).wrapping_sub(self.initial_total)
@@ -184,6 +195,19 @@ impl Entry<'_> {
         let low_bits = total as u32;
         (self.slot.total, self.slot.reported) = (total, low_bits);
         (self.reports.initial_total, self.reports.acked) = (low_bits, low_bits);
+    }
+
+    /// Counts an admission in the total, and in the usage that refills at `1 / divisor` of the rate.
+    #[inline]
+    pub(crate) fn record_local_usage(
+        &mut self,
+        meter: &Meter,
+        now: Ticks,
+        divisor: u32,
+        tokens: u32,
+    ) {
+        self.slot.local_usage = meter.add_local_usage(self.slot.local_usage, now, divisor, tokens);
+        self.record_admission(tokens);
     }
 
     /// Counts the `tokens` of an admitted request.

@@ -134,19 +134,38 @@ impl RequestLimit {
         }
     }
 
+    /// Wraps the limiter of a TCP or TLS rule, so that a connection is delayed like a request.
+    pub fn of_connections(limiter: Arc<Limiter>) -> Self {
+        let plan = RequestLimitPlan {
+            name: Arc::default(),
+            limit: limiter.plan().clone(),
+            header: None,
+            per_user: false,
+            claim: None,
+            plans: None,
+            charge: None,
+            advertise_quota: false,
+            status: 0,
+        };
+        RequestLimit::wrapping(plan, limiter)
+    }
+
     fn with_limiter(plan: RequestLimitPlan, limiter: Limiter) -> Self {
-        let header = plan.header.as_deref().unwrap_or_default();
-        let header_salt = limiter.salt_for(&format!("header:{header}"));
-        let parts = KeyParts::parse(header);
         let accounting =
             Accounting { is_metered: plan.charge.is_some(), has_plans: plan.plans.is_some() };
+        let limiter = limiter.with_accounting(accounting).counting_logins(plan.needs_auth());
+        RequestLimit::wrapping(plan, Arc::new(limiter))
+    }
+
+    fn wrapping(plan: RequestLimitPlan, limiter: Arc<Limiter>) -> Self {
+        let header = plan.header.as_deref().unwrap_or_default();
         RequestLimit {
+            header_salt: limiter.salt_for(&format!("header:{header}")),
+            parts: KeyParts::parse(header),
             plan,
-            header_salt,
-            parts,
             overrides: None,
-            limiter: Arc::new(limiter.with_accounting(accounting)),
-            accounts: (accounting != Accounting::default()).then(Arc::default),
+            accounts: (limiter.accounting() != Accounting::default()).then(Arc::default),
+            limiter,
             versions: Arc::default(),
             version: 0,
             charge_counters: Arc::default(),
@@ -181,11 +200,6 @@ impl RequestLimit {
     /// counters, queuing and owner queries.
     pub fn limiter(&self) -> &Arc<Limiter> {
         &self.limiter
-    }
-
-    /// The names of the query parameters that are part of the key.
-    pub fn query_parameters(&self) -> impl Iterator<Item = &str> {
-        self.value_names().filter_map(|name| name.strip_prefix("query:"))
     }
 
     /// The names by which the request's values for the key are looked up.

@@ -92,10 +92,7 @@ impl RequestLimit {
     /// The distinct limiters that count each request of `key`.
     fn limiters_counting(&self, key: TableKey) -> impl Iterator<Item = &Arc<Limiter>> {
         let own = self.limiter_for(key);
-        let has_plans = self.plan.plans.is_some();
-        let other_plans =
-            self.plan_limiters().filter(move |plan| has_plans && !plan.shares_state_with(own));
-        std::iter::once(own).chain(other_plans)
+        std::iter::once(own).chain(self.other_plans(own))
     }
 }
 

@@ -161,7 +161,7 @@ fn address_key_matches_connection_limit_key() {
     let limits = limits([header_plan(1, bucket(1.0, 1.0))], time::now());
     let client = IpAddr::V4(7.into());
     let key = limits.get(0).limiter().key(client).unwrap();
-    assert_eq!(keys(&limits, 7, None).0[0], Some(TableKey::new(key.0)));
+    assert_eq!(keys(&limits, 7, None).hashes[0], Some(TableKey::new(key.0)));
 }
 
 #[test]
@@ -296,7 +296,7 @@ proptest! {
                 let decision = limits.admit(&keys, start + now);
                 let (mut expected, mut is_borderline) = (true, false);
                 for (index, limit) in limits.limits.iter().enumerate() {
-                    let reference = reference.entry((index, keys.0[index].unwrap().hash())).or_default();
+                    let reference = reference.entry((index, keys.hashes[index].unwrap().hash())).or_default();
                     let tokens_left = reference.tokens_left(limit.plan().limit.algorithm, now);
                     expected &= tokens_left > 1.0 - 1e-6;
                     // Rounding can go either way for a token that refills at exactly this time.
@@ -356,5 +356,7 @@ fn request_is_admitted_after_waiting_retry_after() {
     }
 }
 
+mod delays;
 mod owners;
+mod refunds;
 mod reloads;

@@ -1,8 +1,8 @@
 //! Requests under several exact limits.
 
 use super::*;
-use crate::Consistency;
 use crate::cluster_api::TokenUse;
+use crate::{Consistency, TokenTerms};
 
 /// A strict limit that takes a day to refill.
 fn strict_plan(id: u64, key: LimitKey, burst: f64) -> RequestLimitPlan {
@@ -28,15 +28,22 @@ fn decide(
     limits: &RequestLimits,
     keys: &RequestKeys,
     now: Instant,
-    mut reply: impl FnMut(u64, OwnerRequest) -> OwnerReply,
+    mut reply: impl FnMut(u64, TokenTerms) -> OwnerReply,
 ) -> RequestDecision {
-    let mut decision = limits.admit(keys, now);
-    let mut pending = limits.wait_for_owners(keys, now);
-    while let RequestDecision::QueryOwner { limit, request } = decision {
-        let reply = reply(limits.get(limit).plan().limit.id.0, request);
-        decision = pending.apply_reply(limit, request, reply, now);
+    let mut pending = PendingAdmission::new(limits, *keys, now);
+    loop {
+        match pending.advance(now) {
+            AdmissionStep::Admit(_) => return RequestDecision::Admit,
+            AdmissionStep::Reject(exceeded) => return RequestDecision::Reject(exceeded),
+            AdmissionStep::WaitUntil(_) => panic!("no limit delays"),
+            AdmissionStep::QueryOwners(queries) => {
+                for query in queries {
+                    let reply = reply(limits.get(query.limit).plan().limit.id.0, query.terms);
+                    pending.record_reply(&query, reply, now);
+                }
+            }
+        }
     }
-    decision
 }
 
 /// Each limit's token comes from the node that owns its key. No limit counts the request until both
@@ -73,16 +80,23 @@ fn daily_and_per_second() -> [RequestLimitPlan; 2] {
 }
 
 #[test]
-fn fastest_refilling_limit_is_queried_first() {
+fn request_releases_later_limits_before_it_waits_for_a_contested_one() {
     let start = time::now();
     let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
     let mut queried = Vec::new();
-    let decision = decide(&limits, &keys(&limits, 1, None), start, |id, _| {
-        queried.push(id);
-        OwnerReply::Refused { level: 0.0 }
+    let decision = decide(&limits, &keys(&limits, 1, None), start, |id, terms| {
+        queried.push((id, terms.is_tentative));
+        match (id, terms.is_tentative) {
+            (1, _) => OwnerReply::Granted { level: 0.0 },
+            (_, true) => OwnerReply::CONTESTED,
+            (_, false) => {
+                assert_eq!(outcomes(&registry), [(1, TokenUse::Released)]);
+                OwnerReply::Refused { level: 0.0 }
+            }
+        }
     });
-    assert_eq!((queried, expect_rejection(decision).retry_after), (vec![2], 200 * MS));
-    assert_eq!(outcomes(&registry), []);
+    assert_eq!(queried, [(2, true), (1, true), (2, false)]);
+    assert_eq!(expect_rejection(decision).retry_after, 200 * MS);
 }
 
 #[test]
@@ -103,25 +117,26 @@ fn canceled_request_releases_its_tokens() {
     let start = time::now();
     let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
     let keys = keys(&limits, 1, None);
-    let RequestDecision::QueryOwner { limit, request } = limits.admit(&keys, start) else {
-        panic!()
-    };
-    let mut pending = limits.wait_for_owners(&keys, start);
-    let next = pending.apply_reply(limit, request, OwnerReply::Granted { level: 1.0 }, start);
-    assert!(matches!(next, RequestDecision::QueryOwner { .. }));
+    let mut pending = PendingAdmission::new(&limits, keys, start);
+    let AdmissionStep::QueryOwners(queries) = pending.advance(start) else { panic!() };
+    pending.record_reply(&queries[0], OwnerReply::Granted { level: 1.0 }, start);
     drop(pending);
     assert_eq!(outcomes(&registry), [(2, TokenUse::Released)]);
 }
 
-/// The per-second limit rejects first, so the daily limit is not queried. `Retry-After` must still
-/// be the 864 s that one of 100 daily tokens takes to refill.
+/// The per-second limit repeats its rejection, so the daily limit is not queried. `Retry-After` must
+/// still be the 864 s that one of 100 daily tokens takes to refill.
 #[test]
 fn retry_after_covers_an_exhausted_limit_that_was_not_queried() {
     let start = time::now();
     let (limits, _registry) = clustered_limits(&daily_and_per_second(), start);
     let keys = keys(&limits, 1, None);
     decide(&limits, &keys, start, |_, _| OwnerReply::Granted { level: 0.0 });
-    let decision = decide(&limits, &keys, start, |_, _| OwnerReply::Refused { level: 0.0 });
+    decide(&limits, &keys, start, |id, _| match id {
+        2 => OwnerReply::Refused { level: 0.0 },
+        _ => OwnerReply::CONTESTED,
+    });
+    let decision = limits.admit(&keys, start);
     assert_eq!(expect_rejection(decision).retry_after_seconds(), 864);
 }
 

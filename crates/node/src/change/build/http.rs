@@ -151,7 +151,6 @@ impl<'a> PreviousRule<'a> {
             self.limits(slice::from_ref(&limit.plan), slice::from_ref(&limit.overrides), deps)
         });
         let shared: Limits = shared.collect();
-        let mut max_costs: HashMap<_, (Arc<RequestLimit>, u32)> = HashMap::new();
         let mut route_limits = Vec::with_capacity(http.routes.len());
         let own_limits = Vec::from_iter(
             http.routes
@@ -166,15 +165,8 @@ impl<'a> PreviousRule<'a> {
             }
             limits.extend_from_slice(own);
             limits.extend(quotas.shared_limits.iter().map(|index| Arc::clone(&shared[*index])));
-            for limit in &limits {
-                let entry = max_costs.entry(Arc::as_ptr(limit));
-                let (_, max_cost) = entry.or_insert_with(|| (Arc::clone(limit), 1));
-                *max_cost = quotas.cost.max(*max_cost);
-            }
             route_limits.push(limits);
         }
-        // Routes can share a limit, so each limit gets the highest request cost among its routes.
-        max_costs.values().for_each(|(limit, cost)| limit.set_max_cost(*cost));
         (rule_limits, route_limits)
     }
 

@@ -44,6 +44,7 @@ pub(super) use context::{HeadersContext, RequestContext, RoutingContext};
 use cors::{CorsFilter, Preflights};
 pub(super) use kind::FilterKind;
 use rate_limit::RateLimitFilter;
+pub(super) use rate_limit::refund_quota;
 pub(super) use response::{Response, ResponseSource};
 use rewrite_responses::RewriteResponsesFilter;
 pub(super) use sticky::sticky_pool;

@@ -12,6 +12,8 @@ pub(in crate::http) struct BackendTimings {
     /// The last backend that was tried.
     pub(in crate::http) backend: Option<BackendSocket>,
     pub(in crate::http) attempts: u32,
+    /// Whether any attempt got a connection, so that a backend may have received the request.
+    pub(in crate::http) has_connected: bool,
     pub(in crate::http) wait: Duration,
     pub(in crate::http) connect: Duration,
     /// When the current wait for a backend started. A failed attempt does not count as waiting.
@@ -21,7 +23,14 @@ pub(in crate::http) struct BackendTimings {
 impl BackendTimings {
     pub(in crate::http) fn new(started_at: Instant) -> Self {
         let (wait, connect) = (Duration::ZERO, Duration::ZERO);
-        BackendTimings { backend: None, attempts: 0, wait, connect, waiting_since: started_at }
+        BackendTimings {
+            backend: None,
+            attempts: 0,
+            has_connected: false,
+            wait,
+            connect,
+            waiting_since: started_at,
+        }
     }
 
     /// Records the backend of an `acquired` connection, its connect attempts, and the time spent
@@ -29,6 +38,7 @@ impl BackendTimings {
     #[inline(always)]
     pub(in crate::http) fn record_connect(&mut self, acquired: &AcquiredConnection) {
         self.backend = Some(acquired.lease.address());
+        self.has_connected = true;
         self.attempts += acquired.attempts;
         self.connect += acquired.connect_time;
         self.wait += acquired

@@ -14,6 +14,7 @@ use tidegate_base::common::{ClientAddr, time};
 use tidegate_http::cache_rules::status::CacheResult;
 use tidegate_http::compression::ContentEncoding;
 use tidegate_http::grpc::GrpcStatus;
+use tidegate_limits::request_limits::ShadowRejections;
 use tidegate_net::ByteCounter;
 
 use super::error::RequestReason;
@@ -40,10 +41,12 @@ pub(super) struct RequestRecord<'c> {
     rule: &'c Rule,
     route: Option<RouteRef<'c>>,
     grpc: Option<GrpcCall>,
-    started_at: Instant,
+    pub(super) started_at: Instant,
     pub(super) timings: BackendTimings,
     /// Set if a limit with `charge` has admitted the request.
     pub(super) meter: Option<Meter>,
+    /// Set once the rate limits have admitted the request.
+    pub(super) limit_admission: Option<ShadowRejections>,
     /// `None` without an access log or a tail.
     log_fields: Option<Box<LogFields>>,
     /// Whether the request had `log_fields` from its start.
@@ -135,6 +138,7 @@ impl<'c> RequestRecord<'c> {
             started_at: request.started_at,
             timings: BackendTimings::new(request.started_at),
             meter: None,
+            limit_admission: None,
             log_fields,
             is_observed,
             first_byte: Duration::ZERO,

@@ -6,7 +6,6 @@
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidegate_base::common::{ClientAddr, time};
 use tidegate_limits::{
@@ -207,10 +206,8 @@ impl Client {
             && limiter.plan().key != LimitKey::Identity
             && !record.is_validation_only()
             && !admission::admit_in_shadow_mode(limiter, ip.into(), record)
-            && let Decision::Refuse { retry_after } =
-                admission::check_rate_limit(limiter, ip.into()).await
-            && let Err((mode, outcome)) =
-                Box::pin(self.apply_limit_action(limiter, retry_after, record)).await
+            && let Decision::Refuse { .. } = admission::check_rate_limit(limiter, ip.into()).await
+            && let Err((mode, outcome)) = Box::pin(self.apply_limit_action(limiter, record)).await
         {
             return Err(PendingClose::new(self.peer.0.stream, mode, outcome));
         }
@@ -250,7 +247,6 @@ impl Client {
     async fn apply_limit_action(
         &mut self,
         limiter: &Arc<Limiter>,
-        retry_after: Duration,
         record: &SessionRecord,
     ) -> Result<(), (CloseMode, Outcome)> {
         if self.is_validation(record).await {
@@ -259,7 +255,7 @@ impl Client {
         let received = self.received(record.rule.tls.is_some());
         let Accepted { stream, handshake } = &mut self.peer.0;
         let (watch, client) = (ClientWatch::new(stream, received), self.address.ip().into());
-        let limited = RateLimitedClient { limiter, client, retry_after };
+        let limited = RateLimitedClient { limiter, client };
         let waiting = admission::apply_limit_action(limited, record, handshake, watch);
         record.with_activity(Activity::Waiting, Box::pin(waiting)).await
     }
@@ -366,14 +362,13 @@ impl Authenticated {
         if admission::admit_in_shadow_mode(limiter, subject, record) {
             return Ok(self);
         }
-        let Decision::Refuse { retry_after } = admission::check_rate_limit(limiter, subject).await
-        else {
+        let Decision::Refuse { .. } = admission::check_rate_limit(limiter, subject).await else {
             return Ok(self);
         };
         let received = self.received();
         let Accepted { stream, handshake } = &mut self.admitted.client.peer.0;
         let watch = ClientWatch::new(stream, received);
-        let limited = RateLimitedClient { limiter, client: subject, retry_after };
+        let limited = RateLimitedClient { limiter, client: subject };
         let waiting = Box::pin(admission::apply_limit_action(limited, record, handshake, watch));
         match record.with_activity(Activity::Waiting, waiting).await {
             Ok(()) => Ok(self),

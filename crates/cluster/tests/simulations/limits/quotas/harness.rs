@@ -13,12 +13,12 @@ use tidegate_cluster::machine::Input;
 use tidegate_limits::cluster_api::NoCluster;
 use tidegate_limits::request_limits::charge::ChargePlan;
 use tidegate_limits::request_limits::{
-    KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, PendingAdmission, Plans,
-    RequestDecision, RequestKeys, RequestLimit, RequestLimitPlan, RequestLimits, Reservation,
-    load_limits,
+    AdmissionStep, KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, OwnerQuery,
+    PendingAdmission, Plans, RequestKeys, RequestLimit, RequestLimitPlan, RequestLimits,
+    Reservation, load_limits,
 };
 use tidegate_limits::{
-    Algorithm, ClockOrigin, LimitPlan, LimitScope, LimiterRegistry, OwnerRequest, UsageSource as _,
+    Algorithm, ClockOrigin, LimitPlan, LimitScope, LimiterRegistry, UsageSource as _,
 };
 
 use super::plans::OnPlan;
@@ -34,6 +34,7 @@ pub(super) struct Harness {
     pub(super) fabric: Fabric,
     pub(super) routes: Vec<Vec<LimitPlan>>,
     nodes: Vec<Node>,
+    /// The key of a request is an ID just above those of its queries.
     waiting: BTreeMap<RequestId, PendingRequest>,
     last_id: u64,
     /// For each client and limit of its route: the tokens used, and when.
@@ -53,6 +54,8 @@ pub(super) struct Harness {
     pub(super) charge: Option<Arc<ChargePlan>>,
     /// The time from the admission of a metered request to its settlement.
     pub(super) request_duration: Duration,
+    /// While this is set, admitted requests reach no backend and are refunded.
+    pub(super) has_outage: bool,
     unsettled: Vec<Unsettled>,
     /// The sum of each client's settled costs.
     pub(super) charged: BTreeMap<Client, u64>,
@@ -102,7 +105,10 @@ struct PendingRequest {
     cost: u32,
     since: Instant,
     request: Admission,
-    query: (usize, OwnerRequest),
+    /// The queries without a reply.
+    queries: BTreeMap<RequestId, OwnerQuery>,
+    /// Set while a limit delays the request.
+    ready_at: Option<Instant>,
 }
 
 impl Harness {
@@ -121,6 +127,7 @@ impl Harness {
             totals,
             costs: &[1],
             requests: 0,
+            has_outage: false,
             overrides: None,
             plans: None,
             request_plans: &[""],
@@ -390,8 +397,9 @@ impl Harness {
         let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
         let plan = OnPlan(self.request_plans[self.requests % self.request_plans.len()]);
         let keys = limits.keys_for_principal(&keys, &plan);
-        let request = Admission { pending: limits.wait_for_owners(&keys, now), limits, keys };
-        let decision = limits.admit(&keys, now);
+        let mut request =
+            Admission { pending: PendingAdmission::new(limits, keys, now), limits, keys };
+        let decision = request.pending.advance(now);
         move |harness| harness.handle_decision((node, client, cost, now), request, decision)
     }
 
@@ -416,12 +424,19 @@ impl Harness {
         for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
             if self.nodes[node].is_paused(now) {
                 self.fabric.owner_replies.push((node, id, reply));
-            } else if let Some(PendingRequest { client, cost, since, mut request, query, .. }) =
-                self.waiting.remove(&id)
+            } else if let Some((&key, waiting)) = self.waiting.range_mut(id..).next()
+                && let Some(query) = waiting.queries.remove(&id)
             {
-                let decision = request.pending.apply_reply(query.0, query.1, reply, now);
-                self.handle_decision((node, client, cost, since), request, decision);
+                waiting.request.pending.record_reply(&query, reply, now);
+                if waiting.queries.is_empty() {
+                    self.advance(key);
+                }
             }
+        }
+        let ready =
+            self.waiting.iter().filter(|(_, waiting)| waiting.ready_at.is_some_and(|at| at <= now));
+        for key in ready.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.advance(key);
         }
         for (node, host) in self.nodes.iter_mut().zip(&self.fabric.hosts) {
             let is_ready = |machine: &tidegate_cluster::machine::GossipMachine| {
@@ -452,26 +467,39 @@ impl Harness {
         self.run_until("all requests are decided", |harness| harness.waiting.is_empty());
     }
 
-    /// Sends the query to the key's owner if `decision` requires one. Otherwise, records the wait
+    /// Disconnects the clients of all waiting requests.
+    pub(super) fn cancel_requests(&mut self) {
+        self.waiting.clear();
+        (0..self.nodes.len()).for_each(|node| self.fabric.wake_if_urgent(node));
+    }
+
+    fn advance(&mut self, key: RequestId) {
+        let PendingRequest { node, client, cost, since, mut request, .. } =
+            self.waiting.remove(&key).expect("a waiting request");
+        let decision = request.pending.advance(self.fabric.now);
+        self.handle_decision((node, client, cost, since), request, decision);
+    }
+
+    /// Sends the queries or starts the delay that `decision` requires. Otherwise, records the wait
     /// and checks the final decision against the reference counter.
     fn handle_decision(
         &mut self,
         (node, client, cost, since): (usize, Client, u32, Instant),
         request: Admission,
-        decision: RequestDecision,
+        decision: AdmissionStep,
     ) {
-        if let RequestDecision::QueryOwner { limit, request: query } = decision {
-            self.last_id += 1;
-            let (id, tokens) = (RequestId(self.last_id), request.limits.cost_of(limit));
-            self.waiting.insert(
-                id,
-                PendingRequest { node, client, cost, since, request, query: (limit, query) },
-            );
-            return self
-                .fabric
-                .input(node, Input::WeightedRequest { id, request: query, cost: tokens });
+        if matches!(decision, AdmissionStep::QueryOwners(_) | AdmissionStep::WaitUntil(_)) {
+            let queries = BTreeMap::new();
+            let waiting =
+                PendingRequest { node, client, cost, since, request, queries, ready_at: None };
+            return self.wait(waiting, decision);
         }
-        if decision == RequestDecision::Admit {
+        let is_admitted = matches!(decision, AdmissionStep::Admit(_));
+        if is_admitted && self.has_outage {
+            request.limits.refund(&request.keys, Default::default(), since, self.fabric.now);
+            return self.fabric.wake_if_urgent(node);
+        }
+        if is_admitted {
             let ends_at = self.fabric.now + self.request_duration;
             for reservation in request.limits.take_reservations(&request.keys) {
                 self.unsettled.push(Unsettled { node, client, cost, ends_at, reservation });
@@ -484,11 +512,23 @@ impl Harness {
         if !was_frozen {
             self.totals.longest_wait = self.totals.longest_wait.max(self.fabric.now - since);
         }
-        self.check_against_reference(
-            node,
-            (client, cost),
-            (decision == RequestDecision::Admit, was_frozen),
-        );
+        self.check_against_reference(node, (client, cost), (is_admitted, was_frozen));
+    }
+
+    fn wait(&mut self, mut waiting: PendingRequest, step: AdmissionStep) {
+        if let AdmissionStep::QueryOwners(queries) = step {
+            for query in queries {
+                self.last_id += 1;
+                let id = RequestId(self.last_id);
+                waiting.queries.insert(id, query);
+                let OwnerQuery { request, terms, .. } = query;
+                self.fabric.input(waiting.node, Input::WeightedRequest { id, request, terms });
+            }
+        } else if let AdmissionStep::WaitUntil(ready_at) = step {
+            waiting.ready_at = Some(ready_at);
+        }
+        self.last_id += 1;
+        self.waiting.insert(RequestId(self.last_id), waiting);
     }
 
     /// Compares a decision with an exact reference counter, which also counts the admission.

@@ -139,11 +139,6 @@ impl RequestLimit {
         next.into_next_version()
     }
 
-    /// Sets the most tokens that one request takes, which affects `consistency: auto`.
-    pub fn set_max_cost(&self, cost: u32) {
-        self.limiters().for_each(|limiter| limiter.set_max_cost(cost));
-    }
-
     /// The limit's own limiter, followed by those of its overrides.
     pub fn limiters(&self) -> impl Iterator<Item = &Arc<Limiter>> {
         [self.limiter()].into_iter().chain(self.tiers().map(|(limiter, _)| limiter))

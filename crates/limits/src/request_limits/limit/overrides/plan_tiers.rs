@@ -25,14 +25,21 @@ impl RequestLimit {
     /// tiers that a reload has given the key since.
     #[inline(never)]
     pub fn mirror(&self, source: &Limiter, key: KeyHash, tokens: u32, now: Instant) {
-        if self.plan.plans.is_some() {
-            for other in self.plan_limiters().filter(|other| !other.shares_state_with(source)) {
-                other.lock(TableKey::new(key.0), now).with_cost(tokens).mirror();
-            }
+        for other in self.other_plans(source) {
+            other.lock(TableKey::new(key.0), now).with_cost(tokens).mirror();
         }
         if self.is_outdated() {
             self.count_in_successors(TableKey::new(key.0), tokens, now);
         }
+    }
+
+    /// The limiters of the plans that also count each request that `source` admits.
+    pub(crate) fn other_plans<'a>(
+        &'a self,
+        source: &'a Limiter,
+    ) -> impl Iterator<Item = &'a Arc<Limiter>> {
+        let has_plans = self.plan.plans.is_some();
+        self.plan_limiters().filter(move |plan| has_plans && !plan.shares_state_with(source))
     }
 
     /// The limiter that decides about `key` under `plan`. An override takes precedence.

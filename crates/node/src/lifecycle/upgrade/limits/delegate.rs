@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tidegate_limits::cluster_api::DelegatedCharge;
-use tidegate_limits::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
+use tidegate_limits::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest, TokenTerms};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -49,12 +49,13 @@ impl TokenDelegate {
 
 impl OwnerClient for TokenDelegate {
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_> {
-        self.ask_tokens(request, 1)
+        self.ask_tokens(request, TokenTerms::immediate(1))
     }
 
     /// Requests `cost` tokens from the current process. The reply `Nobody` means that no decision
     /// arrived, so the local table must decide.
-    fn ask_tokens(&self, request: OwnerRequest, cost: u32) -> OwnerFuture<'_> {
+    fn ask_tokens(&self, request: OwnerRequest, terms: TokenTerms) -> OwnerFuture<'_> {
+        let cost = terms.cost;
         Box::pin(async move {
             let OwnerRequest::Token(report) = request else { return OwnerReply::Nobody };
             let cost = (cost > 1).then_some(cost);

@@ -10,13 +10,12 @@ use tidegate_limits::request_limits::{RequestKeys, RequestLimits};
 
 use super::AuthFilter;
 use super::principal::Authenticated;
-use crate::http::error::ProxyError;
 use crate::http::filter::context::RequestContext;
 use crate::http::filter::rate_limit::RateLimitFilter;
 use crate::http::response::reply::Reply;
-use crate::listener::admission;
 use crate::outcome::Side;
 use crate::plan::auth_plan::AuthMethod;
+use crate::request_admission::{Admission, admit_request};
 
 /// How authentication ended.
 #[derive(Clone, Copy)]
@@ -142,8 +141,11 @@ async fn charge_limits(
     let is_verified = matches!(login, Login::Verified { .. });
     // A disconnect must not erase a failed login.
     let client = is_verified.then(|| cx.client.watch());
-    let admitted = admission::admit_request(&filter.limits, &keys, client).await;
-    let record_rejection = |limit: usize| {
+    let admission = admit_request(&filter.limits, &keys, client).await;
+    if !is_verified && matches!(admission, Admission::Rejected(_)) {
+        discard_auth_response(cx);
+    }
+    filter.conclude(cx, admission, |cx, limit| {
         if let Login::Verified { forwarded_user } = login {
             let principal = Authenticated { request: cx.request, forwarded_user };
             if filter.limits.record_user_rejection(limit, &keys, &principal, time::now()) {
@@ -151,25 +153,7 @@ async fn charge_limits(
             }
         }
         filter.record_rejection(cx, limit);
-    };
-    match admitted {
-        Ok(shadow_rejections) => {
-            shadow_rejections.limits().for_each(record_rejection);
-            filter.log_shadow_rejections(cx, shadow_rejections);
-            if filter.limits.is_metered() {
-                filter.start_metering(&mut cx.record, &keys);
-            }
-            Ok(())
-        }
-        Err(Some(exceeded)) => {
-            record_rejection(exceeded.limit);
-            if !is_verified {
-                discard_auth_response(cx);
-            }
-            Err(filter.reject(cx, exceeded))
-        }
-        Err(None) => Err(ProxyError::CLIENT_GONE.into()),
-    }
+    })
 }
 
 /// Keeps the headers of the auth service out of a 429, where they would reveal the outcome of the

@@ -1,6 +1,13 @@
 //! Enforces the request rate limits of a route and its rule, and reports them in `RateLimit` headers.
+//!
+//! 1. `on_headers` computes the request's keys.
+//! 2. [`admit_request`] decides. If a limit depends on the user, the auth filter calls it once the
+//!    user is known. Otherwise, `on_request` does.
+//! 3. In both cases, `conclude` records the decision and builds the rejection.
+//! 4. `on_response` adds the headers.
 
 mod preflight;
+mod refund;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -16,6 +23,7 @@ use tidegate_limits::request_limits::{
 };
 use tidegate_limits::{Action, LimitKey, LimitSubject};
 
+pub(in crate::http) use self::refund::refund_quota;
 use super::context::{HeadersContext, RequestContext};
 use super::response::{Response, ResponseSource};
 use crate::http::error::{ProxyError, RequestReason};
@@ -24,10 +32,10 @@ use crate::http::request::Request;
 use crate::http::response::reply::Reply;
 use crate::http::route::RouteParts;
 use crate::http::rule::HttpRule;
-use crate::listener::admission;
 use crate::outcome::Reason;
 use crate::plan::auth_plan::AuthPlan;
 use crate::plan::http_plan::{HttpOptions, QuotaSettings};
+use crate::request_admission::{Admission, admit_request};
 
 pub(in crate::http) struct RateLimitFilter {
     pub(in crate::http) limits: RequestLimits,
@@ -104,30 +112,43 @@ impl RateLimitFilter {
             return Ok(());
         }
         let Some(keys) = &cx.request.limit_keys else { return Ok(()) };
-        let admitted = admission::admit_request(&self.limits, keys, Some(cx.client.watch())).await;
-        if self.limits.is_metered() && admitted.is_ok() {
+        let admission = admit_request(&self.limits, keys, Some(cx.client.watch())).await;
+        self.conclude(cx, admission, |cx, limit| self.record_rejection(cx, limit))
+    }
+
+    /// Applies the `admission` of the request's `limit_keys`. `record_rejection` is called for each
+    /// limit that rejects the request, or would have in shadow mode.
+    #[inline]
+    pub(super) fn conclude(
+        &self,
+        cx: &mut RequestContext<'_>,
+        admission: Admission,
+        record_rejection: impl Fn(&RequestContext<'_>, usize),
+    ) -> Result<(), Reply> {
+        let shadow_rejections = match admission {
+            Admission::Admitted(shadow_rejections) => shadow_rejections,
+            Admission::Rejected(exceeded) => {
+                record_rejection(cx, exceeded.limit);
+                return Err(self.reject(cx, exceeded));
+            }
+            Admission::ClientGone => return Err(ProxyError::CLIENT_GONE.into()),
+        };
+        cx.record.limit_admission = Some(shadow_rejections);
+        if self.limits.is_metered()
+            && let Some(keys) = &cx.request.limit_keys
+        {
             self.start_metering(&mut cx.record, keys);
         }
-        match admitted {
-            Ok(shadow_rejections) if shadow_rejections.is_empty() => Ok(()),
-            Ok(shadow_rejections) => {
-                for limit in shadow_rejections.limits() {
-                    self.record_rejection(cx, limit);
-                }
-                self.log_shadow_rejections(cx, shadow_rejections);
-                Ok(())
-            }
-            Err(None) => Err(ProxyError::CLIENT_GONE.into()),
-            Err(Some(exceeded)) => {
-                self.record_rejection(cx, exceeded.limit);
-                Err(self.reject(cx, exceeded))
-            }
+        if !shadow_rejections.is_empty() {
+            shadow_rejections.limits().for_each(|limit| record_rejection(cx, limit));
+            self.log_shadow_rejections(cx, shadow_rejections);
         }
+        Ok(())
     }
 
     /// Passes any reservations to the request's meter. Call this once after each admission of `keys`.
     #[inline(never)]
-    pub(super) fn start_metering(&self, record: &mut RequestRecord<'_>, keys: &RequestKeys) {
+    fn start_metering(&self, record: &mut RequestRecord<'_>, keys: &RequestKeys) {
         for reservation in self.limits.take_reservations(keys) {
             record.meter.get_or_insert_default().add(reservation);
         }
@@ -165,13 +186,13 @@ impl RateLimitFilter {
         cx: &mut RequestContext<'_>,
         keys: RequestKeys,
     ) -> Result<(), Reply> {
-        match admission::admit_request(&self.limits, &keys, Some(cx.client.watch())).await {
-            Ok(_) => {
+        match admit_request(&self.limits, &keys, Some(cx.client.watch())).await {
+            Admission::Admitted(_) => {
                 self.start_metering(&mut cx.record, &keys);
                 Ok(())
             }
-            Err(None) => Err(ProxyError::CLIENT_GONE.into()),
-            Err(Some(exceeded)) => {
+            Admission::ClientGone => Err(ProxyError::CLIENT_GONE.into()),
+            Admission::Rejected(exceeded) => {
                 // The `RateLimit` headers must describe the keys that caused the rejection.
                 cx.request.limit_keys = Some(keys);
                 self.record_rejection(cx, exceeded.limit);
@@ -266,11 +287,7 @@ impl RateLimitFilter {
 
     /// Names the shadow limits that would have rejected the request in its access log entry.
     #[cold]
-    pub(super) fn log_shadow_rejections(
-        &self,
-        cx: &mut RequestContext<'_>,
-        limits: ShadowRejections,
-    ) {
+    fn log_shadow_rejections(&self, cx: &mut RequestContext<'_>, limits: ShadowRejections) {
         cx.record.set_shadow_limits(limits.limits().map(|index| self.limits.get(index).name()));
     }
 

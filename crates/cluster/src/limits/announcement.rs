@@ -1,0 +1,75 @@
+//! An owner's knowledge of the leases of one key.
+//!
+//! Without an announcement, every node has the first lease. After one, a node may still have its
+//! previous lease until it confirms the new one.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::Actor;
+use tidegate_limits::LeaseSizes;
+
+/// The level of a key in use is announced again after this time.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an owner relies on an announcement. Nodes obey it a little longer.
+pub(super) const ANNOUNCEMENT_TTL: Duration = Duration::from_millis(3500);
+
+/// The last announcement of a key's level.
+#[derive(Debug)]
+pub(super) struct Announcement {
+    pub(super) stage: u8,
+    pub(super) sent_at: Instant,
+    pub(super) expires_at: Instant,
+    /// Tokens that are added to the level. The reports of steady traffic lag behind, so a burst
+    /// would otherwise also pay for earlier tokens that have already refilled.
+    pub(super) lag_credit: f64,
+    recall: Option<Recall>,
+}
+
+/// Leases that must shrink.
+#[derive(Debug)]
+struct Recall {
+    /// The stage that the `unconfirmed` nodes may still use.
+    stage: u8,
+    unconfirmed: BTreeSet<Actor>,
+    /// A silent node blocks its lease only until this time.
+    deadline: Instant,
+}
+
+impl Announcement {
+    /// The state of a key whose level has never been announced.
+    pub(super) fn first(now: Instant) -> Self {
+        Announcement { stage: 0, sent_at: now, expires_at: now, lag_credit: 0.0, recall: None }
+    }
+
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        now >= self.sent_at + REPEAT_INTERVAL
+    }
+
+    /// Keeps the current leases of `nodes` set aside until they confirm, or until `deadline`.
+    pub(super) fn start_recall(&mut self, now: Instant, nodes: BTreeSet<Actor>, deadline: Instant) {
+        let stage = self.open_recall(now).map_or(self.stage, |recall| recall.stage);
+        self.recall = Some(Recall { stage, unconfirmed: nodes, deadline });
+    }
+
+    pub(super) fn confirm(&mut self, node: Actor) {
+        if let Some(recall) = &mut self.recall {
+            recall.unconfirmed.remove(&node);
+        }
+    }
+
+    /// The tokens that all nodes together may spend without the owner's knowledge.
+    pub(super) fn leased(&self, now: Instant, sizes: LeaseSizes) -> u32 {
+        let lease = sizes.lease(self.stage);
+        let recalled = self.open_recall(now).map_or(0, |recall| {
+            sizes.lease(recall.stage).saturating_sub(lease) * recall.unconfirmed.len() as u32
+        });
+        lease * sizes.nodes() + recalled
+    }
+
+    fn open_recall(&self, now: Instant) -> Option<&Recall> {
+        self.recall
+            .as_ref()
+            .filter(|recall| now < recall.deadline && !recall.unconfirmed.is_empty())
+    }
+}

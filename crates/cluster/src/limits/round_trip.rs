@@ -1,0 +1,32 @@
+//! Estimates the round-trip time to a peer, as in RFC 6298.
+
+use std::time::Duration;
+
+/// Timers follow the round trip up to this time.
+pub(super) const MAX_ROUND_TRIP: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoundTrip {
+    pub(super) smoothed: Duration,
+    variation: Duration,
+}
+
+impl RoundTrip {
+    /// Adds a sample to the `previous` estimate.
+    pub(super) fn after(previous: Option<RoundTrip>, sample: Duration) -> RoundTrip {
+        let sample = sample.min(MAX_ROUND_TRIP);
+        let Some(RoundTrip { smoothed, variation }) = previous else {
+            return RoundTrip { smoothed: sample, variation: Duration::ZERO };
+        };
+        RoundTrip {
+            smoothed: (smoothed * 7 + sample) / 8,
+            variation: (variation * 3 + smoothed.abs_diff(sample)) / 4,
+        }
+    }
+
+    /// The time after which a response is probably lost. The variation keeps an overloaded peer
+    /// from receiving each request many times.
+    pub(super) fn retransmission_timeout(self) -> Duration {
+        self.smoothed + self.smoothed.max(4 * self.variation)
+    }
+}

@@ -1,0 +1,175 @@
+//! The owner's side of leases. The owner never grants tokens that the nodes may be spending from
+//! their leases, so it must shrink the leases as a bucket empties.
+//!
+//! ```text
+//!   owner ── announcement: the key's level ──▶ every node shrinks its lease
+//!   owner ◀── confirmation: a report that requests no response ── every node
+//! ```
+//!
+//! An announcement goes to all N nodes, but a key must use more than N tokens to cause one. The
+//! cost of a request therefore does not grow with the cluster.
+
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::{Actor, LimitId};
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::{LeaseSizes, LevelSink};
+
+use super::LimitSync;
+use crate::limits::LimitedKey;
+use crate::limits::announcement::{ANNOUNCEMENT_TTL, Announcement};
+use crate::limits::owner_table::{KeySlot, ReportedRate};
+use crate::wire::limits::LowKeyRow;
+
+/// The owner waits for confirmations for this time or three round trips, whichever is longer.
+const MIN_RECALL_TIMEOUT: Duration = Duration::from_millis(50);
+/// After a stall, the reports that have waited in the socket are read within this time.
+const BACKLOG_TIME: Duration = Duration::from_millis(20);
+/// A key is busy if its reports exceed this part of the rate. Unreported usage can add another half.
+const BUSY_SHARE: f64 = 0.25;
+/// Traffic is steady if it leaves this part of the burst.
+const STEADY_LEVEL: f64 = 0.9;
+/// The maximum [`Announcement::lag_credit`], as a part of the burst.
+const MAX_LAG_CREDIT: f64 = 0.05;
+
+/// One key of a limit that uses leases.
+#[derive(Clone, Copy)]
+pub(super) struct LeasedKey<'a> {
+    pub(super) key: LimitedKey,
+    pub(super) meter: &'a Meter,
+    pub(super) sizes: LeaseSizes,
+}
+
+impl LimitSync {
+    /// Announces a key's level if the leases do not fit beside `wanted` further tokens, or if the
+    /// announcement of smaller leases must be repeated.
+    pub(super) fn fit_leases(
+        &mut self,
+        now: Instant,
+        leased: LeasedKey<'_>,
+        wanted: u32,
+        levels: &dyn LevelSink,
+    ) {
+        let level = self.unreserved_level(now, leased) - f64::from(wanted);
+        let stage = leased.sizes.stage_at(level);
+        let is_needed = match self.announcement(now, leased.key) {
+            Some(last) => stage > last.stage || (last.stage > 0 && last.is_due(now)),
+            None => stage > 0,
+        };
+        if is_needed {
+            self.announce(now, leased, level, levels);
+        }
+    }
+
+    /// Announces the level of a busy key, which makes all nodes report even small usage. Otherwise,
+    /// reported and unreported usage together could exceed the rate unnoticed.
+    pub(super) fn announce_if_busy(
+        &mut self,
+        now: Instant,
+        (limit, slot): (LimitId, KeySlot),
+        meter: &Meter,
+        sizes: LeaseSizes,
+        levels: &dyn LevelSink,
+    ) {
+        let key = (limit, slot.key());
+        let Some(table) = self.tables.get(&limit) else { return };
+        let ReportedRate { total, busiest_node } =
+            table.keys.reported_rate(self.table_time(now), slot);
+        if !meter.refills()
+            || total < BUSY_SHARE * meter.rate()
+            || self.announcement(now, key).is_some_and(|last| !last.is_due(now))
+            || self.responder(now, limit, key.1) != Some(self.local)
+        {
+            return;
+        }
+        let leased = LeasedKey { key, meter, sizes };
+        let level = self.unreserved_level(now, leased);
+        self.announce(now, leased, level, levels);
+        if level >= STEADY_LEVEL * meter.burst()
+            && let Some(announcement) = self.announcements.get_mut(&key)
+        {
+            // The owner table backdates the report that starts a burst, but not the later ones.
+            let lag = (total - busiest_node) * self.interval.as_secs_f64() / 2.0;
+            announcement.lag_credit = lag.min(MAX_LAG_CREDIT * meter.burst());
+        }
+    }
+
+    /// Applies the announcement of the owner `from`, which may be this node, and confirms it.
+    pub(super) fn obey_announcement(
+        &mut self,
+        now: Instant,
+        from: Actor,
+        (limit, key): LimitedKey,
+        level: f32,
+        levels: &dyn LevelSink,
+    ) {
+        if let Some(report) = levels.apply_announcement(now, limit, key, level) {
+            self.deliver_report(now, from, &report, false, levels);
+        }
+    }
+
+    /// The time as of which a reported lease is debited. Reports that have piled up during a stall
+    /// would otherwise empty the bucket of a client that stayed within its rate.
+    pub(super) fn lease_debit_time(&self, now: Instant, meter: &Meter) -> Instant {
+        match &self.last_stall {
+            Some(stall) if meter.refills() && now < stall.end + BACKLOG_TIME => stall.start,
+            _ => now,
+        }
+    }
+
+    /// The tokens of a key that are neither used nor reserved.
+    pub(super) fn unreserved_level(&self, now: Instant, leased: LeasedKey<'_>) -> f64 {
+        let LeasedKey { key, meter, .. } = leased;
+        let level = self.level(now, key.0, key.1, meter).unwrap_or(meter.burst());
+        level + self.lag_credit(now, key) - f64::from(self.reservations.reserved(key, None))
+    }
+
+    /// The tokens of a key that are set aside for leases.
+    pub(super) fn leased_tokens(&self, now: Instant, leased: LeasedKey<'_>) -> u32 {
+        let first = Announcement::first(now);
+        self.announcement(now, leased.key).unwrap_or(&first).leased(now, leased.sizes)
+    }
+
+    pub(super) fn lag_credit(&self, now: Instant, key: LimitedKey) -> f64 {
+        self.announcement(now, key).map_or(0.0, |last| last.lag_credit)
+    }
+
+    fn announcement(&self, now: Instant, key: LimitedKey) -> Option<&Announcement> {
+        self.announcements.get(&key).filter(|last| now < last.expires_at)
+    }
+
+    fn announce(
+        &mut self,
+        now: Instant,
+        leased: LeasedKey<'_>,
+        level: f64,
+        levels: &dyn LevelSink,
+    ) {
+        let LeasedKey { key, meter, sizes } = leased;
+        let level = level.max(0.0) as f32;
+        let stage = sizes.stage_at(level.into());
+        let last = self.announcements.remove(&key).filter(|last| now < last.expires_at);
+        let mut next = last.unwrap_or_else(|| Announcement::first(now));
+        if stage > next.stage {
+            let peers = self.peers.peers().filter(|peer| self.peers.is_responsive(*peer));
+            next.start_recall(now, peers.collect(), now + MIN_RECALL_TIMEOUT.max(3 * self.rtt()));
+        }
+        // Every node starts a fixed window with its first lease.
+        let window_left = meter.window_left(self.table_time(now).ticks);
+        let ttl =
+            if meter.refills() { ANNOUNCEMENT_TTL } else { ANNOUNCEMENT_TTL.min(window_left) };
+        next.stage = stage;
+        next.sent_at = now;
+        next.expires_at = now + ttl;
+        self.announcements.insert(key, next);
+
+        let row = LowKeyRow {
+            key: key.1.0.to_be_bytes(),
+            level: self.outgoing_level(key.0, level, levels),
+        };
+        for peer in self.peers.peers() {
+            self.outbox.low_keys.entry((peer, key.0)).or_default().push(row);
+        }
+        self.obey_announcement(now, self.local, key, level, levels);
+    }
+}
