@@ -25,6 +25,14 @@ pub(super) fn quick_rows() -> Vec<Row> {
         backend_limit(BusyNode, Route, 1, 1).with(BACKEND_QUEUE),
         Row::new(BackToBack, Route, "connection_limit", "total: 1"),
         Row::new(Quota { admitted: 10 }, Route, "rate_limit", "limit: 5, window: 30d"),
+        Row::new(
+            Countdown { quota: 5000 },
+            Route,
+            "rate_limit",
+            "limit: 5000, window: 30d, headers: true",
+        ),
+        Row::new(Outage { quota: 5 }, Route, "rate_limit", "limit: 5, window: 30d")
+            .with("backend_connection_limit: 1"),
         Row::new(CacheWrites, Route, "cache", "enabled: true"),
     ]
 }
@@ -35,6 +43,7 @@ pub(super) fn slow_rows() -> Vec<Row> {
         rows.extend(bandwidth_rows(level));
         rows.extend(backend_slot_rows(level));
         rows.extend(rate_limit_rows(level));
+        rows.extend(refill_rows(level));
         for algorithm in ALGORITHMS {
             // A TCP rule has no response latency to measure.
             if (level, algorithm) != (TcpRule, "peak_ewma") {
@@ -127,6 +136,17 @@ fn rate_limit_rows(level: Level) -> [Row; 3] {
         let settings = format!("limit: 7, window: 30d, consistency: strict, {keys}");
         Row::new(Quota { admitted }, level, "rate_limit", &settings)
     })
+}
+
+fn refill_rows(level: Level) -> [Row; 2] {
+    let cases = [
+        (SuddenBatch { rate: 6, burst: 54 }, "limit: 6, window: 1s, burst: 54"),
+        (
+            DelayedBatch { requests: 15 },
+            "limit: 10, window: 1s, burst: 1, action: delay, delay_max: 2s",
+        ),
+    ];
+    cases.map(|(traffic, settings)| Row::new(traffic, level, "rate_limit", settings))
 }
 
 fn bandwidth_rows(level: Level) -> [Row; 3] {

@@ -6,6 +6,7 @@ pub(crate) mod counters;
 mod failover;
 mod long_windows;
 mod many_keys;
+mod one_bucket;
 pub(crate) mod permits;
 mod queues;
 mod quotas;

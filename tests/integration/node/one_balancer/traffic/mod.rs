@@ -4,6 +4,7 @@ pub(super) mod bandwidth;
 mod cache;
 mod limits;
 mod queues;
+mod rates;
 mod selection;
 
 use super::counts::Count;
@@ -19,6 +20,10 @@ pub(super) enum Traffic {
     BackToBack,
     Burst { per_backend: usize },
     Quota { admitted: usize },
+    SuddenBatch { rate: usize, burst: usize },
+    DelayedBatch { requests: usize },
+    Countdown { quota: usize },
+    Outage { quota: usize },
     ArrivalOrder,
     BusyNode,
     Backlog { per_backend: usize },
@@ -39,6 +44,10 @@ impl Traffic {
             Traffic::BackToBack => limits::back_to_back(site).await,
             Traffic::Burst { per_backend } => limits::burst(site, per_backend).await,
             Traffic::Quota { admitted } => limits::quota(site, admitted).await,
+            Traffic::SuddenBatch { rate, burst } => rates::sudden_batch(site, rate, burst).await,
+            Traffic::DelayedBatch { requests } => rates::delayed_batch(site, requests).await,
+            Traffic::Countdown { quota } => rates::countdown(site, quota).await,
+            Traffic::Outage { quota } => rates::outage(site, quota).await,
             Traffic::ArrivalOrder => queues::arrival_order(site).await,
             Traffic::BusyNode => queues::busy_node(site).await,
             Traffic::Backlog { per_backend } => queues::backlog(site, per_backend).await,
@@ -50,10 +59,10 @@ impl Traffic {
         }
     }
 
-    /// Only the patterns that measure time are repeated, because a stalled host distorts them.
+    /// Only the patterns that depend on time are repeated, because a stalled host distorts them.
     pub(super) fn attempts(self) -> usize {
         match self {
-            Traffic::ShortTransfers | Traffic::LongTransfers => 3,
+            Traffic::ShortTransfers | Traffic::LongTransfers | Traffic::SuddenBatch { .. } => 3,
             _ => 1,
         }
     }

@@ -4,12 +4,15 @@
 mod changes;
 mod clocks;
 mod costs;
+mod delays;
 mod harness;
 mod many_limits;
+mod messages;
 mod metered;
 mod overrides;
 mod partitions;
 mod plans;
+mod refunds;
 mod resets;
 mod resizes;
 mod restarts;
