@@ -1,5 +1,7 @@
 //! Admissions under exact limits, and each reporter's share of a key's usage.
 
+use std::time::Duration;
+
 use tidegate_base::common::KeyHash;
 use tidegate_limits::limiter::meter::Meter;
 
@@ -80,10 +82,20 @@ impl OwnerTable {
         }
     }
 
+    /// The time since `reporter` last reported `key`, or zero if it never has.
+    pub fn report_age(&self, now: TableTime, key: KeyHash, reporter: Reporter) -> Duration {
+        let row = self.row(key, reporter);
+        row.map_or(Duration::ZERO, |row| elapsed_since(row.reported_at, now.stamp()))
+    }
+
+    fn row(&self, key: KeyHash, reporter: Reporter) -> Option<&Row> {
+        let index = self.find(KeySlot::from_key(key))?;
+        self.rows.find(self.entries[index].first_row, reporter)
+    }
+
     /// The tokens in `report` that this table has not counted.
     pub fn unseen_tokens(&self, key: KeyHash, reporter: Reporter, report: CounterReport) -> u32 {
-        let entry = self.find(KeySlot::from_key(key)).map(|index| &self.entries[index]);
-        match entry.and_then(|entry| self.rows.find(entry.first_row, reporter)).copied() {
+        match self.row(key, reporter).copied() {
             Some(mut row) => row.counter.merge(report, false),
             None => Counter::from_first_report(report).1,
         }
@@ -93,8 +105,7 @@ impl OwnerTable {
     /// reserved when the node stopped responding, and were assumed used. Its next requests get them
     /// first.
     pub fn prepaid_tokens(&self, key: KeyHash, reporter: Reporter, total: u32) -> u32 {
-        let entry = self.find(KeySlot::from_key(key)).map(|index| &self.entries[index]);
-        entry.and_then(|entry| self.rows.find(entry.first_row, reporter)).map_or(0, |row| {
+        self.row(key, reporter).map_or(0, |row| {
             let ahead = row.counter.total().wrapping_sub(total).cast_signed();
             ahead.max(0).cast_unsigned().min(row.share.round() as u32)
         })

@@ -121,10 +121,9 @@ impl LimitSync {
         now: Instant,
         meter: &Meter,
         (key, node): (LimitedKey, Actor),
-        (total, fresh): (u32, u32),
+        counts: (u32, u32),
         levels: &dyn LevelSink,
     ) -> bool {
-        self.prepare_plans(now, key, levels);
         // Reserved tokens are debited as of their reservation, so that later refill counts.
         let granted_at = match self.reservations.get(key, node) {
             // A booking for the next window is renewed in the current one.
@@ -132,7 +131,19 @@ impl LimitSync {
             Some(reservation) if !self.is_metered(key.0) => reservation.renewed_at,
             _ => now,
         };
-        let times = (self.table_time(now), self.table_time(granted_at));
+        self.debit_admissions((now, granted_at), meter, (key, node), counts, levels)
+    }
+
+    fn debit_admissions(
+        &mut self,
+        (now, debit_at): (Instant, Instant),
+        meter: &Meter,
+        (key, node): (LimitedKey, Actor),
+        (total, fresh): (u32, u32),
+        levels: &dyn LevelSink,
+    ) -> bool {
+        self.prepare_plans(now, key, levels);
+        let times = (self.table_time(now), self.table_time(debit_at));
         let Some(reporter) = self.reporters.get_or_assign(now, node) else { return false };
         let Some(table) = self.tables.get_mut(&key.0) else { return false };
         let Some(slot) =
@@ -165,19 +176,24 @@ impl LimitSync {
     ) -> bool {
         // A node's count of its recent usage decays more slowly than the bucket refills.
         let max_recent = if meter.refills() { claim.cached.round() as u32 } else { u32::MAX };
-        // Under a fast bucket, a larger gap than one lease is from a failover, and has refilled.
-        let max_gap = match levels.lease_sizes(key.0) {
-            Some(sizes) if meter.refills() => claim.unacked.saturating_add(sizes.lease(0)),
-            _ => u32::MAX,
-        };
-        let recent = claim.recent.min(max_recent).min(max_gap);
+        let recent = claim.recent.min(max_recent);
         let Some(reporter) = self.reporters.get_or_assign(now, node) else { return false };
         let report = CounterReport { total: claim.total, tenure: recent, recent: claim.unacked };
         let table = self.tables.get(&key.0);
         let unseen = table.map_or(0, |table| table.keys.unseen_tokens(key.1, reporter, report));
+        let table_time = self.table_time(now);
+        if unseen > claim.unacked
+            && meter.refills()
+            && let Some(table) = table
+        {
+            // The gap starts at the node's last report, and the refill since then has repaid a part.
+            let age = table.keys.report_age(table_time, key.1, reporter);
+            let times = (now, now.checked_sub(age).unwrap_or(now));
+            let gap = (claim.total.wrapping_sub(claim.unacked), unseen - claim.unacked);
+            self.debit_admissions(times, meter, (key, node), gap, levels);
+        }
         let counts = (claim.total, unseen.max(claim.unacked));
         let added = self.count_admissions(now, meter, (key, node), counts, levels);
-        let table_time = self.table_time(now);
         if added && let Some(table) = self.tables.get_mut(&key.0) {
             table.keys.attribute_usage(table_time, meter, (key.1, reporter), recent);
         }

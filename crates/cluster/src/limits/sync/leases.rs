@@ -108,13 +108,11 @@ impl LimitSync {
         }
     }
 
-    /// The time as of which a reported lease is debited. Reports that have piled up during a stall
-    /// would otherwise empty the bucket of a client that stayed within its rate.
-    pub(super) fn lease_debit_time(&self, now: Instant, meter: &Meter) -> Instant {
-        match &self.last_stall {
-            Some(stall) if meter.refills() && now < stall.end + BACKLOG_TIME => stall.start,
-            _ => now,
-        }
+    /// The start of a stall whose reports are being read. If they were all debited now, they would
+    /// empty the bucket of a client that stayed within its rate.
+    pub(super) fn backlog_start(&self, now: Instant) -> Option<Instant> {
+        let stall = self.last_stall.as_ref()?;
+        (now < stall.end + BACKLOG_TIME).then_some(stall.start)
     }
 
     /// The tokens of a key that are neither used nor reserved.

@@ -47,13 +47,20 @@ impl LimitSync {
         let has_plans = self.prepare_plans(now, (limit, key), levels);
         let leased =
             levels.lease_sizes(limit).map(|sizes| LeasedKey { key: (limit, key), meter, sizes });
-        let debit_at = if leased.is_some() { self.lease_debit_time(now, meter) } else { now };
-        let table_time = self.table_time(debit_at);
+        let table_time = self.table_time(now);
+        let backlog_start = self.backlog_start(now).map(|start| self.table_time(start));
         let Some(reporter) = self.reporters.get_or_assign(now, source.actor) else { return };
         let Some(table) = self.tables.get_mut(&limit) else { return };
         // The new tokens also count in the limit's other plans. They must be determined before the
         // report is merged, because they are no longer new afterward.
         let fresh = if has_plans { table.keys.unseen_tokens(key, reporter, counter) } else { 0 };
+        if leased.is_some()
+            && meter.refills()
+            && let Some(start) = backlog_start
+        {
+            let counts = (counter.total, table.keys.unseen_tokens(key, reporter, counter));
+            table.keys.count_admissions((table_time, start), meter, (key, reporter), counts);
+        }
         // A node with a lease reports no level, and needs no updates between announcements.
         let subscribes = source.wants_response && (leased.is_none() || reporter_level.is_some());
         let Some(slot) = table.keys.apply_report(
