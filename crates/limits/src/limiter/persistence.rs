@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::limiter_set::LimiterSet;
 use super::meter::Meter;
-use super::reload::former_usage::FormerUsage;
+use super::reload::former_usage::{FormerUsage, ReplacedTable};
 use super::reload::renames::Renames;
 use super::ticks::{duration, ticks_of};
 use super::tiers::tier_name;
@@ -89,16 +89,23 @@ impl Limiter {
     /// Copies the usage that `successor` cannot represent into `former`, so that undoing the reload
     /// can restore it. `successor` is `None` if the reload removes this limit.
     pub(super) fn set_aside(&self, successor: Option<&Limiter>, former: &mut FormerUsage) {
-        match successor {
-            // The successor starts from zero, so usage that was set aside earlier is obsolete too.
-            Some(next) if !next.shares_state_with(self) => return former.discard(self.plan.id),
-            Some(next) if next.plan.algorithm == self.plan.algorithm => return,
-            // Only the ID of an HTTP limit implies its key, and may change with its window.
-            None if self.alternate_ids().is_none() && self.parent.is_none() => return,
-            _ => {}
+        if successor.is_some_and(|next| !next.shares_state_with(self)) {
+            // An edit of `key`, for example, starts from zero. Older usage is then obsolete too.
+            former.discard(self.plan.id);
+            return;
         }
-        let limit = (self.plan.id, self.state.spec.lock().meter, self.state.origin.at);
-        former.set_aside(limit, successor.map(|next| &next.spec.meter), || {
+        let may_be_undone = match successor {
+            Some(next) => next.plan.algorithm != self.plan.algorithm,
+            // The ID of an HTTP limit or a tier implies its key. A TCP rule could get a limit with
+            // the same ID and another key, which must not inherit this usage.
+            None => self.alternate_ids().is_some() || self.parent.is_some(),
+        };
+        if !may_be_undone {
+            return;
+        }
+        let meter = self.state.spec.lock().meter;
+        let table = ReplacedTable { limit: self.plan.id, meter, origin: self.state.origin.at };
+        former.set_aside(table, successor.map(|next| &next.spec.meter), || {
             let mut buckets = HashMap::new();
             for mut shard in self.state.table.shards() {
                 buckets.extend(
@@ -134,7 +141,8 @@ impl Limiter {
 }
 
 /// Restores `saved` into the limiter with the same ID. A key whose override has changed is also
-/// restored into the limiter that counts it now.
+/// restored into the limiter that counts it now. For example, a key that has used 80 of 100 per
+/// day, and gets an override of 500 while the node is down, has 420 left after the restart.
 pub(super) fn restore(limiters: &LimiterSet, saved: &SavedBuckets, saved_plans: SavedPlans<'_>) {
     let find = |id| limiters.find(id);
     let parent = if let Some(limiter) = find(saved.limit) {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::LevelSink;
+use tidegate_limits::limiter::reload::former_usage::ReplacedTable;
 
 use super::LimitSync;
 use super::limit_tables::Resize;
@@ -90,8 +91,11 @@ impl LimitSync {
     /// handing the keys over to their new owners.
     fn merge_tables(&mut self, now: Instant, from: LimitId, into: LimitId, levels: &dyn LevelSink) {
         let Some(source) = self.tables.remove(&from) else { return };
-        self.former
-            .set_aside((from, source.meter, self.started_at), None, || source.keys.buckets());
+        self.former.set_aside(
+            ReplacedTable { limit: from, meter: source.meter, origin: self.started_at },
+            None,
+            || source.keys.buckets(),
+        );
         let Some(meter) = self.ensure_table(now, into, None, levels) else { return };
         let table_time = self.table_time(now);
         let keys =

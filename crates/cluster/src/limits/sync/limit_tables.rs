@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::LimitId;
 use tidegate_limits::limiter::meter::Meter;
-use tidegate_limits::limiter::reload::former_usage::FormerUsage;
+use tidegate_limits::limiter::reload::former_usage::{FormerUsage, ReplacedTable};
 use tidegate_limits::limiter::ticks::ticks_of;
 use tidegate_limits::{LevelSink, LimitSpec};
 
@@ -94,8 +94,11 @@ impl LimitTable {
         let algorithm = WireAlgorithm::from(spec.algorithm);
         if self.algorithm != algorithm {
             self.resize = Resize::new(self, &spec.meter, now);
-            former
-                .set_aside((limit, self.meter, origin), Some(&spec.meter), || self.keys.buckets());
+            former.set_aside(
+                ReplacedTable { limit, meter: self.meter, origin },
+                Some(&spec.meter),
+                || self.keys.buckets(),
+            );
         }
         self.set_algorithm(now, algorithm, spec.meter);
     }

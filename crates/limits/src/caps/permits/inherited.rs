@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 
 use super::permit_count::PermitCount;
 use super::waitlist::{InheritedWaiter, Rank};
-use super::{CapKey, PermitStore, SharedCap};
+use super::{CapKey, PermitControl as _, PermitStore, SharedCap};
+use crate::OwnerReply;
 use crate::caps::inherited::Recount;
 
 /// The permits of one key that are in use.
@@ -140,6 +141,27 @@ impl PermitStore {
             used > 0
         });
         inherited.recount = Some(Arc::clone(recount));
+    }
+
+    /// Requests permits of a key that an old process also uses. Its count may be outdated, so a
+    /// rejection is verified first. For example, a client with a limit of one connection closes it
+    /// in the old process, and reconnects to this process before the old one has reported that.
+    pub(super) async fn request_beside_old_process(
+        &self,
+        key: CapKey,
+        cap: u32,
+        recount: Arc<dyn Recount>,
+    ) -> OwnerReply {
+        let reply = self.query_owner(key, cap).await;
+        if !matches!(reply, OwnerReply::Refused { .. }) {
+            return reply;
+        }
+        recount.recount().await;
+        if self.usage(key).is_some_and(|usage| usage.held > usage.used) {
+            // The level matters only for tokens.
+            return OwnerReply::Granted { level: 0.0 };
+        }
+        self.query_owner(key, cap).await
     }
 
     /// The source of current counts, while old processes use permits of `key`.

@@ -185,23 +185,17 @@ impl PermitStore {
 
     /// Requests permits from the owner of `key`.
     pub fn request(&self, key: CapKey, cap: u32) -> OwnerFuture<'_> {
-        let ask_owner = move || match self.owner_client.get() {
+        match self.recount_for(key) {
+            Some(recount) => Box::pin(self.request_beside_old_process(key, cap, recount)),
+            None => self.query_owner(key, cap),
+        }
+    }
+
+    fn query_owner(&self, key: CapKey, cap: u32) -> OwnerFuture<'_> {
+        match self.owner_client.get() {
             Some(owner_client) => owner_client.ask(key.ask(cap)),
             None => Box::pin(std::future::ready(OwnerReply::Nobody)),
-        };
-        let Some(recount) = self.recount_for(key) else { return ask_owner() };
-        Box::pin(async move {
-            let reply = ask_owner().await;
-            if !matches!(reply, OwnerReply::Refused { .. }) {
-                return reply;
-            }
-            // An old process may have released a permit since its last report.
-            recount.recount().await;
-            match self.usage(key) {
-                Some(usage) if usage.held > usage.used => OwnerReply::Granted { level: 0.0 },
-                _ => ask_owner().await,
-            }
-        })
+        }
     }
 
     /// Returns the shared cap for `key`, reusing the existing one if it is still referenced.

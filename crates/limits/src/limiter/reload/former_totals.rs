@@ -1,7 +1,8 @@
 //! The cumulative totals of removed limits, in case the removal is undone.
 //!
 //! An owner that merges two copies of a key reads the difference between their totals as
-//! admissions. The total of a key with usage must therefore continue without a gap.
+//! admissions. The total of a key with usage must therefore continue without a gap. For example,
+//! if a total of 40 continued at 1,000,000, an owner would count the same 40 requests again.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

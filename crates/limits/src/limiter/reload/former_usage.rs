@@ -2,6 +2,9 @@
 //!
 //! A smaller bucket or a shorter window cannot represent the earlier usage. That usage is therefore
 //! set aside, and keeps refilling at its own rate.
+//!
+//! For example, a key has used 800 of 1,000 per day when an edit lowers the limit to 100. Its bucket
+//! can then record only 100. If the edit is undone, the key again has 200 left, and not 900.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -22,6 +25,17 @@ pub struct FormerUsage {
     key_count: usize,
 }
 
+/// Describes the buckets of a table that a reload replaces.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplacedTable {
+    /// The limit's ID before the reload.
+    pub limit: LimitId,
+    /// The meter that encodes the buckets.
+    pub meter: Meter,
+    /// The time of the meter's tick 0.
+    pub origin: Instant,
+}
+
 #[derive(Debug)]
 struct FormerTable {
     limit: LimitId,
@@ -34,11 +48,10 @@ struct FormerTable {
 }
 
 impl FormerUsage {
-    /// Keeps the `buckets` of `limit`, unless the meter of its `successor` can represent them.
-    /// `meter` counts ticks from `origin`.
+    /// Keeps the `buckets` of a table, unless the meter of its `successor` can represent them.
     pub fn set_aside(
         &mut self,
-        (limit, meter, origin): (LimitId, Meter, Instant),
+        ReplacedTable { limit, meter, origin }: ReplacedTable,
         successor: Option<&Meter>,
         buckets: impl FnOnce() -> HashMap<KeyHash, BucketState>,
     ) {

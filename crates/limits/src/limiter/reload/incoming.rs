@@ -64,7 +64,8 @@ impl Limiter {
     }
 
     /// Makes this limiter take over the usage in `plans` that did not fit in the token bucket of its
-    /// predecessor `source`.
+    /// predecessor `source`. For example, a key has used 300 under `pro`, of which its `free` bucket
+    /// holds 100. If an edit raises `free` to 500, the key has 200 left there.
     pub(crate) fn expect_excess_usage<'a>(
         &self,
         source: &Limiter,

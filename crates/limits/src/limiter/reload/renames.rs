@@ -13,6 +13,10 @@ pub(in crate::limiter) type Renames = BTreeMap<LimitId, LimitId>;
 
 /// Pairs each limit of one list with the previous limit that has the same ID, or else the same key
 /// and algorithm, or else the same key. A metered limit prefers a limit with the same cost source.
+///
+/// For example, a route has two limits per client: 10 per second and 1,000 per day. An edit changes
+/// the latter to 7,000 per week. The first limit pairs by its ID, so the weekly limit continues the
+/// only remaining limit with its key.
 pub fn find_counterparts<T: Copy>(
     limits: &[LimitIdentity],
     mut previous: Vec<(LimitIdentity, T)>,

@@ -1,4 +1,5 @@
-//! Passes the admissions that a limit counted with node scope to the cluster.
+//! Passes the admissions that a limit counted with node scope to the cluster. For example, a key
+//! that has used 30 on each of three nodes has used 90 once the limit gets cluster scope.
 //!
 //! Usage reports cannot carry them, because an edit can remove or shrink the tier that has admitted
 //! them. The local tables follow such an edit, so a key's admissions are summed over all tiers and
