@@ -11,20 +11,24 @@ use super::testbed::{Rule, RunResult, ScheduledAction, Testbed};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The design's reference limit: 1000/s with a burst of 200.
-pub(crate) const WEB: Rule = Rule { name: "web", limit: limit(1000.0, 200.0), extra: "" };
+pub(crate) const WEB: Rule =
+    Rule { name: "web", limit: limit(1000.0, 200.0), extra: ", consistency: optimistic" };
 /// A lower limit, so that one host can generate 10 or 100 times its rate.
 pub(crate) const MEDIUM: Rule =
     Rule { name: "middle", limit: limit(300.0, 60.0), extra: ", consistency: optimistic" };
 pub(crate) const SMALL: Rule =
     Rule { name: "small", limit: limit(100.0, 20.0), extra: ", consistency: optimistic" };
 /// Each side of a partition keeps its share of the limit.
-pub(crate) const PROPORTIONAL: Rule =
-    Rule { name: "shared", limit: limit(1000.0, 200.0), extra: ", on_partition: proportional" };
+pub(crate) const PROPORTIONAL: Rule = Rule {
+    name: "shared",
+    limit: limit(1000.0, 200.0),
+    extra: ", consistency: optimistic, on_partition: proportional",
+};
 /// A fixed window of one second.
 pub(crate) const FIXED_WINDOW: Rule = Rule {
     name: "window",
     limit: limit(1000.0, 0.0),
-    extra: "type: fixed_window, limit: 1000, window: 1s",
+    extra: "type: fixed_window, limit: 1000, window: 1s, consistency: optimistic",
 };
 /// Very low limits, which are enforced strictly by default.
 pub(crate) const TINY: [Rule; 3] = [
