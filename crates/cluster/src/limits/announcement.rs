@@ -3,7 +3,7 @@
 //! Without an announcement, every node has the first lease. After one, a node may still have its
 //! previous lease until it confirms the new one.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
@@ -27,11 +27,12 @@ pub(super) struct Announcement {
 }
 
 /// Leases that must shrink.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Recall {
     /// The stage that the `unconfirmed` nodes may still use.
     stage: u8,
-    unconfirmed: BTreeSet<Actor>,
+    /// The number of confirmations that each node owes, because recalls can overlap.
+    unconfirmed: BTreeMap<Actor, u32>,
     /// A silent node blocks its lease only until this time.
     deadline: Instant,
 }
@@ -47,14 +48,23 @@ impl Announcement {
     }
 
     /// Keeps the current leases of `nodes` set aside until they confirm, or until `deadline`.
-    pub(super) fn start_recall(&mut self, now: Instant, nodes: BTreeSet<Actor>, deadline: Instant) {
-        let stage = self.open_recall(now).map_or(self.stage, |recall| recall.stage);
-        self.recall = Some(Recall { stage, unconfirmed: nodes, deadline });
+    pub(super) fn start_recall(
+        &mut self,
+        now: Instant,
+        nodes: impl Iterator<Item = Actor>,
+        deadline: Instant,
+    ) {
+        let new_recall = Recall { stage: self.stage, unconfirmed: BTreeMap::new(), deadline };
+        let mut recall = self.open_recall(now).cloned().unwrap_or(new_recall);
+        nodes.for_each(|node| *recall.unconfirmed.entry(node).or_default() += 1);
+        self.recall = Some(Recall { deadline, ..recall });
     }
 
     pub(super) fn confirm(&mut self, node: Actor) {
-        if let Some(recall) = &mut self.recall {
-            recall.unconfirmed.remove(&node);
+        if let Some(recall) = &mut self.recall
+            && let Some(owed @ 2..) = recall.unconfirmed.remove(&node)
+        {
+            recall.unconfirmed.insert(node, owed - 1);
         }
     }
 

@@ -89,7 +89,7 @@ impl LimitSync {
             && let Some(announcement) = self.announcements.get_mut(&key)
         {
             // The owner table backdates the report that starts a burst, but not the later ones.
-            let lag = (total - busiest_node) * self.interval.as_secs_f64() / 2.0;
+            let lag = (total - busiest_node) * self.interval.as_secs_f64();
             announcement.lag_credit = lag.min(MAX_LAG_CREDIT * meter.burst());
         }
     }
@@ -150,7 +150,7 @@ impl LimitSync {
         let mut next = last.unwrap_or_else(|| Announcement::first(now));
         if stage > next.stage {
             let peers = self.peers.peers().filter(|peer| self.peers.is_responsive(*peer));
-            next.start_recall(now, peers.collect(), now + MIN_RECALL_TIMEOUT.max(3 * self.rtt()));
+            next.start_recall(now, peers, now + MIN_RECALL_TIMEOUT.max(3 * self.rtt()));
         }
         // Every node starts a fixed window with its first lease.
         let window_left = meter.window_left(self.table_time(now).ticks);

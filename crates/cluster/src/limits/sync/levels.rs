@@ -82,6 +82,10 @@ impl LimitSync {
         self.follow_move(now, (limit, key), levels);
         if leased.is_some() {
             self.reservations.settle((limit, key), source.actor, counter.total);
+            // A stalled owner cannot tell from late reports how much has refilled meanwhile.
+            if source.wants_response && !self.is_primary((limit, key)) {
+                self.forward_to_owners((limit, key), None);
+            }
         }
         if !source.wants_response
             && let Some(announcement) = self.announcements.get_mut(&(limit, key))
