@@ -150,13 +150,15 @@ class Site:
         """Gives each backend the same number of users, so that an incident affects the same requests at every proxy."""
         if not self.has_sessions:
             return
-        users = [User(f"127.254.{number}.1") for number in range(250)]
-        await asyncio.gather(*(self.request(0, self.nodes[0], "GET", "/login", False, 0, user) for user in users))
+        users = [User(f"127.254.{number}.1") for number in range(120)]
+        for first in range(0, len(users), 5):  # One large burst would delay the health checks.
+            await asyncio.gather(*(self.request(0, self.nodes[0], "GET", "/login", False, 0, user) for user in users[first:first + 5]))
         for backend in self.backends:
             self.users += [user for user in users if backend.address in user.backends][:USERS_PER_BACKEND]
 
     async def load(self, seed: int) -> None:
         rng, start, due, number = random.Random(seed), monotonic(), 0.0, 0
+        self.backends[-1].pages = 0  # A backup may have served a request before the first health checks.
         async with asyncio.TaskGroup() as requests:
             while self.is_loaded:
                 due, number = due + rng.expovariate(self.rate), number + 1
