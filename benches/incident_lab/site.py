@@ -165,7 +165,8 @@ class Site:
                 await sleep(start + due - monotonic())
                 method = "POST" if rng.random() < POST_SHARE else "GET"
                 path = f"/{self.broken_url}" if rng.random() < self.broken_share else "/"
-                node, keep = rng.choice(self.nodes), rng.random() < KEEP_ALIVE_SHARE
+                # Unlike `choice`, this draws the same random numbers for any number of nodes.
+                node, keep = self.nodes[int(rng.random() * len(self.nodes))], rng.random() < KEEP_ALIVE_SHARE
                 # Users have their own addresses, so they cannot share connections.
                 user = rng.choice(self.users) if self.users else None
                 requests.create_task(self.request(due, node, method, path, keep and not user, number, user))
