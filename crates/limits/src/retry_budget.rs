@@ -22,6 +22,8 @@ const MIN_RETRIES: f64 = 3.0 * WINDOW_SECS as f64;
 const SLOTS: usize = 16;
 /// Workers write to separate shards to avoid cache line contention on a busy pool.
 const SHARDS: usize = 16;
+/// The number of requests that [`RetryBudget::count_request_batched`] adds to the window together.
+const BATCH_SIZE: u64 = 16;
 
 /// The requests and retries of one pool.
 #[derive(Debug)]
@@ -32,11 +34,15 @@ pub struct RetryBudget {
     retries: Mutex<[Slot; SLOTS]>,
 }
 
-/// One worker's request counts. Each slot has the second in its upper 32 bits and the count in its
-/// lower 32 bits.
+/// One worker's request counts.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Shard([AtomicU64; SLOTS]);
+struct Shard {
+    /// Each slot has the second in its upper 32 bits and the count in its lower 32 bits.
+    slots: [AtomicU64; SLOTS],
+    /// All requests that were counted in batches.
+    batched: AtomicU64,
+}
 
 /// The count for one second.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,14 +59,35 @@ impl RetryBudget {
 
     /// Counts a request. Call this once per request, not once per attempt.
     pub fn count_request(&self, worker: usize, now: Instant) {
+        self.add_requests(self.shard(worker), 1, now);
+    }
+
+    /// Like [`RetryBudget::count_request`], but cheaper. The budget lags by up to one batch per worker.
+    #[doc(hidden)]
+    #[inline]
+    pub fn count_request_batched(&self, worker: usize, now: Instant) {
+        let shard = self.shard(worker);
+        // Workers that share a shard may lose a count, which is cheaper than an atomic addition.
+        let count = shard.batched.load(Relaxed) + 1;
+        shard.batched.store(count, Relaxed);
+        if count.is_multiple_of(BATCH_SIZE) {
+            self.add_requests(shard, BATCH_SIZE, now);
+        }
+    }
+
+    #[inline]
+    fn shard(&self, worker: usize) -> &Shard {
+        self.requests[worker % SHARDS].get_or_init(Box::default)
+    }
+
+    fn add_requests(&self, shard: &Shard, count: u64, now: Instant) {
         let second = self.current_second(now);
-        let shard = self.requests[worker % SHARDS].get_or_init(Box::default);
-        let slot = &shard.0[second as usize % SLOTS];
+        let slot = &shard.slots[second as usize % SLOTS];
         // If workers share a shard, a count may be lost when the second changes.
         if slot.load(Relaxed) >> 32 == second {
-            slot.fetch_add(1, Relaxed);
+            slot.fetch_add(count, Relaxed);
         } else {
-            slot.store(second << 32 | 1, Relaxed);
+            slot.store(second << 32 | count, Relaxed);
         }
     }
 
@@ -68,7 +95,7 @@ impl RetryBudget {
     /// exceed both `share` of its requests and `MIN_RETRIES`.
     pub fn take(&self, share: Ratio, now: Instant) -> bool {
         let second = self.current_second(now);
-        let shards = self.requests.iter().filter_map(OnceLock::get).flat_map(|shard| &shard.0);
+        let shards = self.requests.iter().filter_map(OnceLock::get).flat_map(|shard| &shard.slots);
         let requests = shards.map(|slot| slot.load(Relaxed));
         // A slot has its second in the high 32 bits and its request count in the low 32 bits.
         let requests = requests.filter(|slot| is_recent(slot >> 32, second));
@@ -158,6 +185,13 @@ mod tests {
         let now = pool.start + Duration::from_secs(20);
         let granted = (0..100).filter(|_| pool.budget.take(Ratio::percent(SHARE), now)).count();
         assert_eq!(granted, 100);
+    }
+
+    #[test]
+    fn complete_batches_earn_retries() {
+        let Pool { budget, start } = Pool::new();
+        (0..165).for_each(|_| budget.count_request_batched(0, start));
+        assert_eq!((0..165).filter(|_| budget.take(Ratio::percent(50.0), start)).count(), 80);
     }
 
     #[test]

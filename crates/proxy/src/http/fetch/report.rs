@@ -36,11 +36,16 @@ impl<C: Caller> Fetch<'_, C> {
     /// Counts the request toward the pool's retry budget.
     #[inline]
     pub(super) fn count_request(&self) {
-        if !self.is_internal() {
-            let request = self.caller.request();
-            self.pool
-                .retry_budget()
-                .count_request(request.worker.index, request.timeouts.started_at);
+        if self.is_internal() {
+            return;
+        }
+        let (request, budget) = (self.caller.request(), self.pool.retry_budget());
+        let (worker, now) = (request.worker.index, request.timeouts.started_at);
+        if self.retry_plan().is_some() {
+            budget.count_request(worker, now);
+        } else {
+            // Only rare resends use the budget, so an approximate count is enough.
+            budget.count_request_batched(worker, now);
         }
     }
 
