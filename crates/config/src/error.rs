@@ -151,6 +151,16 @@ impl Problem {
     pub(crate) fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Problem { message: message.into(), hint: hint.into() }
     }
+
+    /// The hint for a referenced file that cannot be read.
+    pub(crate) fn read_hint(error: &std::io::Error) -> &'static str {
+        match error.kind() {
+            std::io::ErrorKind::PermissionDenied => {
+                "check the owner and mode of the file and its directories"
+            }
+            _ => "write the path of a readable file, relative to this file",
+        }
+    }
 }
 
 impl fmt::Display for Problem {

@@ -28,7 +28,7 @@ pub(super) fn read(
         let hint = match error.kind() {
             ErrorKind::InvalidData => "save it as CSV in UTF-8",
             ErrorKind::NotFound => "create it with `tidegate api-keys add USER --file FILE`",
-            _ => "write the path of a readable file, relative to this file",
+            _ => Problem::read_hint(&error),
         };
         let problem = Problem::new(format!("{} cannot be read: {error}", path.display()), hint);
         RejectedKeys { problems: vec![problem], remaining: None }

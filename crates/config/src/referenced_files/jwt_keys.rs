@@ -17,7 +17,7 @@ const JWKS_HINT: &str =
 pub(super) fn read(path: &Path, format: KeyFileFormat) -> Result<KeyFile, Problem> {
     let bytes = file::open(path).and_then(|file| file::read_bytes(file, MAX_BYTES as u64));
     let bytes = bytes.map_err(|error| {
-        let hint = "write the path of a readable file, relative to this file";
+        let hint = Problem::read_hint(&error);
         Problem::new(format!("{} cannot be read: {error}", path.display()), hint)
     })?;
     let keys = match format {

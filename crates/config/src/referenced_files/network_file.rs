@@ -24,7 +24,7 @@ pub(super) fn read(path: &Path) -> Result<NetworkList, Vec<Problem>> {
     let text = open(path).and_then(|file| read_text(file, MAX_BYTES)).map_err(|error| {
         let hint = match error.kind() {
             ErrorKind::InvalidData => "save it as UTF-8",
-            _ => "write the path of a readable file, relative to this file",
+            _ => Problem::read_hint(&error),
         };
         vec![Problem::new(format!("{} cannot be read: {error}", path.display()), hint)]
     })?;

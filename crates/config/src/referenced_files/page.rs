@@ -29,7 +29,7 @@ pub(super) fn read(path: &Path) -> Result<ErrorPage, Problem> {
     let result = open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     result.map_err(|error| {
         let message = format!("{} cannot be read: {error}", path.display());
-        Problem::new(message, "write the path of a readable file, relative to this file")
+        Problem::new(message, Problem::read_hint(&error))
     })?;
     if bytes.len() as u64 > MAX_BYTES {
         let message = format!("{} is larger than 64 KiB", path.display());

@@ -24,7 +24,7 @@ pub(crate) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
         let message = format!("{} cannot be read: {error}", path.display());
         let hint = match error.kind() {
             ErrorKind::InvalidData => "save it as UTF-8",
-            _ => "write the path of a readable file, relative to this file",
+            _ => Problem::read_hint(&error),
         };
         vec![Problem::new(message, hint)]
     })?;

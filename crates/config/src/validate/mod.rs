@@ -373,7 +373,7 @@ fn read_token(path: &Path) -> Result<String, Problem> {
     let read = open(path).and_then(|file| read_text(file, MAX_BYTES));
     let text = read.map_err(|error| {
         let message = format!("{} cannot be read: {error}", path.display());
-        Problem::new(message, "write the path of a readable file, relative to this file")
+        Problem::new(message, Problem::read_hint(&error))
     })?;
     let token = text.trim();
     if token.is_empty() {

@@ -303,6 +303,7 @@ fn entries(text: &str) -> Entries<'_> {
 fn unreadable_file(path: &Path, error: &std::io::Error) -> Problem {
     let hint = match error.kind() {
         ErrorKind::InvalidData => "save it as UTF-8",
+        ErrorKind::PermissionDenied => Problem::read_hint(error),
         _ => "write the path of a readable file of at most 16 MiB, relative to this file",
     };
     Problem::new(format!("{} cannot be read: {error}", path.display()), hint)

@@ -273,7 +273,11 @@ pub(super) fn read_file(role: FileRole, path: &Path) -> Result<Vec<u8>, Material
         Err(error) => Err(MaterialError::new(
             role,
             format!("{display_path} cannot be read: {error}"),
-            "specify the path of a readable file",
+            if error.kind() == std::io::ErrorKind::PermissionDenied {
+                "check the owner and mode of the file and its directories"
+            } else {
+                "specify the path of a readable file"
+            },
         )),
         Ok(_) if bytes.len() as u64 > MAX_FILE_SIZE => Err(MaterialError::new(
             role,
