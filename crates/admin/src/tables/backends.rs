@@ -110,6 +110,9 @@ fn state_details(backend: &Backend) -> String {
         return format!("circuit open: {reason}");
     }
     match backend.shown_ejection() {
+        Some(ejection) if ejection.keeps_clients => {
+            format!("ejected (keeps sessions): {}", ejection.reason)
+        }
         Some(ejection) => format!("ejected: {}", ejection.reason),
         None => backend.last_check.clone(),
     }
@@ -210,7 +213,13 @@ web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up
         view.backends[1].ejection =
             Some(Ejection { reason: "requests failed".into(), since_s: 12.0, keeps_clients: true });
         let text = render_backends(&view, None);
-        assert!(text.contains("  12s ") && text.ends_with("ejected: requests failed\n"), "{text}");
+        assert!(
+            text.contains("  12s ")
+                && text.ends_with("ejected (keeps sessions): requests failed\n"),
+            "{text}"
+        );
+        view.backends[1].ejection.as_mut().unwrap().keeps_clients = false;
+        assert!(render_backends(&view, None).ends_with("ejected: requests failed\n"));
     }
 
     #[test]
