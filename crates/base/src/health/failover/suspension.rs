@@ -16,6 +16,9 @@ const UNREADY_TRIAL_SPACING: Duration = Duration::from_secs(2);
 const WARM_UP: Range<Duration> = Duration::from_secs(10)..Duration::from_secs(120);
 /// The number of concurrent trials in the warm-up. Unlike a rate, it cannot build up a queue.
 const WARM_UP_CONCURRENCY: u32 = 4;
+/// The consecutive successes that end a suspension for errors between trials. The clients that a
+/// backend has kept send many requests, so a single success may be an exception.
+const SUCCESSES_WITHOUT_TRIAL: u8 = 3;
 
 /// The suspension state of one backend.
 ///
@@ -37,6 +40,8 @@ struct Current {
     next_trial: Instant,
     /// The trials since the last refusal.
     trial_count: u32,
+    /// The further successes that end a suspension for errors.
+    successes_needed: u8,
     /// The time and the latency of the last successful response.
     last_success: Option<(Instant, Duration)>,
 }
@@ -69,6 +74,7 @@ impl Suspension {
             last_trial: now,
             next_trial: now + pause,
             trial_count: 0,
+            successes_needed: SUCCESSES_WITHOUT_TRIAL,
             last_success: None,
         });
     }
@@ -109,6 +115,7 @@ impl Suspension {
         };
         (current.last_trial, current.next_trial) = (now, now + pause.min(plan.eject_for));
         current.trial_count = current.trial_count.saturating_add(1);
+        current.successes_needed = 1;
         true
     }
 
@@ -126,16 +133,21 @@ impl Suspension {
     pub fn record_result(&mut self, started_at: Instant, grade: Grade, now: Instant) -> bool {
         let Some(current) = &mut self.current else { return false };
         if grade == Grade::Failed {
+            current.successes_needed = SUCCESSES_WITHOUT_TRIAL;
             return false;
         }
-        // Any success shows that a trial is harmless, so the next trial may come sooner.
+        if current.cause == Cause::Errors && started_at >= current.since {
+            current.successes_needed = current.successes_needed.saturating_sub(1);
+            return current.successes_needed == 0;
+        }
+        // The success shows that a trial is harmless, so the next trial may come sooner.
         current.last_success = Some((now, now.saturating_duration_since(started_at)));
         let spacing = current.warm_up_spacing(now).unwrap_or(Duration::MAX).min(self.trial_spacing);
         let earliest = now.max(current.last_trial + spacing);
         current.next_trial = current.next_trial.min(earliest);
         // A request from before the suspension proves nothing. A backend that was suspended for
         // delays or a restart must also respond promptly.
-        started_at >= current.since && (grade == Grade::Prompt || current.cause == Cause::Errors)
+        started_at >= current.since && grade == Grade::Prompt
     }
 
     /// Whether a trial has been due for `eject_for`. The pool is then too quiet to justify the
@@ -178,6 +190,22 @@ mod tests {
             assert_eq!(suspension.withheld_for(now), Some(Cause::Errors));
         }
         assert_eq!(trials, [10, 20, 30]);
+    }
+
+    #[test]
+    fn occasional_successes_between_trials_are_no_recovery() {
+        let (mut suspension, plan, start) = suspended(Cause::Errors);
+        let now = start + SECOND;
+        for grade in [Grade::Prompt, Grade::Prompt, Grade::Failed].repeat(3) {
+            assert!(!suspension.record_result(now, grade, now));
+        }
+        let trial_at = start + plan.eject_for;
+        assert_eq!(suspension.next_change(&plan, now), Some(trial_at));
+        let mut tried = suspension.clone();
+        assert!(tried.start_trial(&plan, 1, trial_at));
+        assert!(tried.record_result(trial_at, Grade::Prompt, trial_at));
+        let results = [Grade::Prompt; 3].map(|grade| suspension.record_result(now, grade, now));
+        assert_eq!(results, [false, false, true]);
     }
 
     #[test]
