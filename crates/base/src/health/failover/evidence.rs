@@ -4,16 +4,23 @@
 use std::time::{Duration, Instant};
 
 use super::FailoverPlan;
+use super::streaks::MIN_DISTINCT_REQUESTS;
 
 /// A backend keeps its clients while it refuses connections for this long. The margin lets a restart
 /// of one second pass.
 const RESTART_GRACE: Duration = Duration::from_millis(1250);
+/// Keeps deadlines from overflowing.
+const MAX_RESTART_GRACE: Duration = Duration::from_secs(24 * 3600);
 /// Refusals that are further apart may belong to separate restarts.
 const MAX_REFUSAL_GAP: Duration = Duration::from_secs(1);
 
 /// A backend keeps its clients while all its requests fail for this long.
 const FAILURE_GRACE: Duration = Duration::from_secs(10);
-const MIN_FAILURES: u32 = 3;
+const MIN_FAILURES: u32 = 5;
+/// Applies if the backend has served nothing yet, so that a broken URL looks like a broken backend.
+const MIN_UNCONFIRMED_FAILURES: u32 = 20;
+/// The number of different requests that are remembered as working.
+const MAX_SERVED_REQUESTS: usize = 16;
 /// Failures within this time count once, because a single event can fail many requests.
 const MIN_FAILURE_GAP: Duration = Duration::from_millis(500);
 /// Failures that are further apart are unrelated.
@@ -22,7 +29,14 @@ const MAX_FAILURE_GAP: Duration = Duration::from_secs(15);
 impl FailoverPlan {
     /// How long a client waits for a refusing backend before it makes an expensive move.
     pub fn restart_grace(&self) -> Duration {
-        if self.refusals_are_free { RESTART_GRACE.min(self.retry_for) } else { Duration::ZERO }
+        if !self.refusals_are_free {
+            Duration::ZERO
+        } else if self.retry_for > FailoverPlan::NODE.retry_for {
+            // The operator expects slow restarts.
+            self.retry_for.min(MAX_RESTART_GRACE)
+        } else {
+            RESTART_GRACE.min(self.retry_for)
+        }
     }
 }
 
@@ -50,11 +64,16 @@ impl RefusalRun {
     }
 }
 
-/// The failed requests of a backend since its last success.
-#[derive(Clone, Copy, Debug, Default)]
+/// The failed requests of a backend since its last success. Samples, which are identified by their
+/// [`Origin::request`](super::Origin::request), distinguish a broken backend from a broken URL.
+#[derive(Clone, Debug, Default)]
 pub struct FailureRun {
     first_and_last: Option<(Instant, Instant)>,
     count: u32,
+    /// The first few different samples that were not served during the run.
+    unserved: Vec<u32>,
+    /// The latest different samples that were served, oldest first. They persist across runs.
+    served: Vec<u32>,
 }
 
 impl FailureRun {
@@ -64,15 +83,48 @@ impl FailureRun {
         let (first, count) = match self.first_and_last {
             Some((_, last)) if now < last + MIN_FAILURE_GAP => return None,
             Some((first, _)) if self.is_current(now) => (first, self.count.saturating_add(1)),
-            _ => (now, 1),
+            _ => {
+                self.unserved.clear();
+                (now, 1)
+            }
         };
-        *self = FailureRun { first_and_last: Some((first, now)), count };
-        (count >= MIN_FAILURES && now >= first + FAILURE_GRACE).then_some(count)
+        (self.first_and_last, self.count) = (Some((first, now)), count);
+        (count >= self.required_failures()? && now >= first + FAILURE_GRACE).then_some(count)
+    }
+
+    /// Ends the run, so that the next failure starts a new one.
+    pub fn end(&mut self) {
+        self.first_and_last = None;
+    }
+
+    /// Remembers that `request` works at this backend.
+    pub fn record_served(&mut self, request: u32) {
+        self.served.retain(|other| *other != request);
+        if self.served.len() == MAX_SERVED_REQUESTS {
+            self.served.remove(0);
+        }
+        self.served.push(request);
+    }
+
+    /// Remembers that `request` failed or got no response. This does not lengthen the run.
+    pub fn record_unserved(&mut self, request: u32) {
+        if self.unserved.len() < MIN_DISTINCT_REQUESTS && !self.unserved.contains(&request) {
+            self.unserved.push(request);
+        }
     }
 
     /// Whether the run has a recent failure.
     pub fn is_current(&self, now: Instant) -> bool {
         self.first_and_last.is_some_and(|(_, last)| now <= last + MAX_FAILURE_GAP)
+    }
+
+    /// The length that the run needs, or `None` if broken URLs explain it.
+    fn required_failures(&self) -> Option<u32> {
+        let has_few_urls = (1..MIN_DISTINCT_REQUESTS).contains(&self.unserved.len());
+        if !has_few_urls || self.unserved.iter().any(|request| self.served.contains(request)) {
+            return Some(MIN_FAILURES);
+        }
+        self.served.is_empty().then_some(MIN_UNCONFIRMED_FAILURES)
     }
 }
 
@@ -101,9 +153,35 @@ mod tests {
     #[test]
     fn failures_must_repeat_for_ten_seconds() {
         assert_eq!(moves_at(0..20_000), Some(10_000));
-        assert_eq!(moves_at([0, 6_000, 12_000]), Some(12_000));
+        assert_eq!(moves_at([0, 3_000, 6_000, 9_000, 12_000]), Some(12_000));
+        assert_eq!(moves_at([0, 6_000, 12_000, 18_000]), None, "too few");
         assert_eq!(moves_at((0..100).chain(12_000..12_100)), None, "two bursts");
         assert_eq!(moves_at([0, 1_000, 2_000, 60_000, 61_000]), None, "two incidents");
+    }
+
+    #[test]
+    fn broken_url_is_not_evidence() {
+        let moves_after = |served: &[u32], failing: &[u32]| {
+            let (mut run, start) = (FailureRun::default(), time::now());
+            served.iter().for_each(|request| run.record_served(*request));
+            (0..100).find(|second| {
+                run.record_unserved(failing[second % failing.len()]);
+                run.record(start + Duration::from_secs(*second as u64)).is_some()
+            })
+        };
+        assert_eq!(moves_after(&[1], &[2]), None);
+        assert_eq!(moves_after(&[1, 2], &[1]), Some(10), "the URL used to work");
+        assert_eq!(moves_after(&[1], &[2, 3, 4]), Some(10), "many URLs fail");
+        assert_eq!(moves_after(&[], &[1]), Some(19), "nothing has ever worked");
+    }
+
+    #[test]
+    fn retry_time_above_the_default_extends_the_restart_grace() {
+        for (seconds, millis) in [(0, 0), (1, 1_000), (3, 1_250), (10, 10_000)] {
+            let plan =
+                FailoverPlan { retry_for: Duration::from_secs(seconds), ..FailoverPlan::NODE };
+            assert_eq!(plan.restart_grace(), Duration::from_millis(millis));
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ const MAX_CHANCE: f64 = 1e-6;
 /// The good results that the peers must have had during a streak.
 const MIN_PEER_SUCCESSES: usize = 2;
 /// A streak with this many different requests is not caused by one broken URL.
-const MIN_DISTINCT_REQUESTS: usize = 3;
+pub(super) const MIN_DISTINCT_REQUESTS: usize = 3;
 /// Maximum number of tied clients that a streak remembers.
 const MAX_TIED_CLIENTS: usize = 64;
 

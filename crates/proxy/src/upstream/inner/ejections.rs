@@ -279,7 +279,7 @@ impl FailureObserver for PoolInner {
         if entry.is_ejected_for_failures() {
             return self.move_clients(state, address, reason, now);
         }
-        // Among stateless primaries, the comparison decides, because it recognizes a broken URL.
+        // Among stateless primaries, the comparison decides, because peers get the same requests.
         if replacement_rank <= entry.order_key.rank
             && !self.has_tied_clients.load(Ordering::Relaxed)
         {

@@ -132,6 +132,11 @@ impl Sample {
             let grade = if self.was_slow && grade == Grade::Prompt { Grade::Slow } else { grade };
             pool.graded_while_suspended(counters, self.started_at, grade, now);
         }
+        match result {
+            RequestResult::Served => counters.trouble.record_served(self.origin.request),
+            RequestResult::Failed => counters.trouble.record_unserved(self.origin.request),
+            RequestResult::Rejected => {}
+        }
         self.backend.track_result(result, now);
     }
 
@@ -150,6 +155,7 @@ impl Sample {
 impl Drop for Sample {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
+            self.backend.counters.trouble.record_unserved(self.origin.request);
             self.update(|comparison| comparison.abandon(ticket, time::now()));
         }
     }

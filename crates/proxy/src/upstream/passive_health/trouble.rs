@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::health::failover::{FailureRun, RefusalRun};
 
-/// The current runs of failures and refusals at one address. While nothing fails, a request costs
-/// one atomic read.
+/// The current runs of failures and refusals at one address. While nothing fails, a request that
+/// is not a sample costs one atomic read.
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct Trouble {
     /// The successes since the last failure, counted up to 2. A single one can still be taken back.
     successes: AtomicU8,
-    /// Allocated on the first failure, because a node can have many thousands of backends.
+    /// Allocated on first use, because a node can have many thousands of backends.
     runs: Mutex<Option<Box<Runs>>>,
 }
 
@@ -42,9 +42,19 @@ impl Trouble {
         let mut runs = self.runs.lock();
         let failures = &mut runs.get_or_insert_default().failures;
         if self.successes.swap(0, Relaxed) > 0 {
-            *failures = FailureRun::default();
+            failures.end();
         }
         failures.record(now)
+    }
+
+    /// See [`FailureRun::record_served`].
+    pub(super) fn record_served(&self, request: u32) {
+        self.runs.lock().get_or_insert_default().failures.record_served(request);
+    }
+
+    /// See [`FailureRun::record_unserved`].
+    pub(super) fn record_unserved(&self, request: u32) {
+        self.runs.lock().get_or_insert_default().failures.record_unserved(request);
     }
 
     /// Makes the failure at `now` the first of its run.

@@ -139,3 +139,23 @@ async fn lasting_failures_move_no_session_if_all_backends_share_them() {
     assert_eq!(ejected_at, Some(30), "ten seconds after the second backend has recovered");
     assert!(!backend_status(&pool, addresses[0]).ejection.unwrap().keeps_clients);
 }
+
+#[tokio::test]
+async fn lasting_failures_move_sessions_only_if_the_request_used_to_work() {
+    let servers = [Server::start().await, Server::start().await];
+    let addresses = servers.each_ref().map(|server| server.address);
+    let (working, broken) = (1, 2);
+    for (failing, expected) in [(working, Some(11)), (broken, None)] {
+        let pool = start_pool(PoolPlan { policy: Policy::ConsistentHash, ..node_plan(&addresses) });
+        let (lease, start) = (pool.try_lease(client(), None).unwrap(), time::now());
+        let report = |request: u32, result, now| {
+            lease.sample(now, || (request, Some(1))).unwrap().finish(result, now);
+        };
+        report(working, RequestResult::Served, start);
+        let ejected_at = (1..60).find(|seconds| {
+            report(failing, RequestResult::Failed, start + Duration::from_secs(*seconds));
+            pool.snapshot().backends.iter().any(|backend| backend.ejections > 0)
+        });
+        assert_eq!(ejected_at, expected);
+    }
+}
