@@ -147,7 +147,7 @@ mod tests {
         clock.record_run(Duration::from_millis(20));
         let (reply, ()) = tokio::join!(queue.ask(PERMITS), async {
             let (request, reply_tx) = requests.recv().await.unwrap();
-            assert_eq!(request, (PERMITS, 1));
+            assert_eq!(request, (PERMITS, TokenTerms::immediate(1)));
             reply_tx.send(OwnerReply::Granted { level: 3.0 }).unwrap();
         });
         assert_eq!(reply, OwnerReply::Granted { level: 3.0 });

@@ -32,10 +32,10 @@ const STATUS_SPACING: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Missing {
     #[default]
-    NoKeys,
+    Nothing,
     /// The keys for which the peer is one of the `STAND_INS`.
     StandInKeys,
-    AnyKeys,
+    AnyKey,
 }
 
 #[derive(Debug, Default)]
@@ -100,7 +100,7 @@ impl CatchUp {
     /// has `returned` after its silence may have granted the tokens of any key.
     pub(super) fn record_interruption(&mut self, now: Instant, returned: Option<Actor>) {
         if let Some(status) = returned.and_then(|peer| self.peers.get_mut(&peer)) {
-            status.mark_out_of_sync(Missing::AnyKeys, now);
+            status.mark_out_of_sync(Missing::AnyKey, now);
         }
         self.mark_stand_ins(now);
         self.abandon_fetches();
@@ -119,7 +119,7 @@ impl CatchUp {
 
     /// Like [`CatchUp::mark_all_out_of_sync`], but lets the fetches in progress complete.
     pub(super) fn mark_peers_out_of_sync(&mut self, now: Instant) {
-        self.peers.values_mut().for_each(|status| status.mark_out_of_sync(Missing::AnyKeys, now));
+        self.peers.values_mut().for_each(|status| status.mark_out_of_sync(Missing::AnyKey, now));
     }
 
     /// Updates the sync status from a message header. The sender is out of sync if it still has
@@ -131,7 +131,7 @@ impl CatchUp {
         let Some(status) = self.peers.get_mut(&from) else { return };
         status.owners_digest = Some(message.owners_digest);
         if message.has_backlog {
-            status.mark_out_of_sync(Missing::AnyKeys, now);
+            status.mark_out_of_sync(Missing::AnyKey, now);
         }
     }
 
@@ -163,10 +163,10 @@ impl CatchUp {
             return;
         };
         if in_sync && !outdated {
-            status.missing = Missing::NoKeys;
+            status.missing = Missing::Nothing;
         }
         status.next_request_at =
-            (status.missing != Missing::NoKeys).then_some(now + STATUS_INTERVAL);
+            (status.missing != Missing::Nothing).then_some(now + STATUS_INTERVAL);
     }
 
     /// Forgets the failed status request `seq`, so that another one can be sent.
@@ -270,9 +270,9 @@ impl LimitSync {
             stand_ins.extend(ranked.filter(|peer| self.peers.is_responsive(*peer)).take(STAND_INS));
         }
         let sources = peers.iter().filter(|(peer, status)| match status.missing {
-            Missing::NoKeys => false,
+            Missing::Nothing => false,
             Missing::StandInKeys => stand_ins.contains(peer),
-            Missing::AnyKeys => self.peers.is_responsive(**peer),
+            Missing::AnyKey => self.peers.is_responsive(**peer),
         });
         let sources: BTreeSet<Actor> = sources.map(|(peer, _)| *peer).collect();
         if sources.is_empty() {
