@@ -20,7 +20,7 @@ pub struct UsageReport {
     pub limit: LimitId,
     /// The key.
     pub key: KeyHash,
-    /// Cumulative tokens admitted. It never decreases while the process runs.
+    /// Cumulative tokens admitted. Only a refund decreases it while the process runs.
     pub total: u64,
     /// The part of `total` since the node last started tracking the key. It saturates.
     pub tenure: u32,
@@ -288,10 +288,7 @@ pub enum TokenUse {
     /// The request no longer holds its tokens.
     HoldEnded,
     /// The request was admitted earlier, and returns its tokens because no backend has received it.
-    Refunded {
-        /// The owners have been sent all of this node's admissions.
-        was_reported: bool,
-    },
+    Refunded,
 }
 
 impl TokenUse {

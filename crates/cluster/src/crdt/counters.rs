@@ -1,5 +1,6 @@
 //! Grow-only counters. A counter is only ever written by its actor and only ever grows, so the
-//! largest total seen is the newest: loss, duplication and reordering are harmless.
+//! largest total seen is the newest: loss, duplication and reordering are harmless. Refunds are the
+//! exception, and need ordered messages.
 //!
 //! ```text
 //!   total     0 ──────── tenure starts ───── known ──────────── total
@@ -52,6 +53,14 @@ impl Counter {
     /// Counts a token that the actor was granted and will report.
     pub fn increment(&mut self) {
         self.0 = self.0.wrapping_add(1);
+    }
+
+    /// Lowers the counter toward `total` by at most `refunded` tokens, and returns their number. The
+    /// caller must know that `total` is the actor's newest.
+    pub fn refund(&mut self, total: u32, refunded: u32) -> u32 {
+        let tokens = self.0.wrapping_sub(total).cast_signed().max(0).cast_unsigned().min(refunded);
+        self.0 = self.0.wrapping_sub(tokens);
+        tokens
     }
 
     /// The low bits of the largest total merged.

@@ -160,9 +160,9 @@ impl Claim {
                 self.unsettled += u64::from(outcome.cost);
                 was_granted
             }
-            TokenUse::Refunded { .. } => {
+            TokenUse::Refunded => {
                 self.refunded = self.refunded.saturating_add(outcome.cost);
-                self.report.total = self.report.total.max(outcome.report.total);
+                self.report = outcome.report;
                 self.has_stale_level = true;
                 false
             }

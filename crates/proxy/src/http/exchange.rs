@@ -189,9 +189,7 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
             _ => meter.refund(),
         }
     }
-    if let Reply::Error(error) = reply {
-        refund_quota(cx, error);
-    }
+    refund_quota(cx, &reply);
     match reply {
         Reply::Error(ProxyError::CLIENT_GONE) => return cx.finish_disconnected(),
         Reply::Error(error) if error == ProxyError::DROPPED || error.is_cut() => {

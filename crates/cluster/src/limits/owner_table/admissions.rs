@@ -111,20 +111,21 @@ impl OwnerTable {
         })
     }
 
-    /// Returns `tokens` that `reporter` has used to the bucket of `key`.
+    /// Returns up to `refunded` tokens that were counted for `reporter` beyond its new `total`.
     pub fn refund(
         &mut self,
         now: TableTime,
         meter: &Meter,
         (key, reporter): (KeyHash, Reporter),
-        tokens: u32,
+        total: u32,
+        refunded: u32,
     ) {
         let Some(index) = self.find(KeySlot::from_key(key)) else { return };
         let entry = &mut self.entries[index];
+        let Some(row) = self.rows.find_mut(entry.first_row, reporter) else { return };
+        let tokens = row.counter.refund(total, refunded);
+        row.share = (row.share - f64::from(tokens)).max(0.0);
         entry.used = meter.credit(entry.used, now.ticks, tokens);
-        if let Some(row) = self.rows.find_mut(entry.first_row, reporter) {
-            row.share = (row.share - f64::from(tokens)).max(0.0);
-        }
         self.mark_changed(index);
     }
 

@@ -107,13 +107,6 @@ impl LimitSync {
         for mut outcome in outcomes {
             outcome.report.limit = self.resolve_limit_id(outcome.report.limit.0);
             let key = (outcome.report.limit, outcome.report.key);
-            if let TokenUse::Refunded { was_reported: false } = outcome.token {
-                // The owners must count an admission before they can refund it.
-                for owner in self.owners.for_key(key.0, key.1).into_iter().flat_map(KeyOwners::iter)
-                {
-                    self.deliver_report(now, owner, &outcome.report, false, levels);
-                }
-            }
             let grantor = self.token_grantor(now, key);
             // An admission that only this node knows about would be lost with it.
             let reserved_on_peer = outcome.token == TokenUse::Taken && grantor != Some(self.local);

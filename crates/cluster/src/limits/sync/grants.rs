@@ -54,14 +54,15 @@ impl LimitSync {
             let force = claim.force || renamed || (trusts_requester && !self.is_primary(key));
             let recent = if is_current { claim.recent } else { 0 };
             let claim = ClaimRow { recent, cached, force, ..*claim };
-            let added =
-                claim.unacked > 0 && self.count_claim(now, &meter, (key, from), &claim, levels);
+            // A delayed duplicate would undo a refund that has followed it.
+            let is_new = self.reservations.granted_if_duplicate(key, from, seq).is_none();
+            let total = claim.total.wrapping_add(claim.terms.refunded);
+            let added = is_new
+                && claim.unacked > 0
+                && self.count_claim(now, &meter, (key, from), &ClaimRow { total, ..claim }, levels);
             self.merge_siblings(now, key, levels);
-            if claim.terms.refunded > 0
-                && is_current
-                && self.reservations.granted_if_duplicate(key, from, seq).is_none()
-            {
-                self.refund(now, key, from, claim.terms.refunded, levels);
+            if is_new && claim.terms.refunded > 0 {
+                self.refund(now, key, from, &claim, levels);
             }
             // The requester cannot reach an owner, or may have reported to the wrong owners.
             if claim.forward || (added && !same_view) {

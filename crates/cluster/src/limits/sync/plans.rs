@@ -14,6 +14,7 @@ use tidegate_limits::LevelSink;
 use super::LimitSync;
 use crate::limits::LimitedKey;
 use crate::limits::usage_file::UsageFile;
+use crate::wire::usage::ClaimRow;
 
 impl LimitSync {
     /// Whether `limit` is a metered limit of this node, or one of its tiers.
@@ -110,13 +111,13 @@ impl LimitSync {
         }
     }
 
-    /// Returns `tokens` that `node` has used under `limit` to that limit and to its other plans.
+    /// Returns the tokens that a `claim` of `node` refunds to `limit` and to its other plans.
     pub(super) fn refund(
         &mut self,
         now: Instant,
         (limit, key): LimitedKey,
         node: Actor,
-        tokens: u32,
+        claim: &ClaimRow,
         levels: &dyn LevelSink,
     ) {
         let table_time = self.table_time(now);
@@ -127,7 +128,13 @@ impl LimitSync {
                 && let Some(reporter) = self.reporters.get_or_assign(now, name)
                 && let Some(table) = self.tables.get_mut(&tier)
             {
-                table.keys.refund(table_time, &meter, (key, reporter), tokens);
+                table.keys.refund(
+                    table_time,
+                    &meter,
+                    (key, reporter),
+                    claim.total,
+                    claim.terms.refunded,
+                );
             }
         }
         self.change_count += 1;

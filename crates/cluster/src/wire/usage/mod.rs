@@ -226,7 +226,7 @@ impl ClaimRow {
 pub struct ClaimTerms {
     /// The sender accepts tokens that refill within this many milliseconds, and waits for them.
     pub max_delay_ms: u32,
-    /// Tokens to return to the bucket. Only one request carries them, so they count at most once.
+    /// The refunded tokens by which the claim's `total` has fallen since the previous claim.
     pub refunded: u32,
 }
 

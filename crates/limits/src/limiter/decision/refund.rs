@@ -1,13 +1,13 @@
 //! Returns the tokens of an admitted request.
 //!
-//! Cumulative totals only increase, so a refund leaves them unchanged and raises the level instead.
+//! A refund lowers the node's cumulative total. An owner that has missed both the admission and its
+//! refund therefore sees no usage, and one that has missed only the refund sees a prepaid token.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::LockedKey;
 use crate::cluster_api::TokenUse;
-use crate::limiter::cluster::usage_sync::wrapping_millis;
 
 /// Shorter limits also protect this node from the retries of clients, so they refund nothing.
 const MIN_REFUND_PERIOD: Duration = Duration::from_secs(86_400);
@@ -27,20 +27,25 @@ impl LockedKey<'_> {
     pub(crate) fn refund(mut self) {
         let LockedKey { limiter, location, key, leases, now, cost, .. } = self;
         let meter = *self.shard.meter();
-        let Some(entry) = self.shard.find(location, key) else { return };
-        let token = TokenUse::Refunded { was_reported: entry.slot.unreported() == 0 };
-        if limiter.report_outcome(token, cost, limiter.report_for_owner(key, &entry, &meter, now)) {
-            entry.slot.mark_reported(wrapping_millis(now));
+        let Some(mut entry) = self.shard.find(location, key) else { return };
+        // The key has been evicted since the admission.
+        if entry.reports.tenure(entry.slot) < cost {
+            return;
         }
+        let was_reported = entry.slot.unreported() < cost;
+        entry.cancel_admission(cost);
         let divisor = limiter.rate_divisor(leases);
         entry.slot.local_usage =
             meter.remove_local_usage(entry.slot.local_usage, now, divisor, cost);
         limiter.state.charges.fetch_add(1, Ordering::Relaxed);
         self.credit();
+        if was_reported {
+            limiter.report_outcome(TokenUse::Refunded, cost, self.current_report());
+        }
     }
 
     /// Returns the cost to the local bucket only.
-    pub(crate) fn credit(mut self) {
+    pub(crate) fn credit(&mut self) {
         let meter = *self.shard.meter();
         if let Some(entry) = self.shard.find(self.location, self.key) {
             entry.slot.used = meter.credit(entry.slot.used, self.now, self.cost);

@@ -38,7 +38,7 @@ pub(crate) struct Slot {
     pub(crate) used: BucketState,
     /// Tokens used by this node, leaking at its share of the rate.
     pub(crate) local_usage: BucketState,
-    /// Tokens admitted by this node. It never decreases, even if the key is evicted and returns.
+    /// Tokens admitted by this node. Only a refund decreases it, and not an eviction.
     pub(crate) total: u64,
     /// The low bits of the `total` that was reported last.
     reported: u32,
@@ -217,6 +217,15 @@ impl Entry<'_> {
         if self.slot.total % CLAMP_INTERVAL < u64::from(tokens) {
             self.clamp_differences();
         }
+    }
+
+    /// Removes the `tokens` of a refunded request from the total.
+    pub(crate) fn cancel_admission(&mut self, tokens: u32) {
+        let unreported = self.slot.unreported().saturating_sub(tokens);
+        let unacked = self.reports.unacked(self.slot).saturating_sub(tokens);
+        self.slot.total -= u64::from(tokens);
+        self.slot.reported = (self.slot.total as u32).wrapping_sub(unreported);
+        self.reports.ack(self.slot, unacked);
     }
 
     /// Advances the 32-bit snapshots of `total` (last reported, initial and acknowledged) to within

@@ -37,6 +37,21 @@ fn refunds_count_once_despite_loss_and_survive_a_crash() {
 }
 
 #[test]
+fn node_that_misses_an_outage_does_not_count_its_requests() {
+    for victim in 0..3 {
+        let mut harness = Harness::new(1, LAN, 3, vec![vec![daily_window(20)]]);
+        send(&mut harness, 9);
+        harness.has_outage = true;
+        stop(&mut harness, &[victim]);
+        send(&mut harness, 8);
+        harness.start(victim);
+        harness.run_until("the node is back", |harness| harness.is_fully_serving());
+        send(&mut harness, 3);
+        assert_eq!(harness.usage(CLIENT), 9.0, "node {victim}");
+    }
+}
+
+#[test]
 fn optimistic_limit_refunds_too() {
     let mut limit = daily_window(100);
     limit.sharing.consistency = Consistency::Optimistic;

@@ -1,7 +1,7 @@
 //! Authentication and rate limiting on a route that has a limit by user, claim or plan.
 //!
-//! A request that one limit rejects must take nothing from the others, and a token cannot be given
-//! back. All limits are therefore charged together, once the user is known. Before authentication
+//! A request that one limit rejects must take nothing from the others.
+//! All limits are therefore charged together, once the user is known. Before authentication
 //! they are only checked, which keeps a client that is over its limit from trying more passwords.
 
 use tidegate_base::common::time;

@@ -2,14 +2,20 @@
 
 use tidegate_base::common::time;
 
-use crate::http::error::ProxyError;
 use crate::http::filter::{Filter, RequestContext};
+use crate::http::response::reply::Reply;
 use crate::outcome::Side;
 
-/// Refunds a request that ends with `error`, unless the client caused the error or a backend may
-/// have received the request.
-pub(in crate::http) fn refund_quota(cx: &mut RequestContext<'_>, error: ProxyError) {
-    if error.side == Side::Client || error.status < 500 || cx.record.timings.has_connected {
+/// Refunds a request if its local `reply` is a server error, unless a backend may have received the
+/// request.
+pub(in crate::http) fn refund_quota(cx: &mut RequestContext<'_>, reply: &Reply) {
+    let is_server_error = match reply {
+        Reply::Error(error) => error.status >= 500 && error.side != Side::Client,
+        Reply::Fixed(page) => page.status >= 500,
+        Reply::Relayed(response) => response.cause.status >= 500,
+        Reply::Redirect { .. } | Reply::AcmeChallenge(_) => false,
+    };
+    if !is_server_error || cx.record.timings.has_connected {
         return;
     }
     let Some(shadow_rejections) = cx.record.limit_admission.take() else { return };
