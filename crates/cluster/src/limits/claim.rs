@@ -134,7 +134,6 @@ impl Claim {
             self.report = report;
         }
         self.report.level = report.level;
-        self.has_stale_level |= terms.is_tentative;
         self.waiting.push_back(Waiter { id, terms, since: now });
     }
 
@@ -163,7 +162,6 @@ impl Claim {
             TokenUse::Refunded => {
                 self.refunded = self.refunded.saturating_add(outcome.cost);
                 self.report = outcome.report;
-                self.has_stale_level = true;
                 false
             }
             TokenUse::HoldEnded => {
@@ -176,6 +174,7 @@ impl Claim {
         {
             self.held.remove(index);
         }
+        self.has_stale_level |= matches!(outcome.token, TokenUse::Released | TokenUse::Refunded);
         if outcome.token.adds_usage() {
             self.admitted += u64::from(outcome.cost);
             if outcome.report.total >= self.report.total {

@@ -26,6 +26,8 @@ const REJECTION_TTL: Duration = Duration::from_secs(1);
 pub(crate) struct Grant {
     /// Tokens left once these are taken.
     level: f64,
+    /// The local bucket when the grant arrived, if the key was tracked.
+    cached: Option<BucketState>,
     /// When the tokens are available. This is in the future if the request has booked them.
     pub(crate) ready_at: Instant,
 }
@@ -43,7 +45,8 @@ impl Limiter {
         let mut key = self.lock(TableKey::new(report.key.0), now).with_cost(cost);
         let verdict = match reply {
             OwnerReply::Granted { level } => {
-                key.take_granted(&key.grant(level, Duration::ZERO, now))
+                let grant = key.grant(level, Duration::ZERO, now);
+                key.take_granted(&grant)
             }
             OwnerReply::Refused { level } => {
                 Verdict::Reject(key.cache_rejection(level, Duration::ZERO))
@@ -87,13 +90,14 @@ impl LockedKey<'_> {
     }
 
     /// Interprets the `level` of a grant, for a request that may wait up to `max_delay`.
-    pub(crate) fn grant(&self, level: f64, max_delay: Duration, now: Instant) -> Grant {
+    pub(crate) fn grant(&mut self, level: f64, max_delay: Duration, now: Instant) -> Grant {
         let level = finite_or_zero(level);
+        let cached = self.shard.find(self.location, self.key).map(|entry| entry.slot.used);
         if level >= 0.0 || max_delay.is_zero() {
-            return Grant { level, ready_at: now };
+            return Grant { level, cached, ready_at: now };
         }
         let delay = Duration::try_from_secs_f64(-level / self.shard.meter().average_rate());
-        Grant { level: 0.0, ready_at: now + delay.unwrap_or(max_delay).min(max_delay) }
+        Grant { level: 0.0, cached, ready_at: now + delay.unwrap_or(max_delay).min(max_delay) }
     }
 
     /// Admits a request with the tokens that the key's owner has reserved, and reports them as used.
@@ -104,10 +108,10 @@ impl LockedKey<'_> {
             return ISOLATED;
         }
         let mut used = self.granted_state(grant);
-        if self.limiter.ticks(grant.ready_at) < self.now
-            && let Some(entry) = self.shard.find(self.location, self.key)
+        if let Some(entry) = self.shard.find(self.location, self.key)
+            && Some(entry.slot.used) != grant.cached
         {
-            // A later reply may have arrived while this request waited for another limit.
+            // A later reply has arrived while this request waited for another limit.
             used = used.max(entry.slot.used);
         }
         self.cache_level(used);

@@ -150,3 +150,16 @@ fn admission_without_owner_is_still_reported() {
     reported.sort_by_key(|(limit, _)| *limit);
     assert_eq!(reported, [(1, TokenUse::Unreserved), (2, TokenUse::Unreserved)]);
 }
+
+#[test]
+fn grant_raises_a_cached_level_that_is_too_low() {
+    let start = time::now();
+    let (limits, _registry) = clustered_limits(&[strict_plan(1, LimitKey::Client, 100.0)], start);
+    let keys = keys(&limits, 1, None);
+    decide(&limits, &keys, start, |_, _| OwnerReply::Granted { level: 10.0 });
+    let mut pending = PendingAdmission::new(&limits, keys, start);
+    let AdmissionStep::QueryOwners(queries) = pending.advance(start) else { panic!() };
+    pending.record_reply(&queries[0], OwnerReply::Granted { level: 50.0 }, start);
+    assert!(matches!(pending.advance(start + MS), AdmissionStep::Admit(_)));
+    assert_eq!(limits.quotas(&keys, start + MS).next().unwrap().remaining, 50);
+}
