@@ -246,8 +246,10 @@ impl Claim {
             replica.refunded = replica.refunded.saturating_add(refunded);
             let is_grantor = Some(replica.node) == targets.grantor;
             let wanted = if is_grantor && may_request { needed } else { 0 };
-            // A former grantor must keep its reservation while the tokens are still held.
-            let held = if is_grantor || replica.reserved > 0 { held } else { 0 };
+            // A former grantor must keep its reservation while the tokens are still held. The
+            // bookings of a busy key never end, so they move to the new grantor instead.
+            let held =
+                if is_grantor || (replica.reserved > 0 && max_delay_ms == 0) { held } else { 0 };
             let held = held.saturating_add(if is_grantor { unsettled } else { 0 });
             let row = ClaimRow {
                 key: self.report.key.0.to_be_bytes(),

@@ -185,7 +185,10 @@ impl OwnerTable {
         };
         self.add_share(index, reporter, new_tokens - backdated);
         let entry = &mut self.entries[index];
-        entry.used = meter.debit(entry.used, now.ticks, f64::from(new_tokens - backdated));
+        // An empty debit would move a full bucket to the present, and so prevent backdating.
+        if new_tokens > backdated {
+            entry.used = meter.debit(entry.used, now.ticks, f64::from(new_tokens - backdated));
+        }
         self.mark_changed(index);
         self.track_lowest_level(now, meter, index, (new_tokens, was_active), reporter_level);
         Some(KeySlot(self.entries[index].key))

@@ -237,13 +237,16 @@ impl LimitSync {
             self.siblings(key)
                 .map(|tier| self.reservations.reserved((tier, key.1), None))
                 .fold(0, u32::saturating_add),
-            reserved_elsewhere.unwrap_or(0),
             claim.held,
         ];
+        let here: f64 = reserved.into_iter().map(f64::from).sum();
+        let elsewhere = f64::from(reserved_elsewhere.unwrap_or(0));
+        let is_booking = claim.terms.max_delay_ms > 0;
         let supply = Supply {
             meter,
             level: self.level(now, key.0, key.1, meter).unwrap_or(meter.burst()) + credit,
-            reserved: reserved.into_iter().map(f64::from).sum(),
+            // Bookings move with the key, so a former grantor reports the same ones.
+            reserved: if is_booking { here.max(elsewhere) } else { here + elsewhere },
             leased: leased.map_or(0, |leased| self.leased_tokens(now, leased)).into(),
             window_left: meter.window_left(self.table_time(now).ticks),
             round_trip: self.peers.rtt(node),
@@ -262,7 +265,7 @@ impl LimitSync {
                 tokens: claim.held.saturating_add(granted),
                 granted,
                 renewed_at: now,
-                is_booking: claim.terms.max_delay_ms > 0,
+                is_booking,
             };
             self.reservations.set(key, node, reservation);
         }

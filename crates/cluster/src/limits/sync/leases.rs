@@ -24,7 +24,7 @@ use crate::wire::limits::LowKeyRow;
 /// The owner waits for confirmations for this time or three round trips, whichever is longer.
 const MIN_RECALL_TIMEOUT: Duration = Duration::from_millis(50);
 /// After a stall, the reports that have waited in the socket are read within this time.
-const BACKLOG_TIME: Duration = Duration::from_millis(20);
+const BACKLOG_TIME: Duration = Duration::from_millis(50);
 /// A key is busy if its reports exceed this part of the rate. Unreported usage can add another half.
 const BUSY_SHARE: f64 = 0.25;
 /// Traffic is steady if it leaves this part of the burst.

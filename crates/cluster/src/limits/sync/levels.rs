@@ -55,7 +55,6 @@ impl LimitSync {
         // report is merged, because they are no longer new afterward.
         let fresh = if has_plans { table.keys.unseen_tokens(key, reporter, counter) } else { 0 };
         if leased.is_some()
-            && meter.refills()
             && let Some(start) = backlog_start
         {
             let counts = (counter.total, table.keys.unseen_tokens(key, reporter, counter));
