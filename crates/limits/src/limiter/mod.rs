@@ -26,6 +26,7 @@ pub(super) mod subject;
 pub(super) mod table;
 pub mod ticks;
 pub mod tiers;
+pub(super) mod waiting_line;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -52,6 +53,7 @@ use subject::LimitSubject;
 use table::{Fetch, Table, TableKey, TableSpec};
 use ticks::{Ticks, ticks, ticks_of};
 use tiers::TierIndex;
+use waiting_line::WaitingLines;
 
 use super::access::set::NetworkSet;
 use super::client_key::{client_hash, client_key};
@@ -180,6 +182,7 @@ struct LimiterState {
     /// Until when, in ticks, the limit is reported as having a full table.
     full_until: AtomicU64,
     bookings: Bookings,
+    waiting_lines: WaitingLines,
     /// Recently rejected clients.
     refusals: Refusals,
     /// The number of metered costs and refunds.
@@ -230,6 +233,7 @@ impl Limiter {
             counts: Arc::default(),
             full_until: AtomicU64::new(0),
             bookings: Bookings::default(),
+            waiting_lines: WaitingLines::default(),
             refusals: Refusals::default(),
             charges: AtomicU64::new(0),
             node_period: AtomicU64::new(stable_hash(secret, &origin.unix_ms.to_le_bytes())),

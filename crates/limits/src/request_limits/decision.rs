@@ -38,6 +38,18 @@ pub(super) enum TokenState {
     NoOwner,
 }
 
+impl TokenState {
+    /// When the request's tokens are available, if it has any.
+    pub(super) fn ready_at(&mut self) -> Option<&mut Instant> {
+        match self {
+            TokenState::Granted(Grant { ready_at, .. }) | TokenState::Booked(ready_at) => {
+                Some(ready_at)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// One limit's part in a decision. It holds the limit's locks.
 struct LockedLimit<'a> {
     key: LockedKey<'a>,
@@ -246,10 +258,9 @@ fn record_queries(locked: &[Option<LockedLimit<'_>>], progress: &mut [Progress])
 /// available now, because another request could take them during the wait.
 fn book(locked: &[Option<LockedLimit<'_>>], progress: &mut [Progress], now: Instant) {
     for (limit, progress) in locked.iter().zip(progress) {
-        let has_tokens = matches!(progress.tokens, TokenState::Granted(_) | TokenState::Booked(_));
         if let Some(LockedLimit { key, verdict, .. }) = limit
             && key.can_book()
-            && !has_tokens
+            && progress.tokens.ready_at().is_none()
         {
             key.book();
             let ready_at = if let Verdict::Delay(wait) = verdict { now + *wait } else { now };

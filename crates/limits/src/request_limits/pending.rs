@@ -11,10 +11,13 @@ use super::decision::{Progress, TokenState};
 use super::{LimitExceeded, RequestDecision, RequestKeys, RequestLimits, ShadowRejections};
 use crate::limiter::LockedKey;
 use crate::limiter::ticks::Ticks;
+use crate::limiter::waiting_line::Ticket;
 use crate::{OwnerReply, OwnerRequest, QueuePlace, TokenTerms};
 
 /// A request without a booking sleeps at least this long before it tries again.
 const MIN_RETRY: Duration = Duration::from_millis(1);
+/// A request with a booking checks this often whether it has moved up.
+const LINE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of a waiting request. Its tokens are released if it is rejected or dropped.
 #[derive(Debug)]
@@ -22,6 +25,8 @@ pub struct PendingAdmission<'a> {
     limits: &'a RequestLimits,
     keys: RequestKeys,
     progress: Box<[Progress]>,
+    /// The index of each limit with a booking, and the request's position among its bookings.
+    tickets: Vec<(usize, Ticket<'a>)>,
     /// The index of the limit that delays the request, and the slot in its queue.
     queue_slot: Option<(usize, QueuePlace)>,
     /// The first limit that delays the request determines how long it may wait.
@@ -58,17 +63,31 @@ impl<'a> PendingAdmission<'a> {
     /// Starts the admission of a request that has taken no tokens yet.
     pub fn new(limits: &'a RequestLimits, keys: RequestKeys, now: Instant) -> Self {
         let progress = vec![Progress::default(); limits.limits.len()].into();
-        PendingAdmission { limits, keys, progress, queue_slot: None, deadline: None, now }
+        PendingAdmission {
+            limits,
+            keys,
+            progress,
+            tickets: Vec::new(),
+            queue_slot: None,
+            deadline: None,
+            now,
+        }
     }
 
     /// Decides about the request with the replies and bookings so far.
     pub fn advance(&mut self, now: Instant) -> AdmissionStep {
         self.now = now;
+        if let Some(ready_at) = self.move_up()
+            && ready_at > now
+        {
+            return AdmissionStep::WaitUntil(ready_at.min(now + LINE_CHECK_INTERVAL));
+        }
         let mut shadow_rejections = ShadowRejections::default();
         let limits = self.limits;
         match limits.decide(&self.keys, Some(&mut self.progress), &mut shadow_rejections, now) {
             RequestDecision::Admit => {
                 self.progress.fill(Progress::default());
+                self.tickets.drain(..).for_each(|(_, ticket)| ticket.use_tokens());
                 if let Some((_, slot)) = self.queue_slot.take() {
                     slot.leave();
                 }
@@ -78,7 +97,8 @@ impl<'a> PendingAdmission<'a> {
             RequestDecision::Delay(exceeded) if self.enter_queue(exceeded) => {
                 // Other requests would wait for these tokens during the whole delay.
                 self.release_if(|index| limits.get(index).limiter().max_booking().is_zero());
-                AdmissionStep::WaitUntil(now + exceeded.retry_after)
+                self.join_lines();
+                AdmissionStep::WaitUntil(now + exceeded.retry_after.min(LINE_CHECK_INTERVAL))
             }
             // The limit delays requests, but could not book their tokens.
             RequestDecision::Reject(exceeded) if self.enter_queue(exceeded) => {
@@ -159,8 +179,33 @@ impl<'a> PendingAdmission<'a> {
         exceeded.retry_after <= deadline.saturating_duration_since(self.now)
     }
 
+    fn join_lines(&mut self) {
+        for (index, progress) in self.progress.iter_mut().enumerate() {
+            if let Some(ready_at) = progress.tokens.ready_at()
+                && let Some(key) = self.keys.hashes[index]
+                && self.tickets.iter().all(|(joined, _)| *joined != index)
+            {
+                let limiter = self.limits.limiter(&self.keys, index, key);
+                self.tickets
+                    .push((index, limiter.join_line(key, self.limits.cost_of(index), *ready_at)));
+            }
+        }
+    }
+
+    /// Updates the times of the request's bookings, and returns the latest.
+    fn move_up(&mut self) -> Option<Instant> {
+        let mut latest = None;
+        for (index, ticket) in &self.tickets {
+            let ready_at = self.progress[*index].tokens.ready_at()?;
+            *ready_at = ticket.ready_at();
+            latest = latest.max(Some(*ready_at));
+        }
+        latest
+    }
+
     /// Releases the tokens of the selected limits, and forgets their owners' replies.
     fn release_if(&mut self, is_selected: impl Fn(usize) -> bool) {
+        self.tickets.retain(|(index, _)| !is_selected(*index));
         for index in (0..self.progress.len()).filter(|index| is_selected(*index)) {
             match std::mem::take(&mut self.progress[index].tokens) {
                 TokenState::Granted(_) => self.lock(index).iter_mut().for_each(LockedKey::release),

@@ -6,7 +6,7 @@ use super::*;
 
 fn delaying_limits(algorithm: Algorithm, start: Instant) -> RequestLimits {
     let mut plan = plan(1, LimitKey::Client, algorithm);
-    plan.limit.action = Action::Delay { queue: 10, max: 250 * MS };
+    plan.limit.action = Action::Delay { queue: 10, max: 25 * MS };
     limits([plan], start)
 }
 
@@ -18,22 +18,22 @@ fn arrive(limits: &RequestLimits, now: Instant) -> (PendingAdmission<'_>, Admiss
 
 #[test]
 fn delayed_requests_keep_their_order_and_return_their_tokens() {
-    let window = Algorithm::FixedWindow { limit: NonZeroU32::MIN, window: 100 * MS };
-    for algorithm in [bucket(10.0, 1.0), window] {
+    let window = Algorithm::FixedWindow { limit: NonZeroU32::MIN, window: 10 * MS };
+    for algorithm in [bucket(100.0, 1.0), window] {
         let start = time::now();
         let limits = delaying_limits(algorithm, start);
         let wait_until = |millis: u32| AdmissionStep::WaitUntil(start + millis * MS);
         assert!(matches!(arrive(&limits, start).1, AdmissionStep::Admit(_)));
-        let (mut first, step) = arrive(&limits, start);
-        assert_eq!(step, wait_until(100));
-        let (second, step) = arrive(&limits, start);
-        assert_eq!(step, wait_until(200));
+        let (first, step) = arrive(&limits, start);
+        assert_eq!(step, wait_until(10));
+        let (mut second, step) = arrive(&limits, start);
+        assert_eq!(step, wait_until(20));
         assert!(matches!(arrive(&limits, start).1, AdmissionStep::Reject(_)));
 
-        // A newcomer gets the token of the client that left, and not the token that is due.
-        drop(second);
-        let (_newcomer, step) = arrive(&limits, start + 100 * MS);
-        assert_eq!(step, wait_until(200));
-        assert!(matches!(first.advance(start + 101 * MS), AdmissionStep::Admit(_)));
+        // The second request moves up, and a newcomer cannot take the token that is due.
+        drop(first);
+        let (_newcomer, step) = arrive(&limits, start + 10 * MS);
+        assert_eq!(step, wait_until(20));
+        assert!(matches!(second.advance(start + 11 * MS), AdmissionStep::Admit(_)));
     }
 }
