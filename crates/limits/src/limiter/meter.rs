@@ -247,6 +247,7 @@ impl Meter {
     }
 
     /// Like [`Meter::take`], but takes all of `tokens` or none.
+    #[inline]
     pub fn take_tokens(
         &self,
         used: BucketState,

@@ -10,7 +10,7 @@ use tidegate_base::common::KeyHash;
 use super::accounts::Account;
 use super::{
     BLOCKED_RETRY_AFTER, LimitExceeded, MAX_REQUEST_LIMITS, RequestDecision, RequestKeys,
-    RequestLimits, ShadowRejections,
+    RequestLimit, RequestLimits, ShadowRejections,
 };
 use crate::OwnerRequest;
 use crate::limiter::table::TableKey;
@@ -39,6 +39,11 @@ pub(super) enum TokenState {
 }
 
 impl TokenState {
+    /// A booking is debited as of its time, so that a late timer does not lower the rate.
+    fn debit_time(&self, now: Instant) -> Instant {
+        if let TokenState::Booked(ready_at) = self { now.min(*ready_at) } else { now }
+    }
+
     /// When the request's tokens are available, if it has any.
     pub(super) fn ready_at(&mut self) -> Option<&mut Instant> {
         match self {
@@ -74,8 +79,11 @@ impl RequestLimits {
         let mut decision = RequestDecision::Admit;
         for (index, slot) in locked.iter_mut().enumerate() {
             let Some(hash) = keys.hashes[index] else { continue };
-            let limit =
-                slot.insert(self.check(keys, index, hash, token_state(progress, index), now));
+            let tokens = token_state(progress, index);
+            let account = self.get(index).accounts().map(|accounts| accounts.lock(hash));
+            let key = self.lock(keys, index, hash, tokens.debit_time(now));
+            let limit = slot.insert(LockedLimit { key, account, hash, verdict: Verdict::Admit });
+            limit.verdict = limit.check(self.get(index), tokens, now);
             // A shadow limit never rejects a request.
             if !matches!(limit.verdict, Verdict::Admit) && !self.get(index).plan().limit.shadow {
                 decision = decision.combine(index, limit.verdict);
@@ -85,12 +93,17 @@ impl RequestLimits {
             RequestDecision::Admit => {
                 // Taking tokens can lock other tiers of a limit, so later limits are unlocked first.
                 for (index, slot) in locked.iter_mut().enumerate().rev() {
-                    let Some(limit) = slot.take() else { continue };
+                    let Some(limit) = slot else { continue };
                     if !matches!(limit.verdict, Verdict::Admit) {
                         self.get(index).limiter().count_rejection();
                         shadow_rejections.add(index);
                     }
-                    self.take(keys, index, limit, token_state(progress, index), now);
+                    let has_used_tokens = limit.take(self.get(index), token_state(progress, index));
+                    if has_used_tokens && (limit.account.is_some() || self.get(index).is_outdated())
+                    {
+                        self.mirror(keys, index, slot, now);
+                    }
+                    *slot = None;
                 }
             }
             RequestDecision::QueryOwners => record_queries(locked, progress),
@@ -102,79 +115,20 @@ impl RequestLimits {
         decision
     }
 
-    /// Locks and checks the request's key in the limit at `index`.
-    #[inline]
-    fn check(
+    /// Counts an admission in the other tiers of the limit at `index`. The key is unlocked first, and
+    /// its account afterward.
+    #[inline(never)]
+    fn mirror(
         &self,
         keys: &RequestKeys,
         index: usize,
-        hash: TableKey,
-        tokens: &TokenState,
-        now: Instant,
-    ) -> LockedLimit<'_> {
-        let limit = self.get(index);
-        let account = limit.accounts().map(|accounts| accounts.lock(hash));
-        // A booking is debited as of its time, so that a late timer does not lower the rate.
-        let debit_at =
-            if let TokenState::Booked(ready_at) = tokens { now.min(*ready_at) } else { now };
-        let mut key = self.lock(keys, index, hash, debit_at);
-        let verdict = match *tokens {
-            _ if limit.is_blocked(hash) => Verdict::Reject(BLOCKED_RETRY_AFTER),
-            TokenState::Granted(Grant { ready_at, .. }) | TokenState::Booked(ready_at) => {
-                if ready_at > now {
-                    Verdict::Delay(ready_at - now)
-                } else {
-                    Verdict::Admit
-                }
-            }
-            TokenState::Rejected(retry_after) => Verdict::Reject(retry_after),
-            TokenState::NoOwner => check_table(key.skip_owner(), account.as_ref()),
-            TokenState::Unchecked | TokenState::NeedsQuery(_) => {
-                check_table(&mut key, account.as_ref())
-            }
-        };
-        LockedLimit { key, account, hash, verdict }
-    }
-
-    /// Takes the tokens of an admitted request from the limit at `index`, and unlocks it.
-    #[inline]
-    fn take(
-        &self,
-        keys: &RequestKeys,
-        index: usize,
-        locked: LockedLimit<'_>,
-        tokens: &TokenState,
+        slot: &mut Option<LockedLimit<'_>>,
         now: Instant,
     ) {
-        let LockedLimit { mut account, mut key, hash, verdict } = locked;
-        let limit = self.get(index);
-        // A metered limit only holds tokens for now, because the response determines the cost.
-        if let Some(account) = &mut account
-            && let Some(reserve) = limit.reserve()
-        {
-            account.hold(reserve);
-            key.start_hold(if let TokenState::Granted(grant) = tokens {
-                Some(grant)
-            } else {
-                None
-            });
-            return;
-        }
-        match tokens {
-            // A shadow limit would have rejected the request.
-            _ if !matches!(verdict, Verdict::Admit) => return,
-            TokenState::Granted(grant) => _ = key.take_granted(grant),
-            TokenState::Booked(_) => {
-                key.end_booking();
-                key.take_checked();
-            }
-            _ => key.take_checked(),
-        }
+        let Some(LockedLimit { key, account: _account, hash, .. }) = slot.take() else { return };
         drop(key);
-        if account.is_some() || limit.is_outdated() {
-            let limiter = self.limiter(keys, index, hash);
-            limit.mirror(limiter, KeyHash(hash.hash()), self.costs[index], now);
-        }
+        let limiter = self.limiter(keys, index, hash);
+        self.get(index).mirror(limiter, KeyHash(hash.hash()), self.costs[index], now);
     }
 
     /// Completes a rejection, and counts it unless the request may still wait in a queue.
@@ -200,6 +154,53 @@ impl RequestLimits {
             self.get(exceeded.limit).limiter().count_rejection();
         }
         exceeded
+    }
+}
+
+impl LockedLimit<'_> {
+    #[inline]
+    fn check(&mut self, limit: &RequestLimit, tokens: &TokenState, now: Instant) -> Verdict {
+        let account = self.account.as_ref();
+        match *tokens {
+            _ if limit.is_blocked(self.hash) => Verdict::Reject(BLOCKED_RETRY_AFTER),
+            TokenState::Granted(Grant { ready_at, .. }) | TokenState::Booked(ready_at) => {
+                if ready_at > now {
+                    Verdict::Delay(ready_at - now)
+                } else {
+                    Verdict::Admit
+                }
+            }
+            TokenState::Rejected(retry_after) => Verdict::Reject(retry_after),
+            TokenState::NoOwner => check_table(self.key.skip_owner(), account),
+            TokenState::Unchecked | TokenState::NeedsQuery(_) => {
+                check_table(&mut self.key, account)
+            }
+        }
+    }
+
+    /// Takes the tokens of an admitted request. Returns whether they count as used.
+    #[inline]
+    fn take(&mut self, limit: &RequestLimit, tokens: &TokenState) -> bool {
+        // A metered limit only holds tokens for now, because the response determines the cost.
+        if let Some(account) = &mut self.account
+            && let Some(reserve) = limit.reserve()
+        {
+            let grant = if let TokenState::Granted(grant) = tokens { Some(grant) } else { None };
+            account.hold(reserve);
+            self.key.start_hold(grant);
+            return false;
+        }
+        match tokens {
+            // A shadow limit would have rejected the request.
+            _ if !matches!(self.verdict, Verdict::Admit) => return false,
+            TokenState::Granted(grant) => _ = self.key.take_granted(grant),
+            TokenState::Booked(_) => {
+                self.key.end_booking();
+                self.key.take_checked();
+            }
+            _ => self.key.take_checked(),
+        }
+        true
     }
 }
 

@@ -260,6 +260,7 @@ impl RequestLimits {
     }
 
     /// Locks the bucket of `key` in the limit at `index`, for a request with this route's cost.
+    #[inline(always)]
     fn lock(&self, keys: &RequestKeys, index: usize, key: TableKey, now: Instant) -> LockedKey<'_> {
         self.limiter(keys, index, key).lock(key, now).with_cost(self.cost_of(index))
     }

@@ -46,7 +46,7 @@ const SLOW_REFILL: Duration = Duration::from_secs(10);
 impl Limiter {
     /// Marks a key for the next usage report. Wakes the cluster agent if enough tokens are
     /// unreported.
-    #[inline]
+    #[inline(always)]
     pub(in crate::limiter) fn schedule_report(
         &self,
         entry: &Entry<'_>,
@@ -252,6 +252,7 @@ impl Limiter {
 
     /// The number of unreported tokens that triggers an urgent report. A fixed window cannot make
     /// up for an excess by refilling, so it reports more often as its quota runs out.
+    #[inline(always)]
     fn urgent_threshold(
         &self,
         entry: &Entry<'_>,

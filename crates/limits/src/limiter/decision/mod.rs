@@ -109,7 +109,7 @@ impl Limiter {
 
     /// Locks the shard of `key` for a decision at `now`. A recently evicted key is put back into
     /// the table with its earlier usage, so that eviction does not reset its quota.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn lock(&self, key: TableKey, now: Instant) -> LockedKey<'_> {
         let table = &self.state.table;
         let location = table.locate(key);
@@ -181,9 +181,16 @@ impl LockedKey<'_> {
     /// Takes the tokens of a request that `check` has admitted, or that has booked them.
     #[inline]
     pub(crate) fn take_checked(&mut self) {
-        let LockedKey { limiter, location, leases, source, now, cost, .. } = *self;
+        let LockedKey { limiter, location, key, leases, source, now, cost, .. } = *self;
         let meter = *self.shard.meter();
-        let mut entry = self.debit();
+        // A tracked key, which is the usual case, needs only one lookup.
+        let mut entry = match self.shard.find(location, key) {
+            Some(entry) => {
+                entry.slot.used = meter.debit_whole(entry.slot.used, now, cost);
+                entry
+            }
+            None => self.debit(),
+        };
         if source == Source::Fallback {
             self.report_admission(TokenUse::Unreserved);
         } else {
@@ -221,7 +228,6 @@ impl LockedKey<'_> {
 
     /// Deducts the cost from the key's bucket, which is inserted if needed. The bucket may go into
     /// debt.
-    #[inline]
     fn debit(&mut self) -> Entry<'_> {
         let LockedKey { limiter, location, key, now, cost, .. } = *self;
         let meter = *self.shard.meter();
