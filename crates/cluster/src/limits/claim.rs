@@ -70,8 +70,10 @@ pub(super) struct Claim {
     /// The admissions that both owners have, or that the grantor will forward to them.
     replicated: u64,
     replicas: Vec<Replica>,
-    /// Refunded tokens that have not been passed to the `replicas`.
+    /// Tokens refunded since the claim was created.
     refunded: u32,
+    /// An unresponsive owner has yet to learn of the refunds.
+    owes_refund: bool,
     /// The delay that all of the last waiting requests accepted.
     max_delay: Duration,
     /// The local table may count tokens that were only reserved, or that were refunded.
@@ -88,7 +90,7 @@ struct Replica {
     node: Actor,
     admitted: u64,
     reserved: u32,
-    /// Refunded tokens that have not been sent to the node.
+    /// The refunded tokens that the node has acknowledged.
     refunded: u32,
     updated_at: Instant,
     in_flight: Option<InFlight>,
@@ -115,6 +117,7 @@ impl Claim {
             replicated: 0,
             replicas: Vec::new(),
             refunded: 0,
+            owes_refund: false,
             max_delay: Duration::ZERO,
             has_stale_level: false,
             retry_at: now,
@@ -240,10 +243,9 @@ impl Claim {
             self.max_delay = max_delay;
         }
         let max_delay_ms = self.max_delay.as_millis().try_into().unwrap_or(u32::MAX);
-        let refunded = std::mem::take(&mut self.refunded);
+        self.owes_refund = targets.owner_missing && self.refunded > 0;
         let mut rows = Vec::new();
         for replica in &mut self.replicas {
-            replica.refunded = replica.refunded.saturating_add(refunded);
             let is_grantor = Some(replica.node) == targets.grantor;
             let wanted = if is_grantor && may_request { needed } else { 0 };
             // A former grantor must keep its reservation while the tokens are still held. The
@@ -261,18 +263,16 @@ impl Claim {
                 wanted,
                 force: targets.failover || overdue,
                 forward: is_grantor && targets.owner_missing && self.replicated < self.admitted,
-                terms: ClaimTerms { max_delay_ms, refunded: replica.refunded },
+                terms: ClaimTerms { max_delay_ms, refunded: self.refunded - replica.refunded },
             };
             let outdated = row.unacked > 0
                 || row.forward
                 || row.terms.refunded > 0
                 || row.held != replica.reserved
                 || (row.held > 0 && now >= replica.updated_at + renew_interval);
-            // A request for tokens may replace a pure report, but not a request or a refund.
+            // A request for tokens may replace a pure report, but never another request for tokens.
             let send = match replica.in_flight {
-                Some(in_flight) => {
-                    wanted > 0 && in_flight.row.wanted == 0 && in_flight.row.terms.refunded == 0
-                }
+                Some(in_flight) => wanted > 0 && in_flight.row.wanted == 0,
                 None => {
                     wanted > 0
                         || (is_grantor && self.is_probing)
@@ -280,7 +280,6 @@ impl Claim {
                 }
             };
             if send {
-                replica.refunded = 0;
                 replica.in_flight = Some(InFlight {
                     seq: None,
                     admitted: self.admitted,
@@ -326,6 +325,7 @@ impl Claim {
         };
         let granted = grant.granted.min(sent.row.wanted);
         replica.admitted = sent.admitted;
+        replica.refunded += sent.row.terms.refunded;
         replica.reserved = sent.row.held.saturating_add(granted);
         replica.updated_at = now;
         if sent.row.forward {
@@ -374,6 +374,7 @@ impl Claim {
         let is_open = !self.waiting.is_empty()
             || !self.held.is_empty()
             || self.unsettled > 0
+            || self.owes_refund
             || self.report_at.is_some()
             || self.replicas.iter().any(unfinished);
         if !is_open {

@@ -53,13 +53,18 @@ impl LimitSync {
             let cached = if is_current { claim.cached } else { 0.0 };
             let force = claim.force || renamed || (trusts_requester && !self.is_primary(key));
             let recent = if is_current { claim.recent } else { 0 };
-            let claim = ClaimRow { recent, cached, force, ..*claim };
+            // `unacked` includes refunded admissions, and `recent` does not.
+            let unacked = if claim.terms.refunded > 0 {
+                claim.unacked.min(claim.recent)
+            } else {
+                claim.unacked
+            };
+            let claim = ClaimRow { unacked, recent, cached, force, ..*claim };
             // A delayed duplicate would undo a refund that has followed it.
             let is_new = self.reservations.granted_if_duplicate(key, from, seq).is_none();
-            let total = claim.total.wrapping_add(claim.terms.refunded);
             let added = is_new
                 && claim.unacked > 0
-                && self.count_claim(now, &meter, (key, from), &ClaimRow { total, ..claim }, levels);
+                && self.count_claim(now, &meter, (key, from), &claim, levels);
             self.merge_siblings(now, key, levels);
             if is_new && claim.terms.refunded > 0 {
                 self.refund(now, key, from, &claim, levels);

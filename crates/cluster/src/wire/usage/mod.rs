@@ -226,7 +226,7 @@ impl ClaimRow {
 pub struct ClaimTerms {
     /// The sender accepts tokens that refill within this many milliseconds, and waits for them.
     pub max_delay_ms: u32,
-    /// The refunded tokens by which the claim's `total` has fallen since the previous claim.
+    /// The refunded tokens that the recipient has not acknowledged. The claim's `total` excludes them.
     pub refunded: u32,
 }
 
