@@ -212,6 +212,10 @@ impl CatchUp {
         }
     }
 
+    pub(super) fn is_in_sync(&self, peer: Actor) -> bool {
+        self.peers.get(&peer).is_none_or(|status| status.missing == Missing::Nothing)
+    }
+
     /// Whether this node joined so recently that it may not know all members.
     pub(super) fn has_just_joined(&self, now: Instant) -> bool {
         self.joined_at.is_none_or(|at| now < at + Duration::from_secs(2))

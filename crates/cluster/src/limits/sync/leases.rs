@@ -24,7 +24,7 @@ use crate::wire::limits::LowKeyRow;
 /// The owner waits for confirmations for this time or three round trips, whichever is longer.
 const MIN_RECALL_TIMEOUT: Duration = Duration::from_millis(50);
 /// After a stall, the reports that have waited in the socket are read within this time.
-const BACKLOG_TIME: Duration = Duration::from_millis(50);
+const MAX_BACKLOG_TIME: Duration = Duration::from_secs(1);
 /// A key is busy if its reports exceed this part of the rate. Unreported usage can add another half.
 const BUSY_SHARE: f64 = 0.25;
 /// Traffic is steady if it leaves this part of the burst.
@@ -110,9 +110,11 @@ impl LimitSync {
 
     /// The start of a stall whose reports are being read. If they were all debited now, they would
     /// empty the bucket of a client that stayed within its rate.
-    pub(super) fn backlog_start(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn backlog_start(&self, now: Instant, reporter: Actor) -> Option<Instant> {
         let stall = self.last_stall.as_ref()?;
-        (now < stall.end + BACKLOG_TIME).then_some(stall.start)
+        // The response that ends the catch-up arrives after all of the reporter's earlier datagrams.
+        (now < stall.end + MAX_BACKLOG_TIME && !self.catch_up.is_in_sync(reporter))
+            .then_some(stall.start)
     }
 
     /// The tokens of a key that are neither used nor reserved.

@@ -48,7 +48,8 @@ impl LimitSync {
         let leased =
             levels.lease_sizes(limit).map(|sizes| LeasedKey { key: (limit, key), meter, sizes });
         let table_time = self.table_time(now);
-        let backlog_start = self.backlog_start(now).map(|start| self.table_time(start));
+        let backlog_start =
+            self.backlog_start(now, source.actor).map(|start| self.table_time(start));
         let Some(reporter) = self.reporters.get_or_assign(now, source.actor) else { return };
         let Some(table) = self.tables.get_mut(&limit) else { return };
         // The new tokens also count in the limit's other plans. They must be determined before the
