@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 
 use super::Limiter;
-use super::cluster::usage_sync::wrapping_millis;
 use super::meter::BucketState;
 use super::subject::LimitSubject;
 use super::table::{Insertion, TableKey};
 use super::ticks::duration;
+use super::ticks::wrapping_millis;
 use crate::plan::LimitKey;
 use tidegate_base::common::KeyHash;
 

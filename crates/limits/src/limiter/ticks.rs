@@ -28,3 +28,15 @@ pub fn ticks_of(span: Duration) -> Ticks {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX / 128).min(u64::MAX / 128)
         * TICKS_PER_NANOSECOND
 }
+
+/// Converts `now` to 16-bit milliseconds, which wrap every 65 s. At worst, a wrap delays a report
+/// by 5 ms.
+pub(super) fn wrapping_millis(now: Ticks) -> u16 {
+    (duration(now).as_millis() & 0xffff) as u16
+}
+
+/// Converts `now` to 16-bit tenths of a second, which wrap every 6,553 s. At worst, a wrap makes a
+/// key count as low on tokens for a few seconds.
+pub(super) fn wrapping_tenths(now: Ticks) -> u16 {
+    (duration(now).as_millis() / 100) as u16
+}

@@ -9,13 +9,14 @@ use std::time::Instant;
 use tidegate_base::common::KeyHash;
 
 use super::lease_sizes::LeaseSizes;
-use super::usage_sync::{ANNOUNCEMENT_TTL_TENTHS, wrapping_millis, wrapping_tenths};
 use crate::cluster_api::UsageReport;
 use crate::limiter::Limiter;
 use crate::limiter::meter::Meter;
 use crate::limiter::table::{Entry, TableKey};
-use crate::limiter::ticks::Ticks;
+use crate::limiter::ticks::{Ticks, wrapping_millis, wrapping_tenths};
 
+/// How long an announcement determines a lease, in tenths of a second.
+pub(super) const ANNOUNCEMENT_TTL_TENTHS: u16 = 40;
 /// An owner regards a reporter as active for this many milliseconds after its last report.
 const ACTIVE_REPORTER_MS: u16 = 1000;
 /// A partly refilled token is reported unless more than this part has refilled. Rounding down

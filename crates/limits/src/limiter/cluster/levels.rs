@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::KeyHash;
 
-use super::usage_sync::wrapping_tenths;
 use crate::cluster_api::LevelUpdate;
 use crate::limiter::Limiter;
 use crate::limiter::counts::add;
 use crate::limiter::meter::Meter;
 use crate::limiter::table::{Entry, Insertion, Location, Shard, TableKey};
-use crate::limiter::ticks::Ticks;
+use crate::limiter::ticks::{Ticks, wrapping_tenths};
 
 impl Limiter {
     /// Sets the bucket of `key` to the tokens left cluster-wide, as reported by the node that owns

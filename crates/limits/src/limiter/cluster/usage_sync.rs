@@ -19,7 +19,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::leases::Lease;
+use super::leases::{ANNOUNCEMENT_TTL_TENTHS, Lease};
 use crate::cluster_api::UsageReport;
 use crate::limiter::Limiter;
 use crate::limiter::counts::add;
@@ -28,7 +28,7 @@ use crate::limiter::meter::Meter;
 use crate::limiter::table::{
     Entry, KeyState, Location, MIN_OVERFLOW_PERIOD, ReportState, Slot, TableKey,
 };
-use crate::limiter::ticks::{Ticks, duration, ticks_of};
+use crate::limiter::ticks::{Ticks, ticks_of, wrapping_millis, wrapping_tenths};
 use tidegate_base::common::KeyHash;
 
 /// Minimum interval between urgent reports of one key, in milliseconds.
@@ -37,8 +37,6 @@ const MIN_REPORT_INTERVAL_MS: u16 = 5;
 const MAX_EVICTED_REPORTS: usize = 256;
 /// How long a key counts as low after its owner has reported so, in tenths of a second.
 const LOW_LEVEL_TTL_TENTHS: u16 = 20;
-/// How long an announcement determines a lease, in tenths of a second.
-pub(super) const ANNOUNCEMENT_TTL_TENTHS: u16 = 40;
 /// Usage that takes longer than this to refill is always reported, however small, because this node
 /// may be gone by then.
 const SLOW_REFILL: Duration = Duration::from_secs(10);
@@ -271,16 +269,4 @@ impl Limiter {
             base_threshold.min(meter.level(entry.slot.used, now) / 4.0 / nodes).max(1.0)
         }
     }
-}
-
-/// Converts `now` to 16-bit milliseconds, which wrap every 65 s. At worst, a wrap delays a report
-/// by 5 ms.
-pub(in crate::limiter) fn wrapping_millis(now: Ticks) -> u16 {
-    (duration(now).as_millis() & 0xffff) as u16
-}
-
-/// Converts `now` to 16-bit tenths of a second, which wrap every 6,553 s. At worst, a wrap makes a
-/// key count as low on tokens for a few seconds.
-pub(super) fn wrapping_tenths(now: Ticks) -> u16 {
-    (duration(now).as_millis() / 100) as u16
 }

@@ -5,16 +5,13 @@
 //! ends the hold. Usage is therefore always the sum of the settled costs.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use super::{Grant, LockedKey, Verdict};
+use super::{Grant, HOLD_RETRY, LockedKey, Verdict};
 use crate::cluster_api::TokenUse;
 use crate::limiter::table::TableKey;
 use crate::{Limiter, OwnerReply, TokenTerms};
 use tidegate_base::common::KeyHash;
-
-/// The wait of a request that lacks only held tokens. Any hold may end at any time.
-pub(super) const HOLD_RETRY: Duration = Duration::from_millis(100);
 
 impl Limiter {
     /// Checks whether `reserve` tokens are free for a request in another process, which holds them

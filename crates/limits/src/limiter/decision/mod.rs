@@ -27,6 +27,9 @@ use super::table::{Entry, Insertion, Location, Shard, TableKey};
 use super::ticks::{Ticks, duration};
 use crate::cluster_api::TokenUse;
 
+/// The wait of a request that lacks only held tokens. Any hold may end at any time.
+const HOLD_RETRY: Duration = Duration::from_millis(100);
+
 /// The verdict while `on_isolated: deny` applies.
 const ISOLATED: Verdict = Verdict::Reject(Duration::from_secs(1));
 

@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::KeyHash;
 
-use super::{Decision, ISOLATED, LockedKey, Verdict, metering};
+use super::{Decision, HOLD_RETRY, ISOLATED, LockedKey, Verdict};
 use crate::cluster_api::{TokenOutcome, TokenUse, UsageReport};
-use crate::limiter::cluster::usage_sync::wrapping_millis;
 use crate::limiter::counts::add;
 use crate::limiter::meter::{BucketState, Meter};
 use crate::limiter::table::{Entry, Insertion, TableKey};
-use crate::limiter::ticks::{Ticks, duration};
+use crate::limiter::ticks::{Ticks, duration, wrapping_millis};
 use crate::{Limiter, OwnerReply, OwnerRequest};
 
 /// How long an owner's rejection is repeated without another query. The cached level can be too
@@ -139,7 +138,7 @@ impl LockedKey<'_> {
         let window_left = meter.window_left(now);
         // The owner can reject a request that this node would admit, if their limits differ.
         let min_wait =
-            if self.limiter.is_metered() { metering::HOLD_RETRY } else { Duration::from_millis(1) };
+            if self.limiter.is_metered() { HOLD_RETRY } else { Duration::from_millis(1) };
         if max_delay.is_zero() {
             let used = meter.at_level(level, now);
             self.cache_level(used).reports.rejected_at = timestamp(now);
