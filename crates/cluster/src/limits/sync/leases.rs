@@ -16,6 +16,7 @@ use tidegate_limits::limiter::meter::Meter;
 use tidegate_limits::{LeaseSizes, LevelSink};
 
 use super::LimitSync;
+use crate::crdt::CounterReport;
 use crate::limits::LimitedKey;
 use crate::limits::announcement::{ANNOUNCEMENT_TTL, Announcement};
 use crate::limits::owner_table::{KeySlot, ReportedRate};
@@ -25,6 +26,8 @@ use crate::wire::limits::LowKeyRow;
 const MIN_RECALL_TIMEOUT: Duration = Duration::from_millis(50);
 /// After a stall, the reports that have waited in the socket are read within this time.
 const MAX_BACKLOG_TIME: Duration = Duration::from_secs(1);
+/// After a stall, all peers report to this node again within this time.
+const REJOIN_TIME: Duration = Duration::from_secs(3);
 /// A key is busy if its reports exceed this part of the rate. Unreported usage can add another half.
 const BUSY_SHARE: f64 = 0.25;
 /// Traffic is steady if it leaves this part of the burst.
@@ -115,6 +118,25 @@ impl LimitSync {
         // The response that ends the catch-up arrives after all of the reporter's earlier datagrams.
         (now < stall.end + MAX_BACKLOG_TIME && !self.catch_up.is_in_sync(reporter))
             .then_some(stall.start)
+    }
+
+    /// Removes the tokens that this node has missed during a stall from a `report`. They arrive in
+    /// the copy of its stand-in, which knows how many have refilled.
+    pub(super) fn without_missed_tokens(
+        &self,
+        now: Instant,
+        leased: LeasedKey<'_>,
+        reporter: Actor,
+        report: CounterReport,
+    ) -> CounterReport {
+        let has_stalled =
+            self.last_stall.as_ref().is_some_and(|stall| now < stall.end + REJOIN_TIME);
+        if !has_stalled || !leased.meter.refills() {
+            return report;
+        }
+        let reserved = self.reservations.get(leased.key, reporter).map_or(0, |held| held.tokens);
+        let current = report.recent.max(leased.sizes.lease(0)).saturating_add(reserved);
+        CounterReport { tenure: report.tenure.min(current), ..report }
     }
 
     /// The tokens of a key that are neither used nor reserved.

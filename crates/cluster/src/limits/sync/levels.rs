@@ -47,6 +47,9 @@ impl LimitSync {
         let has_plans = self.prepare_plans(now, (limit, key), levels);
         let leased =
             levels.lease_sizes(limit).map(|sizes| LeasedKey { key: (limit, key), meter, sizes });
+        let counter = leased.map_or(counter, |leased| {
+            self.without_missed_tokens(now, leased, source.actor, counter)
+        });
         let table_time = self.table_time(now);
         let backlog_start =
             self.backlog_start(now, source.actor).map(|start| self.table_time(start));

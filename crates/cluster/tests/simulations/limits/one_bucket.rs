@@ -144,7 +144,7 @@ fn random_limits_match_one_bucket() {
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "release: takes about a minute per case"]
 fn random_limits_match_one_bucket_on_100_nodes() {
     check_random_cases(3, &[100]);
 }

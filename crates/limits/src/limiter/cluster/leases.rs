@@ -72,13 +72,8 @@ impl Lease<'_> {
             recent = recent.min(self.meter.tokens_used(entry.slot.used, self.now).ceil() as u32);
         }
         // Under an announcement, the node has no share of the rate to itself.
-        let owed =
-            if self.meter.refills() && self.is_announced(entry) { u32::MAX } else { unrefilled };
-        // An owner that has missed more than one report gets the rest from its stand-in, which
-        // knows how much has refilled.
-        let unseen = entry.reports.unacked(entry.slot).saturating_add(self.sizes.allowance(0) / 2);
-        let tenure =
-            report.tenure.min(owed).min(if self.meter.refills() { unseen } else { u32::MAX });
+        let owes_every_token = self.meter.refills() && self.is_announced(entry);
+        let tenure = if owes_every_token { report.tenure } else { report.tenure.min(unrefilled) };
         // The local level excludes reserved tokens, which the owner would adopt as usage.
         UsageReport { tenure, recent, level: None, ..report }
     }
