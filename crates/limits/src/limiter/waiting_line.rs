@@ -55,7 +55,7 @@ impl Ticket<'_> {
         lines[&self.line].ready_times[position]
     }
 
-    /// Leaves the line with the tokens, so that nobody moves up.
+    /// Removes an admitted request from the line. The other requests keep their times.
     pub(crate) fn use_tokens(mut self) {
         self.is_used = true;
     }

@@ -32,7 +32,7 @@ pub(crate) struct ConfigFiles<'a> {
 enum RunEvent {
     Reload(&'static str),
     FilesChanged,
-    /// It is time to retry saving the last good configuration.
+    /// Another attempt to save the last good configuration is due.
     RetrySave,
     Upgrade(UpgradeRequest),
     Stop(&'static str),

@@ -19,7 +19,7 @@ pub struct SignInUrl {
 /// Why a sign-in URL is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignInError {
-    /// It is not a valid redirect target.
+    /// The URL is not a valid redirect target.
     #[error(transparent)]
     Template(#[from] TemplateError),
     /// `{url}` could affect the host or the path, or is repeated.

@@ -98,7 +98,7 @@ impl Rule {
 
     /// Whether this rule can serve the HTTP connections that `previous` accepted.
     ///
-    /// It can unless it needs something from the handshake, which cannot be repeated. For example,
+    /// A handshake cannot be repeated, so the rule must not require anything new from it. For example,
     /// new routes or a renewed server certificate keep the connections. A new client CA or minimum
     /// TLS version does not, and neither does starting to forward client certificates.
     pub fn can_succeed(&self, previous: &Rule) -> bool {

@@ -55,7 +55,7 @@ pub enum Cause {
     Errors,
     /// Its responses are late or missing.
     Delays,
-    /// It refuses or drops connections. The comparison never reports this cause.
+    /// The backend refuses or drops connections. The comparison never reports this cause.
     Restart,
 }
 

@@ -56,7 +56,7 @@ pub(crate) struct ReportState {
     /// The low bits of the latest `total` that the owner has acknowledged.
     acked: u32,
     /// Other nodes' usage per second, according to the owner's last level.
-    /// It keeps the upper half of an `f32`.
+    /// The value is stored as the upper 16 bits of an `f32`.
     remote_rate: u16,
     /// The stage of the lease, as of [`Slot::low_level_at`].
     pub(crate) lease_stage: u8,
