@@ -62,6 +62,7 @@ impl RulePlan {
             authorization: self.authorization.clone(),
             http: self.http.as_ref().map(HttpPlan::to_internal),
             strict_sni: false,
+            cipher_suites: Default::default(),
             acme_names: Vec::new(),
             acme_on_demand: false,
             rates: Default::default(),

@@ -1,8 +1,12 @@
 //! The `tls:` and `backend_tls:` sections.
 
+use tidegate_net::tls::CipherSuites;
+
 use super::*;
 use crate::scalars::BackendName;
-use crate::schema::parsers::{application_protocol, sni_pattern, tls_name, tls_version};
+use crate::schema::parsers::{
+    application_protocol, cipher_suite, sni_pattern, tls_name, tls_version,
+};
 
 section! {
     struct Tls {
@@ -20,9 +24,17 @@ section! {
         client_crl: Option<PathBuf> => guard(PATH, "revoked certificates are accepted");
         forward_client_cert: bool => optional(Bool), omit_if "is_false";
         min_version: Option<MinVersion> => guard(Text(tls_version), "TLS 1.2 is allowed");
+        cipher_suites: Option<Items<String>>
+            => guard(Kind::NonEmptyList(&Text(cipher_suite)), "all cipher suites are allowed"), omit_if "Option::is_none";
         alpn: Items<String> => optional(List(&Text(application_protocol)));
         handshake_timeout: Scalar<Duration> = seconds(5) => optional(TIMEOUT);
         routes: Items<TlsRoute> => optional(List(&Section(TlsRoute::KEYS)));
+    }
+}
+
+impl Tls {
+    pub(crate) fn selected_suites(&self) -> CipherSuites {
+        CipherSuites::from_names(self.cipher_suites.iter().flatten().flatten().map(String::as_str))
     }
 }
 

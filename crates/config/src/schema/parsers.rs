@@ -10,6 +10,7 @@ use tidegate_http::forward::ForwardedHeaders;
 use tidegate_http::message::status::LOCAL_ERROR_STATUSES;
 use tidegate_http::route::{HostPattern, ValueRegex};
 use tidegate_limits::{check_name, parse_short};
+use tidegate_net::tls::CipherSuites;
 
 use crate::error::{Problem, quote};
 use crate::scalars::url::Url;
@@ -463,6 +464,18 @@ pub(crate) fn tls_version(text: &str) -> Result<(), Problem> {
         }
         _ => Err(Problem::new(format!("{} is not a TLS version", quote(text)), hint)),
     }
+}
+
+pub(crate) fn cipher_suite(text: &str) -> Result<(), Problem> {
+    if CipherSuites::is_supported(text) {
+        return Ok(());
+    }
+    let hint = if text.contains([':', ',', ' ']) {
+        "write a list with one suite per item".to_owned()
+    } else {
+        format!("use one of: {}", CipherSuites::supported_names().join(", "))
+    };
+    Err(Problem::new(format!("{} is not a supported cipher suite", quote(text)), hint))
 }
 
 /// Checks one ALPN protocol name, and rejects several names that were written as one string.

@@ -140,6 +140,7 @@ fn plan<'f>(
         idle_timeout: rule.idle_timeout.0,
         rates: std::mem::take(&mut diagnostics.rates),
         strict_sni: rule.tls.as_ref().is_some_and(|tls| tls.strict_sni),
+        cipher_suites: rule.tls.as_ref().map(|tls| tls.selected_suites()).unwrap_or_default(),
         acme_names: Vec::new(),
         acme_on_demand: false,
         rate_limit,

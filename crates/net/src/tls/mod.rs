@@ -51,6 +51,8 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 pub use session::MAX_RECORD_SIZE;
 pub use session::Session;
 pub use setup_error::SetupError;
+#[doc(hidden)]
+pub use terminate::CipherSuites;
 pub use terminate::Terminator;
 pub use tickets::{MOST_TICKET, TICKET_LIFETIME, TicketKeys, TicketSecret, TicketSet};
 

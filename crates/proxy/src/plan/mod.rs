@@ -16,7 +16,7 @@ use http_plan::{HttpPlan, RouteAction};
 use tidegate_base::common::{LimitId, RuleName};
 use tidegate_limits::NetworkSet;
 use tidegate_limits::{Access, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
-use tidegate_net::tls::TlsPlan;
+use tidegate_net::tls::{CipherSuites, TlsPlan};
 
 use crate::upstream::PoolPlan;
 
@@ -48,6 +48,8 @@ pub struct RuleSpec {
     pub tls: Option<TlsPlan>,
     /// Whether a handshake fails if no certificate matches its server name.
     pub strict_sni: bool,
+    /// The cipher suites that clients may use.
+    pub cipher_suites: CipherSuites,
     /// The names whose certificates come from ACME, in file order.
     pub acme_names: Vec<String>,
     /// Whether other names get a certificate during their first handshake.

@@ -15,7 +15,7 @@ use tidegate_http::log_options::LogOptions;
 use tidegate_limits::{Access, Authorization, Bans, ClientPacers, ConnectionCaps, Limiter};
 use tidegate_net::TcpOptions;
 use tidegate_net::tls::{
-    ClientsPlan, SetupError, Terminator, TlsMode, TlsPlan, TlsRoute, TlsVersion,
+    CipherSuites, ClientsPlan, SetupError, Terminator, TlsMode, TlsPlan, TlsRoute, TlsVersion,
 };
 
 use crate::access_log::AccessLog;
@@ -140,9 +140,21 @@ impl RuleTls {
     /// # Errors
     /// rustls rejects the settings.
     pub fn new(plan: &TlsPlan, tickets: Arc<dyn ProducesTickets>) -> Result<RuleTls, SetupError> {
+        RuleTls::with_cipher_suites(plan, &CipherSuites::default(), tickets)
+    }
+
+    /// Like [`RuleTls::new`], but accepts only `suites`.
+    #[doc(hidden)]
+    pub fn with_cipher_suites(
+        plan: &TlsPlan,
+        suites: &CipherSuites,
+        tickets: Arc<dyn ProducesTickets>,
+    ) -> Result<RuleTls, SetupError> {
         let terminator = match &plan.mode {
             TlsMode::Passthrough => None,
-            TlsMode::Terminate(plan) => Some(Terminator::new(plan, tickets)?),
+            TlsMode::Terminate(plan) => {
+                Some(Terminator::with_cipher_suites(plan, suites, tickets)?)
+            }
         };
         let (handshake_timeout, routes) = (plan.handshake_timeout, plan.routes.clone());
         Ok(RuleTls { terminator, handshake_timeout, routes })

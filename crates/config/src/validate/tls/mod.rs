@@ -51,6 +51,7 @@ fn check_passthrough(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagno
         ("client_crl", tls.client_crl.is_some()),
         ("forward_client_cert", tls.forward_client_cert),
         ("min_version", tls.min_version.is_some()),
+        ("cipher_suites", tls.cipher_suites.is_some()),
         ("alpn", !tls.alpn.is_empty()),
     ] {
         if is_set {
@@ -95,12 +96,35 @@ fn termination_plan(
         },
         alpn,
     };
+    check_cipher_suites(tls, &plan, field_path, diagnostics);
     // Build the terminator now to report files that are valid individually but not in combination.
     let tickets = Arc::new(TicketKeys::default()).ticketer(b"tried");
     if let Err(error) = Terminator::new(&plan, tickets) {
         diagnostics.error(field_path, error.to_string(), "fix the certificate files");
     }
     plan
+}
+
+/// Warns if no client can negotiate the listed TLS 1.2 suites.
+fn check_cipher_suites(
+    tls: &file::Tls,
+    plan: &TerminatePlan,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let (suites, field) = (tls.selected_suites(), format!("{field_path}.cipher_suites"));
+    if !suites.lists_tls12() {
+        return;
+    }
+    let files = plan.certificates.iter().map(|served| served.certificate.key_kind());
+    let mut key_kinds = files.chain(tls.acme.is_some().then_some("ECDSA"));
+    if plan.min_version == TlsVersion::Tls13 {
+        let message = "lists TLS 1.2 suites, but `min_version` disables TLS 1.2";
+        diagnostics.warn(&field, message, "list only TLS 1.3 suites");
+    } else if let Some(kind) = key_kinds.find(|kind| !suites.lists_tls12_for(kind)) {
+        let message = format!("lists no TLS 1.2 suite for the certificates with an {kind} key");
+        diagnostics.warn(&field, message, "add one, or TLS 1.2 clients cannot use them");
+    }
 }
 
 /// Reports `forward_client_cert` in a rule that has no requests or no client certificates.

@@ -1,5 +1,6 @@
 //! TLS termination: the server side of client connections.
 
+mod cipher_suites;
 mod quic;
 
 use std::fmt;
@@ -15,6 +16,7 @@ use rustls::server::{NoServerSessionStorage, ProducesTickets, UnbufferedServerCo
 use rustls::{CommonState, Error, HandshakeKind, ServerConfig, SupportedProtocolVersion, version};
 use tokio::net::TcpStream;
 
+pub use self::cipher_suites::CipherSuites;
 use super::cert_info::CertInfo;
 use super::cert_store::{CertificateStore, StoreAtAddress};
 use super::client_verifier::{self, ClientVerifier};
@@ -47,8 +49,18 @@ impl Terminator {
         plan: &TerminatePlan,
         tickets: Arc<dyn ProducesTickets>,
     ) -> Result<Terminator, SetupError> {
+        Terminator::with_cipher_suites(plan, &CipherSuites::default(), tickets)
+    }
+
+    /// Like [`Terminator::new`], but accepts only `suites`.
+    #[doc(hidden)]
+    pub fn with_cipher_suites(
+        plan: &TerminatePlan,
+        suites: &CipherSuites,
+        tickets: Arc<dyn ProducesTickets>,
+    ) -> Result<Terminator, SetupError> {
         let verifier = plan.clients.as_ref().map(ClientVerifier::new).transpose()?.map(Arc::new);
-        let builder = ServerConfig::builder_with_provider(Arc::clone(provider()))
+        let builder = ServerConfig::builder_with_provider(suites.provider())
             .with_protocol_versions(enabled_versions(plan.min_version))?;
         let builder = match &verifier {
             Some(verifier) => {
@@ -207,8 +219,8 @@ impl Terminator {
     }
 
     /// Checks a session from before a reload against this terminator's settings. Returns `false` if
-    /// they need a new handshake: the TLS version is disabled, a client certificate has become
-    /// mandatory, or client certificates are no longer requested.
+    /// they need a new handshake: the TLS version or cipher suite is disabled, a client certificate
+    /// has become mandatory, or client certificates are no longer requested.
     ///
     /// # Errors
     /// The client certificate is not valid under these CAs and CRLs.
@@ -217,6 +229,10 @@ impl Terminator {
         let state = session.agreed();
         let client_auth_matches =
             self.verify_client_chain(state.peer_certificates().unwrap_or_default())?;
+        let suites = &self.config.crypto_provider().cipher_suites;
+        if state.negotiated_cipher_suite().is_some_and(|suite| !suites.contains(&suite)) {
+            return Ok(false);
+        }
         let negotiated = state.protocol_version();
         let mut enabled = enabled_versions(self.min_version).iter();
         Ok(client_auth_matches && enabled.any(|enabled| Some(enabled.version) == negotiated))

@@ -159,6 +159,7 @@ fn build_rule_tls(
     // Certificates are replaced in the running terminator by `install_certificates`.
     let is_reusable = |old: &&Arc<Rule>| {
         old.plan.tls.as_ref().is_some_and(|old| old.eq_ignoring_certificates(tls))
+            && old.plan.cipher_suites == plan.cipher_suites
             && old.plan.authorization == plan.authorization
     };
     if let Some(old) = old.filter(is_reusable) {
@@ -166,7 +167,7 @@ fn build_rule_tls(
     }
     let tickets =
         deps.tickets.ticketer(&tickets::context(&plan.name, plan.authorization.as_ref(), tls));
-    let rule_tls = RuleTls::new(tls, tickets);
+    let rule_tls = RuleTls::with_cipher_suites(tls, &plan.cipher_suites, tickets);
     let mut rule_tls =
         rule_tls.map_err(|error| BuildError::Tls { rule: plan.name.clone(), error })?;
     if let Some(terminator) = &mut rule_tls.terminator {
