@@ -85,6 +85,12 @@ impl CertInfo {
         })
     }
 
+    /// Whether `at_ms` is within the validity period.
+    #[doc(hidden)]
+    pub fn is_valid_at(&self, at_ms: u64) -> bool {
+        (self.not_before_ms..=self.not_after_ms).contains(&at_ms)
+    }
+
     /// Returns the name to use in messages.
     pub(super) fn name(&self) -> &str {
         match self.identity.name() {

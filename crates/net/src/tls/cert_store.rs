@@ -20,24 +20,41 @@ use tidegate_base::common::time;
 /// A replaceable set of server certificates. Full handshakes fail while the store is empty.
 #[derive(Debug, Default)]
 pub(super) struct CertificateStore {
-    configured: ArcSwap<(NameIndex, ManagedIndex)>,
+    configured: ArcSwap<Indexes>,
     /// Set if the rule serves on-demand names.
     pub(super) on_demand: ArcSwapOption<OnDemandCertificates>,
+}
+
+#[derive(Debug, Default)]
+struct Indexes {
+    files: NameIndex,
+    /// Earlier certificates, which stand in for files that have expired or are not valid yet.
+    fallbacks: NameIndex,
+    managed: ManagedIndex,
 }
 
 impl CertificateStore {
     /// Atomically replaces all certificates. The default is the first of `files`, or else the first
     /// of `managed`.
-    pub(super) fn replace(&self, files: &[ServedPlan], managed: Vec<(String, Slot)>) {
-        self.configured.store(Arc::new((NameIndex::new(files), ManagedIndex::new(managed))));
+    pub(super) fn replace(
+        &self,
+        files: &[ServedPlan],
+        fallbacks: &[ServedPlan],
+        managed: Vec<(String, Slot)>,
+    ) {
+        self.configured.store(Arc::new(Indexes {
+            files: NameIndex::new(files),
+            fallbacks: NameIndex::new(fallbacks),
+            managed: ManagedIndex::new(managed),
+        }));
     }
 
     /// Whether the certificate for clients without SNI depends on the address they connect to.
     pub(super) fn has_several_addresses(&self) -> bool {
-        self.configured.load().1.addresses.len() > 1
+        self.configured.load().managed.addresses.len() > 1
     }
 
-    /// Selects by exact name, then by wildcard, then among the on-demand names, then the default.
+    /// Selects by exact name, then by wildcard, then a fallback, an on-demand name or the default.
     /// At each step, a certificate file takes precedence over a managed certificate. Expired
     /// certificates, files that are not valid yet, and then placeholders come just before the default.
     fn select(&self, hello: &ClientHello<'_>, local: Option<IpAddr>) -> Option<Arc<CertifiedKey>> {
@@ -57,7 +74,7 @@ impl CertificateStore {
         local: Option<IpAddr>,
     ) -> Option<Arc<CertifiedKey>> {
         let index = self.configured.load();
-        let (files, managed) = &**index;
+        let Indexes { files, fallbacks, managed } = &**index;
         let now_ms = time::unix_ms();
         let from_files = |candidates: &[Arc<Certificate>], min_expiry_ms: u64| {
             let selected = select_file(candidates, schemes, min_expiry_ms)?;
@@ -75,6 +92,8 @@ impl CertificateStore {
                 };
                 // Prefer a valid certificate, then one that is out of date, and then a placeholder.
                 matching(now_ms)
+                    .or_else(|| from_files(fallbacks.exact.get(&name)?, now_ms))
+                    .or_else(|| from_files(fallbacks.wildcard.get(suffix?)?, now_ms))
                     .or_else(|| self.on_demand_certificate(&name))
                     .or_else(|| matching(IGNORE_DATES))
                     .or_else(|| managed.exact.get(&name)?.current())
@@ -83,6 +102,7 @@ impl CertificateStore {
         };
         by_name
             .or_else(|| from_files(&files.default, now_ms))
+            .or_else(|| from_files(&fallbacks.default, now_ms))
             .or_else(|| managed.default.as_ref()?.issued(now_ms))
             .or_else(|| from_files(&files.default, IGNORE_DATES))
             .or_else(|| managed.default.as_ref()?.current())
@@ -92,7 +112,7 @@ impl CertificateStore {
     /// send no name for an IP address, so `None` matches a managed certificate for any address.
     pub(super) fn has_name(&self, name: Option<&str>) -> bool {
         let index = self.configured.load();
-        let (files, managed) = &**index;
+        let Indexes { files, fallbacks, managed } = &**index;
         let Some(name) = name else { return !managed.addresses.is_empty() };
         let has_wildcard = |suffix: &str| {
             files.wildcard.contains_key(suffix) || managed.wildcard.contains_key(suffix)
@@ -100,16 +120,17 @@ impl CertificateStore {
         files.exact.contains_key(name)
             || managed.exact.contains_key(name)
             || name.find('.').is_some_and(|dot| has_wildcard(&name[dot..]))
+            || fallbacks.matching(name).next().is_some()
             || self.on_demand_certificate(name).is_some()
     }
 
-    /// Whether the rule has `on_demand`, and no certificate covers the lowercase `name`. An expired
-    /// certificate covers no name.
+    /// Whether the rule has `on_demand`, and no certificate covers the lowercase `name`. A
+    /// certificate covers names only while it is valid.
     pub(super) fn needs_on_demand(&self, name: &str) -> bool {
         let on_demand = self.on_demand.load();
         let Some(on_demand) = on_demand.as_deref() else { return false };
         let (index, now_ms) = (self.configured.load(), time::unix_ms());
-        let (files, managed) = &**index;
+        let Indexes { files, fallbacks, managed } = &**index;
         // A name in `domains` has its own orders, and cannot become an on-demand name.
         if managed.exact.contains_key(name) || on_demand.covers(name, now_ms) {
             return false;
@@ -121,8 +142,8 @@ impl CertificateStore {
         {
             return false;
         }
-        let matching = files.exact.get(name).into_iter().chain(files.wildcard.get(suffix));
-        matching.flatten().all(|file| file.facts.not_after_ms < now_ms)
+        let mut matching = files.matching(name).chain(fallbacks.matching(name));
+        !matching.any(|file| file.facts.is_valid_at(now_ms))
     }
 
     fn on_demand_certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
@@ -144,8 +165,7 @@ fn select_file<'c>(
         |cert: &Arc<Certificate>| cert.certified_key().key.choose_scheme(schemes).is_some();
     let ignores_schemes = !candidates.iter().any(is_supported);
     candidates.iter().find(|cert| {
-        let validity = cert.facts.not_before_ms..=cert.facts.not_after_ms;
-        let is_valid = at_ms == IGNORE_DATES || validity.contains(&at_ms);
+        let is_valid = at_ms == IGNORE_DATES || cert.facts.is_valid_at(at_ms);
         is_valid && (ignores_schemes || is_supported(cert))
     })
 }
@@ -223,14 +243,14 @@ impl NameIndex {
     fn new(plans: &[ServedPlan]) -> NameIndex {
         let mut index = NameIndex::default();
         // The default is the first certificate, plus any for the same names with another key type.
-        let default_names = plans.first().map(server_names);
-        let defaults = plans.iter().filter(|plan| Some(server_names(plan)) == default_names);
+        let default_names = plans.first().map(ServedPlan::server_names);
+        let defaults = plans.iter().filter(|plan| Some(plan.server_names()) == default_names);
         index.default.extend(defaults.map(|plan| Arc::clone(&plan.certificate)));
         // A configured `server_name` takes precedence over a name found in a certificate.
         let (explicit, implicit): (Vec<_>, Vec<_>) =
             plans.iter().partition(|plan| plan.server_name.is_some());
         for plan in explicit.into_iter().chain(implicit) {
-            for name in server_names(plan) {
+            for name in plan.server_names() {
                 match name.strip_prefix('*') {
                     Some(suffix) => index.wildcard.entry(suffix.to_owned()),
                     None => index.exact.entry(name),
@@ -241,17 +261,12 @@ impl NameIndex {
         }
         index
     }
-}
 
-/// Returns the configured server name, or else the certificate's DNS names, or else its common name.
-fn server_names(plan: &ServedPlan) -> Vec<String> {
-    if let Some(name) = &plan.server_name {
-        return vec![name.clone()];
+    /// The certificates for `name` and for its wildcard.
+    fn matching(&self, name: &str) -> impl Iterator<Item = &Arc<Certificate>> {
+        let wildcard = name.find('.').and_then(|dot| self.wildcard.get(&name[dot..]));
+        self.exact.get(name).into_iter().chain(wildcard).flatten()
     }
-    let identity = &plan.certificate.facts.identity;
-    let names =
-        if identity.dns.is_empty() { identity.common_name.as_slice() } else { &identity.dns[..] };
-    names.iter().map(|name| name.to_ascii_lowercase()).collect()
 }
 
 #[cfg(test)]
@@ -293,7 +308,7 @@ mod tests {
         let mut terminator = build_terminator(Vec::new());
         terminator.set_managed(Arc::clone(managed));
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
-        terminator.replace_all_certificates(files, &names);
+        terminator.replace_all_certificates(files, &[], &names);
         terminator
     }
 
@@ -306,7 +321,7 @@ mod tests {
             let key = Arc::clone(file.certificate.certified_key_at(0));
             on_demand.install("shop.test", Some(key), not_after_ms);
             let store = CertificateStore::default();
-            store.replace(&[file], vec![("*.pending.test".to_owned(), Slot::default())]);
+            store.replace(&[file], &[], vec![("*.pending.test".to_owned(), Slot::default())]);
             store.on_demand.store(Some(on_demand));
             for name in ["file.test", "a.file.test", "shop.test"] {
                 assert_eq!(store.needs_on_demand(name), is_expired, "{name}");
@@ -397,7 +412,7 @@ mod tests {
             managed.retain(|_| false);
         }
         let slot = Arc::downgrade(&managed.slot("a.test"));
-        terminator.replace_all_certificates(&[], &[]);
+        terminator.replace_all_certificates(&[], &[], &[]);
         managed.retain(|_| false);
         assert!(slot.upgrade().is_none());
     }

@@ -68,6 +68,30 @@ pub struct ServedPlan {
     pub certificate: Arc<Certificate>,
 }
 
+impl ServedPlan {
+    /// The configured server name, or else the certificate's DNS names, or else its common name.
+    #[doc(hidden)]
+    pub fn server_names(&self) -> Vec<String> {
+        if let Some(name) = &self.server_name {
+            return vec![name.clone()];
+        }
+        let identity = &self.certificate.facts.identity;
+        let names = if identity.dns.is_empty() {
+            identity.common_name.as_slice()
+        } else {
+            &identity.dns[..]
+        };
+        names.iter().map(|name| name.to_ascii_lowercase()).collect()
+    }
+}
+
+/// The wildcard that matches `name`, such as `*.example.com` for `www.example.com`. A name with one
+/// label has none, and is returned unchanged.
+#[doc(hidden)]
+pub fn wildcard_for(name: &str) -> String {
+    name.split_once('.').map_or_else(|| name.to_owned(), |(_, parent)| format!("*.{parent}"))
+}
+
 /// Settings for verifying client certificates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClientsPlan {

@@ -13,6 +13,7 @@ use super::route_table::RouteTable;
 use super::warnings::{Activation, LimitSummary, limit_warnings, running_limits};
 use crate::change::warnings::ChangeWarnings;
 use crate::overrides::pools::PoolOverrides;
+use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::discovery::Preflight;
 use crate::state::ActiveConfig;
 
@@ -37,6 +38,7 @@ pub(crate) struct ChangeCheck {
     resolver: Resolver,
     pool_overrides: Arc<PoolOverrides>,
     preflight: Arc<Preflight>,
+    fallbacks: Arc<CertificateFallbacks>,
     moved_pools: Arc<MovedPools>,
     obsolete_splits: Arc<ObsoleteSplits>,
 }
@@ -47,10 +49,19 @@ impl ChangeCheck {
         resolver: Resolver,
         pool_overrides: Arc<PoolOverrides>,
         preflight: Arc<Preflight>,
+        fallbacks: Arc<CertificateFallbacks>,
         moved_pools: Arc<MovedPools>,
         obsolete_splits: Arc<ObsoleteSplits>,
     ) -> Self {
-        ChangeCheck { config, resolver, pool_overrides, preflight, moved_pools, obsolete_splits }
+        ChangeCheck {
+            config,
+            resolver,
+            pool_overrides,
+            preflight,
+            fallbacks,
+            moved_pools,
+            obsolete_splits,
+        }
     }
 
     /// Checks that `change` does not shift traffic by accident, and returns its warnings.
@@ -112,6 +123,7 @@ impl ChangeCheck {
         routing.extend(
             self.moved_pools.drain_warnings(next).into_iter().chain(services).chain(server),
         );
+        routing.extend(self.fallbacks.change_warnings(next));
         let limits = LimitSummary::new(&next.rules, next.cluster.as_ref());
         routing.extend(limit_warnings(&running_limits(&self.config), &limits, Activation::Reload));
         ChangeWarnings { routing, unresolved_names }

@@ -11,6 +11,7 @@ use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
 use crate::overrides::split_overrides::group_weights;
 use crate::services::auto_bans::AutoBans;
+use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::memory::MemoryMonitor;
 use crate::services::span_export::SpanExport;
 use crate::state::{ActiveConfig, Phase};
@@ -26,6 +27,7 @@ pub(crate) struct SnapshotPublisher {
     pub(crate) memory: Arc<MemoryMonitor>,
     pub(crate) rule_deps: Arc<RuleDeps>,
     pub(crate) spans: Arc<SpanExport>,
+    pub(crate) fallbacks: Arc<CertificateFallbacks>,
     pub(crate) bans: Arc<BanEnforcer>,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) auto_bans: Arc<AutoBans>,
@@ -41,7 +43,7 @@ impl SnapshotPublisher {
         self.rule_deps.limiters.replace(limiters);
         self.pool_overrides.sync_pool_overrides(&plan, &next);
         crate::change::moved_pools::adopt_connections(previous, &next);
-        build::install_certificates(&next);
+        self.fallbacks.install(&next);
         if !self.phase.is_superseded() {
             crate::services::cache::resize_stores(&next, self.memory.limit(plan.max_memory));
         }

@@ -4,6 +4,7 @@ pub(crate) mod acme;
 pub(crate) mod attendance;
 pub(crate) mod auto_bans;
 pub(crate) mod cache;
+pub(crate) mod certificate_fallbacks;
 pub mod discovery;
 pub(crate) mod expiry;
 pub mod floating_ips;
@@ -30,6 +31,7 @@ pub(crate) use self::lifecycle::{
     Drain, Hook, Prepare, Reload, Reloadable, Reloadables, Service, Services, Startup, Upgrade,
     UpgradeCheck, done,
 };
+use certificate_fallbacks::SavedCertificate;
 use discovery::EmptyServices;
 use floating_ips::InheritedAddress;
 use jwt_keys::SavedKeySet;
@@ -57,6 +59,8 @@ pub(crate) struct InheritedState {
     pub(crate) floating_ips: Vec<InheritedAddress>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) jwt_keys: Vec<SavedKeySet>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) fallback_certificates: Vec<SavedCertificate>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) discovery: Vec<SavedList>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -16,7 +16,7 @@ use http_plan::{HttpPlan, RouteAction};
 use tidegate_base::common::{LimitId, RuleName};
 use tidegate_limits::NetworkSet;
 use tidegate_limits::{Access, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
-use tidegate_net::tls::{CipherSuites, TlsPlan};
+use tidegate_net::tls::{CipherSuites, ServedPlan, TlsMode, TlsPlan};
 
 use crate::upstream::PoolPlan;
 
@@ -68,6 +68,14 @@ impl RuleSpec {
     /// Whether the rule also serves HTTP/3, over UDP on its listen addresses.
     pub fn has_http3(&self) -> bool {
         self.http.as_ref().is_some_and(|http| http.options.http3.is_some())
+    }
+
+    /// The certificate files that the rule presents to clients.
+    pub fn certificate_files(&self) -> &[ServedPlan] {
+        match self.tls.as_ref().map(|tls| &tls.mode) {
+            Some(TlsMode::Terminate(plan)) => &plan.certificates,
+            _ => &[],
+        }
     }
 
     /// Applies `update` to all pools. Routes that share a plan continue to do so.

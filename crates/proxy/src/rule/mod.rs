@@ -55,6 +55,11 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// The rule's TLS terminator, if it terminates TLS.
+    pub fn terminator(&self) -> Option<&Terminator> {
+        self.tls.as_ref()?.terminator.as_ref()
+    }
+
     /// The number of datagrams that a UDP rule has dropped.
     pub fn dropped_datagrams(&self) -> u64 {
         self.plan.udp.map_or(0, |_| self.stats.udp().dropped())

@@ -11,7 +11,7 @@ use tidegate_net::tls::{
     RevocationLists, Roots,
 };
 
-use crate::error::Problem;
+use crate::error::{Problem, quote};
 use crate::plan::AdminPlan;
 use crate::validate::Diagnostics;
 use crate::validate::secret_files::permissions_hint;
@@ -69,6 +69,16 @@ impl Diagnostics<'_> {
             let message =
                 "its extended key usage excludes server authentication, so clients will reject it";
             self.warn(&format!("{field_path}.cert"), message, "use a server certificate");
+        }
+        if certificate.expects_intermediate()
+            && let Some(issuer) = certificate.absent_issuer()
+        {
+            let message = format!(
+                "lacks the intermediate certificate {}, so many clients will reject it",
+                quote(&issuer)
+            );
+            let hint = "append the issuer's certificate to the file, or use the CA's full chain";
+            self.warn(&format!("{field_path}.cert"), message, hint);
         }
         Some(certificate)
     }

@@ -16,6 +16,7 @@ use super::staple::{self, OcspStatus, OcspVerdict};
 use tidegate_base::common::file;
 use tidegate_base::common::file::file_kind::FileKind;
 
+mod chain;
 mod pem;
 mod wrong_file;
 

@@ -94,15 +94,24 @@ impl Terminator {
     /// tickets are not affected.
     #[doc(hidden)]
     pub fn replace_certificates(&self, certificates: &[ServedPlan]) {
-        self.replace_all_certificates(certificates, &[]);
+        self.replace_all_certificates(certificates, &[], &[]);
     }
 
     /// Like [`Terminator::replace_certificates`], and also serves the managed certificates of
-    /// `managed_names`.
+    /// `managed_names`. `fallbacks` serve the names for which neither has a valid certificate.
     #[doc(hidden)]
-    pub fn replace_all_certificates(&self, files: &[ServedPlan], managed_names: &[String]) {
+    pub fn replace_all_certificates(
+        &self,
+        files: &[ServedPlan],
+        fallbacks: &[ServedPlan],
+        managed_names: &[String],
+    ) {
         let slot = |name: &String| Some((name.clone(), self.managed()?.slot(name)));
-        self.certificates.replace(files, managed_names.iter().filter_map(slot).collect());
+        self.certificates.replace(
+            files,
+            fallbacks,
+            managed_names.iter().filter_map(slot).collect(),
+        );
     }
 
     /// Sets the source of managed certificates and of tls-alpn-01 responses.

@@ -1,7 +1,7 @@
 //! Builds the next snapshot from a plan. Unchanged parts of the previous snapshot are reused with
 //! their state.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use tidegate_limits::{
     Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
     ConnectionCaps, IPV6_PREFIX, Limiter, LimiterRegistry, PermitStore, SharedPacers,
 };
-use tidegate_net::tls::{ManagedCertificates, SetupError, TicketKeys, TlsMode, TlsPlan};
+use tidegate_net::tls::{ManagedCertificates, ServedPlan, SetupError, TicketKeys};
 use tidegate_net::{Resolver, prefetch};
 use tidegate_proxy::jwt_keys::KeyRegistry;
 use tidegate_proxy::plan::http_plan::HttpPlan;
@@ -178,12 +178,15 @@ fn build_rule_tls(
 
 /// Puts each rule's certificates and `strict_sni` into its terminator. A terminator may be shared with
 /// the running snapshot, so call this only when `next` is about to be published.
-pub(crate) fn install_certificates(next: &Snapshot) {
+pub(crate) fn install_certificates(
+    next: &Snapshot,
+    fallbacks: &BTreeMap<RuleName, Vec<ServedPlan>>,
+) {
     for rule in &next.rules {
-        if let Some(TlsPlan { mode: TlsMode::Terminate(plan), .. }) = &rule.plan.tls
-            && let Some(terminator) = rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref())
-        {
-            terminator.replace_all_certificates(&plan.certificates, &rule.plan.acme_names);
+        if let Some(terminator) = rule.terminator() {
+            let files = rule.plan.certificate_files();
+            let fallbacks = fallbacks.get(&rule.plan.name).map(Vec::as_slice).unwrap_or_default();
+            terminator.replace_all_certificates(files, fallbacks, &rule.plan.acme_names);
             terminator.set_strict_sni(rule.plan.strict_sni);
             terminator.set_on_demand(rule.plan.acme_on_demand);
         }
@@ -494,7 +497,7 @@ mod tests {
 
         let terminator = running.terminator.as_ref().unwrap();
         assert_eq!(presented_certificate(terminator, "a.test").await, old);
-        install_certificates(&next);
+        install_certificates(&next, &BTreeMap::new());
         assert_eq!(presented_certificate(terminator, "a.test").await, new);
 
         let stricter = build_snapshot(&issue_certificate("1.3").0, &next, &deps).unwrap();

@@ -1,5 +1,6 @@
 //! Builds rules that can be inspected, but never run.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidegate_base::common::events::EventSink;
@@ -34,7 +35,7 @@ fn build(plan: &Plan) -> Result<Snapshot, BuildError> {
         let tls = build_rule_tls(rule, None, &deps)?;
         snapshot.rules.push(build_rule(rule, tls, None, &pools, &deps)?);
     }
-    install_certificates(&snapshot);
+    install_certificates(&snapshot, &BTreeMap::new());
     Ok(snapshot)
 }
 

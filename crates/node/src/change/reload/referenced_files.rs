@@ -12,6 +12,7 @@ use super::gossip_keys::GossipKeys;
 use super::{LOG_TARGET, ReloadOutcome, log_error_lines};
 use crate::change::activator::PlanActivator;
 use crate::change::reload_status::ReloadStatus;
+use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::expiry::ExpiryMonitor;
 use crate::state::{ActiveConfig, ReloadLock};
 
@@ -23,6 +24,7 @@ pub(crate) struct FileRefresher {
     pub(crate) reload_status: Arc<ReloadStatus>,
     pub(crate) events: EventSink,
     pub(crate) expiry: Arc<ExpiryMonitor>,
+    pub(crate) fallbacks: Arc<CertificateFallbacks>,
     pub(crate) activator: Arc<PlanActivator>,
     pub(crate) gossip_keys: Arc<GossipKeys>,
     pub(crate) rejections: Mutex<Vec<Rejection>>,
@@ -76,6 +78,11 @@ impl FileRefresher {
         let Refresh { plan, changed, errors } = self.config.plan().refresh_files();
         let mut rejections = Vec::from_iter(errors.into_iter().map(Rejection::from));
         if let Some(&kind) = changed.first() {
+            if changed.contains(&FileKind::Credentials) {
+                for warning in self.fallbacks.change_warnings(&plan) {
+                    tracing::warn!(target: LOG_TARGET, "{warning}");
+                }
+            }
             match self.activator.apply_plan(plan).await {
                 Ok(()) => changed.iter().for_each(|kind| self.report_change(*kind)),
                 Err(error) => rejections.push(Rejection { kind, cause: error.to_string() }),

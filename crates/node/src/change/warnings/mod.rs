@@ -10,7 +10,7 @@ use crate::state::ActiveConfig;
 
 #[derive(Default)]
 pub(crate) struct ChangeWarnings {
-    /// Ended splits and drains, services without instances, and lost rate limit usage.
+    /// Ended splits and drains, services without instances, unusable certificates, and lost rate limit usage.
     pub(super) routing: Vec<String>,
     /// A summary of the new backend names that do not resolve.
     pub(super) unresolved_names: Option<String>,

@@ -58,6 +58,7 @@ impl Changes {
             core.rule_deps.resolver.clone(),
             serving.pool_overrides.clone(),
             features.preflight.clone(),
+            serving.fallbacks.clone(),
             moved_pools.clone(),
             obsolete_splits.clone(),
         ));
@@ -91,6 +92,7 @@ impl Changes {
             reload_status: core.reload_status.clone(),
             events: core.rule_deps.events.clone(),
             expiry: features.expiry.clone(),
+            fallbacks: serving.fallbacks.clone(),
             activator: activator.clone(),
             gossip_keys: gossip_keys.clone(),
             rejections: Mutex::default(),

@@ -11,6 +11,7 @@ use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
 use crate::overrides::updates::OverrideUpdates;
 use crate::services::auto_bans::AutoBans;
+use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::readiness::Readiness;
 
 pub(crate) struct Serving {
@@ -18,6 +19,7 @@ pub(crate) struct Serving {
     pub(crate) bans: Arc<BanEnforcer>,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) auto_bans: Arc<AutoBans>,
+    pub(crate) fallbacks: Arc<CertificateFallbacks>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
     pub(crate) override_updates: Arc<OverrideUpdates>,
     pub(crate) processes: Arc<ProcessGroup>,
@@ -47,6 +49,7 @@ impl Serving {
             bans.clone(),
         ));
         core.workers.report_offenses_to(&auto_bans.queue);
+        let fallbacks = Arc::new(CertificateFallbacks::new(core.config.clone()));
         let snapshots = Arc::new(SnapshotPublisher {
             phase: core.phase.clone(),
             config: core.config.clone(),
@@ -55,6 +58,7 @@ impl Serving {
             memory: core.memory.clone(),
             rule_deps: core.rule_deps.clone(),
             spans: stores.spans.clone(),
+            fallbacks: fallbacks.clone(),
             bans: bans.clone(),
             pool_overrides: pool_overrides.clone(),
             auto_bans: auto_bans.clone(),
@@ -85,6 +89,7 @@ impl Serving {
             bans,
             pool_overrides,
             auto_bans,
+            fallbacks,
             snapshots,
             override_updates,
             processes,
