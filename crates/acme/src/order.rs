@@ -36,6 +36,9 @@ pub struct PendingOrder {
     /// False if an older version wrote the record, which then lacks the challenge's TXT value.
     #[serde(default)]
     pub is_txt_listed: bool,
+    /// Whether the CA has accepted the challenge.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_validated: bool,
 }
 
 /// A challenge and its expected response.

@@ -181,6 +181,7 @@ impl<'a, J: Journal> Issuance<'a, J> {
             challenge: None,
             failures: 0,
             is_txt_listed: true,
+            is_validated: false,
         };
         self.journal.save(Some(record.clone())).await?;
         Ok(Attempt { order, record, is_resumed: false })
@@ -213,6 +214,7 @@ impl<'a, J: Journal> Issuance<'a, J> {
         let Attempt { order, record, .. } = attempt;
         wait_while(order, OrderStatus::Pending).await?;
         if order.state().status == OrderStatus::Ready {
+            record.is_validated = true;
             self.journal.save(Some(record.clone())).await?;
             finalize(order, &signing_request(self.name, &record.key)?).await?;
         }

@@ -18,6 +18,7 @@ pub(super) fn records() -> Vec<Vec<u8>> {
         challenge: Some(challenge),
         failures: 1,
         is_txt_listed: true,
+        is_validated: false,
     };
     let record = Record::new(RecordKey::certificate("https://ca.test/directory", "a.test"));
     let txt = TxtValue { provider: "api".into(), owner: "a.test.".into(), value: "v".into() };

@@ -5,7 +5,7 @@
 
 mod on_demand;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -56,6 +56,8 @@ impl SlotContent {
 pub struct ManagedCertificates {
     slots: Mutex<HashMap<String, Slot>>,
     challenges: ArcSwap<ChallengeResponses>,
+    /// The pending http-01 tokens that a client has fetched from this node.
+    fetched_tokens: Mutex<HashSet<String>>,
     on_demand: Arc<OnDemandCertificates>,
 }
 
@@ -102,6 +104,7 @@ impl ManagedCertificates {
 
     /// Replaces all challenge responses.
     pub fn set_challenges(&self, challenges: ChallengeResponses) {
+        self.fetched_tokens.lock().retain(|token| challenges.http.contains_key(token));
         self.challenges.store(Arc::new(challenges));
     }
 
@@ -126,7 +129,19 @@ impl ManagedCertificates {
         if !matches!(method, "GET" | "HEAD") {
             return None;
         }
-        self.challenges.load().http.get(token).map(|response| response.as_str().into())
+        self.fetch_token(token)
+    }
+
+    #[cold]
+    fn fetch_token(&self, token: &str) -> Option<Box<str>> {
+        let response = self.challenges.load().http.get(token)?.as_str().into();
+        self.fetched_tokens.lock().insert(token.to_owned());
+        Some(response)
+    }
+
+    /// Whether this node has served the response for the pending http-01 `token`.
+    pub fn was_fetched(&self, token: &str) -> bool {
+        self.fetched_tokens.lock().contains(token)
     }
 
     /// The challenge certificate, if a ClientHello with `server_name` and `alpn` validates a pending

@@ -21,6 +21,7 @@ mod serving;
 mod state;
 mod sync;
 mod txt_values;
+mod validations;
 mod waiting;
 
 pub(crate) use self::context::AcmeService;

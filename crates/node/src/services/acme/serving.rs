@@ -19,8 +19,13 @@ impl Acme {
     pub(super) fn serve_on_demand(&self, entry: &Entry) {
         let Some(name) = &entry.record.key.name else { return };
         let served = self.deps.served.on_demand();
+        let is_validating = self.waiting.validations.update(name, &entry.record);
         let Some(demand) = entry.demand() else { return served.remove(name) };
-        let certificate = entry.certificate.as_ref().map(|c| Arc::clone(&c.certified_key));
+        let mut certificate = entry.certificate.as_ref().map(|c| Arc::clone(&c.certified_key));
+        // A validation over HTTPS must be able to complete its handshake, even with `strict_sni`.
+        if is_validating && certificate.is_none() {
+            certificate = self.self_sign(|signer| signer.placeholder(name));
+        }
         served.install(
             name,
             certificate,

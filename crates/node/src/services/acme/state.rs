@@ -23,6 +23,7 @@ use tidegate_net::Resolver;
 use tidegate_net::tls::ManagedCertificates;
 use tokio::sync::Notify;
 
+use super::validations::HttpValidations;
 use super::waiting::WaitingHandshakes;
 use crate::change::build::RuleDeps;
 
@@ -164,7 +165,8 @@ impl Acme {
             resolver: deps.resolver.clone(),
             events: deps.events.clone(),
         };
-        let waiting = Arc::new(WaitingHandshakes::new());
+        let validations = HttpValidations::new(Arc::downgrade(&deps.served));
+        let waiting = Arc::new(WaitingHandshakes::new(validations));
         deps.served.on_demand().set_source(Arc::<WaitingHandshakes>::clone(&waiting));
         Ok(Arc::new(Acme {
             deps,

@@ -13,6 +13,8 @@ use tidegate_base::common::time;
 use tidegate_net::tls::OnDemandSource;
 use tokio::sync::{Notify, watch};
 
+use super::validations::HttpValidations;
+
 /// Maximum time for which a handshake waits.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(25);
 /// Maximum wait after a shutdown has closed the listeners. The CA can no longer reach this node, but
@@ -26,6 +28,7 @@ const MAX_WAITERS: usize = 4096;
 /// The waiting handshakes of all workers.
 pub(super) struct WaitingHandshakes {
     requests: Mutex<NameRequests>,
+    pub(super) validations: HttpValidations,
     has_requests: Notify,
     is_shutting_down: watch::Sender<bool>,
     waiters: tokio::sync::Semaphore,
@@ -41,9 +44,10 @@ struct NameRequests {
 }
 
 impl WaitingHandshakes {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(validations: HttpValidations) -> Self {
         WaitingHandshakes {
             requests: Mutex::default(),
+            validations,
             has_requests: Notify::new(),
             is_shutting_down: watch::Sender::new(false),
             waiters: tokio::sync::Semaphore::new(MAX_WAITERS),
@@ -96,6 +100,7 @@ impl WaitingHandshakes {
         };
         tokio::select! {
             _ = tokio::time::timeout(MAX_WAIT, receiver.changed()) => {}
+            true = self.validations.detect_stall(name) => {}
             () = self.shutdown_deadline() => {}
         }
         *receiver.borrow()
@@ -154,7 +159,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn shutdown_ends_current_and_later_waits() {
-        let (waiting, client) = (WaitingHandshakes::new(), IpAddr::from([127, 0, 0, 1]));
+        let (waiting, client) =
+            (WaitingHandshakes::new(HttpValidations::default()), IpAddr::from([127, 0, 0, 1]));
         waiting.configure(200);
         let mut current = waiting.obtain("a.test", client);
         assert_eq!(current.as_mut().now_or_never(), None);
