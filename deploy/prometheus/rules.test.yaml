@@ -247,6 +247,20 @@ tests:
         eval_time: 35m
         exp_samples: [{ labels: '{alertname="TidegateRequestsFail"}', value: 1 }]
 
+  - name: failed first orders raise an alert only if they are the majority
+    interval: 1m
+    input_series:
+      - { series: 'tidegate_acme_on_demand_new_names{job="quiet",instance="a",result="order_failed"}', values: 2x40 }
+      - { series: 'tidegate_acme_on_demand_new_names{job="quiet",instance="a",result="issued"}', values: 0x40 }
+      - { series: 'tidegate_acme_on_demand_new_names{job="busy",instance="a",result="order_failed"}', values: 9x40 }
+      - { series: 'tidegate_acme_on_demand_new_names{job="busy",instance="a",result="issued"}', values: 40x40 }
+      - { series: 'tidegate_acme_on_demand_new_names{job="broken",instance="a",result="order_failed"}', values: 8x40 }
+      - { series: 'tidegate_acme_on_demand_new_names{job="broken",instance="a",result="issued"}', values: 1x40 }
+    promql_expr_test:
+      - expr: count by (job, result) (ALERTS{alertname="TidegateOnDemandFails",alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{ labels: '{job="broken",result="order_failed"}', value: 1 }]
+
   - name: on-demand renewals raise an alert only if many names are affected
     interval: 1m
     input_series:

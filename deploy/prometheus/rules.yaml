@@ -313,6 +313,8 @@ groups:
             sum by (job, instance) (tidegate_acme_on_demand_names{state=~"renewal_failed|denied"}) > 2
               > sum by (job, instance) (tidegate_acme_on_demand_names) / 10
           )
+          or max by (job, result) (tidegate_acme_on_demand_new_names{result="order_failed"}) > 2
+            > on (job) group_left () max by (job) (tidegate_acme_on_demand_new_names{result="issued"})
         for: 30m
         labels: { severity: warning }
         annotations:

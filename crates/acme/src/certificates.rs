@@ -14,6 +14,8 @@ use crate::order::Issued;
 
 /// Maximum size of a PEM chain. Real chains have a few kilobytes.
 const MAX_CHAIN_BYTES: usize = 64 << 10;
+/// The common name of a placeholder.
+const PLACEHOLDER_NAME: &str = "tidegate placeholder certificate";
 
 /// Why a certificate is unusable or cannot be created.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -57,6 +59,11 @@ impl LoadedCertificate {
     }
 }
 
+/// Whether `info` describes a certificate from [`SelfSigner::placeholder`].
+pub fn is_placeholder(info: &CertInfo) -> bool {
+    info.identity.common_name.as_deref() == Some(PLACEHOLDER_NAME)
+}
+
 impl SelfSigner {
     /// Generates the key.
     ///
@@ -74,7 +81,7 @@ impl SelfSigner {
     /// # Errors
     /// `name` is not ASCII.
     pub fn placeholder(&self, name: &str) -> Result<Arc<CertifiedKey>, CertificateError> {
-        self.sign(name, "tidegate placeholder certificate", Vec::new())
+        self.sign(name, PLACEHOLDER_NAME, Vec::new())
     }
 
     /// Creates the response to a tls-alpn-01 challenge (RFC 8737, section 3).

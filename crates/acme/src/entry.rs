@@ -62,6 +62,8 @@ pub enum Queue {
     FirstOrder,
     /// The first order for an on-demand name.
     OnDemand,
+    /// The first order for an on-demand name that no visitor waits for.
+    Background,
     /// Requests for renewal information.
     Check,
     /// Removals of leftover TXT values.
@@ -87,8 +89,7 @@ impl Entry {
 
     /// The validity period of the record's certificate.
     pub fn validity(&self) -> Option<Validity> {
-        let info = &self.certificate.as_ref()?.info;
-        Some(Validity { not_before_ms: info.not_before_ms, not_after_ms: info.not_after_ms })
+        Some(Validity::of(&self.certificate.as_ref()?.info))
     }
 
     /// A sort key for choosing among the certificates for one name; the greatest is served. In
@@ -156,6 +157,7 @@ impl Entry {
     /// The queue in which `task` waits.
     pub fn queue(&self, task: Task) -> Queue {
         match task {
+            Task::Order if self.is_on_demand && self.record.is_background() => Queue::Background,
             Task::Order if self.certificate.is_none() && self.is_on_demand => Queue::OnDemand,
             Task::Order if self.certificate.is_none() => Queue::FirstOrder,
             Task::Order | Task::Register => Queue::Renewal,

@@ -24,11 +24,14 @@ mod testing;
 mod turns;
 
 pub use ca::Ca;
-pub use certificates::{CertificateError, LoadedCertificate, SelfSigner, challenge_server_name};
+pub use certificates::{
+    CertificateError, LoadedCertificate, SelfSigner, challenge_server_name, is_placeholder,
+};
 pub use dns::is_executable;
 pub use entry::{Entry, Managed, Queue, Task};
 pub use on_demand::{
-    AskClient, AskGate, DemandOutcome, Permission, Review, is_orderable, order_limit, review,
+    AskClient, AskGate, Attempt, DemandOutcome, OrderBudget, Permission, Review, Takeovers, Usage,
+    is_orderable, review,
 };
 pub use order::{
     Account, Challenge, ChallengeKind, Failure, FailureKind, Issued, Journal, PendingOrder,
@@ -37,7 +40,7 @@ pub use order::{
 pub use peers::{Candidacy, Contact, PeerTable};
 pub use plan::{
     AcmePlan, AskUrl, DnsPlan, DnsProvider, EabPlan, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING,
-    MAX_NAMES, OnDemandPlan, TsigAlgorithm, UpdateServer,
+    MAX_NAMES, OnDemandPlan, OrderLimits, TsigAlgorithm, UpdateServer,
 };
 pub use record::{
     Backoff, Demand, Obtained, Record, RecordId, RecordKey, Registration, Renewal, TxtValue,

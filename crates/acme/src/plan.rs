@@ -38,12 +38,21 @@ pub struct OnDemandPlan {
     pub ask: AskUrl,
     /// A key of [`AcmePlan::names`], whose issuer the on-demand names share.
     pub issuer_of: String,
-    /// The cluster's limit on orders for names without a certificate.
-    pub max_orders_per_hour: usize,
+    /// The cluster's limits on orders for names without a certificate.
+    pub order_limits: OrderLimits,
     /// The limit on stored names.
     pub max_names: usize,
     /// Each node's limit on `ask` requests for new names.
     pub max_asks_per_second: u32,
+}
+
+/// The limits on orders for the first certificates of on-demand names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OrderLimits {
+    /// `max_orders_per_hour`.
+    pub per_hour: usize,
+    /// `max_background_orders`, which applies to any three hours.
+    pub background: usize,
 }
 
 /// The parts of the `ask` URL.

@@ -9,7 +9,9 @@ use tidegate_base::common::{NodeId, stable_hash};
 use crate::order::{Account, FailureKind, Issued, PendingOrder};
 
 const MAX_FAILED_NODES: usize = 64;
-const HOUR_MS: u64 = 3_600_000;
+pub(crate) const HOUR_MS: u64 = 3_600_000;
+/// The period in which Let's Encrypt limits the new orders of an account.
+pub(crate) const ORDER_WINDOW_MS: u64 = 3 * HOUR_MS;
 /// Minimum time for which the deletion of an on-demand name is remembered.
 const MIN_DELETION_MS: u64 = 7 * 24 * HOUR_MS;
 
@@ -63,7 +65,10 @@ pub struct Record {
     /// The dns-01 values that may exist in a zone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub txt_values: Vec<TxtValue>,
-    /// Set if a handshake has added the name.
+    /// The times of the latest orders for the first certificate of a name in `domains`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub configured_orders_ms: Vec<u64>,
+    /// Set if the name is an on-demand name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_demand: Option<Demand>,
 }
@@ -76,6 +81,12 @@ pub struct Demand {
     pub used_ms: u64,
     /// The times of the latest orders that count against `max_orders_per_hour`.
     pub orders_ms: Vec<u64>,
+    /// The times of the latest orders that count against `max_background_orders`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub background_orders_ms: Vec<u64>,
+    /// Set while the first order runs in the background: the time from which clients need it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub needed_at_ms: Option<u64>,
     /// No order starts before this time.
     pub postponed_until_ms: u64,
     /// Whether the latest decision of `ask` was a denial.
@@ -88,9 +99,10 @@ impl Demand {
     /// Maximum time between two reviews of a name whose order is postponed.
     pub const MAX_POSTPONEMENT_MS: u64 = 6 * HOUR_MS;
 
-    /// The state without a postponement, denial or deletion.
+    /// The state with only its last use and its order times.
     fn reset(self) -> Demand {
-        Demand { used_ms: self.used_ms, orders_ms: self.orders_ms, ..Demand::default() }
+        let Demand { used_ms, orders_ms, background_orders_ms, .. } = self;
+        Demand { used_ms, orders_ms, background_orders_ms, ..Demand::default() }
     }
 }
 
@@ -201,6 +213,7 @@ impl Record {
             failed_nodes: Vec::new(),
             had_wrong_clock: false,
             txt_values: Vec::new(),
+            configured_orders_ms: Vec::new(),
             on_demand: None,
         }
     }
@@ -230,6 +243,7 @@ impl Record {
             generation: now_ms.max(self.generation.saturating_add(1)),
             certificate: Some(certificate),
             txt_values: std::mem::take(&mut self.txt_values),
+            configured_orders_ms: std::mem::take(&mut self.configured_orders_ms),
             on_demand: self.on_demand.take().map(Demand::reset),
             ..Record::new(self.key.clone())
         };
@@ -242,6 +256,25 @@ impl Record {
         // With writer 0 and time 0, the version rises by the smallest step and is the same on every
         // node. A later handshake on another node therefore cannot supersede the name's order.
         self.edited(0, 0, |record| record.on_demand = Some(demand))
+    }
+
+    /// Whether the name waits for a first order that no visitor has requested.
+    pub fn is_background(&self) -> bool {
+        self.on_demand.as_ref().is_some_and(|demand| demand.needed_at_ms.is_some())
+    }
+
+    /// Lets the first order start for a visitor, within `max_orders_per_hour`.
+    pub fn expedite(&mut self, now_ms: u64) {
+        let Some(demand) = &mut self.on_demand else { return };
+        // Unlike 0, this value makes the order repeat the `ask` request.
+        demand.postponed_until_ms = 1;
+        demand.used_ms = now_ms;
+        // The first visitor suggests that the DNS record has been corrected since the failure.
+        if demand.needed_at_ms.take().is_some()
+            && let Some(backoff) = &mut self.backoff
+        {
+            backoff.retry_at_ms = backoff.not_before_ms;
+        }
     }
 
     /// Delays the next order of an on-demand name.
@@ -261,18 +294,47 @@ impl Record {
             Some(expiry_ms.max(now_ms + MIN_DELETION_MS));
     }
 
-    /// Counts an order against `max_orders_per_hour`.
+    /// Counts an order for the first certificate against the name's budget.
     pub fn count_order(&mut self, now_ms: u64) {
-        if let Some(demand) = &mut self.on_demand {
-            demand.orders_ms.retain(|time| time.abs_diff(now_ms) < HOUR_MS);
-            demand.orders_ms.push(now_ms);
+        let times = self.charged_orders();
+        times.retain(|time| time.abs_diff(now_ms) < ORDER_WINDOW_MS);
+        times.push(now_ms);
+    }
+
+    /// Reverses the latest [`Record::count_order`].
+    pub fn refund_order(&mut self) {
+        self.charged_orders().pop();
+    }
+
+    fn charged_orders(&mut self) -> &mut Vec<u64> {
+        let Some(demand) = &mut self.on_demand else { return &mut self.configured_orders_ms };
+        if demand.needed_at_ms.is_some() {
+            &mut demand.background_orders_ms
+        } else {
+            &mut demand.orders_ms
         }
     }
 
-    /// The number of orders that currently count against `max_orders_per_hour`.
-    pub(crate) fn recent_orders(&self, now_ms: u64) -> usize {
-        let times = self.on_demand.iter().flat_map(|demand| &demand.orders_ms);
-        times.filter(|time| time.abs_diff(now_ms) < HOUR_MS).count()
+    /// The times of the counted orders in all budgets.
+    fn order_times(&self) -> impl Iterator<Item = u64> {
+        let demand = self.on_demand.iter();
+        let times =
+            demand.flat_map(|demand| demand.orders_ms.iter().chain(&demand.background_orders_ms));
+        times.chain(&self.configured_orders_ms).copied()
+    }
+
+    /// The number of counted orders in the last `period_ms`.
+    pub(crate) fn orders_within(&self, period_ms: u64, now_ms: u64) -> usize {
+        self.order_times().filter(|time| time.abs_diff(now_ms) < period_ms).count()
+    }
+
+    /// Whether an order for the first certificate is reserved or unfinished.
+    pub fn has_first_order_in_flight(&self) -> bool {
+        // The generation of a record without a certificate is the time of its deletion.
+        let ended_ms =
+            self.backoff.as_ref().map_or(0, |backoff| backoff.at_ms).max(self.generation);
+        self.certificate.is_none()
+            && (self.order.is_some() || self.order_times().any(|time| time > ended_ms))
     }
 
     pub(crate) fn postponed_until(&self) -> u64 {

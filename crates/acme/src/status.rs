@@ -91,4 +91,10 @@ pub struct OnDemandCounts {
     pub denied: usize,
     /// Names with an expired certificate.
     pub expired: usize,
+    /// The pending names that wait for a background order.
+    pub background: usize,
+    /// Names whose first certificate was ordered and issued in the last hour.
+    pub recently_issued: usize,
+    /// Pending names whose order has failed in the last hour, or waits for a `Retry-After`.
+    pub recently_failed: usize,
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
-use crate::order::{Account, ChallengeKind, Issued};
+use crate::order::{Account, ChallengeKind, FailureKind, Issued};
 use crate::plan::IssuerPlan;
-use crate::record::{Obtained, Registration};
+use crate::record::{Backoff, Obtained, Registration};
 use crate::secret::Secret;
 
 pub(crate) const DIRECTORY: &str = "https://ca.test/directory";
@@ -40,4 +40,18 @@ pub(crate) fn obtained(name: &str, first_day: u64, last_day: u64) -> Obtained {
 pub(crate) fn registration(created_ms: u64) -> Registration {
     let url = format!("https://ca.test/accounts/{created_ms}");
     Registration { account: Account { url, key: Secret::new(vec![1]) }, email: None, created_ms }
+}
+
+pub(crate) fn failed_validation(at_ms: u64) -> Backoff {
+    Backoff {
+        kind: FailureKind::Validation,
+        message: String::new(),
+        count: 1,
+        streak: 1,
+        slow_count: 1,
+        at_ms,
+        retry_at_ms: at_ms + 120_000,
+        not_before_ms: at_ms,
+        settings: 0,
+    }
 }

@@ -6,8 +6,8 @@ use schemars::r#gen::SchemaSettings;
 use serde_json::{Value, json};
 
 use crate::api::{
-    commands, connections, explain, key_usage, limited_clients, purge, running_config,
-    shared_config, splits, tail,
+    certificates, commands, connections, explain, key_usage, limited_clients, purge,
+    running_config, shared_config, splits, tail,
 };
 use crate::api_types::{self, NodeResponses};
 use crate::{operations, overview};
@@ -60,6 +60,9 @@ fn derive_schemas() -> Value {
         api_types::Events,
         api_types::PeerLinks,
         api_types::Upgraded,
+        certificates::names::NameReport,
+        certificates::names::OrderRequest,
+        certificates::names::OrderedNames,
         commands::bodies::AddBody,
         commands::bodies::BackendBody,
         commands::bodies::BanBody,

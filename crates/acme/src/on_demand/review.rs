@@ -1,10 +1,12 @@
 //! Decides whether an on-demand name gets the order that is due. Times are Unix milliseconds.
 
-use crate::record::{Backoff, Demand};
+use crate::record::{Demand, HOUR_MS};
 use crate::schedule::Validity;
 
 /// A name without a certificate is deleted if no client has requested it for this long.
 const PENDING_LIFETIME_MS: u64 = 24 * 3_600_000;
+/// A background order is attempted for this long after it is needed, even without visitors.
+const BACKGROUND_LIFETIME_MS: u64 = 30 * PENDING_LIFETIME_MS;
 /// Delay of a first order while `ask` fails.
 const ASK_RETRY_MS: u64 = 60_000;
 
@@ -40,29 +42,23 @@ pub fn review(
     now_ms: u64,
 ) -> Review {
     let lifetime = validity.map_or(PENDING_LIFETIME_MS, Validity::lifetime);
-    let is_unused = now_ms.saturating_sub(demand.used_ms) >= lifetime;
+    let is_expected = demand
+        .needed_at_ms
+        .is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < BACKGROUND_LIFETIME_MS);
+    let is_unused = !is_expected && now_ms.saturating_sub(demand.used_ms) >= lifetime;
     let is_unwanted = is_unused || permission.denies(demand);
     match validity {
         Some(validity) if is_unwanted && now_ms < validity.not_after_ms => {
             let delay = validity.max_retry_delay().min(Demand::MAX_POSTPONEMENT_MS);
             Review::Postpone(delay.min(validity.not_after_ms - now_ms))
         }
+        // A brief error in the endpoint must not delete the whole queue of a migration.
+        None if is_unwanted && is_expected => Review::Postpone(HOUR_MS),
         _ if is_unwanted => Review::Delete,
         // A first order needs an explicit approval, whereas a renewal proceeds while `ask` fails.
         None if permission == Permission::Unknown => Review::Postpone(ASK_RETRY_MS),
         _ => Review::Order,
     }
-}
-
-/// The part of `max_orders_per_hour` that a name with `backoff` may use. Automatic retries of failed
-/// names get half, because a few wrong DNS records would otherwise block all new names.
-pub fn order_limit(max_orders_per_hour: usize, backoff: Option<&Backoff>) -> usize {
-    let Some(backoff) = backoff else { return max_orders_per_hour };
-    let is_retry_requested = backoff.retry_at_ms <= backoff.at_ms;
-    if backoff.slow_count == 0 || is_retry_requested {
-        return max_orders_per_hour;
-    }
-    max_orders_per_hour.div_ceil(2)
 }
 
 impl Permission {
@@ -76,29 +72,14 @@ impl Permission {
 mod tests {
     use super::Permission::{Approved, Denied, Unknown};
     use super::*;
-    use crate::order::FailureKind;
     use crate::testing::DAY_MS;
 
     #[test]
-    fn automatic_retries_leave_half_of_the_orders_to_new_names() {
-        let failed = Backoff {
-            kind: FailureKind::Validation,
-            message: String::new(),
-            count: 1,
-            streak: 1,
-            slow_count: 1,
-            at_ms: 10,
-            retry_at_ms: 20,
-            not_before_ms: 10,
-            settings: 0,
-        };
-        assert_eq!(order_limit(60, Some(&failed)), 30);
-        assert_eq!(order_limit(1, Some(&failed)), 1);
-        let requested = Backoff { retry_at_ms: 10, ..failed.clone() };
-        let outage = Backoff { kind: FailureKind::Unavailable, slow_count: 0, ..failed };
-        for backoff in [None, Some(&requested), Some(&outage)] {
-            assert_eq!(order_limit(60, backoff), 60, "{backoff:?}");
-        }
+    fn background_name_needs_no_visitor_until_long_after_it_is_needed() {
+        let demand = Demand { needed_at_ms: Some(30 * DAY_MS), ..Demand::default() };
+        assert_eq!(review(&demand, None, Approved, 59 * DAY_MS), Review::Order);
+        assert_eq!(review(&demand, None, Approved, 61 * DAY_MS), Review::Delete);
+        assert_eq!(review(&demand, None, Denied, DAY_MS), Review::Postpone(HOUR_MS));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tidegate_base::common::stable_hash;
 use self::on_demand::OnDemandSet;
 use crate::certificates::{CertificateError, LoadedCertificate};
 use crate::entry::{Entry, Managed, Queue, Task};
+use crate::on_demand::Attempt;
 use crate::plan::{AcmePlan, DnsProvider, IssuerPlan, MAX_NAMES};
 use crate::record::{Record, RecordId, RecordKey, Version};
 use crate::schedule::Settings;
@@ -221,17 +222,28 @@ impl Replica {
     /// order in which their certificates expire.
     pub fn agenda(&self, now_ms: u64) -> Agenda {
         let (mut due, mut next_ms) = (Vec::new(), None::<u64>);
+        let has_background_budget = self.order_budget(now_ms).allows(true, Attempt::Regular, 1);
         for (id, entry) in self.all() {
             let Some((task, time)) = self.next_task(id, now_ms) else { continue };
             if time > now_ms {
                 next_ms = Some(next_ms.map_or(time, |next_ms| next_ms.min(time)));
                 continue;
             }
+            // A migration can queue thousands of names, which must cause no work while they wait.
+            let queue = entry.queue(task);
+            if queue == Queue::Background
+                && !has_background_budget
+                && !entry.record.has_first_order_in_flight()
+            {
+                continue;
+            }
             // Retries come last and take turns, because they may never succeed.
             let retry_ms = entry.record.backoff.as_ref().map(|_| time);
             let served = self.best(&entry.record.key, now_ms).unwrap_or(entry).validity();
-            let expiry_ms = served.map_or(u64::MAX, |validity| validity.not_after_ms);
-            due.push(((entry.is_on_demand, retry_ms, expiry_ms, id), entry.queue(task)));
+            let needed_ms =
+                entry.demand().and_then(|demand| demand.needed_at_ms).unwrap_or(u64::MAX);
+            let expiry_ms = served.map_or(needed_ms, |validity| validity.not_after_ms);
+            due.push(((entry.is_on_demand, retry_ms, expiry_ms, id), queue));
         }
         due.sort_unstable_by_key(|(urgency, _)| *urgency);
         Agenda { due: due.into_iter().map(|((.., id), queue)| (id, queue)).collect(), next_ms }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
 use tidegate_base::common::text::printable;
+use tidegate_net::tls::CertInfo;
 
 use crate::order::{Failure, FailureKind, RenewalWindow};
 use crate::record::{Backoff, Record, Renewal};
@@ -49,8 +50,18 @@ pub struct Settings {
 }
 
 impl Validity {
+    /// The validity period of the certificate that `info` describes.
+    pub fn of(info: &CertInfo) -> Validity {
+        Validity { not_before_ms: info.not_before_ms, not_after_ms: info.not_after_ms }
+    }
+
     pub(crate) fn lifetime(self) -> u64 {
         self.not_after_ms.saturating_sub(self.not_before_ms)
+    }
+
+    /// The start of the last third of the lifetime.
+    pub fn default_renewal_ms(self) -> u64 {
+        self.not_after_ms - self.lifetime() / 3
     }
 
     /// The longest delay between attempts, in milliseconds. It allows about four attempts in the
@@ -84,7 +95,7 @@ pub(crate) fn renewal_time(
         return (record.updated_ms.min(now_ms), RenewalSource::Operator);
     }
     let (lifetime, obtained_ms) = (validity.lifetime(), obtained_time(record, validity, now_ms));
-    let default_ms = validity.not_after_ms - lifetime / 3;
+    let default_ms = validity.default_renewal_ms();
     let (time, source) = match record.renewal.and_then(|renewal| renewal.renew_at_ms) {
         // A window that ends too late must not let the certificate expire.
         Some(time) => (time.min(validity.not_after_ms - lifetime / 10), RenewalSource::Ca),

@@ -13,7 +13,10 @@ use tidegate_http::cache::Purge;
 
 use self::declare::operations;
 pub use self::declare::{Effect, Handler, Input, Operation, Reply, Spec};
-use crate::api::commands::{Command, CommandError, CommandKind, parse_body};
+use crate::api::certificates::names::{MAX_ORDER_BYTES, NameReport, OrderRequest, OrderedNames};
+use crate::api::commands::{
+    Command, CommandError, CommandKind, parse_body, parse_certificate_name,
+};
 use crate::api::connections::{ConnectionFilter, ConnectionOperation, ConnectionQuery};
 use crate::api::event_query::EventQuery;
 use crate::api::explain::{self, ExplainRequest, RequestExplanation};
@@ -193,6 +196,18 @@ operations! {
     /// Make the cluster stop expecting a node that is gone
     ForgetNode(Command) -> Done: Change "/api/v1/members/forget" { body: Some("ForgetRequest") }
         |input| CommandKind::Forget.parse_command(input.body);
+
+    /// Show whether a name has a valid certificate and, if not, why
+    ShowCertificate(String) -> NameReport: Lookup "/api/v1/certificates/show"
+        { body: Some("RenewRequest"),
+          unsupported: Some("it runs a version without `tidegate certificates show`") }
+        |input| parse_certificate_name(input.body);
+
+    /// Order on-demand certificates ahead of the first visitor
+    OrderCertificates(OrderRequest) -> OrderedNames: Change "/api/v1/certificates/order"
+        { body: Some("OrderRequest"), max_bytes: MAX_ORDER_BYTES,
+          unsupported: Some("it runs a version without `tidegate certificates order`") }
+        |input| OrderRequest::from_body(input.body);
 
     /// Renew an ACME certificate now
     RenewCertificate(Command) -> Done: Change "/api/v1/certificates/renew"

@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 
 use tidegate_base::common::text::masked;
 
-use super::layout::{Table, Width};
+use super::layout::{KeyValueLines, Table, Width};
+use crate::api::certificates::names::NameReport;
 use crate::api_types::{Certificate, CertificateSource, Certificates};
 use crate::humanize;
 
@@ -40,6 +41,26 @@ pub fn render_certificates(view: &Certificates, now: f64, width: Width) -> Strin
         let _ = writeln!(text, "error: {}", masked(&error));
     }
     text
+}
+
+/// `tidegate certificates show`. `now` is in Unix seconds.
+pub fn render_name_report(report: &NameReport, now: f64) -> String {
+    let mut lines = KeyValueLines::default();
+    lines.add("name", &report.name);
+    lines.add("status", &report.summary);
+    if !report.rules.is_empty() {
+        lines.add("rules", &report.rules.join(", "));
+    }
+    if let Some(certificate) = &report.acme {
+        lines.add("CA", &certificate.location);
+        if certificate.next_renewal.is_some() {
+            lines.add("next order", &renewal(certificate, now));
+        }
+    }
+    if let Some(hint) = &report.hint {
+        lines.add("hint", hint);
+    }
+    lines.render()
 }
 
 fn row(certificate: &Certificate, now: f64) -> Vec<String> {

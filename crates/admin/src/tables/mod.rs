@@ -29,7 +29,7 @@ mod status;
 pub use backends::render_backends;
 pub use bans::render_bans;
 pub use cache_explain::{render_cache_explanation, render_cache_explanation_all_nodes};
-pub use certificates::render_certificates;
+pub use certificates::{render_certificates, render_name_report};
 pub use connections::{render_connections, render_kill_result};
 pub use explain::render_explanation;
 pub use floating_ips::render_floating_ips;

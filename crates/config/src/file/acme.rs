@@ -34,9 +34,18 @@ section! {
     struct OnDemand {
         ask: Option<Scalar<Url>> => required(Text(any::<Url>));
         max_orders_per_hour: u32 = 60 => optional(Int(1, 1_000_000));
+        max_background_orders: u32 = DEFAULT_BACKGROUND_ORDERS
+            => optional(Int(0, 1_000_000)), omit_if "is_default_background_orders";
         max_names: u32 = 50_000 => optional(Int(1, 200_000));
         max_asks_per_second: u32 = 200 => optional(Int(1, 1_000_000));
     }
+}
+
+/// Three hours of the default `max_orders_per_hour` leave this many of Let's Encrypt's 300 orders.
+const DEFAULT_BACKGROUND_ORDERS: u32 = 120;
+
+fn is_default_background_orders(orders: &u32) -> bool {
+    *orders == DEFAULT_BACKGROUND_ORDERS
 }
 
 section! {

@@ -251,7 +251,7 @@ fn on_demand_requires_ask_and_the_same_settings_in_all_rules() {
     let plan = load_valid(&(first.clone() + &acme_rule(8443, &keys("b.com", "")))).plan;
     assert!(plan.rules[1].acme_on_demand);
     let settings = plan.acme.on_demand.unwrap();
-    assert_eq!((settings.max_orders_per_hour, settings.max_names), (60, 50_000));
+    assert_eq!((settings.order_limits.per_hour, settings.max_names), (60, 50_000));
     for second in [keys("b.com", ", max_names: 1"), keys("b.com", "") + ", profile: other"] {
         let text = first.clone() + &acme_rule(8443, &second);
         assert_only_error(&text, "rules[1].tls.acme.on_demand", "different `acme` settings");

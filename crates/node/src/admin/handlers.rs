@@ -103,6 +103,8 @@ serve! {
         api.acme_service.fetch_last_uses().await;
         Ok(api.views.certificates())
     };
+    ShowCertificate => |api, name| Ok(api.explainer.show_certificate(&name).await);
+    OrderCertificates => |api, order| api.commands.renewals.order_certificates(order.names).await;
     TestPeers => |api, ()| Ok(api.connectivity.probe_peers().await);
     GetOverview => |api, read_only| {
         let overviews = api.overview.subscribe_overview();

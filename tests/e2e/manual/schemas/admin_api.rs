@@ -250,6 +250,8 @@ rules:
     api.post("ips/move", &json!({ "address": "10.0.0.100", "node": "lb1" }), 404);
     // A successful move needs network namespaces, so `floating_ips::operations` tests it.
     api.succeeded.insert(("/api/v1/ips/move".to_owned(), "post".to_owned()));
+    api.post("certificates/show", &json!({ "name": "unknown.test" }), 200);
+    api.post("certificates/order", &json!({ "names": ["a.test"] }), 409);
     api.post("certificates/renew", &json!({ "name": "a.test" }), 404);
     api.post("certificates/delete", &json!({ "name": "a.test" }), 404);
     api.post("members/forget", &json!({ "node": "lb1" }), 409);
@@ -328,6 +330,8 @@ fn call_acme_operations(api: &mut Client, backend: &str) {
     wait_until("the on-demand name is listed", DEFAULT_TIMEOUT, || {
         get("certificates")["certificates"][1]["on_demand"].is_object().then_some(())
     });
+    api.call("POST /api/v1/certificates/show", "", &json!({ "name": "b.test" }), 200);
+    api.call("POST /api/v1/certificates/order", "", &json!({ "names": ["c.test", "*"] }), 200);
     api.call("POST /api/v1/certificates/delete", "", &json!({ "name": "b.test" }), 200);
     api.call("POST /api/v1/certificates/renew", "", &json!({ "name": "a.test" }), 200);
     wait_until("the event names the caller", DEFAULT_TIMEOUT, || {

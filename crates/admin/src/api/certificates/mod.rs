@@ -2,6 +2,7 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
+pub mod names;
 #[cfg(test)]
 mod tests;
 

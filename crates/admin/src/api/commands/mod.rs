@@ -252,10 +252,14 @@ pub(crate) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandE
 
 /// Reads the certificate name from a request body, and normalizes it: a DNS name becomes lowercase
 /// without a trailing dot, and an IP address gets its standard spelling.
-fn parse_certificate_name(body: &[u8]) -> Result<String, CommandError> {
-    let name = parse_body::<RenewBody>(body)?.name.to_ascii_lowercase();
-    let name = name.trim().trim_end_matches('.');
-    Ok(name.parse::<IpAddr>().map_or_else(|_| name.to_owned(), |address| address.to_string()))
+pub(crate) fn parse_certificate_name(body: &[u8]) -> Result<String, CommandError> {
+    Ok(normalize_certificate_name(&parse_body::<RenewBody>(body)?.name))
+}
+
+pub(crate) fn normalize_certificate_name(name: &str) -> String {
+    // Names often come from a file through `xargs`, which keeps a byte order mark and CRs.
+    let name = name.trim_start_matches('\u{feff}').trim().trim_end_matches('.');
+    name.parse::<IpAddr>().map_or_else(|_| name.to_ascii_lowercase(), |address| address.to_string())
 }
 
 /// Parses an IP address or a network in CIDR notation.

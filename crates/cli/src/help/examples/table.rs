@@ -84,6 +84,12 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate certificates", &[
         ("Show expiry dates and the errors of failed orders", "tidegate certificates"),
     ]),
+    ("tidegate certificates show", &[
+        ("Find out why a domain has no certificate", "tidegate certificates show shop.example.net"),
+    ]),
+    ("tidegate certificates order", &[
+        ("Prepare a new customer's domains", "tidegate certificates order example.net www.example.net"),
+    ]),
     ("tidegate certificates renew", &[
         ("Retry an order after correcting the DNS record",
             "tidegate certificates renew example.com"),

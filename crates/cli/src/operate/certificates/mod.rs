@@ -1,7 +1,7 @@
-//! `tidegate certificates`: lists the certificates in use, and renews, deletes or exports an ACME
-//! certificate.
+//! `tidegate certificates`: lists the certificates in use, and manages those from ACME.
 
 mod export;
+mod names;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -25,6 +25,21 @@ pub(crate) struct CertificatesArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum CertificatesCommand {
+    /// Show whether a name has a valid certificate and, if not, why
+    Show {
+        /// A host name
+        name: String,
+        #[command(flatten)]
+        view: ViewArgs,
+    },
+    /// Order on-demand certificates ahead of the first visitor. Does not wait for the CA
+    Order {
+        /// Host names that the `ask` endpoint approves
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        #[command(flatten)]
+        view: ViewArgs,
+    },
     /// Renew an ACME certificate now, or retry a failed order. Does not wait for the result
     Renew {
         /// A name from `tls.acme.domains`, or an on-demand name
@@ -49,6 +64,8 @@ pub(crate) fn run(args: &CertificatesArgs) -> Result<(), CliError> {
         None => print_view(&args.view, GetCertificates::PATH, |view, width| {
             tables::render_certificates(view, time::unix_ms() as f64 / 1000.0, width)
         }),
+        Some(CertificatesCommand::Show { name, view }) => names::show(name, view),
+        Some(CertificatesCommand::Order { names, view }) => names::order(names, view),
         Some(CertificatesCommand::Export(args)) => export::run(args),
         Some(CertificatesCommand::Delete { name, node }) => {
             run_command(node, CommandKind::DeleteCertificate, &json!({ "name": name }))

@@ -1,8 +1,10 @@
-//! `tidegate certificates renew` and `tidegate certificates delete`.
+//! `tidegate certificates order`, `renew` and `delete`.
 
 use std::sync::Arc;
 
+use tidegate_admin::api::certificates::names::{OrderResult, OrderedName, OrderedNames};
 use tidegate_admin::api::commands::CommandError;
+use tidegate_admin::humanize::short_list;
 use tidegate_base::common::NodeName;
 use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::text::printable;
@@ -14,7 +16,7 @@ use crate::services::acme::{Acme, RenewError};
 /// Maximum length of a DNS name.
 const MAX_NAME_CHARS: usize = 253;
 
-/// Renews and deletes automatic certificates.
+/// Orders, renews and deletes automatic certificates.
 pub(crate) struct CertificateCommands {
     name: NodeName,
     events: EventSink,
@@ -30,6 +32,29 @@ impl CertificateCommands {
         acme: Arc<Acme>,
     ) -> Self {
         CertificateCommands { name, events, shared_config, acme }
+    }
+
+    /// Queues on-demand orders for `names`, and does not wait for their results.
+    pub(crate) async fn order_certificates(
+        &self,
+        names: Vec<String>,
+    ) -> Result<OrderedNames, CommandError> {
+        let Some(results) = self.acme.order_ahead(&names).await else {
+            let message = "ordering ahead requires a rule with `tls.acme.on_demand`, and \
+                           `max_background_orders` above 0";
+            return Err(CommandError::Conflict(message.to_owned()));
+        };
+        let names: Vec<_> = names
+            .into_iter()
+            .zip(results)
+            .map(|(name, result)| OrderedName { name, result })
+            .collect();
+        let queued = names.iter().filter(|entry| entry.result == OrderResult::Queued);
+        let queued = short_list(queued.map(|entry| entry.name.as_str()));
+        if !queued.is_empty() {
+            self.report_accepted(&format!("certificates for {queued} are being ordered"));
+        }
+        Ok(OrderedNames { names })
     }
 
     /// Requests an order for `name`, and does not wait for its result.

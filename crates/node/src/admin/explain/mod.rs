@@ -1,10 +1,12 @@
 //! Explains a request against a configuration file or a running node.
 
+mod certificate;
 mod rule_choice;
 
 use std::sync::Arc;
 
 use serde_json::Value;
+use tidegate_admin::api::certificates::names::NameReport;
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::explain::{ExplainRequest, RequestExplanation, UrlScheme};
 use tidegate_admin::api::explain_query::ExplainQuery;
@@ -21,6 +23,7 @@ use super::cache_explain::CacheExplainer;
 use super::key_usage::LimitKeys;
 use crate::change::build::offline;
 use crate::peers::peer_calls::BucketId;
+use crate::services::acme::Acme;
 use crate::state::ActiveConfig;
 
 /// Serves `tidegate explain` with the running rules.
@@ -30,6 +33,7 @@ pub(crate) struct RequestExplainer {
     cluster: Option<Arc<Cluster>>,
     limit_keys: Arc<LimitKeys>,
     cache_explainer: Arc<CacheExplainer>,
+    acme: Arc<Acme>,
 }
 
 /// Explains `request` without a node, and without any network access.
@@ -63,8 +67,9 @@ impl RequestExplainer {
         cluster: Option<Arc<Cluster>>,
         limit_keys: Arc<LimitKeys>,
         cache_explainer: Arc<CacheExplainer>,
+        acme: Arc<Acme>,
     ) -> Self {
-        RequestExplainer { name, config, cluster, limit_keys, cache_explainer }
+        RequestExplainer { name, config, cluster, limit_keys, cache_explainer, acme }
     }
 
     /// Builds the response to `POST /api/v1/explain`.
@@ -92,9 +97,23 @@ impl RequestExplainer {
                 explanation.notes.push(note);
             }
         }
+        if let Some(name) = &run.server_name {
+            certificate::add_acme_state(
+                &self.acme,
+                &self.config.snapshot(),
+                name,
+                &mut explanation,
+            )
+            .await;
+        }
         let cache = self.cache_state(&explanation, &run.head);
         let node = Some(self.name.to_string());
         mask_response(RequestExplanation { node, explanation, cache }, &mask)
+    }
+
+    /// Builds the response to `POST /api/v1/certificates/show`.
+    pub(crate) async fn show_certificate(&self, name: &str) -> NameReport {
+        self.acme.diagnose(name, &self.config.snapshot().rules).await
     }
 
     /// Evaluates on another thread, because comparing thousands of routes would delay health checks.

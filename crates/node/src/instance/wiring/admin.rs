@@ -163,6 +163,7 @@ impl Admin {
             core.cluster.clone(),
             limit_keys.clone(),
             cache_explainer.clone(),
+            stores.acme.clone(),
         ));
         let config_printer = Arc::new(ConfigPrinter::new(
             core.name.clone(),

@@ -23,7 +23,7 @@ pub(super) struct Job<'a> {
     pub(super) added: Mutex<Vec<TxtValue>>,
     /// Blocks this node's other orders from the TXT record set until the value is removed.
     pub(super) record_set: Mutex<Option<OwnedMutexGuard<()>>>,
-    /// Whether the record counts an order against `max_orders_per_hour` that does not exist yet.
+    /// Whether the record counts an order against its budget that does not exist yet.
     pub(super) has_reserved_order: AtomicBool,
 }
 

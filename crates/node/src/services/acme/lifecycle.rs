@@ -39,6 +39,7 @@ impl Service for Arc<AcmeService> {
             (Startup::Joined, _) => return Box::pin(context.fetch_certificates()),
             (Startup::Serving, _) => {
                 tasks.spawn("ACME on demand", context.clone().admit_names());
+                tasks.spawn("ACME takeovers", context.clone().take_over_names());
                 tasks.spawn("ACME", context.maintain(self.phase.is_successor));
             }
             _ => {}

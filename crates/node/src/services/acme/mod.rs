@@ -10,6 +10,7 @@
 mod account;
 mod claim;
 mod context;
+mod diagnosis;
 mod job;
 mod lifecycle;
 mod on_demand;
@@ -25,4 +26,5 @@ mod validations;
 mod waiting;
 
 pub(crate) use self::context::AcmeService;
+pub(crate) use self::diagnosis::has_valid_certificate;
 pub(crate) use state::{Acme, RenewError};

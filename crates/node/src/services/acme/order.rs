@@ -1,10 +1,11 @@
 //! Orders a certificate, and records failures.
 
+use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tidegate_acme::{
-    Failure, FailureKind, Issued, Journal, LoadedCertificate, Obtained, PendingOrder, Queue,
+    Entry, Failure, FailureKind, Issued, Journal, LoadedCertificate, Obtained, PendingOrder, Queue,
     Record, Task, Validity, back_off, cluster_failure, corrected_time, count_early_renewals,
     directory_pause,
 };
@@ -162,12 +163,24 @@ impl Job<'_> {
             .filter(|entry| entry.backoff(now_ms).is_some_and(|b| b.not_before_ms > now_ms))
             .filter(|entry| entry.record.key.directory == self.managed.issuer.directory)
             .filter(|entry| entry.queue(Task::Order) == queue)
-            .count();
+            .filter_map(rate_limit_scope)
+            .collect::<HashSet<_>>()
+            .len();
         let Some(pause_ms) = directory_pause(failure, limited) else { return };
         let max_ms = self.entry.validity().map_or(u64::MAX, Validity::max_retry_delay);
         let until = time::now() + Duration::from_millis(pause_ms.min(max_ms));
         let known = state.paused_queues.entry((self.account_id(), queue)).or_insert(until);
         *known = until.max(*known);
+    }
+}
+
+/// The name under which a rate limit counts as evidence of a limit on the whole account. One customer
+/// can have many limited subdomains, so on-demand names count by their last two labels.
+fn rate_limit_scope(entry: &Entry) -> Option<&str> {
+    let name = entry.record.key.name.as_deref()?;
+    match name.rmatch_indices('.').nth(1) {
+        Some((dot, _)) if entry.is_on_demand => Some(&name[dot + 1..]),
+        _ => Some(name),
     }
 }
 

@@ -31,6 +31,7 @@ impl Acme {
             let added = state.replica.configure(&plan.acme, time::unix_ms());
             let has_new_directory = state.replica.on_demand_directory() != previous.as_deref();
             self.configure_on_demand(&mut state, &plan.acme);
+            state.configure_takeovers(plan);
             for provider in dns_providers(plan) {
                 state.dns_providers.insert(provider.id(), provider);
             }
@@ -47,6 +48,7 @@ impl Acme {
         }
         self.state.lock().is_loaded = true;
         self.wake.notify_one();
+        self.reconfigured.notify_one();
     }
 
     /// The managed names for which a certificate has been issued, or those for which none has.

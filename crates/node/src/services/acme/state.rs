@@ -13,7 +13,7 @@ use tidegate_acme::message::PROTOCOL;
 use tidegate_acme::{
     AskClient, Ca, CertificateError, CertificateStatus, DnsProvider, FailureKind, FailureStatus,
     IssuerPlan, OnDemandPlan, OrderCounts, PeerTable, Queue, Record, RecordId, RecordKey, Replica,
-    SelfSigner, Store, Turns, Version,
+    SelfSigner, Store, Takeovers, Turns, Version,
 };
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{NodeName, time};
@@ -62,6 +62,8 @@ pub(crate) struct Acme {
     pub(super) write_lock: Mutex<()>,
     /// Wakes the scheduler.
     pub(super) wake: Notify,
+    /// Wakes the task that takes over names.
+    pub(super) reconfigured: Notify,
     pub(super) waiting: Arc<WaitingHandshakes>,
     pub(super) issued: AtomicU64,
     pub(super) failed: AtomicU64,
@@ -103,6 +105,7 @@ pub(super) struct State {
     /// The connected account of each directory.
     pub(super) sessions: HashMap<String, Session>,
     pub(super) on_demand: Option<Arc<OnDemandSettings>>,
+    pub(super) takeovers: Takeovers,
     /// Why the latest `ask` request failed.
     pub(super) ask_error: Option<String>,
     /// When this process last warned about `max_orders_per_hour`.
@@ -175,6 +178,7 @@ impl Acme {
             state: Mutex::default(),
             write_lock: Mutex::default(),
             wake: Notify::new(),
+            reconfigured: Notify::new(),
             waiting,
             issued: AtomicU64::new(0),
             failed: AtomicU64::new(0),

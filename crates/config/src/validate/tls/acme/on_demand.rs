@@ -1,6 +1,6 @@
 //! Validation of `tls.acme.on_demand`. All rules share one set of on-demand names.
 
-use tidegate_acme::{AcmePlan, AskUrl, OnDemandPlan};
+use tidegate_acme::{AcmePlan, AskUrl, OnDemandPlan, OrderLimits};
 
 use crate::file;
 use crate::scalars::url::Url;
@@ -21,7 +21,10 @@ pub(super) fn add(
     let settings = OnDemandPlan {
         ask: AskUrl { is_https: tls, server: endpoint, host, target },
         issuer_of: issuer_of.to_owned(),
-        max_orders_per_hour: section.max_orders_per_hour as usize,
+        order_limits: OrderLimits {
+            per_hour: section.max_orders_per_hour as usize,
+            background: section.max_background_orders as usize,
+        },
         max_names: section.max_names as usize,
         max_asks_per_second: section.max_asks_per_second,
     };

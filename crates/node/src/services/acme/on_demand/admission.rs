@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tidegate_acme::{DemandOutcome, Permission, Record, RecordKey};
+use tidegate_acme::{Attempt, DemandOutcome, Permission, Record, RecordKey};
 use tidegate_base::common::time;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
@@ -75,6 +75,9 @@ impl Context {
             }
         }
         self.acme.deps.served.on_demand().record_use(name, time::unix_ms());
+        if let Err(outcome) = self.acme.expedite(name) {
+            return outcome;
+        }
         loop {
             if let Some(outcome) = self.acme.order_outcome(name, deadline_ms) {
                 return outcome;
@@ -94,7 +97,7 @@ impl Context {
         }
         // A name that was removed from `domains` may still have a certificate on disk.
         self.acme.merge_stored(key).await;
-        self.acme.create_record(key)?;
+        self.acme.create_record(key, None)?;
         self.push(key.id()).await;
         Ok(())
     }
@@ -122,7 +125,7 @@ impl Acme {
     }
 
     /// Merges the stored record of `key`. Returns false if there is no readable record.
-    async fn merge_stored(&self, key: &RecordKey) -> bool {
+    pub(super) async fn merge_stored(&self, key: &RecordKey) -> bool {
         let (store, key) = (self.store.get().cloned(), key.clone());
         let stored = spawn_blocking(move || store?.load(&key).ok()?).await;
         let Ok(Some(record)) = stored else { return false };
@@ -131,12 +134,17 @@ impl Acme {
     }
 
     /// Adds the record of an approved name to this node's replica, which makes the scheduler order
-    /// its certificate. Fails if that would exceed `max_names` or `max_orders_per_hour`.
-    fn create_record(&self, key: &RecordKey) -> Result<(), DemandOutcome> {
+    /// its certificate. Fails if that would exceed `max_names` or `max_orders_per_hour`. With
+    /// `needed_at_ms`, the order runs in the background and waits for its budget instead.
+    pub(super) fn create_record(
+        &self,
+        key: &RecordKey,
+        needed_at_ms: Option<u64>,
+    ) -> Result<(), DemandOutcome> {
         let (mut state, now_ms) = (self.state.lock(), time::unix_ms());
         let plan = &state.on_demand.as_ref().ok_or(DemandOutcome::NotReady)?.plan;
         let replica = &state.replica;
-        let record = match replica.get(key.id()) {
+        let mut record = match replica.get(key.id()) {
             // A peer has added the name in the meantime.
             Some(entry) if entry.demand().is_some() => return Ok(()),
             // The name is in the `domains` of another rule.
@@ -147,12 +155,37 @@ impl Acme {
         if replica.on_demand_len() >= plan.max_names {
             return Err(DemandOutcome::NameLimit);
         }
-        let orders = replica.recent_orders(now_ms) + replica.queued_orders();
-        if record.certificate.is_none() && orders >= plan.max_orders_per_hour {
-            state.warn_of_order_limit(key);
-            return Err(DemandOutcome::OrderLimit);
+        if record.certificate.is_none() {
+            if needed_at_ms.is_none() && !replica.has_order_for_new_name(now_ms) {
+                state.warn_of_order_limit(key);
+                return Err(DemandOutcome::OrderLimit);
+            }
+            record.on_demand.get_or_insert_default().needed_at_ms = needed_at_ms;
         }
         self.merge_into(&mut state, record);
+        Ok(())
+    }
+
+    /// Starts the background or postponed first order of a name that now has a visitor. Fails if no
+    /// budget allows the order.
+    fn expedite(&self, name: &str) -> Result<(), DemandOutcome> {
+        let (mut state, now_ms) = (self.state.lock(), time::unix_ms());
+        let Some(entry) = state.replica.on_demand_entry(name) else { return Ok(()) };
+        let (record, key) = (&entry.record, entry.record.key.clone());
+        let is_postponed = entry.demand().is_some_and(|demand| demand.postponed_until_ms > now_ms);
+        let is_waiting = record.certificate.is_none() && (is_postponed || record.is_background());
+        // A change would make the ordering node abandon its task.
+        if !is_waiting || record.has_first_order_in_flight() || state.is_busy(key.id()) {
+            return Ok(());
+        }
+        let (budget, attempt) = (state.replica.order_budget(now_ms), Attempt::of(record, now_ms));
+        if budget.allows(false, attempt, 1) {
+            self.edit(&mut state, &key, |_| true, |record| record.expedite(now_ms));
+            state.unsent.insert(key.id());
+        } else if !budget.allows(record.is_background(), attempt, 1) {
+            state.warn_of_order_limit(&key);
+            return Err(DemandOutcome::OrderLimit);
+        }
         Ok(())
     }
 

@@ -55,7 +55,7 @@ impl Acme {
         for (file, result) in store.load_all() {
             match result {
                 Ok(record) if record.on_demand.is_some() => self.adopt_stored(record, &directory),
-                Ok(_) => {}
+                Ok(record) => self.state.lock().add_stored_takeover(&record),
                 Err(error) => {
                     tracing::error!(target: LOG_TARGET, file = %file.display(), %error, "cannot read an ACME record");
                 }

@@ -47,8 +47,8 @@ impl Acme {
             renewal_failed: counts.renewal_failed,
             denied: counts.denied,
             expired: counts.expired,
-            recent_orders: state.replica.recent_orders(now_ms),
-            max_orders_per_hour: plan.max_orders_per_hour,
+            recent_orders: state.replica.order_budget(now_ms).hourly.orders,
+            max_orders_per_hour: plan.order_limits.per_hour,
             ask_error: state.ask_error.clone(),
         })
     }
@@ -61,6 +61,30 @@ impl Acme {
         }
         let help = "Orders in the last hour that count against max_orders_per_hour.";
         out.gauge("tidegate_acme_on_demand_recent_orders", help, &[], status.recent_orders as f64);
+        let (counts, budget) = {
+            let (state, now_ms) = (self.state.lock(), time::unix_ms());
+            (state.replica.on_demand_counts(now_ms), state.replica.order_budget(now_ms))
+        };
+        let help = "Orders in the last three hours that count against max_background_orders.";
+        out.gauge(
+            "tidegate_acme_on_demand_background_orders",
+            help,
+            &[],
+            budget.background.orders as f64,
+        );
+        let help = "Names that wait for a background order.";
+        out.gauge("tidegate_acme_on_demand_background_names", help, &[], counts.background as f64);
+        let help = "New names with an order in the last hour, by its result.";
+        for (result, count) in
+            [("issued", counts.recently_issued), ("order_failed", counts.recently_failed)]
+        {
+            out.gauge(
+                "tidegate_acme_on_demand_new_names",
+                help,
+                &[("result", result)],
+                count as f64,
+            );
+        }
         let help = "Handshakes for a name without a certificate, by result.";
         for outcome in DemandOutcome::ALL {
             let (labels, count) = ([("result", outcome.label())], self.waiting.count(outcome));

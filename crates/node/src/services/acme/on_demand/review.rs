@@ -2,16 +2,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tidegate_acme::{
-    Demand, Failure, Permission, Record, Review, corrected_time, order_limit, review,
-};
+use tidegate_acme::{Attempt, Demand, Failure, Permission, Record, Review, corrected_time, review};
 use tidegate_base::common::time;
 
 use crate::services::acme::job::Job;
 
 const LOG_TARGET: &str = "tidegate::node::acme::on_demand";
 
-/// Delay of a first order while `max_orders_per_hour` is reached.
+/// Delay of a first order while its limit is reached.
 const LIMIT_DELAY_MS: u64 = 300_000;
 
 impl Job<'_> {
@@ -28,8 +26,10 @@ impl Job<'_> {
             validity.map_or(local_ms, |validity| corrected_time(local_ms, ca_ms, validity));
         // The first attempt directly follows the approval during the handshake, so `ask` is not
         // repeated.
-        let is_just_approved =
-            validity.is_none() && record.backoff.is_none() && demand.postponed_until_ms == 0;
+        let is_just_approved = validity.is_none()
+            && record.backoff.is_none()
+            && demand.postponed_until_ms == 0
+            && !record.is_background();
         let permission = if is_just_approved { Permission::Approved } else { acme.ask(name).await };
         let demand = Demand { used_ms: acme.last_use(&record.key), ..demand.clone() };
         let is_denied = permission.denies(&demand);
@@ -56,27 +56,24 @@ impl Job<'_> {
         Ok(false)
     }
 
-    /// Counts a new order for an on-demand name's first certificate against `max_orders_per_hour`.
+    /// Counts a new order for a name's first certificate against its budget.
     /// The job's reservation already covers one order, so only further ones are added, such as for
     /// a second challenge type.
     pub(in crate::services::acme) fn count_order(&self, record: &mut Record) {
-        let is_first_certificate = self.entry.is_on_demand && record.certificate.is_none();
-        if is_first_certificate && !self.has_reserved_order.swap(false, Relaxed) {
+        if record.certificate.is_none() && !self.has_reserved_order.swap(false, Relaxed) {
             record.count_order(time::unix_ms());
         }
     }
 
-    /// Removes the job's reservation from the hourly count if no order has used it, so that an
+    /// Removes the job's reservation from the count if no order has used it, so that an
     /// outage of the CA does not exhaust the limit.
     pub(in crate::services::acme) fn refund_order(&self, record: &mut Record) {
-        if self.has_reserved_order.swap(false, Relaxed)
-            && let Some(demand) = &mut record.on_demand
-        {
-            demand.orders_ms.pop();
+        if self.has_reserved_order.swap(false, Relaxed) {
+            record.refund_order();
         }
     }
 
-    /// Reserves one order within `max_orders_per_hour` on all nodes, and returns whether that
+    /// Reserves one order within the name's budget on all nodes, and returns whether that
     /// succeeded. If several nodes reserve concurrently, the last to finish sees all reservations,
     /// and withdraws its own if they exceed the limit.
     async fn reserve_order(&self) -> Result<bool, Failure> {
@@ -96,9 +93,9 @@ impl Job<'_> {
     }
 
     fn fits_order_limit(&self, further_orders: usize) -> bool {
-        let state = self.context.acme.state.lock();
-        let max = state.on_demand.as_ref().map_or(0, |settings| settings.plan.max_orders_per_hour);
-        let limit = order_limit(max, self.entry.record.backoff.as_ref());
-        state.replica.recent_orders(time::unix_ms()) + further_orders <= limit
+        let (acme, record) = (&self.context.acme, &self.entry.record);
+        let attempt = Attempt::of(record, acme.last_use(&record.key));
+        let budget = acme.state.lock().replica.order_budget(time::unix_ms());
+        budget.allows(record.is_background(), attempt, further_orders)
     }
 }

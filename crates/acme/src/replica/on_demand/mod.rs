@@ -8,9 +8,10 @@ use std::sync::Arc;
 use super::{Replica, digest, hash_settings};
 use crate::entry::{Entry, Managed};
 use crate::message::OnDemandDigest;
+use crate::on_demand::{Attempt, OrderBudget};
 use crate::order::ChallengeKind;
-use crate::plan::{AcmePlan, IssuerPlan};
-use crate::record::{RecordId, RecordKey, Version};
+use crate::plan::{AcmePlan, IssuerPlan, OrderLimits};
+use crate::record::{HOUR_MS, ORDER_WINDOW_MS, RecordId, RecordKey, Version};
 use crate::schedule::Settings;
 use crate::status::{CertificateStatus, OnDemandCounts};
 
@@ -19,11 +20,16 @@ const BUCKETS: usize = 64;
 const SWEEP_INTERVAL_MS: u64 = 10_000;
 /// An entry is active if its next task is due within this time.
 const HORIZON_MS: u64 = 2 * SWEEP_INTERVAL_MS;
+/// A new name that has not started its order within this time is waiting for the CA.
+const START_TIMEOUT_MS: u64 = 10_000;
+/// A name with more failed validations than this has its own problem, such as a wrong DNS record.
+const MAX_RECENT_FAILURES: u32 = 5;
 
 /// The settings and the totals of the on-demand entries.
 #[derive(Debug)]
 pub(super) struct OnDemandSet {
     managed: Managed,
+    limits: OrderLimits,
     buckets: [u64; BUCKETS],
     /// The number of names that are not deleted.
     names: usize,
@@ -83,15 +89,28 @@ impl Replica {
         self.on_demand.as_ref().map_or(0, |set| set.names)
     }
 
-    /// The number of first orders that the cluster has created in the last hour.
-    pub fn recent_orders(&self, now_ms: u64) -> usize {
-        self.all().map(|(_, entry)| entry.record.recent_orders(now_ms)).sum()
+    /// The cluster's recent orders at the CA of the on-demand names.
+    pub fn order_budget(&self, now_ms: u64) -> OrderBudget {
+        let Some(set) = &self.on_demand else { return OrderBudget::default() };
+        let records = self.entries.values().map(|entry| &entry.record);
+        let records = records.filter(|record| record.key.directory == set.managed.issuer.directory);
+        OrderBudget::new(set.limits, records, now_ms)
     }
 
-    /// The number of approved names that are about to create their first order.
-    pub fn queued_orders(&self) -> usize {
-        let pending = self.entries.values().filter(|entry| entry.certificate.is_none());
-        pending.filter_map(Entry::demand).filter(|demand| demand.orders_ms.is_empty()).count()
+    /// Whether the limits leave an order for a visitor's new name. Names that were just approved
+    /// count as orders, but names that wait for the CA or for a limit do not.
+    pub fn has_order_for_new_name(&self, now_ms: u64) -> bool {
+        let starting = self.entries.values().filter(|entry| is_about_to_order(entry, now_ms));
+        self.order_budget(now_ms).allows(false, Attempt::Regular, starting.count() + 1)
+    }
+
+    /// The status of the configured or on-demand name `name`.
+    pub fn status_of(&self, name: &str, now_ms: u64) -> Option<CertificateStatus> {
+        let mut known = self.by_name.get(name).into_iter().flatten().filter_map(|id| self.get(*id));
+        let entry = known.find(|entry| entry.managed.is_some()).or(self.on_demand_entry(name))?;
+        let key = &entry.record.key;
+        let served = if entry.is_on_demand { Some(entry) } else { self.best(key, now_ms) };
+        entry.status(self.account(&key.directory), served, now_ms)
     }
 
     /// The digests to send to a peer.
@@ -131,6 +150,13 @@ impl Replica {
         let mut counts = OnDemandCounts::default();
         for (_, entry) in self.on_demand_entries() {
             let Some(demand) = entry.demand() else { continue };
+            counts.background += usize::from(entry.record.is_background());
+            if entry.certificate.is_some() {
+                counts.recently_issued +=
+                    usize::from(entry.record.orders_within(HOUR_MS, now_ms) > 0);
+            } else {
+                counts.recently_failed += usize::from(has_failed_recently(entry, now_ms));
+            }
             match entry.validity() {
                 None => counts.pending += 1,
                 Some(validity) if validity.not_after_ms <= now_ms => counts.expired += 1,
@@ -181,7 +207,8 @@ impl Replica {
         let unchanged = previous.filter(|settings| settings.hash == hash);
         let settings = unchanged.unwrap_or(Settings { hash, since_ms: now_ms });
         let managed = Managed { issuer: Arc::new(issuer), settings };
-        let mut set = OnDemandSet { managed, buckets: [0; BUCKETS], names: 0, swept_ms: 0 };
+        let limits = plan.on_demand.as_ref().map(|plan| plan.order_limits).unwrap_or_default();
+        let mut set = OnDemandSet { managed, limits, buckets: [0; BUCKETS], names: 0, swept_ms: 0 };
         for (id, entry) in &mut self.entries {
             set.add(*id, entry);
         }
@@ -201,19 +228,33 @@ fn on_demand_issuer(plan: &AcmePlan) -> Option<IssuerPlan> {
 }
 
 /// Whether `entry` can be dormant until the next sweep. That requires an on-demand entry with no
-/// task due soon, no TXT value to remove, no active `Retry-After`, and no queued or recent order
-/// that counts against the hourly limit.
+/// task due soon, no TXT value to remove, no active `Retry-After`, and no recent order that
+/// counts against a limit.
 fn may_rest(entry: &Entry, now_ms: u64) -> bool {
     let record = &entry.record;
-    let is_queued =
-        entry.certificate.is_none() && entry.demand().is_some_and(|d| d.orders_ms.is_empty());
     entry.is_on_demand
-        && !is_queued
         && entry.seen_ms <= now_ms
         && record.txt_values.is_empty()
-        && record.recent_orders(now_ms) == 0
+        && record.orders_within(ORDER_WINDOW_MS, now_ms) == 0
         && record.backoff.as_ref().is_none_or(|backoff| backoff.not_before_ms <= now_ms)
         && entry.next_task(now_ms).is_none_or(|(_, due_ms)| due_ms > now_ms + HORIZON_MS)
+}
+
+fn is_about_to_order(entry: &Entry, now_ms: u64) -> bool {
+    let (record, Some(demand)) = (&entry.record, entry.demand()) else { return false };
+    record.certificate.is_none()
+        && record.backoff.is_none()
+        && !record.is_background()
+        && !record.has_first_order_in_flight()
+        && demand.postponed_until_ms <= now_ms
+        && demand.used_ms.abs_diff(now_ms) < START_TIMEOUT_MS
+}
+
+fn has_failed_recently(entry: &Entry, now_ms: u64) -> bool {
+    entry.backoff(now_ms).is_some_and(|backoff| {
+        backoff.slow_count <= MAX_RECENT_FAILURES
+            && now_ms < backoff.not_before_ms.max(backoff.at_ms + HOUR_MS)
+    })
 }
 
 /// Whether `entry` records a deletion that no longer needs to be remembered.
@@ -227,82 +268,4 @@ fn bucket(id: RecordId) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use tidegate_base::common::Endpoint;
-
-    use super::*;
-    use crate::plan::{AskUrl, OnDemandPlan};
-    use crate::record::Record;
-    use crate::testing::{DAY_MS, DIRECTORY, issuer, obtained};
-
-    fn plan() -> AcmePlan {
-        let server = Endpoint::parse_backend("127.0.0.1:1").unwrap();
-        let on_demand = OnDemandPlan {
-            ask: AskUrl { is_https: false, server, host: String::new(), target: "/".to_owned() },
-            issuer_of: "app.test".to_owned(),
-            max_orders_per_hour: 1,
-            max_names: 1,
-            max_asks_per_second: 1,
-        };
-        let names = [("app.test".to_owned(), issuer())].into();
-        AcmePlan { names, on_demand: Some(on_demand), ..AcmePlan::default() }
-    }
-
-    fn requested(now_ms: u64) -> Record {
-        Record::new(RecordKey::certificate(DIRECTORY, "a.test")).demanded(now_ms)
-    }
-
-    fn replica_with_certificate() -> (Replica, Record) {
-        let mut replica = Replica::default();
-        replica.configure(&plan(), 0);
-        let record = requested(5).edited(1, 10, |record| {
-            record.set_certificate(obtained("a.test", 0, 90), 10);
-            record.renewal =
-                Some(crate::record::Renewal { renew_at_ms: None, check_at_ms: DAY_MS });
-        });
-        replica.merge(record.clone()).unwrap();
-        (replica, record)
-    }
-
-    #[test]
-    fn later_request_does_not_supersede_an_order() {
-        assert!(requested(2000).version() < requested(1000).edited(1, 1001, |_| ()).version());
-    }
-
-    #[test]
-    fn entry_is_dormant_until_shortly_before_its_task() {
-        let (mut replica, _) = replica_with_certificate();
-        for (now_ms, dormant) in [(SWEEP_INTERVAL_MS, 1), (DAY_MS - SWEEP_INTERVAL_MS, 0)] {
-            replica.observe(now_ms);
-            assert_eq!(
-                (replica.dormant.len(), replica.on_demand_counts(now_ms).valid),
-                (dormant, 1)
-            );
-        }
-    }
-
-    #[test]
-    fn deletion_wins_over_stale_copies_until_the_certificate_expires() {
-        let ((mut replica, record), (stale, _)) =
-            (replica_with_certificate(), replica_with_certificate());
-        let stale = stale.on_demand_digest().unwrap();
-        assert!(replica.on_demand_index(&stale).is_empty());
-        replica.merge(record.edited(1, 20, |record| record.delete(90 * DAY_MS, 20))).unwrap();
-        replica.observe(89 * DAY_MS);
-        assert!(!replica.merge(record.edited(2, 30, |_| ())).unwrap());
-        assert_eq!((replica.on_demand_len(), replica.on_demand_index(&stale).len()), (0, 1));
-        replica.observe(90 * DAY_MS);
-        assert_eq!(replica.on_demand_digest().unwrap().buckets, [0; BUCKETS]);
-    }
-
-    #[test]
-    fn name_keeps_its_certificate_while_it_is_configured() {
-        let (mut replica, record) = replica_with_certificate();
-        let mut listing = plan();
-        listing.names.insert("a.test".to_owned(), issuer());
-        replica.configure(&listing, 20);
-        assert!(replica.best(&record.key, 20).is_some() && replica.on_demand_len() == 0);
-        replica.configure(&plan(), 30);
-        assert_eq!(replica.on_demand_counts(30).valid, 1);
-    }
-}
+mod tests;
