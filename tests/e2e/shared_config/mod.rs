@@ -1,6 +1,7 @@
 //! `tidegate apply` with real processes in network namespaces.
 
 mod api_keys;
+mod certificates;
 mod edits;
 mod failures;
 mod guards;

@@ -934,3 +934,18 @@ fn reload_reads_each_file_once_and_reports_all_errors() {
     );
     assert!(reported.iter().any(|error| error.contains("b.key contains no key")), "{reported:?}");
 }
+
+#[test]
+fn unsupported_and_unusable_cipher_suites_are_reported() {
+    let dir = Dir::new();
+    let tls = |value: &str| format!("tls: {{ cert: a.crt, key: a.key, cipher_suites: {value} }}");
+    assert!(dir.errors(&tls("[RC4-SHA]"))[0].contains("use one of: TLS_AES"));
+    assert!(dir.errors(&tls("['HIGH:!aNULL']"))[0].contains("one suite per item"));
+    assert_eq!(dir.errors(&tls("[]")).len(), 1);
+    for (value, expected) in [
+        ("[ECDHE-RSA-AES128-GCM-SHA256]", "lists no TLS 1.2 suite for the certificates"),
+        ("[ECDHE-ECDSA-AES128-GCM-SHA256], min_version: '1.3'", "disables TLS 1.2"),
+    ] {
+        assert!(dir.warnings(&tls(value)).concat().contains(expected), "{value}");
+    }
+}

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
@@ -30,7 +31,7 @@ struct AskState {
 }
 
 impl Ask {
-    fn start() -> Ask {
+    pub(super) fn start() -> Ask {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind((GATEWAY, 0))).unwrap();
@@ -105,4 +106,9 @@ pub(super) fn is_stored(site: &Site, index: usize, name: &str) -> bool {
         let text = std::fs::read_to_string(ca.path().join(format!("certificates/{name}.json")));
         text.is_ok_and(|text| text.contains("BEGIN CERTIFICATE"))
     })
+}
+
+/// A node's result of `tidegate certificates show`.
+pub(super) fn show(site: &Site, index: usize, name: &str) -> Value {
+    serde_json::from_str(&site.run(index, &format!("certificates show {name} --json"))).unwrap()
 }

@@ -3,7 +3,9 @@
 mod acme_serving;
 mod certificate_list;
 pub(super) mod certificates;
+mod cipher_suites;
 mod client_hello;
+mod fallbacks;
 mod modes;
 mod sessions;
 mod tickets;

@@ -1,0 +1,65 @@
+//! A certificate that has expired or is not valid yet does not replace a valid one.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use rcgen::date_time_ymd;
+use tidegate::node::ReloadOutcome;
+use tokio::time::{sleep, timeout};
+
+use crate::node::world::{TestNode, unique_host, web_rule};
+use crate::support::TEST_TIMEOUT;
+use crate::support::tls::{TLS13, TestCa, TestCert, connect};
+
+fn rule(host: Ipv4Addr, certs: &[&TestCert]) -> String {
+    let entries = certs
+        .iter()
+        .map(|cert| format!("{{ cert: {:?}, key: {:?} }}", cert.cert_file(), cert.key_file()));
+    let tls = format!("strict_sni: true, certificates: [{}]", Vec::from_iter(entries).join(", "));
+    web_rule(host, &format!("protocol: http, routes: [{{ respond: 200 }}], tls: {{ {tls} }}"))
+}
+
+/// Whether a verifying client gets `cert` for `name`.
+async fn serves(server: &TestNode, ca: &TestCa, name: &str, cert: &TestCert) -> bool {
+    let stream =
+        connect(&Arc::new(ca.client_config(TLS13, None)), server.address(8001), name).await;
+    stream.is_ok_and(|stream| stream.get_ref().1.peer_certificates().unwrap()[0] == cert.chain[0])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fallback_lasts_only_while_its_replacement_is_configured_and_expired() {
+    let (ca, host) = (TestCa::new(), unique_host());
+    let [old, other] = ["a.shop.test", "other.test"].map(|name| ca.issue(&[name]));
+    let expired =
+        ca.issue_with(&["*.shop.test"], |params| params.not_after = date_time_ymd(2020, 1, 1));
+    let server = TestNode::start(host, &rule(host, &[&other, &old])).await;
+    let config = rule(host, &[&expired]);
+    for config in [config.clone(), config.replace("name: web", "name: renamed")] {
+        assert_eq!(server.reload(&config).await, ReloadOutcome::Applied);
+        assert!(serves(&server, &ca, "a.shop.test", &old).await);
+        assert!(!serves(&server, &ca, "other.test", &other).await, "it was removed on purpose");
+    }
+    assert_eq!(server.reload(&rule(host, &[&other])).await, ReloadOutcome::Applied);
+    assert!(!serves(&server, &ca, "a.shop.test", &old).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn future_certificate_takes_over_without_a_failed_handshake() {
+    let (ca, host) = (TestCa::new(), unique_host());
+    let old = ca.issue(&["a.test"]);
+    let server = TestNode::start(host, &rule(host, &[&old])).await;
+    let start = SystemTime::now() + Duration::from_secs(2);
+    let future = ca.issue_with(&["a.test"], |params| params.not_before = start.into());
+    fs::copy(future.cert_file(), old.cert_file()).unwrap();
+    fs::copy(future.key_file(), old.key_file()).unwrap();
+    assert_eq!(server.node.refresh_files().await, ReloadOutcome::Applied);
+    let switch = async {
+        while serves(&server, &ca, "a.test", &old).await {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(TEST_TIMEOUT, switch).await.unwrap();
+    assert!(serves(&server, &ca, "a.test", &future).await);
+}
