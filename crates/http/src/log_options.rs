@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidegate_base::auth::api_keys::KeyId;
 use tidegate_base::auth::jwt::ClaimPath;
 use tidegate_base::common::Endpoint;
 use tidegate_base::common::redact::{MASK, Mask, SecretNames};
@@ -87,6 +88,7 @@ enum Variable {
     /// The limit that rejected the request. The combined format has no field for it.
     RejectedBy,
     TraceId,
+    KeyId,
     Claim(Arc<str>),
     Plan,
 }
@@ -98,6 +100,8 @@ pub struct VerifiedValues {
     pub claims: Vec<(Arc<str>, String)>,
     /// The plan that the rate limits selected.
     pub plan: String,
+    /// The ID of the API key.
+    pub key_id: Option<KeyId>,
 }
 
 impl VerifiedValues {
@@ -164,6 +168,9 @@ impl LogOptions {
                 Variable::Host => out.extend_from_slice(values.host.as_bytes()),
                 Variable::RejectedBy => out.extend_from_slice(rejected_by.as_bytes()),
                 Variable::TraceId => with_trace_id_text(trace_id, |id| out.extend(id.bytes())),
+                Variable::KeyId => {
+                    out.extend(verified.key_id.iter().flat_map(|id| id.to_string().into_bytes()))
+                }
                 Variable::Claim(path) => out.extend_from_slice(verified.claim(path).as_bytes()),
                 Variable::Plan => out.extend_from_slice(verified.plan.as_bytes()),
                 Variable::Path => out.extend_from_slice(values.path.as_bytes()),
@@ -189,6 +196,7 @@ impl FieldTemplate {
             Some(("header", name)) if name.eq_ignore_ascii_case("host") => Some(Variable::Host),
             Some(("header", name)) => Some(Variable::RequestHeader(name.to_owned())),
             Some(("response_header", name)) => Some(Variable::ResponseHeader(name.to_owned())),
+            None if word == "key_id" => Some(Variable::KeyId),
             None if word == "plan" => Some(Variable::Plan),
             None if word == "trace_id" => Some(Variable::TraceId),
             None if word == "rejected_by" => Some(Variable::RejectedBy),

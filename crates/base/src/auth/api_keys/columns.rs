@@ -19,6 +19,11 @@ pub fn is_misleading_claim(name: &str) -> bool {
     name != "expires" && VALIDITY_WORDS.iter().any(|word| name.contains(word))
 }
 
+/// Whether the column with this lowercase `name` cannot be a claim.
+pub fn is_reserved_column(name: &str) -> bool {
+    matches!(name, "user" | "sha256" | "expires") || PLAINTEXT_NAMES.contains(&name)
+}
+
 /// The names of the columns, and the index of each kind.
 pub(super) struct Columns {
     /// In lowercase. Columns without a name are ignored.

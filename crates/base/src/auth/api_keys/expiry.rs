@@ -3,10 +3,10 @@
 use crate::common::time;
 
 /// The expiry time of a key that does not expire.
-pub(super) const NEVER: u64 = u64::MAX;
+pub const NEVER: u64 = u64::MAX;
 
 /// Parses an ISO 8601 date or time into Unix milliseconds. The default time zone is UTC.
-pub(super) fn parse(text: &str) -> Option<u64> {
+pub fn parse(text: &str) -> Option<u64> {
     if matches!(text, "" | "never" | "infinity") {
         return Some(NEVER);
     }
@@ -21,7 +21,8 @@ pub(super) fn parse(text: &str) -> Option<u64> {
     Some(local_ms.saturating_add_signed(-60_000 * offset_minutes(zone.trim())?))
 }
 
-pub(super) fn format(expires_ms: u64) -> String {
+/// Formats an expiry time. The text is empty for a key that does not expire.
+pub fn format(expires_ms: u64) -> String {
     if expires_ms == NEVER { String::new() } else { time::rfc3339(expires_ms) }
 }
 

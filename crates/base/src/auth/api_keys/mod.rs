@@ -8,17 +8,19 @@ mod blocks;
 mod columns;
 pub mod edit;
 mod error;
-mod expiry;
+pub mod expiry;
 mod hash;
 mod index;
 mod parser;
 mod store;
+mod table;
 #[cfg(test)]
 mod tests;
 
 pub use blocks::MAX_BYTES;
-pub use columns::is_misleading_claim;
+pub use columns::{is_misleading_claim, is_reserved_column};
 pub use error::{InvalidLine, LineError};
-pub use hash::KeyHash;
+pub use hash::{KEY_PREFIX, KeyHash, KeyId, generate_secret};
 pub use parser::InvalidFile;
 pub use store::ApiKeys;
+pub use table::{KeyTable, KeyTables, TableKey};

@@ -10,7 +10,7 @@ use super::expiry;
 use super::hash::KeyHash;
 use super::index::{Entry, KeyIndex};
 use super::parser::{InvalidFile, Parser, ValidFile};
-use crate::auth::jwt::Claims;
+use crate::auth::jwt::{Claims, KeyRow};
 use crate::common::text::table::{Rows, format_row};
 
 /// The keys of one file.
@@ -63,7 +63,8 @@ impl ApiKeys {
     /// reveals at most a part of a hash, from which no key can be derived.
     pub fn verify(&self, key: &[u8]) -> Option<Claims> {
         let entry = self.index.get(KeyHash::of(key))?;
-        Some(Claims::of_api_key(self.values_of(entry), &self.claim_names, entry.expires_ms))
+        let row = KeyRow::new(self.values_of(entry), &self.claim_names);
+        Some(Claims::of_api_key(entry.hash, row, entry.expires_ms))
     }
 
     /// Applies the revocations in an `invalid` new version of the file. Returns `None` if there are none.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::TokenError;
 use super::key_row::KeyRow;
+use crate::auth::api_keys::{KeyHash, KeyId};
 
 /// From this magnitude on, different integers parse to the same `f64`.
 const MIN_INEXACT_FLOAT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
@@ -29,8 +30,8 @@ pub struct Claims {
     pub(super) expires_ms: u64,
     /// `nbf` in Unix milliseconds, or 0.
     pub(super) not_before_ms: u64,
-    /// The claims of an API key, for which `all` is empty.
-    key_row: Option<KeyRow>,
+    /// The ID and the claims of an API key, for which `all` is empty.
+    api_key: Option<(KeyId, KeyRow)>,
 }
 
 /// The name of a claim, or the names of nested claims separated by dots.
@@ -84,7 +85,7 @@ impl Claims {
         let not_before_ms = date_ms(&all, "nbf")?.unwrap_or(0);
         let issuer = all.get("iss").and_then(Value::as_str).map(Box::<str>::from);
         let audiences = scalars(all.get("aud")).map(Cow::into_owned).collect();
-        let claims = Claims { all, issuer, audiences, expires_ms, not_before_ms, key_row: None };
+        let claims = Claims { all, issuer, audiences, expires_ms, not_before_ms, api_key: None };
         // The subject reaches backends as `{identity}`.
         if claims.subject().is_some_and(|subject| !is_header_safe(&subject)) {
             return Err(TokenError::InvalidSubject);
@@ -93,15 +94,15 @@ impl Claims {
         has_valid_issuer.then_some(claims).ok_or(TokenError::WrongIssuer)
     }
 
-    /// Creates the claims of an API key. [`KeyRow::new`] describes `values` and `names`.
-    pub(in crate::auth) fn of_api_key(values: &str, names: &str, expires_ms: u64) -> Self {
+    /// Creates the claims of an API key.
+    pub(in crate::auth) fn of_api_key(hash: KeyHash, row: KeyRow, expires_ms: u64) -> Self {
         Claims {
             all: Map::new(),
             issuer: None,
             audiences: Vec::new(),
             expires_ms,
             not_before_ms: 0,
-            key_row: Some(KeyRow::new(values, names)),
+            api_key: Some((hash.into(), row)),
         }
     }
 
@@ -117,7 +118,12 @@ impl Claims {
 
     /// The `user` column, if these are the claims of an API key.
     pub fn key_user(&self) -> Option<&str> {
-        self.key_row.as_ref().map(KeyRow::user)
+        self.api_key.as_ref().map(|(_, row)| row.user())
+    }
+
+    /// The key's ID, if these are the claims of an API key.
+    pub fn key_id(&self) -> Option<KeyId> {
+        self.api_key.as_ref().map(|(id, _)| *id)
     }
 
     /// The `sub` claim of a JWT. Some issuers write it as a number.
@@ -171,7 +177,8 @@ impl Claims {
     }
 
     fn column(&self, name: &str) -> Option<Cow<'_, str>> {
-        self.key_row.as_ref()?.get(name).map(Cow::Borrowed)
+        let (_, row) = self.api_key.as_ref()?;
+        row.get(name).map(Cow::Borrowed)
     }
 }
 

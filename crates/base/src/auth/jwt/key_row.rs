@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
-/// A copy of one row of a keys file. A reference count on the file would be contended by all workers.
-#[derive(Debug)]
-pub(super) struct KeyRow {
+/// The user and the claims of a key. Each request has a copy, because a reference count would be
+/// contended by all workers.
+#[derive(Clone, Debug)]
+pub struct KeyRow {
     /// The user, the values of the claims, and then their lowercase names. A NUL ends each of them.
     text: String,
     user_len: usize,
@@ -13,12 +14,29 @@ pub(super) struct KeyRow {
 
 impl KeyRow {
     /// `values` has the user, followed by one value for each of `names`. A NUL ends each item.
-    pub(super) fn new(values: &str, names: &str) -> Self {
+    pub(in crate::auth) fn new(values: &str, names: &str) -> Self {
         let user_len = values.bytes().take_while(|&byte| byte != 0).count();
         KeyRow { text: [values, names].concat(), user_len, names_start: values.len() }
     }
 
-    pub(super) fn user(&self) -> &str {
+    /// Creates the row of `user` from lowercase names and their values. No text may contain a NUL.
+    pub fn with_claims<'a>(user: &str, claims: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        let (mut values, mut names) = (format!("{user}\0"), String::new());
+        for (name, value) in claims {
+            names.extend([name, "\0"]);
+            values.extend([value, "\0"]);
+        }
+        KeyRow::new(&values, &names)
+    }
+
+    /// The name and the value of each claim, including empty claims.
+    pub fn claims(&self) -> impl Iterator<Item = (&str, &str)> {
+        let (values, names) = self.text.split_at(self.names_start);
+        names.split_terminator('\0').zip(values.split('\0').skip(1))
+    }
+
+    /// The name of the user.
+    pub fn user(&self) -> &str {
         &self.text[..self.user_len]
     }
 

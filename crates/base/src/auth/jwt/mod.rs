@@ -17,5 +17,6 @@ mod token;
 pub use cache::TokenCache;
 pub use claims::{ClaimPath, ClaimPathError, Claims};
 pub use error::TokenError;
+pub use key_row::KeyRow;
 pub use policy::{Audiences, ClaimRequirement, TokenPolicy};
 pub use token::{MAX_TOKEN_LEN, UnverifiedToken, VerifiedToken};

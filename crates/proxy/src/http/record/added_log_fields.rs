@@ -53,6 +53,7 @@ impl FieldInputs {
         let added = request.edits.added_headers.iter();
         self.request_headers.add_all(added.filter(|field| self.options.uses_header(field.name)));
         let Some(token) = request.token() else { return };
+        self.verified.key_id = token.claims().key_id();
         for path in self.options.claims() {
             if let Some(value) = token.claims().text(path) {
                 self.verified.claims.push((Arc::clone(path), value.into_owned()));
