@@ -23,6 +23,7 @@ COPY crates/cli/Cargo.toml crates/cli/
 COPY crates/cluster/Cargo.toml crates/cluster/
 COPY crates/commit/Cargo.toml crates/commit/
 COPY crates/config/Cargo.toml crates/config/
+COPY crates/credentials/Cargo.toml crates/credentials/
 COPY crates/discovery/Cargo.toml crates/discovery/
 COPY crates/http/Cargo.toml crates/http/
 COPY crates/import/Cargo.toml crates/import/

@@ -10,7 +10,7 @@ type Layers = &'static [&'static [&'static str]];
 
 const CRATE_LAYERS: Layers = &[
     &["base", "commit"],
-    &["limits"],
+    &["limits", "credentials"],
     &["net"],
     &["http", "cluster"],
     &["proxy", "acme"],

@@ -1,0 +1,94 @@
+//! The effects of commands, and the merging of concurrent ones.
+
+use super::*;
+use crate::Rejection;
+
+#[test]
+fn write_from_the_future_does_not_block_later_writes() {
+    let [mut fast, mut slow] = [1, 2].map(Node::new);
+    fast.run(add("k", "acme"), 1 << 60);
+    fast.run(set("acme", "plan", "pro"), 1 << 60);
+    slow.pull(&mut fast);
+    slow.run(set("acme", "plan", "free"), 5);
+    fast.pull(&mut slow);
+    assert_eq!([fast, slow].map(|node| node.claim("k", "plan").unwrap()), ["free"; 2]);
+}
+
+#[test]
+fn concurrent_writes_merge_by_claim() {
+    let [mut a, mut b] = [1, 2].map(Node::new);
+    a.run(add("k", "acme"), 1);
+    b.pull(&mut a);
+    a.run(set("acme", "org", "7"), 10);
+    a.run(set("acme", "plan", "pro"), 20);
+    b.run(set("acme", "plan", ""), 30);
+    a.pull(&mut b);
+    b.pull(&mut a);
+    for node in [a, b] {
+        assert_eq!(["org", "plan"].map(|name| node.claim("k", name).unwrap()), ["7", ""]);
+    }
+}
+
+#[test]
+fn old_file_undoes_neither_a_revocation_nor_a_plan_change() {
+    let import = |keys: &[&str]| {
+        let keys = keys.iter().map(|key| new_key(key, "acme", &[("plan", "free")]));
+        in_store(KeyCommand::Import(keys.collect()))
+    };
+    let mut node = Node::new(1);
+    assert_eq!(node.run(import(&["a", "b"]), 1), 2);
+    node.run(set("acme", "plan", "pro"), 2);
+    assert_eq!([node.run(revoke("a"), 3), node.run(revoke("a"), 4)], [1, 0]);
+    assert_eq!(node.run(import(&["a", "b", "c"]), 5), 1);
+    assert!(!node.accepts("a"));
+    assert_eq!(["b", "c"].map(|key| node.claim(key, "plan").unwrap()), ["pro"; 2]);
+}
+
+#[test]
+fn rejected_commands_write_nothing() {
+    let mut node = Node::new(1);
+    let twins = ["1", "2"].map(|digit| NewKey {
+        hash: KeyHash::parse(&format!("{digit:0>64}")).unwrap(),
+        ..new_key("", digit, &[])
+    });
+    node.run(in_store(KeyCommand::Import(twins.to_vec())), 1);
+    let revoke_twin = |user| in_store(KeyCommand::RevokeKey(KeyHash::MIN.into(), user));
+    let differing = ["read", "write"].map(|scope| new_key(scope, "acme", &[("scope", scope)]));
+    for (command, expected) in [
+        (set("nobody", "plan", "pro"), Rejection::UnknownUser),
+        (set("1", "note", &"x".repeat(9000)), Rejection::ClaimsTooLarge),
+        (revoke("invented"), Rejection::UnknownKey),
+        (revoke_twin(None), Rejection::AmbiguousId),
+        (in_store(KeyCommand::Import(differing.to_vec())), Rejection::ClaimsDiffer),
+        (Command::RevokeToken("ci".to_owned()), Rejection::UnknownToken),
+    ] {
+        assert_eq!(node.replica.execute(command, 2), Err(expected));
+    }
+    assert_eq!(node.replica.heads().count(), 1);
+    assert_eq!(node.run(revoke_twin(Some("2".to_owned())), 3), 1);
+}
+
+#[test]
+fn change_sends_only_its_own_entry() {
+    let [mut a, mut b] = [1, 2].map(Node::new);
+    let keys = (0..500).map(|index| new_key(&index.to_string(), "acme", &[]));
+    a.run(in_store(KeyCommand::Import(keys.collect())), 1);
+    b.pull(&mut a);
+    a.run(set("acme", "plan", "pro"), 2);
+    let (_, request) = Transfer::push(&mut a.replica, b.replica.heads()).unwrap();
+    let expected = r#"{"push":[{"origin":1,"number":4,"records":[{"store":["customers",{"claims":{"user":"acme","values":{"plan":"pro"},"version":2}}]}]}]}"#;
+    assert_eq!(serde_json::to_string(&request).unwrap(), expected);
+}
+
+#[test]
+fn unknown_records_are_skipped_and_passed_on() {
+    let mut node = Node::new(1);
+    node.run(add("k", "acme"), 1);
+    let hash = KeyHash::of(b"k");
+    let records = format!(r#"[{{"later":1}},{{"store":["customers",{{"revoked":"{hash}"}}]}}]"#);
+    let push = format!(r#"{{"push":[{{"origin":2,"number":1,"records":{records}}}]}}"#);
+    serde_json::from_str::<Request>(&push).unwrap().respond(&mut node.replica).unwrap();
+    assert!(!node.accepts("k"));
+    let response = Request::Pull(Default::default()).respond(&mut node.replica).unwrap();
+    assert!(serde_json::to_string(&response).unwrap().contains(&records));
+}
