@@ -896,6 +896,217 @@ paths:
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
 
+  /api/v1/api-keys:
+    get:
+      operationId: getApiKeys
+      tags: [Credentials]
+      summary: List the API keys of a store
+      parameters:
+        - {$ref: '#/components/parameters/store'}
+        - {$ref: '#/components/parameters/pageAfter'}
+        - {$ref: '#/components/parameters/pageLimit'}
+        - name: user
+          in: query
+          description: Lists only the keys of this user.
+          schema: {type: string}
+        - name: usage
+          in: query
+          description: Adds the current usage of each listed user.
+          schema: {type: boolean}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ApiKeyList'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
+    post:
+      operationId: addApiKey
+      tags: [Credentials]
+      summary: Create an API key on all nodes
+      parameters:
+        - {$ref: '#/components/parameters/store'}
+        - {$ref: '#/components/parameters/minCopies'}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ApiKeyRequest'}
+            example: {user: acme, claims: {plan: pro}}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/NewApiKey'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+        '503': {$ref: '#/components/responses/TooFewCopies'}
+
+  /api/v1/api-keys/set:
+    post:
+      operationId: setApiKeys
+      tags: [Credentials]
+      summary: Change the claims or the expiry time of all keys of a user
+      parameters:
+        - {$ref: '#/components/parameters/store'}
+        - {$ref: '#/components/parameters/minCopies'}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ApiKeyRequest'}
+            example: {user: acme, claims: {plan: team}}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/StoreReceipt'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+        '503': {$ref: '#/components/responses/TooFewCopies'}
+
+  /api/v1/api-keys/revoke:
+    post:
+      operationId: revokeApiKeys
+      tags: [Credentials]
+      summary: Revoke one API key or all keys of a user
+      parameters:
+        - {$ref: '#/components/parameters/store'}
+        - {$ref: '#/components/parameters/minCopies'}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/RevokeKeysRequest'}
+            example: {id: 9f86d081884c}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/StoreReceipt'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+        '503': {$ref: '#/components/responses/TooFewCopies'}
+
+  /api/v1/api-keys/import:
+    post:
+      operationId: importApiKeys
+      tags: [Credentials]
+      summary: Add existing API keys by their hashes
+      parameters:
+        - {$ref: '#/components/parameters/store'}
+        - {$ref: '#/components/parameters/minCopies'}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ImportKeysRequest'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/StoreReceipt'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+        '503': {$ref: '#/components/responses/TooFewCopies'}
+
+  /api/v1/tokens:
+    get:
+      operationId: getTokens
+      tags: [Credentials]
+      summary: List the admin tokens
+      parameters:
+        - {$ref: '#/components/parameters/pageAfter'}
+        - {$ref: '#/components/parameters/pageLimit'}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/TokenList'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
+    post:
+      operationId: createToken
+      tags: [Credentials]
+      summary: Create an admin token on all nodes
+      parameters:
+        - {$ref: '#/components/parameters/minCopies'}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/TokenRequest'}
+            example: {name: signup, role: api-keys, store: customers}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/NewToken'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+        '503': {$ref: '#/components/responses/TooFewCopies'}
+
+  /api/v1/tokens/revoke:
+    post:
+      operationId: revokeToken
+      tags: [Credentials]
+      summary: Revoke an admin token on all nodes
+      parameters:
+        - {$ref: '#/components/parameters/minCopies'}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/RevokeTokenRequest'}
+            example: {name: signup}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/StoreReceipt'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+        '503': {$ref: '#/components/responses/TooFewCopies'}
+
   /api/v1/splits:
     get:
       operationId: getSplits
@@ -1287,6 +1498,27 @@ components:
       in: query
       description: Comma-separated event kinds.
       schema: {type: string}
+    store:
+      name: store
+      in: query
+      required: true
+      description: The name in `auth.api_keys.store`.
+      schema: {type: string}
+    minCopies:
+      name: min_copies
+      in: query
+      description: The number of nodes that must save the change. The default is 2 if the node knows of another node, and otherwise 1.
+      schema: {type: integer, minimum: 1}
+    pageAfter:
+      name: after
+      in: query
+      description: The `next` field of the previous page.
+      schema: {type: string}
+    pageLimit:
+      name: limit
+      in: query
+      description: The maximum number of items.
+      schema: {type: integer, minimum: 1, maximum: 1000, default: 100}
     lastEventId:
       name: Last-Event-ID
       in: header
@@ -1309,12 +1541,12 @@ components:
         application/json:
           schema: {$ref: '#/components/schemas/Error'}
     Forbidden:
-      description: The request failed the `Host`, `Origin` or TLS check.
+      description: The request failed the `Host`, `Origin` or TLS check, or the token's role does not allow it.
       content:
         application/json:
           schema: {$ref: '#/components/schemas/Error'}
     NotFound:
-      description: The rule, route, backend, ban or page does not exist.
+      description: The rule, route, backend, ban, credential or page does not exist.
       content:
         application/json:
           schema: {$ref: '#/components/schemas/Error'}
@@ -1329,7 +1561,12 @@ components:
         application/json:
           schema: {$ref: '#/components/schemas/Error'}
     TooLarge:
-      description: The body exceeds 4 KiB, or 1 MiB for a purge.
+      description: The body exceeds the limit of the operation, which is 4 KiB for most.
+      content:
+        application/json:
+          schema: {$ref: '#/components/schemas/Error'}
+    TooFewCopies:
+      description: Too few nodes can save the change. A revocation applies nevertheless.
       content:
         application/json:
           schema: {$ref: '#/components/schemas/Error'}

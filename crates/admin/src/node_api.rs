@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use serde_json::value::RawValue;
+use tidegate_base::auth::api_keys::KeyHash;
 use tidegate_base::common::metrics::Sink;
+use tidegate_credentials::Token;
 use tidegate_net::tls::Certificate;
 use tokio::sync::watch;
 
@@ -72,6 +74,10 @@ pub trait NodeApi: Handlers {
     }
     /// The current read-only token, if any.
     fn read_token(&self) -> Option<String> {
+        None
+    }
+    /// The valid token of the credential store that has this hash, if any.
+    fn stored_token(&self, _hash: KeyHash) -> Option<Token> {
         None
     }
     /// Records that a request failed authentication.

@@ -6,7 +6,7 @@ use schemars::r#gen::SchemaSettings;
 use serde_json::{Value, json};
 
 use crate::api::{
-    certificates, commands, connections, explain, key_usage, limited_clients, purge,
+    certificates, commands, connections, credentials, explain, key_usage, limited_clients, purge,
     running_config, shared_config, splits, tail,
 };
 use crate::api_types::{self, NodeResponses};
@@ -73,6 +73,16 @@ fn derive_schemas() -> Value {
         commands::bodies::UnbanBody,
         commands::bodies::WeightBody,
         connections::ConnectionFilter,
+        credentials::ApiKeyList,
+        credentials::ApiKeyRequest,
+        credentials::ImportKeysRequest,
+        credentials::NewApiKey,
+        credentials::NewToken,
+        credentials::RevokeKeysRequest,
+        credentials::RevokeTokenRequest,
+        credentials::StoreReceipt,
+        credentials::TokenList,
+        credentials::TokenRequest,
         explain::ExplainRequest,
         key_usage::KeyRequest,
         key_usage::KeyUsage,

@@ -71,6 +71,8 @@ frozen_enum! {
         /// A node cannot hold a floating IP, or its hook failed.
         FloatingIpFailed,
     }
+    ApiKeyChanged => ConfigReloaded,
+    TokenChanged => ConfigReloaded,
 }
 
 impl EventKind {

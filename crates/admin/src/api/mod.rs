@@ -3,6 +3,7 @@
 pub mod certificates;
 pub mod commands;
 pub mod connections;
+pub mod credentials;
 pub mod event_query;
 pub mod explain;
 pub mod explain_query;

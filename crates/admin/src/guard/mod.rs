@@ -10,6 +10,7 @@
 mod failures;
 mod rotation;
 pub mod session;
+mod stored;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -21,7 +22,9 @@ use hyper::header::{AUTHORIZATION, HOST, HeaderName, ORIGIN};
 use hyper::http::request::Parts;
 pub use rotation::RotatingGuard;
 use session::Sessions;
+pub(crate) use stored::StoredGuards;
 
+use crate::api::credentials::TokenRole;
 use crate::server::connection_info::ConnectionInfo;
 
 /// The rules that a request must pass.
@@ -34,8 +37,10 @@ pub struct Guard {
     sessions: Option<Sessions>,
     /// The origins of trusted reverse proxies, in lowercase.
     trusted_origins: Vec<String>,
-    /// Whether `token` is the read-only token.
-    is_read_only: bool,
+    /// What the token and its sessions grant.
+    pub(crate) role: TokenRole,
+    /// The name of a token from the credential store.
+    pub(crate) token_name: Option<String>,
 }
 
 /// The reason for rejecting a request.
@@ -61,6 +66,8 @@ pub enum Rejection {
     UnknownProxy,
     /// A request that the read-only token does not allow.
     ReadOnlyToken,
+    /// A request that a token with the role `api-keys` does not allow.
+    OutsideStore,
 }
 
 impl Rejection {
@@ -72,8 +79,9 @@ impl Rejection {
                  admin.token_file"
             }
             Rejection::WrongToken => {
-                "the token does not match admin.token_file or admin.read_token_file; a change to \
-                 these files takes effect within 2 seconds"
+                "the token does not match admin.token_file or admin.read_token_file, and is not \
+                 valid in the credential store; a change to these files takes effect within \
+                 2 seconds"
             }
             Rejection::ForeignHost => {
                 "the Host header does not name this host; use 127.0.0.1 or localhost, or set \
@@ -92,6 +100,9 @@ impl Rejection {
                 "the read-only token grants only metrics and status views; use the token in \
                  admin.token_file"
             }
+            Rejection::OutsideStore => {
+                "this token grants only the API keys of one store; name that store in `?store=`"
+            }
             Rejection::UnknownProxy => {
                 "it was loaded through a proxy whose origin is not in admin.trusted_origins"
             }
@@ -106,13 +117,9 @@ impl Guard {
             token: token.map(|token| digest::digest(&SHA256, token.as_bytes())),
             sessions: token.map(|token| Sessions::new(&rand::random(), token)),
             trusted_origins: Vec::new(),
-            is_read_only: false,
+            role: TokenRole::Admin,
+            token_name: None,
         }
-    }
-
-    /// Whether this guard's token and sessions grant only metrics and status views.
-    pub fn is_read_only(&self) -> bool {
-        self.is_read_only
     }
 
     /// Whether the request's credentials are valid for this guard. An `Authorization` header
@@ -193,12 +200,8 @@ impl Guard {
     /// The reason for rejecting the request.
     pub fn authenticate(&self, headers: &HeaderMap) -> Result<(), Rejection> {
         let Some(token) = &self.token else { return Ok(()) };
-        let presented = single_value(headers, AUTHORIZATION).ok_or(Rejection::NoToken)?;
-        let (scheme, presented) = presented.split_once(' ').ok_or(Rejection::NoToken)?;
-        if !scheme.eq_ignore_ascii_case("bearer") {
-            return Err(Rejection::NoToken);
-        }
-        let presented = digest::digest(&SHA256, presented.trim().as_bytes());
+        let presented = bearer_token(headers).ok_or(Rejection::NoToken)?;
+        let presented = digest::digest(&SHA256, presented.as_bytes());
         verify_slices_are_equal(token.as_ref(), presented.as_ref())
             .map_err(|_| Rejection::WrongToken)
     }
@@ -211,7 +214,7 @@ impl Guard {
         headers: &HeaderMap,
         origin: Option<&str>,
     ) -> Option<Rejection> {
-        if self.is_read_only {
+        if self.role == TokenRole::Read {
             return Some(Rejection::ReadOnlyToken);
         }
         let host = single_value(headers, HOST).unwrap_or_default();
@@ -283,6 +286,11 @@ impl Guard {
             Err(Rejection::ForeignOrigin)
         }
     }
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = single_value(headers, AUTHORIZATION)?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 /// The header's value, when there is exactly one and it is plain ASCII.

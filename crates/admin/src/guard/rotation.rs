@@ -8,6 +8,7 @@ use hyper::http::request::Parts;
 use parking_lot::Mutex;
 
 use super::Guard;
+use crate::api::credentials::TokenRole;
 
 /// The guard for the configured token, which may change at run time.
 ///
@@ -67,7 +68,8 @@ impl RotatingGuard {
         }
         let trusted_origins = state.guard.trusted_origins.clone();
         state.reader = token.map(|token| {
-            let guard = Guard { is_read_only: true, trusted_origins, ..Guard::new(Some(&token)) };
+            let guard =
+                Guard { role: TokenRole::Read, trusted_origins, ..Guard::new(Some(&token)) };
             (token, Arc::new(guard))
         });
     }

@@ -18,6 +18,11 @@ use crate::api::commands::{
     Command, CommandError, CommandKind, parse_body, parse_certificate_name,
 };
 use crate::api::connections::{ConnectionFilter, ConnectionOperation, ConnectionQuery};
+use crate::api::credentials::{
+    self, ApiKeyList, ApiKeyQuery, ApiKeyRequest, ImportKeysRequest, Issuance, NewApiKey, NewToken,
+    Page, RevokeKeysRequest, RevokeTokenRequest, StoreChange, StoreReceipt, TokenList,
+    TokenRequest,
+};
 use crate::api::event_query::EventQuery;
 use crate::api::explain::{self, ExplainRequest, RequestExplanation};
 use crate::api::explain_query::ExplainQuery;
@@ -82,6 +87,45 @@ operations! {
     ResetLimitKey(KeyRequest) -> KeyUsage: Change "/api/v1/limits/reset"
         { body: Some("KeyRequest"), max_bytes: key_usage::MAX_BODY_BYTES }
         |input| KeyRequest::from_body(input.body);
+
+    /// List the API keys of a store
+    GetApiKeys(ApiKeyQuery) -> ApiKeyList: Read "/api/v1/api-keys" { unsupported: NO_STORE }
+        |input| ApiKeyQuery::parse(input.query);
+
+    /// Create an API key on all nodes
+    AddApiKey(Issuance) -> NewApiKey: Change "/api/v1/api-keys"
+        { body: Some("ApiKeyRequest"), max_bytes: credentials::MAX_BODY_BYTES, unsupported: NO_STORE }
+        |input| ApiKeyRequest::parse_add(input.query, input.body);
+
+    /// Change the claims or the expiry time of all keys of a user
+    SetApiKeys(StoreChange) -> StoreReceipt: Change "/api/v1/api-keys/set"
+        { body: Some("ApiKeyRequest"), max_bytes: credentials::MAX_BODY_BYTES }
+        |input| ApiKeyRequest::parse_set(input.query, input.body);
+
+    /// Revoke one API key or all keys of a user
+    RevokeApiKeys(StoreChange) -> StoreReceipt: Change "/api/v1/api-keys/revoke"
+        { body: Some("RevokeKeysRequest") }
+        |input| RevokeKeysRequest::parse(input.query, input.body);
+
+    /// Add existing API keys by their hashes
+    ImportApiKeys(StoreChange) -> StoreReceipt: Change "/api/v1/api-keys/import"
+        { body: Some("ImportKeysRequest"), max_bytes: credentials::MAX_IMPORT_BYTES,
+          unsupported: NO_STORE }
+        |input| ImportKeysRequest::parse(input.query, input.body);
+
+    /// List the admin tokens
+    GetTokens(Page) -> TokenList: Read "/api/v1/tokens" { unsupported: NO_STORE }
+        |input| Page::parse(input.query, &["after", "limit"]);
+
+    /// Create an admin token on all nodes
+    CreateToken(Issuance) -> NewToken: Change "/api/v1/tokens"
+        { body: Some("TokenRequest"), unsupported: NO_STORE }
+        |input| TokenRequest::parse(input.query, input.body);
+
+    /// Revoke an admin token on all nodes
+    RevokeToken(StoreChange) -> StoreReceipt: Change "/api/v1/tokens/revoke"
+        { body: Some("RevokeTokenRequest") }
+        |input| RevokeTokenRequest::parse(input.query, input.body);
 
     /// Show how a request would be handled, without sending it
     Explain(ExplainRequest) -> RequestExplanation: Lookup "/api/v1/explain"
@@ -219,6 +263,8 @@ operations! {
         { body: Some("RenewRequest") }
         |input| CommandKind::DeleteCertificate.parse_command(input.body);
 }
+
+const NO_STORE: Option<&str> = Some("it runs a version without a credential store; upgrade it");
 
 type Parser<T> = fn(&Input<'_>) -> Result<T, CommandError>;
 

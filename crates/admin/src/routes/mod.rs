@@ -1,12 +1,11 @@
 //! Maps a request to its response. Only commands have a body, which is read after the request
 //! headers have been authorized.
 
+mod privileged;
 mod route;
-mod shared_config;
 #[cfg(test)]
 mod tests;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -21,10 +20,11 @@ use self::route::Route;
 use crate::api::commands::CommandError;
 use crate::api::event_query::EventQuery;
 use crate::api_types::Events;
+use crate::caller::Caller;
 use crate::guard::session::{CookieScope, NewSession};
 use crate::guard::{Guard, Rejection};
 use crate::node_api::NodeApi;
-use crate::operations::{Effect, Input, OperationId, View};
+use crate::operations::{Input, OperationId, View};
 use crate::query::Query;
 use crate::server::connection_info::ConnectionInfo;
 use crate::server::event_stream;
@@ -41,7 +41,7 @@ const LOG_TARGET: &str = "tidegate::admin::server";
 #[derive(Clone, Debug)]
 pub struct AuthorizedRequest {
     route: Route,
-    client: IpAddr,
+    client: Caller,
     query: Query,
     headers: HeaderMap,
     /// Why the dashboard is read-only for this client, if it is.
@@ -112,11 +112,12 @@ pub fn authorize(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.allowed_methods()));
         return Err(Box::new(response));
     }
-    if guard.is_read_only() && !route.accepts_read_token() {
-        return Err(Box::new(rejection_response(Rejection::ReadOnlyToken)));
+    let query = Query::parse(&head.uri);
+    if let Err(rejection) = route.check_role(&guard.role, &query) {
+        return Err(Box::new(rejection_response(rejection)));
     }
-    if route.effect() == Effect::Reconfigure {
-        shared_config::authorize(conn, guard, uses_session)?;
+    if let Some(subject) = route.privileged_subject() {
+        privileged::authorize(subject, conn, guard, uses_session)?;
     }
     if route.is_mutating() {
         let authorized = if uses_session {
@@ -126,7 +127,6 @@ pub fn authorize(
         };
         authorized.map_err(|rejection| Box::new(rejection_response(rejection)))?;
     }
-    let query = Query::parse(&head.uri);
     let secure = conn.is_tls || guard.is_behind_https_proxy(&head.headers);
     let read_only = guard.read_only_reason(conn, &head.headers, query.get("origin"));
     let mut session = None;
@@ -143,7 +143,7 @@ pub fn authorize(
     }
     Ok(AuthorizedRequest {
         route,
-        client: conn.peer_ip,
+        client: Caller { address: conn.peer_ip, token: guard.token_name.clone() },
         headers: head.headers.clone(),
         read_only,
         query,
@@ -190,7 +190,8 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
             let input = Input { query: &query, headers: &headers, body, read_only };
             if route.is_mutating() {
                 // Not every change has an event, and an upgrade ends this process.
-                tracing::info!(target: LOG_TARGET, %client, path = id.spec().path, "change requested");
+                let (path, token) = (id.spec().path, client.token.as_deref());
+                tracing::info!(target: LOG_TARGET, client = %client.address, path, token, "change requested");
             }
             let result = caller::scope(Some(client), run_operation(id, &input, api)).await;
             result.unwrap_or_else(|rejection| command_error_response(&rejection))

@@ -12,7 +12,7 @@ use tidegate_base::common::time;
 use tokio::time::sleep;
 
 use super::{ConnectionInfo, ServerPlan};
-use crate::guard::RotatingGuard;
+use crate::guard::{RotatingGuard, StoredGuards};
 use crate::node_api::NodeApi;
 use crate::routes::{self, AuthorizedRequest, Body, HttpResponse};
 use crate::server::response;
@@ -27,6 +27,7 @@ const UNUSABLE_TOKEN_FILE: &str = "the node cannot read a valid token from admin
 #[derive(Clone)]
 pub(super) struct Credentials {
     guard: Arc<RotatingGuard>,
+    stored: Arc<StoredGuards>,
     api: Arc<dyn NodeApi>,
 }
 
@@ -34,7 +35,7 @@ impl Credentials {
     pub(super) fn new(plan: &ServerPlan, api: Arc<dyn NodeApi>) -> Self {
         let (token, origins) = (plan.token.clone(), plan.trusted_origins.clone());
         let guard = RotatingGuard::new(token, origins, plan.token_grace, time::now());
-        Credentials { guard: Arc::new(guard), api }
+        Credentials { guard: Arc::new(guard), stored: Arc::default(), api }
     }
 
     /// Authorizes a request, or returns the response that rejects it.
@@ -44,9 +45,11 @@ impl Credentials {
         conn: ConnectionInfo,
     ) -> Result<AuthorizedRequest, Box<HttpResponse>> {
         self.refresh_token();
-        let reader = self.guard.select_reader(time::unix_ms() / 1000, head);
+        let now = time::unix_ms() / 1000;
+        let reader = self.guard.select_reader(now, head);
         let guard = reader.unwrap_or_else(|| self.guard.select(time::now(), &head.headers));
-        let mut result = routes::authorize(head, conn, &guard);
+        let stored = self.stored.select(now, head, &guard, |hash| self.api.stored_token(hash));
+        let mut result = routes::authorize(head, conn, &stored.unwrap_or(guard));
         // An operator who has replaced the token cannot query the status to find the cause. The
         // request may have no token at all, because the client may be unable to read the file too.
         if let Err(rejection) = &mut result

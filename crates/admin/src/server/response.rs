@@ -80,6 +80,7 @@ pub(crate) fn rejection_response(rejection: Rejection) -> HttpResponse {
         | Rejection::TlsRequired
         | Rejection::MissingChangeToken
         | Rejection::ReadOnlyToken
+        | Rejection::OutsideStore
         | Rejection::UnknownProxy => {
             return error(StatusCode::FORBIDDEN, rejection.message());
         }

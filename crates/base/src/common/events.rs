@@ -90,6 +90,10 @@ kinds! {
     FloatingIpReleased = "floating_ip_released",
     /// A node cannot hold a floating IP, or its hook failed.
     FloatingIpFailed = "floating_ip_failed",
+    /// An operator added, changed or revoked API keys in the credential store.
+    ApiKeyChanged = "api_key_changed",
+    /// An operator created or revoked an admin token.
+    TokenChanged = "token_changed",
 }
 
 /// An event as emitted by a module.

@@ -16,7 +16,7 @@ use tidegate_proxy::RuleSpec;
 use tidegate_proxy::jwt_keys::{KeyFile, KeySourcePlan};
 use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan, UserFile};
 use tidegate_proxy::plan::http_plan::HttpOptions;
-use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
+use tidegate_proxy::plan::jwt_plan::{ApiKeyFile, ApiKeySource};
 use tidegate_proxy::upstream::{CheckTls, PoolPlan};
 
 use crate::plan::Plan;
@@ -183,8 +183,10 @@ fn visit_options(
         match &mut plan.by {
             AuthMethod::Basic { file, .. } => visit(Material::Users(file)),
             AuthMethod::Jwt(jwt) => {
-                if let Some(keys) = &mut jwt.api_keys {
-                    visit(Material::ApiKeys(&mut keys.file));
+                if let Some(keys) = &mut jwt.api_keys
+                    && let ApiKeySource::File(file) = &mut keys.source
+                {
+                    visit(Material::ApiKeys(file));
                 }
                 for issuer in &mut jwt.issuers {
                     visit_jwt_keys(&mut issuer.keys, &mut visited.tls, visit);

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use tidegate_base::common::text::is_identifier;
 use tidegate_http::compression::MediaTypes;
 use tidegate_http::forward::ForwardedHeaders;
 use tidegate_http::message::status::LOCAL_ERROR_STATUSES;
@@ -211,10 +212,7 @@ pub(crate) fn route_name(text: &str) -> Result<(), Problem> {
 /// Checks the name of an upstream or backend, which commands must not mistake for an address or a
 /// position.
 pub(crate) fn identifier(text: &str) -> Result<(), Problem> {
-    let is_valid = text.starts_with(|first: char| first.is_ascii_alphabetic())
-        && text.len() <= 64
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    if is_valid {
+    if is_identifier(text) {
         return Ok(());
     }
     let hint = match text.contains(':') {

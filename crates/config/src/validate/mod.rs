@@ -73,6 +73,8 @@ pub(crate) struct Diagnostics<'a> {
     system_roots: Option<usize>,
     /// Whether the usage of rate limits persists across a restart.
     saves_usage: bool,
+    /// Whether the node is in a cluster that cannot replicate secrets.
+    lacks_gossip_keys: bool,
     /// The node's `access_log` section.
     node_log: Option<&'a file::AccessLog>,
     /// The value of `cluster.zone`.
@@ -158,6 +160,7 @@ pub(crate) fn plan(
         checked_key_files: HashSet::new(),
         system_roots: None,
         saves_usage: false,
+        lacks_gossip_keys: false,
         node_log: file.access_log.as_ref(),
         zone: file.cluster.as_ref().and_then(|cluster| cluster.zone.as_deref()).map(Arc::from),
     };
@@ -170,6 +173,9 @@ pub(crate) fn plan(
         ..cluster::plan(cluster, has_state_dir, dir, &mut diagnostics)
     });
     diagnostics.saves_usage = has_state_dir;
+    // The `cluster` section of a bundle is implied. Each node checks its own keys.
+    diagnostics.lacks_gossip_keys = diagnostics.positions.has("cluster")
+        && file.cluster.as_ref().is_some_and(|cluster| !cluster::has_keys(cluster, &diagnostics));
     diagnostics.bundle = shared;
     networks::define(file, &mut diagnostics);
     let trusted = diagnostics.networks.resolve(&file.trusted_proxies);

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_admin::api::commands::CommandError::{Conflict, Invalid, Unavailable};
+use tidegate_admin::api::credentials::{NewApiKey, NewToken};
 use tidegate_admin::api::key_usage::KeyAction;
 use tidegate_admin::guard::AuthFailures;
 use tidegate_admin::node_api::{ApiFuture, NODE_STOPPED};
 use tidegate_admin::operations::{Done, Leaving, Operation, ReloadStarted, Reply};
 use tidegate_admin::overview::Overview;
 use tidegate_admin::overview::stream::next_overview;
+use tidegate_base::auth::api_keys::KeyHash;
 use tidegate_cluster::Cluster;
 
 use super::cache_explain::CacheExplainer;
@@ -32,6 +34,7 @@ use crate::lifecycle::upgrade::{CommandGate, ProcessGroup};
 use crate::metrics::NodeMetrics;
 use crate::peers::peer_calls::PeerClient;
 use crate::services::acme::AcmeService;
+use crate::services::credentials::CredentialService;
 use crate::services::floating_ips::FloatingIpService;
 use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
@@ -52,6 +55,7 @@ pub(crate) struct AdminApi {
     pub(crate) purge_service: Arc<PurgeService>,
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
     pub(crate) acme_service: Arc<AcmeService>,
+    pub(crate) credentials: Arc<CredentialService>,
     pub(crate) tail_service: Arc<TailService>,
     pub(crate) files: Arc<FileRefresher>,
     pub(crate) replicator: Option<Arc<Replicator>>,
@@ -116,6 +120,25 @@ serve! {
     GetLimitedClients => |api, filter| Ok(api.limited.select_limited_clients(&filter).await);
     ShowLimitKey => |api, request| api.limit_keys.key_usage(&request, KeyAction::Show).await;
     ResetLimitKey => |api, request| api.limit_keys.key_usage(&request, KeyAction::Reset).await;
+    GetApiKeys => |api, query| {
+        let (store, has_usage) = (query.store.clone(), query.has_usage);
+        let mut list = api.credentials.list_keys(query).await?;
+        if has_usage {
+            api.limit_keys.add_usage(&store, &mut list).await;
+        }
+        Ok(list)
+    };
+    AddApiKey => |api, (change, key)| {
+        let receipt = api.credentials.change(change).await?;
+        Ok(NewApiKey { id: KeyHash::of(key.as_bytes()).id(), key, receipt })
+    };
+    GetTokens => |api, page| api.credentials.list_tokens(&page);
+    CreateToken => |api, (change, token)| {
+        Ok(NewToken { token, receipt: api.credentials.change(change).await? })
+    };
+    SetApiKeys, RevokeApiKeys, ImportApiKeys, RevokeToken => |api, change| {
+        api.credentials.change(change).await
+    };
     Explain => |api, request| api.explainer.explain(request).await;
     ExplainCache => |api, (query, all_nodes)| {
         api.cache_explainer.explain_cache(query, all_nodes).await

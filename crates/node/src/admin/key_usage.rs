@@ -21,11 +21,11 @@ use crate::state::ActiveConfig;
 const LOG_TARGET: &str = "tidegate::node::key_usage";
 
 /// Maximum number of buckets in one query, so that it fits `MAX_QUERY_SIZE`.
-const BUCKETS_PER_QUERY: usize = 48;
+pub(super) const BUCKETS_PER_QUERY: usize = 48;
 
 /// Looks up and resets single keys of rate limits.
 pub(crate) struct LimitKeys {
-    config: Arc<ActiveConfig>,
+    pub(super) config: Arc<ActiveConfig>,
     cluster: Option<Arc<Cluster>>,
     peers: Arc<PeerClient>,
     limiters: Arc<LimiterRegistry>,
@@ -33,8 +33,8 @@ pub(crate) struct LimitKeys {
 }
 
 /// A bucket that a request names.
-struct NamedBucket {
-    id: BucketId,
+pub(super) struct NamedBucket {
+    pub(super) id: BucketId,
     limit_name: String,
     rate_text: String,
     bucket: KeyBucket,
@@ -175,26 +175,18 @@ impl LimitKeys {
     fn find_buckets(&self, request: &KeyRequest) -> Result<Vec<NamedBucket>, CommandError> {
         let snapshot = self.config.snapshot();
         let (mut found, mut has_limit) = (Vec::new(), false);
-        let mut add =
-            |rates: &WrittenRates, name: &str, limiter: &Limiter, buckets: Vec<KeyBucket>| {
-                if request.rule.as_deref().is_some_and(|rule| !is_limit_of(name, rule)) {
-                    return;
-                }
-                has_limit = true;
-                found.extend(buckets.into_iter().map(|bucket| NamedBucket {
-                    id: BucketId {
-                        limit: if bucket.plan.is_some() {
-                            bucket.limiter.plan().id
-                        } else {
-                            limiter.plan().id
-                        },
-                        key: bucket.key,
-                    },
-                    limit_name: name.to_owned(),
-                    rate_text: rates.text(limiter.configured_id()).to_owned(),
-                    bucket,
-                }));
-            };
+        let mut add = |rates: &WrittenRates,
+                       name: &str,
+                       limiter: &Limiter,
+                       buckets: Vec<KeyBucket>| {
+            if request.rule.as_deref().is_some_and(|rule| !is_limit_of(name, rule)) {
+                return;
+            }
+            has_limit = true;
+            found.extend(
+                buckets.into_iter().map(|bucket| NamedBucket::new(rates, name, limiter, bucket)),
+            );
+        };
         for rule in &snapshot.rules {
             if let Some(limiter) = &rule.limiter {
                 add(
@@ -229,7 +221,7 @@ impl LimitKeys {
     }
 
     /// The members that are not queried, but may still have usage.
-    fn failed_members(&self) -> Vec<MissingNode> {
+    pub(super) fn failed_members(&self) -> Vec<MissingNode> {
         let members = self.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
         let failed = members.filter(|member| member.state == MemberState::Failed);
         failed
@@ -242,9 +234,26 @@ impl LimitKeys {
 }
 
 impl NamedBucket {
+    /// Describes a `bucket` of the limit `name`, whose default quota is counted by `limiter`.
+    pub(super) fn new(
+        rates: &WrittenRates,
+        name: &str,
+        limiter: &Limiter,
+        bucket: KeyBucket,
+    ) -> Self {
+        let limit =
+            if bucket.plan.is_some() { bucket.limiter.plan().id } else { limiter.plan().id };
+        NamedBucket {
+            id: BucketId { limit, key: bucket.key },
+            limit_name: name.to_owned(),
+            rate_text: rates.text(limiter.configured_id()).to_owned(),
+            bucket,
+        }
+    }
+
     /// Combines the tokens that each node reports as `used`: into one row for a cluster-wide limit,
     /// and into one row per node otherwise.
-    fn rows<'a>(&self, used: impl Iterator<Item = (&'a str, f64)>) -> Vec<BucketUsage> {
+    pub(super) fn rows<'a>(&self, used: impl Iterator<Item = (&'a str, f64)>) -> Vec<BucketUsage> {
         let KeyBucket { by, name, limiter, override_text, is_exempt, is_blocked, plan, .. } =
             &self.bucket;
         let (plan, plan_text) = plan.as_ref().map(|(name, text)| (name, text)).unzip();

@@ -18,4 +18,5 @@ pub(crate) mod running_config;
 pub(crate) mod servers;
 pub(crate) mod splits;
 pub(crate) mod tail;
+mod user_usage;
 pub(crate) mod view;

@@ -10,7 +10,9 @@ use tidegate_admin::node_api::{ApiFuture, ChangeKind, ChangePermit, NODE_STOPPED
 use tidegate_admin::operations::{Handler, Handlers, Reply};
 use tidegate_admin::overview::{Overview, SeriesByName};
 use tidegate_admin::{View, api_types};
+use tidegate_base::auth::api_keys::KeyHash;
 use tidegate_base::common::metrics::Sink;
+use tidegate_credentials::Token;
 use tidegate_net::tls::Certificate;
 use tokio::sync::watch;
 
@@ -122,6 +124,10 @@ impl NodeApi for AdminView {
 
     fn read_token(&self) -> Option<String> {
         self.with_api(|api| api.config.plan().admin.read_token.clone())
+    }
+
+    fn stored_token(&self, hash: KeyHash) -> Option<Token> {
+        self.with_api(|api| api.credentials.store.token(hash))
     }
 
     fn record_auth_failure(&self, client: IpAddr, has_token: bool) {

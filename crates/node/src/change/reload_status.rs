@@ -1,13 +1,12 @@
 //! The results of reloads, as `status` and the metrics show them.
 
-use std::net::IpAddr;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tidegate_admin::api_types::{ConfigStatus, ReloadResult};
-use tidegate_admin::caller;
+use tidegate_admin::caller::{self, Caller};
 use tidegate_base::common::time;
 
 use super::summary::ConfigChanges;
@@ -25,7 +24,7 @@ pub(crate) struct ReloadStatus {
     /// The number of the most recently requested reload.
     last_requested: AtomicU64,
     /// The admin client that requested the next reload.
-    caller: Mutex<Option<IpAddr>>,
+    caller: Mutex<Option<Caller>>,
     /// Whether the last change has not been reported to any `tidegate reload` yet.
     unreported: AtomicBool,
     applied: AtomicU64,
@@ -54,7 +53,7 @@ impl ReloadStatus {
     }
 
     /// Returns the admin client that requested the reload that is starting, if any.
-    pub(super) fn take_caller(&self) -> Option<IpAddr> {
+    pub(super) fn take_caller(&self) -> Option<Caller> {
         self.caller.lock().take()
     }
 

@@ -147,11 +147,17 @@ fn failure_kind(event: &NodeEvent) -> Option<EventKind> {
     Some(failure)
 }
 
-/// The text of an event about a backend override or maintenance. The kind and subject do not identify
-/// such an event: they are equal for adding and removing a backend, for draining it in different
-/// rules, or for starting a node and ending its maintenance.
+/// The text of an event about a backend override, a credential or maintenance. The kind and subject do
+/// not identify such an event: they are equal for adding and removing a backend, for draining it in
+/// different rules, or for starting a node and ending its maintenance.
 fn operator_change(event: &NodeEvent) -> Option<&str> {
-    let kinds = [EventKind::BackendChanged, EventKind::BackendDrained, EventKind::BackendUndrained];
+    let kinds = [
+        EventKind::BackendChanged,
+        EventKind::BackendDrained,
+        EventKind::BackendUndrained,
+        EventKind::ApiKeyChanged,
+        EventKind::TokenChanged,
+    ];
     let is_maintenance = has_kind(event, &[EventKind::NodeStarted, EventKind::NodeStopping])
         && event.text.contains(" maintenance");
     if is_maintenance || has_kind(event, &kinds) { Some(&event.text) } else { None }

@@ -12,13 +12,12 @@ mod cursor;
 mod merge;
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tidegate_admin::caller;
+use tidegate_admin::caller::{self, Caller};
 use tidegate_base::common::events::{Event, EventKind, EventSink};
 use tidegate_base::common::text::push_printable;
 use tidegate_base::common::time;
@@ -170,8 +169,8 @@ pub(crate) fn sink(ring: &Arc<Mutex<EventRing>>) -> EventSink {
     })
 }
 
-/// Appends the admin client's address to an event that its request caused.
-fn name_caller(event: &mut Event, caller: IpAddr) {
+/// Appends the admin client's address and token name to an event that its request caused.
+fn name_caller(event: &mut Event, caller: Caller) {
     // A change can reveal these conditions, but does not cause them.
     if matches!(
         event.kind,

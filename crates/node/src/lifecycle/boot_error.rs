@@ -51,6 +51,12 @@ pub enum BootError {
         "`tls.acme` needs `cluster.keys_file`, and this node was started without it; restart the node"
     )]
     AcmeWithoutKeys,
+    /// A reload has added a key store, together with this setting that it needs.
+    #[error("`api_keys.store` needs {0}, and this node was started without it; restart the node")]
+    NoCredentialStore(&'static str),
+    /// The file of the credential store.
+    #[error("cannot open {}: {}", .0.display(), .1)]
+    CredentialFile(std::path::PathBuf, tidegate_credentials::DiskError),
     /// The worker threads.
     #[error("cannot start workers: {0}")]
     Workers(std::io::Error),

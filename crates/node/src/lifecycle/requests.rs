@@ -1,6 +1,5 @@
 //! Passes `tidegate reload`, `upgrade` and `leave` from the admin API to the loop that runs the node.
 
-use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
@@ -8,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_admin::api_types::Upgraded;
-use tidegate_admin::caller;
+use tidegate_admin::caller::{self, Caller};
 use tokio::sync::{Notify, oneshot};
 
 use super::upgrade::check_environment;
@@ -26,15 +25,15 @@ pub(crate) struct RunRequests {
     pending_upgrade: Mutex<Option<UpgradeRequest>>,
     upgrade_request: Notify,
     leave_request: Notify,
-    leave_caller: OnceLock<IpAddr>,
+    leave_caller: OnceLock<Caller>,
 }
 
 /// A request from the admin API to the loop that runs the node.
 pub(crate) struct UpgradeRequest {
     /// Time allowed for the new process to load its configuration and check the backends.
     pub(super) timeout: Duration,
-    /// The address of the admin client.
-    pub(super) client: Option<IpAddr>,
+    /// The admin client.
+    pub(super) client: Option<Caller>,
     pub(super) result: oneshot::Sender<Result<Upgraded, String>>,
 }
 
@@ -155,8 +154,8 @@ impl RunRequests {
     }
 
     /// The admin client that requested the leave.
-    pub(crate) fn leave_caller(&self) -> Option<IpAddr> {
-        self.leave_caller.get().copied()
+    pub(crate) fn leave_caller(&self) -> Option<Caller> {
+        self.leave_caller.get().cloned()
     }
 }
 

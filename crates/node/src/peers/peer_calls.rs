@@ -66,6 +66,8 @@ pub(crate) enum PeerQuery {
     MoveFloatingIp { address: IpAddr, node: String },
     /// Whether the node uses shared configuration.
     SharedConfig,
+    /// Confirmation that the node's version has a credential store.
+    CredentialStore,
     /// A request that the node start or end its maintenance.
     SetMaintenance { enabled: bool, force: bool },
     /// The maintenance states that the sender knows.

@@ -1,4 +1,5 @@
-//! The TLS channels on the push/pull port, which carry shared configuration, ACME records and tails.
+//! The TLS channels on the push/pull port, which carry shared configuration, ACME records,
+//! credentials and tails.
 
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use tidegate_base::common::NodeId;
 use tidegate_cluster::replication::channel::{self, Channel};
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_cluster::transport::streams::TlsStreamSender;
+use tidegate_config::Plan;
 use tokio::sync::mpsc::{self, Receiver};
 
 use crate::state::Tasks;
@@ -19,6 +21,18 @@ const ACCEPT_QUEUE: usize = 64;
 /// Creates the queue through which the cluster thread passes TLS connections to the node.
 pub(crate) fn connection_queue() -> (TlsStreamSender, Receiver<TcpStream>) {
     mpsc::channel(ACCEPT_QUEUE)
+}
+
+/// Creates the channel for the ALPN name `protocol`, if the node has gossip keys.
+pub(crate) fn open(
+    protocol: &'static [u8],
+    plan: &Plan,
+) -> Result<Option<Arc<Channel>>, rustls::Error> {
+    let channel = plan.cluster.as_ref().and_then(|cluster| {
+        let keyring = &cluster.keys.as_ref()?.keyring;
+        Some(Channel::new(protocol, &cluster.label, keyring, cluster.sync_bind.ip()))
+    });
+    Ok(channel.transpose()?.map(Arc::new))
 }
 
 /// The channels of all services.

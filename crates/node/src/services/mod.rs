@@ -5,6 +5,7 @@ pub(crate) mod attendance;
 pub(crate) mod auto_bans;
 pub(crate) mod cache;
 pub(crate) mod certificate_fallbacks;
+pub(crate) mod credentials;
 pub mod discovery;
 pub(crate) mod expiry;
 pub mod floating_ips;
@@ -49,6 +50,9 @@ pub(crate) struct LoadedState {
     pub(crate) missing_certificates: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) empty_services: Option<EmptyServices>,
+    /// The number of entries in its credential store, unless that is empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) credential_entries: Option<u64>,
 }
 
 /// The state that the services hand over to a new process. The names are a wire format.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tidegate_cluster::Cluster;
 use tidegate_discovery::Watches;
 
+use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
 use crate::change::shared_config::SharedConfig;
 use crate::state::{ActiveConfig, Phase};
@@ -12,28 +13,17 @@ use crate::storage::state_owner::StateOwner;
 
 /// Combines the conditions behind `/readyz`.
 pub(crate) struct Readiness {
-    phase: Arc<Phase>,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
-    state_owner: Option<Arc<StateOwner>>,
-    shared_config: Option<Arc<SharedConfig>>,
-    maintenance: Arc<Maintenance>,
-    discovery: Arc<Watches>,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) state_owner: Option<Arc<StateOwner>>,
+    pub(crate) shared_config: Option<Arc<SharedConfig>>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) discovery: Arc<Watches>,
+    pub(crate) credentials: Arc<CredentialStore>,
 }
 
 impl Readiness {
-    pub(crate) fn new(
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
-        state_owner: Option<Arc<StateOwner>>,
-        shared_config: Option<Arc<SharedConfig>>,
-        maintenance: Arc<Maintenance>,
-        discovery: Arc<Watches>,
-    ) -> Self {
-        Readiness { phase, config, cluster, state_owner, shared_config, maintenance, discovery }
-    }
-
     /// Returns every reason why this node should not get new traffic.
     pub(crate) fn check_ready(&self) -> Result<(), Vec<String>> {
         let mut reasons = Vec::new();
@@ -60,6 +50,7 @@ impl Readiness {
             }
         }
         reasons.extend(self.discovery.not_ready_reason());
+        reasons.extend(self.credentials.not_ready_reason(&self.config.plan()));
         let shared = self.shared_config.as_deref();
         reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.config.plan())));
         reasons.extend(self.state_owner.as_deref().and_then(StateOwner::not_ready_reason));
@@ -78,8 +69,17 @@ mod tests {
         let config = fixtures::config("");
         let maintenance = Arc::new(Maintenance::new(&config.plan(), &"local".into()));
         let watches = Arc::new(Watches::new(&config.plan(), fixtures::resolver(), || {}));
-        let readiness =
-            Readiness::new(phase.clone(), config, None, None, None, maintenance, watches);
+        let credentials = CredentialStore::open(&config.plan(), &Arc::default(), false).unwrap();
+        let readiness = Readiness {
+            phase: phase.clone(),
+            config,
+            cluster: None,
+            state_owner: None,
+            shared_config: None,
+            maintenance,
+            discovery: watches,
+            credentials: Arc::new(credentials),
+        };
         assert!(readiness.check_ready().unwrap_err()[0].starts_with("starting"));
         phase.start_serving();
         assert_eq!(readiness.check_ready(), Ok(()));

@@ -7,15 +7,18 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
+use tidegate_base::auth::api_keys::KeyTables;
 use tidegate_base::auth::jwks::KeySet;
 use tokio::task::JoinHandle;
 
 pub use self::plan::{KeyFile, KeyFileFormat, KeyLocation, KeySourcePlan, RemotePlan};
 pub use self::remote::RemoteKeys;
 
-/// Shares each fetched key set between all rules that use it, and across reloads.
+/// Shares the keys that change at run time between all rules that use them, and across reloads.
 #[derive(Default)]
 pub struct KeyRegistry {
+    /// The API keys of the credential store.
+    pub stores: Arc<KeyTables>,
     sources: Mutex<HashMap<KeyLocation, Vec<Weak<Subscription>>>>,
     start_fetching: OnceLock<StartFetching>,
 }

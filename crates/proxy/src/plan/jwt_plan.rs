@@ -42,13 +42,22 @@ pub struct IssuerPlan {
 #[derive(Clone, Debug, PartialEq)]
 pub struct ApiKeysPlan {
     /// The valid keys.
-    pub file: Arc<ApiKeyFile>,
+    pub source: ApiKeySource,
     /// The header that carries the key.
     pub location: TokenLocation,
     /// The headers for the backend, and the claims that supply their values.
     pub claim_headers: Vec<(String, ClaimPath)>,
     /// Precedes user names and claim keys.
     pub user_prefix: Option<Arc<str>>,
+}
+
+/// Where the valid API keys are kept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ApiKeySource {
+    /// A keys file.
+    File(Arc<ApiKeyFile>),
+    /// The credential store with this name.
+    Store(String),
 }
 
 /// A loaded file of API keys.
@@ -82,7 +91,9 @@ impl JwtPlan {
             })
         };
         let are_keys_accepted = match (&self.api_keys, &required.api_keys) {
-            (Some(keys), Some(other)) => keys.file == other.file && keys.location == other.location,
+            (Some(keys), Some(other)) => {
+                keys.source == other.source && keys.location == other.location
+            }
             (keys, _) => keys.is_none(),
         };
         self.issuers.iter().all(is_accepted)

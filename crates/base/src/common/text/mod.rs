@@ -139,6 +139,14 @@ pub fn first_fault(errors: &str, location: &str) -> String {
     }
 }
 
+/// Whether `text` has up to 64 letters, digits, `-`, `_` and `.`, and starts with a letter.
+#[doc(hidden)]
+pub fn is_identifier(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text.len() <= 64
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,7 +20,8 @@ section! {
         user_header: Option<String> => optional(Text(header_name));
         sign_in: Option<Scalar<SignInUrl>> => optional(Text(any::<SignInUrl>)), omit_if "Option::is_none";
         api_keys: Option<ApiKeys>
-            => guard(Section(ApiKeys::KEYS), NO_AUTHENTICATION), omit_if "Option::is_none";
+            => guard(AnyOf(&["file", "store"], ApiKeys::KEYS), NO_AUTHENTICATION),
+            omit_if "Option::is_none";
         jwt: Items<Jwt>
             => guard(OneOrMore(&Section(Jwt::KEYS)), NO_AUTHENTICATION), omit_if "Vec::is_empty";
         exempt: NetworkEntries => optional(NETWORKS), omit_if "Vec::is_empty";

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use tidegate_base::auth::jwt::{Audiences, ClaimPath, ClaimRequirement, TokenPolicy};
 use tidegate_http::message::field_name::{Role, is_alias, names_equal};
 use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan};
-use tidegate_proxy::plan::jwt_plan::{ApiKeysPlan, IssuerPlan, JwtPlan, TokenLocation};
+use tidegate_proxy::plan::jwt_plan::{
+    ApiKeySource, ApiKeysPlan, IssuerPlan, JwtPlan, TokenLocation,
+};
 
 use super::{jwt_keys, keys_file};
 use crate::file::{self, AnyAudience, Audience, LimitKey, RequiredClaims};
@@ -138,8 +140,37 @@ fn api_keys_plan(
         ),
         claim_headers: claim_headers(&config.claim_headers, header, field, diagnostics),
         user_prefix: config.user_prefix.as_deref().filter(|text| !text.is_empty()).map(Arc::from),
-        file: keys_file::load(config.file.as_ref()?, &format!("{field}.file"), diagnostics)?,
+        source: key_source(config, field, diagnostics)?,
     })
+}
+
+fn key_source(
+    config: &file::ApiKeys,
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<ApiKeySource> {
+    let Some(store) = &config.store else {
+        if !["file", "store"].iter().any(|key| diagnostics.positions.has(&format!("{field}.{key}")))
+        {
+            diagnostics.error(field, "has no source of keys", "add `file` or `store`");
+        }
+        let field = format!("{field}.file");
+        return keys_file::load(config.file.as_ref()?, &field, diagnostics).map(ApiKeySource::File);
+    };
+    let field = format!("{field}.store");
+    if config.file.is_some() {
+        let hint = "copy the keys with `tidegate api-keys import`, and remove `file`";
+        diagnostics.error(&field, "cannot be combined with `file`", hint);
+    }
+    if !diagnostics.saves_usage {
+        let hint = "add `state_dir: /var/lib/tidegate` at the top level";
+        diagnostics.error(&field, "requires `state_dir`, where the node saves the keys", hint);
+    }
+    if diagnostics.lacks_gossip_keys {
+        let message = "requires `cluster.keys_file`, because nodes send credentials to each other";
+        diagnostics.error(&field, message, crate::validate::cluster::ENCRYPTION_HINT);
+    }
+    Some(ApiKeySource::Store(store.clone()))
 }
 
 /// Builds the plan of one JWT issuer. Returns `None` if its key source is invalid.

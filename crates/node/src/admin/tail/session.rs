@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::outbox::{Location, Outbox, Source, SourceState};
+use crate::peers::peer_channels;
 
 /// The ALPN name of the channel between nodes.
 const PROTOCOL: &[u8] = b"tidegate-tail/1";
@@ -61,11 +62,7 @@ pub(super) struct Session {
 
 impl Tails {
     pub(crate) fn new(plan: &Plan) -> Result<Tails, rustls::Error> {
-        let channel = plan.cluster.as_ref().and_then(|cluster| {
-            let keyring = &cluster.keys.as_ref()?.keyring;
-            Some(Channel::new(PROTOCOL, &cluster.label, keyring, cluster.sync_bind.ip()))
-        });
-        let channel = channel.transpose()?.map(Arc::new);
+        let channel = peer_channels::open(PROTOCOL, plan)?;
         Ok(Tails { tap: Arc::default(), channel, sessions: Mutex::default() })
     }
 

@@ -221,6 +221,7 @@ impl Admin {
             purge_service: features.purge_service.clone(),
             maintenance_control: features.maintenance_control.clone(),
             acme_service: features.acme_service.clone(),
+            credentials: features.credentials.clone(),
             tail_service: features.tail_service.clone(),
             files: changes.files.clone(),
             replicator: changes.replicator.clone(),

@@ -158,6 +158,7 @@ fn reloadables(stores: &Stores, features: &Features) -> Reloadables {
     Reloadables(vec![
         Box::new(features.floating_ip_monitor.clone()),
         Box::new(features.acme_service.clone()),
+        Box::new(features.credentials.clone()),
         Box::new(stores.jwt_keys.clone()),
         Box::new(features.discovery_service.clone()),
         Box::new(stores.lockouts.clone()),

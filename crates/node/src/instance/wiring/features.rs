@@ -8,6 +8,7 @@ use super::stores::Stores;
 use crate::admin::tail::TailService;
 use crate::services::acme::AcmeService;
 use crate::services::attendance::Attendance;
+use crate::services::credentials::CredentialService;
 use crate::services::discovery::{DiscoveryService, ObsoleteDrains, Preflight};
 use crate::services::expiry::ExpiryMonitor;
 use crate::services::floating_ips::FloatingIpMonitor;
@@ -22,6 +23,7 @@ pub(crate) struct Features {
     pub(crate) attendance: Arc<Attendance>,
     pub(crate) floating_ip_monitor: Arc<FloatingIpMonitor>,
     pub(crate) acme_service: Arc<AcmeService>,
+    pub(crate) credentials: Arc<CredentialService>,
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) discovery_service: Arc<DiscoveryService>,
     pub(crate) tail_service: Arc<TailService>,
@@ -71,6 +73,15 @@ impl Features {
             core.cluster.clone(),
             stores.shared_config.clone(),
             stores.acme.clone(),
+        ));
+        let credentials = Arc::new(CredentialService::new(
+            core.name.clone(),
+            core.phase.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.rule_deps.events.clone(),
+            attendance.clone(),
+            stores.credentials.clone(),
         ));
         let preflight = Arc::new(Preflight::new(
             core.config.clone(),
@@ -131,6 +142,7 @@ impl Features {
             attendance,
             floating_ip_monitor,
             acme_service,
+            credentials,
             preflight,
             discovery_service,
             tail_service,

@@ -97,6 +97,7 @@ pub(super) fn services(
         Box::new(features.attendance.clone()),
         Box::new(features.floating_ip_monitor.clone()),
         Box::new(features.acme_service.clone()),
+        Box::new(features.credentials.clone()),
         Box::new(stores.jwt_keys.clone()),
         Box::new(features.discovery_service.clone()),
         Box::new(stores.usage.clone()),

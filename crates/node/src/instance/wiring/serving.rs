@@ -28,15 +28,16 @@ pub(crate) struct Serving {
 
 impl Serving {
     pub(crate) fn connect(core: &Core, stores: &Stores) -> Self {
-        let readiness = Arc::new(Readiness::new(
-            core.phase.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
-            stores.state_owner.clone(),
-            stores.shared_config.clone(),
-            stores.maintenance.clone(),
-            stores.discovery.clone(),
-        ));
+        let readiness = Arc::new(Readiness {
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            state_owner: stores.state_owner.clone(),
+            shared_config: stores.shared_config.clone(),
+            maintenance: stores.maintenance.clone(),
+            discovery: stores.discovery.clone(),
+            credentials: stores.credentials.clone(),
+        });
         let bans = Arc::new(BanEnforcer::new(core.overrides.clone(), core.workers.clone()));
         let pool_overrides =
             Arc::new(PoolOverrides::new(core.config.clone(), core.overrides.clone()));

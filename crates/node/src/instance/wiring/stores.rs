@@ -14,6 +14,7 @@ use crate::change::shared_config::SharedConfig;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels::PeerChannels;
 use crate::services::acme::Acme;
+use crate::services::credentials::CredentialStore;
 use crate::services::discovery::open_watches;
 use crate::services::floating_ips::FloatingIpService;
 use crate::services::jwt_keys::JwtKeys;
@@ -32,6 +33,7 @@ pub(crate) struct Stores {
     pub(crate) purge_store: Arc<PurgeStore>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
+    pub(crate) credentials: Arc<CredentialStore>,
     pub(crate) acme: Arc<Acme>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
     pub(crate) discovery: Arc<Watches>,
@@ -56,12 +58,14 @@ impl Stores {
         let purges = Purges::new(rand::random(), LogLimits::default());
         let shared_config = SharedConfig::open(plan)?;
         let acme = Acme::new(plan, name, deps).map_err(BootError::ReplicationKeys)?;
+        let credentials = CredentialStore::open(plan, &deps.jwt_keys.stores, is_successor)?;
         let tails = Tails::new(plan).map_err(BootError::ReplicationKeys)?;
         let (discovery, discovery_file) = open_watches(plan, deps.resolver.clone());
         let channels = [
             shared_config.as_ref().map(|shared| shared.channel.clone()),
             acme.deps.channel.clone(),
             state_owner.as_ref().and_then(|owner| owner.channel.clone()),
+            credentials.channel.clone(),
             tails.channel.clone(),
         ];
         Ok(Stores {
@@ -71,6 +75,7 @@ impl Stores {
             purges,
             maintenance: Arc::new(Maintenance::new(plan, name)),
             floating_ips: Arc::new(FloatingIpService::new(plan, name.clone(), deps.events.clone())),
+            credentials: Arc::new(credentials),
             acme,
             jwt_keys: JwtKeys::new(plan, deps),
             discovery,

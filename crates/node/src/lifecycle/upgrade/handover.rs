@@ -1,7 +1,6 @@
 //! The running process's side of an upgrade.
 
 use std::io;
-use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -12,7 +11,7 @@ use futures_util::FutureExt as _;
 use humantime::format_duration;
 use rustix::process::Signal;
 use tidegate_admin::api_types::{NodeProcess, Upgraded};
-use tidegate_admin::caller;
+use tidegate_admin::caller::{self, Caller};
 use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::text::first_fault;
 use tidegate_base::common::version::version as local_version;
@@ -114,7 +113,9 @@ impl Upgrader {
         let _no_reloads = self.reload_lock.lock().await;
         self.services.upgrade(Upgrade::Announce).await;
         let result = match binary {
-            Ok(binary) => self.attempt_upgrade(binary, request.timeout, request.client, stop).await,
+            Ok(binary) => {
+                self.attempt_upgrade(binary, request.timeout, request.client.clone(), stop).await
+            }
             Err(error) => Err(format!("cannot determine the path of the binary: {error}")),
         };
         match result {
@@ -154,7 +155,7 @@ impl Upgrader {
         &self,
         binary: &Path,
         limit: Duration,
-        client: Option<IpAddr>,
+        client: Option<Caller>,
         stop: impl Future<Output = ()>,
     ) -> Result<(Upgraded, Arc<Link>, Requests), String> {
         let _no_config_changes = self.gate.block_config_changes()?;
@@ -215,7 +216,7 @@ impl Upgrader {
 impl Attempt<'_> {
     /// Passes the sockets to the new process, and waits until it is ready to take over. Returns its
     /// version. The node is not affected.
-    async fn prepare(&mut self, client: Option<IpAddr>) -> Result<(String, Prepared), String> {
+    async fn prepare(&mut self, client: Option<Caller>) -> Result<(String, Prepared), String> {
         // Descriptors stay open while they are queued, so send none to a program that never reads.
         let hello = self.link.call(&Request::Hello { protocol: PROTOCOL_VERSION }).await;
         let HelloReply { version } = match hello {
@@ -248,7 +249,8 @@ impl Attempt<'_> {
             udp_listeners: listen_addresses(&upgrader.config.plan(), Transport::Udp).collect(),
             quic_listeners,
             limits: Some(running_limits(&upgrader.config)),
-            client,
+            client: client.as_ref().map(|client| client.address),
+            client_token: client.and_then(|client| client.token),
         };
         let lock = identity.and_then(|identity| identity.state_lock).map(OwnedFd::from);
         let descriptors = groups.into_iter().flat_map(|group| group.sockets).chain(lock).collect();

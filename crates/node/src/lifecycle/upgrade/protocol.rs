@@ -137,6 +137,9 @@ pub(super) struct Offer {
     /// The admin client that requested the upgrade, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client: Option<IpAddr>,
+    /// The name of that client's token, if it is from the credential store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) client_token: Option<String>,
 }
 
 /// Some of the flows of one listening socket.

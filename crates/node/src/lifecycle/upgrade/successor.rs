@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_admin::caller;
+use tidegate_admin::caller::{self, Caller};
 use tidegate_base::common::NodeName;
 use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::version::version;
@@ -196,7 +196,8 @@ impl Successor {
         let (from, to) = (takeover.previous_version.lock().clone(), version());
         tracing::info!(target: LOG_TARGET, from, to, "upgraded");
         let text = format!("{} was upgraded from version {from} to {to}", self.name);
-        caller::sync_scope(takeover.offer.client, || {
+        let token = takeover.offer.client_token.clone();
+        caller::sync_scope(takeover.offer.client.map(|address| Caller { address, token }), || {
             self.events.tell(EventKind::NodeUpgraded, &self.name, text)
         });
     }

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use tidegate_credentials::FILE_NAME as CREDENTIALS;
+
 use super::record::OwnerRecord;
 use crate::change::shared_config::REVISION_MARKER;
 
@@ -12,12 +14,22 @@ const LOG_TARGET: &str = "tidegate::node::state_owner::archive";
 
 const OTHER_CLUSTERS_DIR: &str = "other-clusters";
 /// Everything in `state_dir` that a node shares with its peers.
-const CLUSTER_STATE: [&str; 6] =
-    ["state.json", "usage.bin", "purges.json", "shared-config", REVISION_MARKER, "acme"];
+const CLUSTER_STATE: [&str; 7] = [
+    "state.json",
+    "usage.bin",
+    "purges.json",
+    "shared-config",
+    REVISION_MARKER,
+    "acme",
+    CREDENTIALS,
+];
 
-/// Whether a member of a cluster has used `dir`. A standalone node stores only certificates.
+/// Whether a member of a cluster has used `dir`. A standalone node stores only certificates and
+/// credentials.
 pub(super) fn has_state(dir: &Path) -> bool {
-    CLUSTER_STATE.into_iter().any(|name| name != "acme" && dir.join(name).exists())
+    CLUSTER_STATE
+        .into_iter()
+        .any(|name| !["acme", CREDENTIALS].contains(&name) && dir.join(name).exists())
 }
 
 /// Estimates when a node first used `dir`, in Unix milliseconds. The lock file is never modified.
@@ -132,6 +144,6 @@ mod tests {
         switch(dir, &b, &a).unwrap();
         assert_eq!(contents(), state_of_a);
         switch(dir, &a, &b).unwrap();
-        assert_eq!(contents(), [None, Some("b".to_owned()), None, None, None, None]);
+        assert_eq!(contents(), [None, Some("b".to_owned()), None, None, None, None, None]);
     }
 }

@@ -23,6 +23,7 @@ use crate::http::route::Route;
 use crate::jwt_keys::KeySourcePlan;
 use crate::outcome::Reason;
 use crate::plan::auth_plan::AuthMethod;
+use crate::plan::jwt_plan::ApiKeySource;
 
 /// Describes authentication and rate limits. An exceeded limit takes precedence over a failed login.
 pub(super) fn admit(
@@ -151,10 +152,17 @@ fn check_token(
     request: &mut Request,
     run: &DryRun,
 ) -> Result<&'static str, TokenError> {
-    let lacks_file = jwt.api_keys().is_some_and(|keys| run.is_substitute(&keys.file.path));
     let key = request.head.with_head(|head| jwt.verify_api_key(head.fields, time::unix_ms()));
-    if lacks_file && matches!(key, Err(TokenError::UnknownApiKey)) {
-        return Ok("the keys file is unavailable, so the key is assumed valid");
+    if let (Some(keys), Err(TokenError::UnknownApiKey)) = (jwt.api_keys(), &key) {
+        match &keys.source {
+            ApiKeySource::File(file) if run.is_substitute(&file.path) => {
+                return Ok("the keys file is unavailable, so the key is assumed valid");
+            }
+            ApiKeySource::Store(_) if !run.is_live => {
+                return Ok("only a running node has the store, so the key is assumed valid");
+            }
+            _ => {}
+        }
     }
     if let Some(key) = key? {
         return authorize(jwt, key, request).map(|()| "the key is valid");

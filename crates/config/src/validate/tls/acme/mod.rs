@@ -97,11 +97,7 @@ fn check_prerequisites(file: &File, field: &str, diagnostics: &mut Diagnostics<'
                     rules, validate it with `tidegate apply --dry-run` instead";
         diagnostics.error(field, message, hint);
     }
-    // The `cluster` section of a bundle is implied. Each node checks its own keys.
-    if diagnostics.positions.has("cluster")
-        && let Some(cluster) = &file.cluster
-        && !crate::validate::cluster::has_keys(cluster, diagnostics)
-    {
+    if diagnostics.lacks_gossip_keys {
         let message = "requires `cluster.keys_file`, because nodes send private keys to each other";
         diagnostics.error(field, message, crate::validate::cluster::ENCRYPTION_HINT);
     }

@@ -15,6 +15,7 @@ pub(super) use counters::JwtCounters;
 use location::find_token;
 use parking_lot::Mutex;
 use throttle::SignatureThrottle;
+use tidegate_base::auth::api_keys::KeyTable;
 use tidegate_base::auth::jwt::{Claims, TokenCache, TokenError, UnverifiedToken, VerifiedToken};
 use tidegate_base::common::time;
 use tidegate_http::message::Field;
@@ -22,7 +23,7 @@ use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::message::sink::FieldSink as _;
 
 use crate::jwt_keys::{KeyRegistry, KeySource, KeySourcePlan};
-use crate::plan::jwt_plan::{ApiKeysPlan, JwtPlan, TokenLocation};
+use crate::plan::jwt_plan::{ApiKeySource, ApiKeysPlan, JwtPlan, TokenLocation};
 
 /// Longer API keys are hashed only after the rate limits by address have admitted the request.
 const MAX_EARLY_KEY_LEN: usize = 256;
@@ -32,6 +33,8 @@ pub(in crate::http) struct JwtAuth {
     plan: JwtPlan,
     /// The keys of each issuer of `plan`.
     keys: Vec<KeySource>,
+    /// The API keys, if they come from a store.
+    stored_keys: Option<Arc<KeyTable>>,
     /// The distinct token locations of all issuers.
     locations: Vec<TokenLocation>,
     cache: Arc<TokenCache>,
@@ -62,8 +65,13 @@ impl JwtAuth {
                 locations.push(location.clone());
             }
         }
+        let stored_keys = plan.api_keys.as_ref().and_then(|keys| match &keys.source {
+            ApiKeySource::Store(name) => Some(registry.stores.table(name)),
+            ApiKeySource::File(_) => None,
+        });
         JwtAuth {
             plan: plan.clone(),
+            stored_keys,
             keys: plan.issuers.iter().map(|issuer| registry.source(&issuer.keys)).collect(),
             locations,
             cache: Arc::clone(cache),
@@ -132,7 +140,11 @@ impl JwtAuth {
         if !self.is_in_key_header(plan, fields) {
             return Ok(None);
         }
-        let Some(claims) = plan.file.keys.verify(text) else {
+        let claims = match &plan.source {
+            ApiKeySource::File(file) => file.keys.verify(text),
+            ApiKeySource::Store(_) => self.stored_keys.as_ref().and_then(|keys| keys.verify(text)),
+        };
+        let Some(claims) = claims else {
             // The parts of a JWT are separated by dots.
             let may_be_jwt = !self.plan.issuers.is_empty() && text.contains(&b'.');
             return if may_be_jwt { Ok(None) } else { Err(TokenError::UnknownApiKey) };

@@ -1,4 +1,4 @@
-//! The authorization of changes to the shared configuration.
+//! The authorization of changes to the shared configuration and to admin tokens.
 
 use hyper::StatusCode;
 
@@ -6,26 +6,25 @@ use crate::guard::Guard;
 use crate::server::connection_info::ConnectionInfo;
 use crate::server::response::{HttpResponse, error};
 
-/// Applies the stricter rules for a change of the shared configuration, which affects every node and
-/// may carry private keys. The caller has already verified the token or the session, if a token is
-/// configured.
+/// Applies the stricter rules for a change of `subject`, which controls every node and may carry
+/// secrets. The caller has already verified the token or the session, if a token is configured.
 pub(super) fn authorize(
+    subject: &str,
     conn: ConnectionInfo,
     guard: &Guard,
     uses_session: bool,
 ) -> Result<(), Box<HttpResponse>> {
     // A guard has sessions only if a token is configured.
-    let message = if guard.sessions().is_none() {
-        "changing the shared configuration requires the admin token, also on loopback: set \
-         admin.token_file on this node and restart it"
+    let requirement = if guard.sessions().is_none() {
+        "requires the admin token, also on loopback: set admin.token_file on this node and restart it"
     } else if uses_session {
-        "changing the shared configuration requires the admin token, not a dashboard session"
+        "requires the admin token, not a dashboard session"
     } else if !conn.is_local() && !conn.is_tls {
-        "changing the shared configuration from another host requires TLS: set admin.tls"
+        "from another host requires TLS: set admin.tls"
     } else {
         return Ok(());
     };
-    Err(Box::new(error(StatusCode::FORBIDDEN, message)))
+    Err(Box::new(error(StatusCode::FORBIDDEN, &format!("changing {subject} {requirement}"))))
 }
 
 #[cfg(test)]
@@ -48,7 +47,7 @@ mod tests {
                 is_tls,
                 listener_has_tls: is_tls,
             };
-            let result = authorize(conn, &Guard::new(token), uses_session);
+            let result = authorize("tokens", conn, &Guard::new(token), uses_session);
             assert_eq!(result.is_ok(), is_allowed, "{token:?} {uses_session} {conn:?}");
         }
     }

@@ -1,0 +1,110 @@
+//! Fetches the changes that this process has missed, from peers and from the file.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use rand::seq::SliceRandom as _;
+use tidegate_base::common::time;
+use tidegate_cluster::StartupSync;
+use tidegate_credentials::Replica;
+use tokio::time::sleep;
+
+use super::LOG_TARGET;
+use super::peers::Peer;
+use super::service::CredentialService;
+use super::store::Freshness;
+
+const TICK: Duration = Duration::from_millis(100);
+/// Ticks between two comparisons with a random peer, and between two attempts to save.
+const TICKS_PER_ROUND: u64 = 20;
+/// How long a starting node looks for a peer that has the store.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Pulls from each peer that joins or announces news, and periodically from a random peer.
+pub(super) async fn follow_peers(weak: Weak<CredentialService>) {
+    let mut search_end = time::now() + SEARCH_TIMEOUT;
+    let mut is_confirmed = false;
+    for tick in 0_u64.. {
+        let Some(peers) = weak.upgrade().map(|service| service.due_peers(tick)) else { return };
+        is_confirmed |= pull_all(&peers).await;
+        let Some(service) = weak.upgrade() else { return };
+        if !service.is_active() {
+            search_end = time::now() + SEARCH_TIMEOUT;
+        }
+        service.update_freshness(is_confirmed, time::now() >= search_end);
+        drop(service);
+        sleep(TICK).await;
+    }
+}
+
+/// Retries failed writes, and reads the writes of the other processes of an upgrade. An old process
+/// gets revocations only in this way.
+pub(super) async fn follow_file(weak: Weak<CredentialService>) {
+    for tick in 1_u64.. {
+        sleep(TICK).await;
+        let Some(service) = weak.upgrade() else { return };
+        let (store, is_old) = (service.store.clone(), service.phase.is_superseded());
+        let is_due = service.is_active() && tick.is_multiple_of(TICKS_PER_ROUND);
+        drop(service);
+        // The next tick tries again, and a failure to save appears in the status.
+        if is_old {
+            let _ = store.with_replica(Replica::load).await;
+        } else if is_due {
+            let _ = store.with_replica(|replica| replica.save().and(replica.load())).await;
+        }
+    }
+}
+
+/// Pulls from one peer at a time, so that a new node receives each entry only once. Returns whether
+/// a pull has succeeded, and no interrupted pull has left entries behind.
+async fn pull_all(peers: &[Arc<Peer>]) -> bool {
+    let mut failed = Vec::new();
+    for peer in peers {
+        let mut result = peer.pull().await;
+        if result.is_err() && peer.is_ahead() {
+            result = peer.pull().await;
+        }
+        if let Err(error) = result {
+            tracing::debug!(target: LOG_TARGET, peer = %peer.member.name, error, "cannot fetch credentials");
+            failed.push(peer);
+        }
+    }
+    failed.len() < peers.len() && !failed.iter().any(|peer| peer.is_ahead())
+}
+
+impl CredentialService {
+    fn due_peers(&self, tick: u64) -> Vec<Arc<Peer>> {
+        if !self.is_active() || self.phase.is_superseded() {
+            return Vec::new();
+        }
+        let mut peers = self.live_peers();
+        peers.shuffle(&mut rand::rng());
+        if let Some(random) = peers.first()
+            && (tick.is_multiple_of(TICKS_PER_ROUND) || self.store.is_catching_up())
+        {
+            random.has_news.store(true, Relaxed);
+        }
+        peers.retain(|peer| peer.has_news.load(Relaxed));
+        peers
+    }
+
+    /// `is_confirmed` is true once [`pull_all`] has succeeded.
+    fn update_freshness(&self, is_confirmed: bool, is_search_over: bool) {
+        let has_joined =
+            self.cluster.iter().all(|cluster| cluster.startup_sync() == StartupSync::Complete);
+        let is_settled = has_joined || is_search_over;
+        let freshness =
+            if !self.is_active() || is_settled && (is_confirmed || !self.expects_peers()) {
+                Freshness::Current
+            } else if is_search_over {
+                Freshness::Unconfirmed
+            } else {
+                return;
+            };
+        let previous = self.store.freshness.send_replace(freshness);
+        if freshness == Freshness::Unconfirmed && previous != freshness {
+            tracing::warn!(target: LOG_TARGET, "serving credentials that no peer has confirmed");
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Runs the admin operations of the credential store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidegate_admin::api::commands::CommandError;
+use tidegate_admin::api::credentials::{
+    ApiKeyList, ApiKeyQuery, Page, StoreChange, StoreReceipt, TokenList,
+};
+use tidegate_admin::api_types::MissingNode;
+use tidegate_base::common::events::EventKind;
+use tidegate_base::common::time;
+use tidegate_credentials::{Command, KeyCommand, Rejection, Replica};
+
+use super::peers::{Peer, within};
+use super::service::CredentialService;
+use super::uses::warnings;
+
+/// How long a command waits for the state of a peer. It then continues without that peer.
+const PULL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a command waits for a responding peer to save the change.
+const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl CredentialService {
+    pub(crate) async fn list_keys(&self, query: ApiKeyQuery) -> Result<ApiKeyList, CommandError> {
+        self.check_settings()?;
+        let list = self.store.with_replica(move |replica| Ok(query.select(replica.state())));
+        list.await.map_err(unavailable)
+    }
+
+    pub(crate) fn list_tokens(&self, page: &Page) -> Result<TokenList, CommandError> {
+        self.check_settings()?;
+        Ok(TokenList::select(&self.store.tokens, page))
+    }
+
+    /// Makes a change, and returns once it is on the disk of every member that responds.
+    pub(crate) async fn change(&self, change: StoreChange) -> Result<StoreReceipt, CommandError> {
+        self.check_settings()?;
+        let StoreChange { command, min_copies } = change;
+        let min_copies = min_copies.unwrap_or(if self.expects_peers() { 2 } else { 1 });
+        let peers = self.live_peers();
+        let mut missing = self.absent_nodes(&peers);
+
+        // The command must see the earlier changes, to revoke all keys of a user or replace a claim.
+        let pulls = join_all(peers.iter().map(|peer| within(PULL_TIMEOUT, peer.pull()))).await;
+        let responding = succeeded(&peers, pulls, &mut missing);
+        if !command.is_revocation() {
+            check_versions(&peers)?;
+            if responding.len() + 1 < min_copies {
+                return Err(too_few_copies("the change was not made", min_copies, &missing));
+            }
+        }
+
+        let (warnings, withdrawal) =
+            (warnings(&command, &self.config.snapshot()), command.withdrawal());
+        let count = self.execute(command).await?;
+        let saved = self.store.with_replica(Replica::save).await;
+        let pushes =
+            join_all(responding.iter().map(|peer| within(PUSH_TIMEOUT, peer.push()))).await;
+        let mut copies = succeeded(&responding, pushes, &mut missing).len();
+        match saved {
+            Ok(()) => copies += 1,
+            Err(why) => missing.push(MissingNode { node: self.name.to_string(), why }),
+        }
+        missing.sort_by(|a, b| a.node.cmp(&b.node));
+        if copies >= min_copies {
+            return Ok(StoreReceipt { count, copies, missing, warnings });
+        }
+        let outcome = match withdrawal {
+            // The caller never receives the secret, so it must not stay in the lists.
+            Some(withdrawal) => {
+                self.execute(withdrawal).await?;
+                "the new credential was revoked again"
+            }
+            None => "the change is in effect on this node, but can still be lost",
+        };
+        Err(too_few_copies(outcome, min_copies, &missing))
+    }
+
+    /// Applies `command` in memory, and emits its event.
+    async fn execute(&self, command: Command) -> Result<usize, CommandError> {
+        let (kind, subject, text) = describe(&command);
+        let result =
+            self.store.with_replica(|replica| Ok(replica.execute(command, time::unix_ms())));
+        let count = result.await.map_err(unavailable)?.map_err(rejected)?;
+        self.events.tell(kind, subject, text);
+        Ok(count)
+    }
+
+    fn check_settings(&self) -> Result<(), CommandError> {
+        let Some(setting) = self.store.missing_setting() else { return Ok(()) };
+        Err(CommandError::Conflict(format!(
+            "the credential store requires {setting}; set it and restart the node"
+        )))
+    }
+}
+
+/// Returns the peers whose result is a success, and adds the other peers to `missing`.
+fn succeeded(
+    peers: &[Arc<Peer>],
+    results: Vec<Result<(), String>>,
+    missing: &mut Vec<MissingNode>,
+) -> Vec<Arc<Peer>> {
+    let mut succeeded = Vec::new();
+    for (peer, result) in peers.iter().zip(results) {
+        match result {
+            Ok(()) => succeeded.push(Arc::clone(peer)),
+            Err(why) => missing.push(MissingNode { node: peer.member.name.to_string(), why }),
+        }
+    }
+    succeeded
+}
+
+fn check_versions(peers: &[Arc<Peer>]) -> Result<(), CommandError> {
+    let too_old = peers.iter().filter(|peer| peer.is_too_old());
+    let mut names: Vec<_> = too_old.map(|peer| peer.member.name.to_string()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    names.sort();
+    Err(CommandError::Conflict(format!(
+        "all members need a version with a credential store; upgrade {} first",
+        names.join(", ")
+    )))
+}
+
+/// The kind, the subject and the text of the event for `command`.
+fn describe(command: &Command) -> (EventKind, String, String) {
+    let (store, command) = match command {
+        Command::Keys(store, command) => (store, command),
+        Command::CreateToken(_, token) => {
+            let text = format!("token {} was created with the role {}", token.name, token.role);
+            return (EventKind::TokenChanged, token.name.clone(), text);
+        }
+        Command::RevokeToken(name) => {
+            return (EventKind::TokenChanged, name.clone(), format!("token {name} was revoked"));
+        }
+    };
+    let text = match command {
+        KeyCommand::Add(key) => format!("key {} was added for {}", key.hash.id(), key.user),
+        KeyCommand::Import(_) => "keys were imported".to_owned(),
+        KeyCommand::Set { user, .. } => format!("the keys of {user} were changed"),
+        KeyCommand::RevokeUser(user) => format!("the keys of {user} were revoked"),
+        KeyCommand::RevokeKey(id, _) => format!("key {id} was revoked"),
+    };
+    (EventKind::ApiKeyChanged, store.clone(), format!("store {store}: {text}"))
+}
+
+fn too_few_copies(outcome: &str, min_copies: usize, missing: &[MissingNode]) -> CommandError {
+    let mut message =
+        format!("{outcome}, because too few nodes can save it (required: {min_copies})");
+    for MissingNode { node, why } in missing {
+        message += &format!("; {node} {why}");
+    }
+    if min_copies > 1 {
+        message += "; retry later, or allow fewer with `--min-copies` (API: `min_copies`)";
+    }
+    CommandError::Unavailable(message)
+}
+
+fn rejected(rejection: Rejection) -> CommandError {
+    let message = rejection.to_string();
+    match rejection {
+        Rejection::UnknownUser | Rejection::UnknownKey | Rejection::UnknownToken => {
+            CommandError::NotFound(message)
+        }
+        Rejection::AmbiguousId | Rejection::TokenExists => CommandError::Conflict(message),
+        Rejection::ClaimsTooLarge | Rejection::ClaimsDiffer => CommandError::Invalid(message),
+    }
+}
+
+fn unavailable(error: String) -> CommandError {
+    CommandError::Unavailable(format!("this node {error}"))
+}

@@ -1,0 +1,163 @@
+//! Connects the credential store to startup, reloads and upgrades.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidegate_admin::api_types::ProblemKind;
+use tidegate_base::common::NodeId;
+use tidegate_base::common::metrics::Sink;
+use tidegate_config::Plan;
+use tidegate_credentials::Replica;
+use tokio::time::timeout;
+
+use super::LOG_TARGET;
+use super::catch_up::{follow_file, follow_peers};
+use super::peers::within;
+use super::service::CredentialService;
+use super::store::Freshness;
+use super::uses::uses_store;
+use crate::admin::problems::ProblemCause;
+use crate::lifecycle::boot_error::BootError;
+use crate::services::{
+    Hook, LoadedState, Prepare, Reload, Reloadable, Service, Startup, Upgrade, UpgradeCheck, done,
+};
+use crate::state::Tasks;
+
+/// Maximum time for which the listeners of a starting node wait for the store.
+const LISTENER_DELAY: Duration = Duration::from_secs(5);
+/// Maximum wait for the disk in an upgrade.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
+const RUNBOOK_HEADING: &str = "Credentials";
+
+impl Service for Arc<CredentialService> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        let weak = Arc::downgrade(self);
+        match (step, self.store.channel.clone()) {
+            (Startup::Reachable, Some(channel)) => {
+                let handler = move |sender, payload| serve(weak.clone(), sender, payload);
+                tasks.spawn("credential peers", async move { channel.serve(handler).await });
+            }
+            _ if self.store.missing_setting().is_some() => {}
+            (Startup::Joined, _) => {
+                tasks.spawn("credential catch-up", follow_peers(weak));
+                return Box::pin(self.delay_listeners());
+            }
+            // The new process of an upgrade skips `Joined`.
+            (Startup::Accepting, Some(_)) if self.phase.is_successor => {
+                tasks.spawn("credential catch-up", follow_peers(weak));
+            }
+            (Startup::Serving, _) => tasks.spawn("credential file", follow_file(weak)),
+            _ => {}
+        }
+        done()
+    }
+
+    fn check_upgrade<'a>(&'a self, step: UpgradeCheck<'a>) -> Hook<'a, Result<(), String>> {
+        Box::pin(async move {
+            match step {
+                _ if self.store.entry_count() == 0 => Ok(()),
+                UpgradeCheck::Successor(next) => self.check_successor(&next.services),
+                UpgradeCheck::Launch | UpgradeCheck::Handover => {
+                    let saved = within(SAVE_TIMEOUT, self.store.with_replica(Replica::save)).await;
+                    saved.map_err(|error| format!("credentials would be lost: this node {error}"))
+                }
+            }
+        })
+    }
+
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
+        Box::pin(async move {
+            if matches!(step, Upgrade::Import(_))
+                && self.store.missing_setting().is_none()
+                && let Err(error) = self.store.with_replica(Replica::load).await
+            {
+                tracing::error!(target: LOG_TARGET, error, "cannot read the latest credentials");
+            }
+        })
+    }
+
+    fn report_loaded(&self, state: &mut LoadedState) {
+        state.credential_entries = Some(self.store.entry_count()).filter(|&count| count > 0);
+    }
+
+    fn metrics(&self, out: &mut dyn Sink) {
+        if !self.is_active() {
+            return;
+        }
+        for (store, count) in &self.store.summary.lock().key_counts {
+            let help = "API keys in a credential store that are not revoked.";
+            out.gauge("tidegate_credential_keys", help, &[("store", store)], *count as f64);
+        }
+        let is_ok = self.problems().iter().all(|(_, _, error, _)| error.is_none());
+        let help = "Whether the credential store is saved and has caught up with a peer.";
+        out.flag("tidegate_credential_store_ok", help, &[], is_ok);
+    }
+
+    fn problems(&self) -> Vec<ProblemCause> {
+        let freshness = *self.store.freshness.borrow();
+        let unconfirmed = (freshness == Freshness::Unconfirmed)
+            .then(|| "no peer has confirmed them since this node started".to_owned());
+        let is_refilled = self.expects_peers() && freshness == Freshness::Current;
+        let damage = if is_refilled { None } else { self.store.damage.clone() };
+        let disk_error = self.store.summary.lock().disk_error.clone();
+        let problems = [
+            ("API keys and tokens may be outdated", unconfirmed),
+            ("API keys and tokens are not saved", disk_error),
+            ("API keys and tokens were lost", damage),
+        ];
+        problems.map(|(text, error)| (ProblemKind::Other, text, error, RUNBOOK_HEADING)).into()
+    }
+}
+
+impl Reloadable for Arc<CredentialService> {
+    fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
+        match self.store.missing_setting() {
+            Some(setting) if step == Prepare::Validate && uses_store(plan) => {
+                Err(BootError::NoCredentialStore(setting))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
+        if step == Reload::Load {
+            self.is_needed.fetch_or(uses_store(plan), Relaxed);
+        }
+        done()
+    }
+}
+
+impl CredentialService {
+    /// Keeps the listeners closed during the catch-up, because not all clients follow `/readyz`.
+    async fn delay_listeners(&self) {
+        if uses_store(&self.config.plan()) {
+            let mut freshness = self.store.freshness.subscribe();
+            let caught_up = freshness.wait_for(|freshness| *freshness != Freshness::CatchingUp);
+            let _ = timeout(LISTENER_DELAY, caught_up).await;
+        }
+    }
+
+    /// Rejects an upgrade that switches to a `state_dir` without the current entries.
+    fn check_successor(&self, next: &LoadedState) -> Result<(), String> {
+        let is_moved = next.state_dir != self.config.boot_plan.acme.state_dir;
+        if is_moved && next.credential_entries < Some(self.store.entry_count()) {
+            let error = "the new `state_dir` lacks API keys or tokens; copy the directory first";
+            return Err(error.to_owned());
+        }
+        Ok(())
+    }
+}
+
+async fn serve(
+    service: Weak<CredentialService>,
+    sender: Option<NodeId>,
+    payload: Bytes,
+) -> ((), Bytes) {
+    let response = match service.upgrade() {
+        Some(service) => service.respond(sender, &payload).await,
+        None => Err("has stopped".to_owned()),
+    };
+    ((), serde_json::to_vec(&response).unwrap_or_default().into())
+}

@@ -1,0 +1,15 @@
+//! Runs the credential store on a node. `docs/internals/credentials.md` describes the protocol.
+
+mod catch_up;
+mod commands;
+mod lifecycle;
+mod peers;
+mod service;
+mod store;
+mod uses;
+
+pub(crate) use service::CredentialService;
+pub(crate) use store::CredentialStore;
+pub(crate) use uses::{StoreLimit, limits_of_store};
+
+const LOG_TARGET: &str = "tidegate::node::credentials";

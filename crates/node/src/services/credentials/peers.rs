@@ -1,0 +1,167 @@
+//! Carries transfers over the TLS channel.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tidegate_base::common::{NodeId, time};
+use tidegate_cluster::replication::channel;
+use tidegate_cluster::{Cluster, MemberView};
+use tidegate_credentials::{Heads, Request, Response, Transfer};
+use tokio::time::timeout;
+
+use super::store::{CredentialStore, disk_failure};
+use crate::peers::peer_calls::{PeerQuery, is_unsupported};
+
+/// Time limit for one request, including its connection.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state of the transfers with one process of another node. Errors are worded to follow its name.
+pub(super) struct Peer {
+    pub(super) member: MemberView,
+    /// Set if the peer probably has entries that this node lacks.
+    pub(super) has_news: AtomicBool,
+    store: Arc<CredentialStore>,
+    cluster: Weak<Cluster>,
+    local: NodeId,
+    /// The error for a peer whose version has no credential store.
+    too_old: OnceLock<String>,
+    /// The heads in the peer's last response.
+    heads: Mutex<Heads>,
+    pulls: SharedTransfer,
+    pushes: SharedTransfer,
+}
+
+/// Runs one transfer at a time, and gives its result to all callers that arrived before it started.
+/// Any number of concurrent commands therefore needs only one connection.
+#[derive(Default)]
+struct SharedTransfer(tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>);
+
+impl Peer {
+    pub(super) fn new(
+        member: MemberView,
+        store: Arc<CredentialStore>,
+        cluster: &Arc<Cluster>,
+    ) -> Self {
+        Peer {
+            member,
+            has_news: AtomicBool::new(true),
+            store,
+            cluster: Arc::downgrade(cluster),
+            local: cluster.node_id(),
+            too_old: OnceLock::new(),
+            heads: Mutex::default(),
+            pulls: SharedTransfer::default(),
+            pushes: SharedTransfer::default(),
+        }
+    }
+
+    pub(super) fn is_too_old(&self) -> bool {
+        self.too_old.get().is_some()
+    }
+
+    /// Whether the peer's last response showed entries that this node still lacks.
+    pub(super) fn is_ahead(&self) -> bool {
+        !self.store.summary.lock().heads.covers(&self.heads.lock())
+    }
+
+    /// Fetches all entries that the peer has now.
+    pub(super) async fn pull(&self) -> Result<(), String> {
+        let pull = async {
+            self.has_news.store(false, Relaxed);
+            let start = self.store.with_replica(|replica| Ok(Transfer::pull(replica))).await?;
+            self.complete(start).await.map(drop)
+        };
+        self.pulls.run(Box::pin(pull)).await
+    }
+
+    /// Returns once all entries that this node has now are on the peer's disk.
+    pub(super) async fn push(&self) -> Result<(), String> {
+        let push = async {
+            let heads = self.heads.lock().clone();
+            let start = self.store.with_replica(move |replica| Transfer::push(replica, &heads));
+            let response = self.complete(start.await.map_err(local_failure)?).await?;
+            response.disk_error.map_or(Ok(()), |error| Err(disk_failure(error)))
+        };
+        self.pushes.run(Box::pin(push)).await
+    }
+
+    /// Runs a transfer to its end, and returns the last response.
+    async fn complete(&self, start: (Transfer, Request)) -> Result<Response, String> {
+        let (mut transfer, mut request) = start;
+        loop {
+            let mut response = within(REQUEST_TIMEOUT, self.send(&request)).await?;
+            self.heads.lock().clone_from(&response.heads);
+            let step = self.store.with_replica(move |replica| {
+                Ok((transfer.advance(replica, &mut response)?, transfer, response))
+            });
+            match step.await.map_err(local_failure)? {
+                (Some(next), advanced, _) => (transfer, request) = (advanced, next),
+                (None, _, response) => return Ok(response),
+            }
+        }
+    }
+
+    /// Sends `request` in the payload, and this node's ID in the header.
+    async fn send(&self, request: &Request) -> Result<Response, String> {
+        if let Some(error) = self.too_old.get() {
+            return Err(error.clone());
+        }
+        let channel = self.store.channel.as_ref().ok_or("cannot be reached without gossip keys")?;
+        let payload = serde_json::to_vec(request).unwrap_or_default();
+        let (node, address) = (Some(self.member.node_id), self.member.sync_address);
+        let sending = channel.request_node(node, address, &self.local, &payload, REQUEST_TIMEOUT);
+        match Box::pin(sending).await {
+            Ok(((), payload)) => serde_json::from_slice(&payload)
+                .unwrap_or_else(|error| Err(format!("sent an invalid response: {error}"))),
+            Err(error) => {
+                if matches!(error, channel::Error::Handshake(_)) {
+                    self.check_version().await;
+                }
+                Err(self.too_old.get().cloned().unwrap_or_else(|| error.to_string()))
+            }
+        }
+    }
+
+    /// Distinguishes an older version from a busy node, since both fail the handshake.
+    async fn check_version(&self) {
+        let Some(cluster) = self.cluster.upgrade() else { return };
+        let query = serde_json::to_vec(&PeerQuery::CredentialStore).unwrap_or_default();
+        if let [response] = &cluster.call_peers(Some(&self.member.name), query).await[..]
+            && is_unsupported(response)
+        {
+            self.too_old
+                .get_or_init(|| "runs an older version without a credential store".to_owned());
+        }
+    }
+}
+
+impl SharedTransfer {
+    async fn run(&self, transfer: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+        let arrived_at = time::now();
+        let mut last = self.0.lock().await;
+        if let Some((started_at, result)) = &*last
+            && *started_at > arrived_at
+        {
+            return result.clone();
+        }
+        let started_at = time::now();
+        let result = transfer.await;
+        *last = Some((started_at, result.clone()));
+        result
+    }
+}
+
+pub(super) async fn within<T>(
+    limit: Duration,
+    exchange: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let timed_out = |_| Err(format!("did not respond within {} s", limit.as_secs()));
+    timeout(limit, exchange).await.unwrap_or_else(timed_out)
+}
+
+fn local_failure(error: String) -> String {
+    format!("was skipped, because this node {error}")
+}

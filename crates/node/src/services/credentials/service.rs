@@ -1,0 +1,134 @@
+//! The handles of the credential service, and its view of the other nodes.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use tidegate_admin::api_types::MissingNode;
+use tidegate_base::common::events::EventSink;
+use tidegate_base::common::{Actor, NodeId, NodeName};
+use tidegate_cluster::{Cluster, MemberState};
+use tidegate_credentials::{Request, Response};
+
+use super::peers::Peer;
+use super::store::CredentialStore;
+use crate::services::attendance::Attendance;
+use crate::state::{ActiveConfig, Phase};
+
+/// Runs the commands of the credential store, and replicates their results.
+pub(crate) struct CredentialService {
+    pub(crate) store: Arc<CredentialStore>,
+    pub(super) name: NodeName,
+    pub(super) phase: Arc<Phase>,
+    pub(super) config: Arc<ActiveConfig>,
+    pub(super) cluster: Option<Arc<Cluster>>,
+    pub(super) events: EventSink,
+    /// Set once a rule uses a store or a peer has entries. Until then, an empty replica is silent.
+    pub(super) is_needed: AtomicBool,
+    attendance: Arc<Attendance>,
+    peers: Mutex<HashMap<Actor, Arc<Peer>>>,
+}
+
+impl CredentialService {
+    pub(crate) fn new(
+        name: NodeName,
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        events: EventSink,
+        attendance: Arc<Attendance>,
+        store: Arc<CredentialStore>,
+    ) -> Self {
+        let (is_needed, peers) = Default::default();
+        CredentialService {
+            store,
+            name,
+            phase,
+            config,
+            cluster,
+            events,
+            is_needed,
+            attendance,
+            peers,
+        }
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.is_needed.load(Relaxed) || self.store.entry_count() > 0
+    }
+
+    /// The live peers. A peer that has been away starts with a new state.
+    pub(super) fn live_peers(&self) -> Vec<Arc<Peer>> {
+        let Some(cluster) = &self.cluster else { return Vec::new() };
+        let mut peers = self.peers.lock();
+        let mut previous = std::mem::take(&mut *peers);
+        for member in cluster.members().iter() {
+            if member.is_local || !member.state.is_active() {
+                continue;
+            }
+            let actor = Actor { node: member.node_id, boot: member.boot_id };
+            // The name and the address of a new member can arrive after its identity.
+            let known = previous.remove(&actor).filter(|peer| {
+                peer.member.name == member.name && peer.member.sync_address == member.sync_address
+            });
+            let create = || Arc::new(Peer::new(member.clone(), self.store.clone(), cluster));
+            peers.insert(actor, known.unwrap_or_else(create));
+        }
+        peers.values().cloned().collect()
+    }
+
+    /// The nodes that belong to the cluster, other than this node and the `live` peers.
+    pub(super) fn absent_nodes(&self, live: &[Arc<Peer>]) -> Vec<MissingNode> {
+        let Some(cluster) = &self.cluster else { return Vec::new() };
+        let configured = self.attendance.absent_members().into_iter();
+        let mut absent: BTreeMap<_, _> = configured.map(|peer| (peer.name, "is absent")).collect();
+        for member in cluster.members().iter() {
+            let why = match member.state {
+                MemberState::Failed => "has failed",
+                MemberState::Left => "has left",
+                MemberState::Alive | MemberState::Suspect => "has just joined",
+            };
+            absent.insert(member.name.to_string(), why);
+        }
+        for name in live.iter().map(|peer| &peer.member.name).chain([&self.name]) {
+            absent.remove(&name.to_string());
+        }
+        absent.into_iter().map(|(node, why)| MissingNode { node, why: why.to_owned() }).collect()
+    }
+
+    /// Whether the node knows of another node, running or not.
+    pub(super) fn expects_peers(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| {
+            cluster.members().len() > 1
+                || cluster.remembered_peers() > 0
+                || !cluster.absent_peers().is_empty()
+                || !self.attendance.absent_members().is_empty()
+        })
+    }
+
+    /// Handles a request from the node `sender`.
+    pub(super) async fn respond(
+        &self,
+        sender: Option<NodeId>,
+        payload: &[u8],
+    ) -> Result<Response, String> {
+        let request: Request =
+            serde_json::from_slice(payload).map_err(|_| "does not support the request")?;
+        if let Request::Pull(heads) = &request
+            && !self.store.summary.lock().heads.covers(heads)
+        {
+            self.is_needed.store(true, Relaxed);
+            for peer in self.peers.lock().values() {
+                peer.has_news.fetch_or(Some(peer.member.node_id) == sender, Relaxed);
+            }
+        }
+        let response = self.store.with_replica(|replica| request.respond(replica)).await?;
+        // The new process may have read the file before this write.
+        if self.phase.is_superseded() {
+            return Err("is being upgraded".to_owned());
+        }
+        Ok(response)
+    }
+}
