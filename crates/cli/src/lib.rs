@@ -157,10 +157,13 @@ enum Command {
     /// key file automatically
     #[command(subcommand)]
     Keys(KeysCommand),
-    /// Create, list and revoke the API keys of clients. Running nodes reload the keys file
-    /// automatically. With a shared configuration, run `apply` afterwards
+    /// Create, list and revoke the API keys of clients. With `--store`, a change reaches all nodes.
+    /// Nodes reload a keys file automatically, but a shared configuration needs `apply` afterwards
     #[command(subcommand)]
     ApiKeys(setup::api_keys::ApiKeysCommand),
+    /// Create, list and revoke admin tokens. They work on every node that has `admin.token_file`
+    #[command(subcommand)]
+    Tokens(operate::credentials::tokens::TokensCommand),
     /// Generate a test CA with server and client certificates. The set includes an expired and a
     /// revoked client certificate
     Certs(CertsArgs),
@@ -268,6 +271,7 @@ pub fn main() -> ExitCode {
         Command::Forget(args) => operate::forget::forget(&args),
         Command::Keys(command) => setup::keys::command::run(command),
         Command::ApiKeys(command) => setup::api_keys::run(&command),
+        Command::Tokens(command) => operate::credentials::tokens::run(command),
         Command::Certs(args) => test_tools::run_certs(args),
         Command::BackendServer(args) => test_tools::run_backend_server(&args),
         Command::Client(args) => test_tools::run_client(args),

@@ -44,6 +44,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "init",
             "import",
             "keys",
+            "tokens",
             "doctor",
             "health",
             "upgrade",

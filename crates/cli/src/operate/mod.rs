@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod certificates;
+pub(crate) mod credentials;
 pub(crate) mod forget;
 pub(crate) mod ips;
 pub(crate) mod maintenance;

@@ -1,5 +1,5 @@
-//! `tidegate api-keys`, which edits a keys file. Messages never repeat an argument that selects a
-//! key, because an operator may have passed the key itself.
+//! `tidegate api-keys`, and its edits of a keys file. Messages never repeat an argument that selects
+//! a key, because an operator may have passed the key itself.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -9,18 +9,22 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use tidegate_base::auth::api_keys::{
-    ApiKeys, InvalidLine, KeyHash, MAX_BYTES, edit, is_misleading_claim,
+    ApiKeys, InvalidLine, KEY_PREFIX, KeyHash, MAX_BYTES, edit, generate_secret,
+    is_misleading_claim,
 };
 use tidegate_base::common::whole_file::{self, Access};
-use tidegate_base::common::{file, hex, text};
+use tidegate_base::common::{file, text};
 
+use crate::admin_api::NodeArgs;
 use crate::console::{CliError, failed, print, print_note};
+use crate::operate::credentials::api_keys::{self as stored, StoreArg};
+use crate::operate::credentials::{StoreChangeArgs, migration};
 
 /// Subcommands of `tidegate api-keys`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ApiKeysCommand {
-    /// Create a key and print it once. The file stores only its hash. A further key of a user
-    /// starts with the claims of that user's last key
+    /// Create a key and print it once. Only its hash is saved. A further key of a user starts with
+    /// that user's claims
     Add {
         /// Name the user who owns the key
         user: String,
@@ -29,6 +33,41 @@ pub(crate) enum ApiKeysCommand {
         set: Vec<(String, String)>,
         #[command(flatten)]
         keys: ApiKeyFileArgs,
+        #[command(flatten)]
+        store: StoreArg,
+        #[command(flatten)]
+        change: StoreChangeArgs,
+    },
+    /// Change the claims or the expiry time of all keys of a user in a store
+    Set {
+        /// Change the keys of this user
+        user: String,
+        /// Set a claim or `expires`. An empty value removes it. May be repeated
+        #[arg(long, value_name = "COLUMN=VALUE", value_parser = parse_setting, required = true)]
+        set: Vec<(String, String)>,
+        /// Use this credential store
+        #[arg(long, value_name = "NAME")]
+        store: String,
+        #[command(flatten)]
+        change: StoreChangeArgs,
+    },
+    /// Copy the keys of a file into a store. Known keys, users and revocations stay unchanged
+    Import {
+        #[command(flatten)]
+        keys: ApiKeyFileArgs,
+        /// Use this credential store
+        #[arg(long, value_name = "NAME")]
+        store: String,
+        #[command(flatten)]
+        change: StoreChangeArgs,
+    },
+    /// Print the keys of a store as a keys file
+    Export {
+        /// Use this credential store
+        #[arg(long, value_name = "NAME")]
+        store: String,
+        #[command(flatten)]
+        node: NodeArgs,
     },
     /// List the ID, user, claims and expiry time of each key
     List {
@@ -36,6 +75,13 @@ pub(crate) enum ApiKeysCommand {
         user: Option<String>,
         #[command(flatten)]
         keys: ApiKeyFileArgs,
+        #[command(flatten)]
+        store: StoreArg,
+        /// Show the current usage of each user in a store
+        #[arg(long, requires = "store", conflicts_with = "file")]
+        usage: bool,
+        #[command(flatten)]
+        node: NodeArgs,
     },
     /// Remove one key, or all keys of a user
     Revoke {
@@ -47,6 +93,10 @@ pub(crate) enum ApiKeysCommand {
         id: Option<String>,
         #[command(flatten)]
         keys: ApiKeyFileArgs,
+        #[command(flatten)]
+        store: StoreArg,
+        #[command(flatten)]
+        change: StoreChangeArgs,
     },
 }
 
@@ -59,19 +109,30 @@ pub(crate) struct ApiKeyFileArgs {
 
 pub(crate) fn run(command: &ApiKeysCommand) -> Result<(), CliError> {
     match command {
-        ApiKeysCommand::Add { user, set, keys } => add(&keys.file, user.trim(), set),
-        ApiKeysCommand::List { user, keys } => list(&keys.file, user.as_deref()),
-        ApiKeysCommand::Revoke { user, id, keys } => {
-            revoke(&keys.file, user.as_deref(), id.as_deref())
+        ApiKeysCommand::Add { user, set, keys, store, change } => match &store.name {
+            Some(store) => stored::add(store, user, set, change),
+            None => add(&keys.file, user.trim(), set),
+        },
+        ApiKeysCommand::Set { user, set, store, change } => stored::set(store, user, set, change),
+        ApiKeysCommand::Import { keys, store, change } => {
+            migration::import(store, &read(&keys.file)?, change)
         }
+        ApiKeysCommand::Export { store, node } => migration::export(store, node),
+        ApiKeysCommand::List { user, keys, store, usage, node } => match &store.name {
+            Some(store) => stored::list(store, user.as_deref(), *usage, node),
+            None => list(&keys.file, user.as_deref()),
+        },
+        ApiKeysCommand::Revoke { user, id, keys, store, change } => match &store.name {
+            Some(store) => stored::revoke(store, user.clone(), id.clone(), change),
+            None => revoke(&keys.file, user.as_deref(), id.as_deref()),
+        },
     }
 }
 
 /// Generates an API key for `user`, and adds its hash and `settings` to the keys file, which is
 /// created if necessary. The key is printed once and is not stored.
 fn add(path: &Path, user: &str, settings: &[(String, String)]) -> Result<(), CliError> {
-    // The prefix lets secret scanners recognize a key, and keeps it from passing for a hash.
-    let key = format!("tg_{}", hex(&rand::random::<[u8; 24]>()));
+    let key = generate_secret(KEY_PREFIX);
     let hash = KeyHash::of(key.as_bytes());
     // Invalid arguments must not leave a new file behind.
     edit::add("", user, hash, settings)
@@ -95,10 +156,14 @@ fn add(path: &Path, user: &str, settings: &[(String, String)]) -> Result<(), Cli
     Ok(())
 }
 
-fn list(path: &Path, user: Option<&str>) -> Result<(), CliError> {
+fn read(path: &Path) -> Result<ApiKeys, CliError> {
     let content = file::open_typed(path).and_then(|file| file::read_text(file, MAX_BYTES));
     let content = content.map_err(|error| io_failure("read", path, error))?;
-    let keys = ApiKeys::parse(&content).map_err(|errors| invalid(path, errors[0]))?;
+    ApiKeys::parse(&content).map_err(|errors| invalid(path, errors[0]))
+}
+
+fn list(path: &Path, user: Option<&str>) -> Result<(), CliError> {
+    let keys = read(path)?;
     let header = ["id"].into_iter().chain(keys.value_names()).map(str::to_uppercase);
     let mut rows = vec![Vec::from_iter(header)];
     for (hash, mut values) in keys.rows() {

@@ -222,12 +222,34 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate forget", &[
         ("Remove a failed node from the cluster", "tidegate forget lb3"),
     ]),
+    ("tidegate tokens", &[
+        ("Create a token for Prometheus", "tidegate tokens create prometheus --role read"),
+    ]),
+    ("tidegate tokens create", &[
+        ("Let an application issue keys", "tidegate tokens create signup --role api-keys --store customers"),
+    ]),
+    ("tidegate tokens list", &[
+        ("Show the valid tokens", "tidegate tokens list"),
+    ]),
+    ("tidegate tokens revoke", &[
+        ("Revoke a leaked token", "tidegate tokens revoke signup"),
+    ]),
     ("tidegate api-keys", &[
         ("Create a key for a customer", "tidegate api-keys add acme --file keys.csv"),
     ]),
     ("tidegate api-keys add", &[
         ("Create a key with a plan", "tidegate api-keys add acme --file keys.csv --set plan=pro"),
+        ("Create a key on all nodes", "tidegate api-keys add acme --store customers"),
         ("Create a key that expires", "tidegate api-keys add trial --set expires=2030-01-31"),
+    ]),
+    ("tidegate api-keys set", &[
+        ("Change a plan", "tidegate api-keys set acme --store customers --set plan=team"),
+    ]),
+    ("tidegate api-keys import", &[
+        ("Move from a file to a store", "tidegate api-keys import --file keys.csv --store customers"),
+    ]),
+    ("tidegate api-keys export", &[
+        ("Print a store as a keys file", "tidegate api-keys export --store customers"),
     ]),
     ("tidegate api-keys list", &[
         ("Show the IDs of a user's keys", "tidegate api-keys list acme --file keys.csv"),
