@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{KeyHash, LimitId};
 
-use super::round_trip::MAX_ROUND_TRIP;
+use super::round_trip::{MAX_ROUND_TRIP, smooth};
 
 /// Unacknowledged reports are resent after this time or three round trips, whichever is longer.
 const RESEND_TIMEOUT: Duration = Duration::from_millis(25);
@@ -111,12 +111,7 @@ impl OwnerLink {
             (None, Some((_, sent_at))) => sent_at,
             (None, None) => return,
         };
-        let rtt_sample = now.saturating_duration_since(sent_at).min(MAX_ROUND_TRIP);
-        // Smoothed as in RFC 6298, without the variance term.
-        self.rtt = match self.rtt {
-            Duration::ZERO => rtt_sample,
-            rtt => (rtt * 7 + rtt_sample) / 8,
-        };
+        self.rtt = smooth(self.rtt, now.saturating_duration_since(sent_at));
     }
 
     /// Whether the backup has taken over from this owner.

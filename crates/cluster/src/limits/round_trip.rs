@@ -19,7 +19,7 @@ impl RoundTrip {
             return RoundTrip { smoothed: sample, variation: Duration::ZERO };
         };
         RoundTrip {
-            smoothed: (smoothed * 7 + sample) / 8,
+            smoothed: smooth(smoothed, sample),
             variation: (variation * 3 + smoothed.abs_diff(sample)) / 4,
         }
     }
@@ -29,4 +29,10 @@ impl RoundTrip {
     pub(super) fn retransmission_timeout(self) -> Duration {
         self.smoothed + self.smoothed.max(4 * self.variation)
     }
+}
+
+/// Adds a sample to a smoothed round-trip time, which is zero before the first sample.
+pub(super) fn smooth(smoothed: Duration, sample: Duration) -> Duration {
+    let sample = sample.min(MAX_ROUND_TRIP);
+    if smoothed.is_zero() { sample } else { (smoothed * 7 + sample) / 8 }
 }
