@@ -60,12 +60,14 @@ impl Announcement {
         self.recall = Some(Recall { deadline, ..recall });
     }
 
-    pub(super) fn confirm(&mut self, node: Actor) {
-        if let Some(recall) = &mut self.recall
-            && let Some(owed @ 2..) = recall.unconfirmed.remove(&node)
-        {
+    /// Records a confirmation, and returns whether it ends the recall of the node's lease.
+    pub(super) fn confirm(&mut self, node: Actor) -> bool {
+        let Some(recall) = &mut self.recall else { return false };
+        let owed = recall.unconfirmed.remove(&node).unwrap_or(0);
+        if owed > 1 {
             recall.unconfirmed.insert(node, owed - 1);
         }
+        owed == 1
     }
 
     /// The tokens that all nodes together may spend without the owner's knowledge.

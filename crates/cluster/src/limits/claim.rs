@@ -79,7 +79,7 @@ pub(super) struct Claim {
     /// The local table may count tokens that were only reserved, or that were refunded.
     pub(super) has_stale_level: bool,
     /// Tokens are not requested again before this time.
-    retry_at: Instant,
+    pub(super) retry_at: Instant,
     /// Admissions and releases are not reported before this time, so that they can be batched.
     report_at: Option<Instant>,
 }

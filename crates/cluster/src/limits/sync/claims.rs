@@ -182,6 +182,10 @@ impl LimitSync {
             let level = meter.burst() - used;
             let bookable = meter.refill_within(row.terms.max_delay(), owner_window_left);
             let replies = claim.record_grant(now, request, grant, level, bookable);
+            // The owner has recalled leases for the other requests, which takes one round trip.
+            if is_leased && !replies.is_empty() {
+                claim.retry_at = now;
+            }
             // The response to a mere report shows the level without reservations.
             let corrects_level = claim.has_stale_level && row.wanted == 0 && row.held == 0;
             if corrects_level

@@ -111,6 +111,13 @@ impl LimitSync {
         }
     }
 
+    /// Records that `node` has shrunk its lease. The freed tokens can serve local requests that wait.
+    pub(super) fn confirm_lease(&mut self, now: Instant, key: LimitedKey, node: Actor) {
+        if self.announcements.get_mut(&key).is_some_and(|last| last.confirm(node)) {
+            self.claims.retry_now(now, key);
+        }
+    }
+
     /// The start of a stall whose reports are being read. If they were all debited now, they would
     /// empty the bucket of a client that stayed within its rate.
     pub(super) fn backlog_start(&self, now: Instant, reporter: Actor) -> Option<Instant> {

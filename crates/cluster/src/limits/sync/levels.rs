@@ -85,15 +85,12 @@ impl LimitSync {
         self.follow_move(now, (limit, key), levels);
         if leased.is_some() {
             self.reservations.settle((limit, key), source.actor, counter.total);
-            // A stalled owner cannot tell from late reports how much has refilled meanwhile.
-            if source.wants_response && !self.is_primary((limit, key)) {
+            if !source.wants_response {
+                self.confirm_lease(now, (limit, key), source.actor);
+            } else if !self.is_primary((limit, key)) {
+                // A stalled owner cannot tell from late reports how much has refilled meanwhile.
                 self.forward_to_owners((limit, key), None);
             }
-        }
-        if !source.wants_response
-            && let Some(announcement) = self.announcements.get_mut(&(limit, key))
-        {
-            announcement.confirm(source.actor);
         }
         if let Some(response) = response {
             if let Some(mut message) = response {

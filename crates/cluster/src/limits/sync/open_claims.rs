@@ -44,6 +44,14 @@ impl Claims {
         &mut self.open.entry(key).or_insert_with(|| (Claim::new(now, report), None)).0
     }
 
+    /// Lets the waiting requests for `key` try again without a pause.
+    pub(super) fn retry_now(&mut self, now: Instant, key: LimitedKey) {
+        if let Some((claim, _)) = self.open.get_mut(&key) {
+            claim.retry_at = now;
+            self.changed.insert(key);
+        }
+    }
+
     /// Moves the claims of limits whose ID has changed. `aliases` maps old IDs to new ones.
     pub(super) fn rename_limits(&mut self, aliases: &BTreeMap<LimitId, LimitId>) {
         let renamed = |old: &LimitedKey| Some((*old, (*aliases.get(&old.0)?, old.1)));

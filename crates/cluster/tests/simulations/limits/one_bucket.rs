@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tidegate_limits::{Algorithm, LimitPlan};
 
-use crate::fabric::LAN;
+use crate::fabric::{LAN, Links};
 use crate::size::cases;
 use crate::versions::without_first_release;
 use crate::world::{Counts, World, even_demand, plan, skewed_demand};
@@ -157,6 +157,24 @@ fn steady_traffic_well_within_a_fast_limit_does_not_wait() {
             world.run(5 * SECOND, &demand);
             assert_eq!((finish(&mut world).rejected, world.waits.len()), (0, 0), "{nodes} {rate}");
         }
+    }
+}
+
+/// One round trip recalls the leases, and another obtains their tokens.
+#[test]
+fn batch_within_the_burst_waits_for_two_round_trips() {
+    let links = Links { latency: Duration::from_micros(100), jitter: Duration::ZERO, ..LAN };
+    for node in 0..3 {
+        let mut world =
+            without_first_release(|| World::new(1, links, 3, &plan(20.0, 100.0), |_| {}));
+        world.run(SECOND, &[]);
+        for _ in 0..95 {
+            world.connect(node);
+        }
+        world.fabric.wake_if_urgent(node);
+        assert_eq!(finish(&mut world).rejected, 0);
+        let longest = *world.waits.iter().max().unwrap();
+        assert!(longest <= MS, "node {node}: {longest:?}");
     }
 }
 
