@@ -8,6 +8,8 @@ Each scenario sends the same seeded traffic to three fleets at the same time:
   haproxy   stick tables shared by `peers`; HAProxy has no token bucket, so it allows `burst`
             requests per sliding refill period, and part of its error is due to that algorithm
 
+`--fleets` can add `optimistic`: tidegate with `consistency: optimistic`, which never waits for a peer.
+
 The columns compare each fleet with an ideal single bucket per key:
 
   ideal     requests that the ideal bucket admits at the times when they were sent
@@ -39,7 +41,7 @@ from pathlib import Path
 
 from harness.bench import prepare_process
 from limits_lab.cluster_cost import scale
-from limits_lab.comparison import FLEETS, Trial, compare
+from limits_lab.comparison import DEFAULT_FLEETS, FLEETS, Trial, compare
 from limits_lab.model import Row
 from limits_lab.network import enter_new_namespace
 from limits_lab.scenarios import SCENARIOS
@@ -74,7 +76,7 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("binary", type=Path, help="the tidegate binary to measure")
     add("--only", type=names_from([*SCENARIOS, "scale"]), default=[*SCENARIOS], help="scenarios")
-    add("--fleets", type=names_from(FLEETS), default=[*FLEETS], help="fleets to compare")
+    add("--fleets", type=names_from(FLEETS), default=DEFAULT_FLEETS, help="fleets to compare")
     add("--nodes", type=sizes, default=[3], help="cluster sizes, such as 3,10")
     add("--rtt", type=int, help="round trip between two regions in ms (80 for `regions`, else 0)")
     add("--seed", type=int, default=1, help="select the arrivals and their nodes")

@@ -12,7 +12,7 @@ from .fleet import Fleet
 from .lab import Lab, open_lab
 from .model import HOURLY, Row
 from .network import enter_new_namespace
-from .products import Haproxy, NginxRedis, Tidegate
+from .products import Haproxy, NginxRedis, OptimisticTidegate, Tidegate
 from .scenarios import SCENARIOS
 from .traffic import Clients, Run, sprayed
 
@@ -20,7 +20,9 @@ FLEETS: dict[str, Callable[[Lab, int], Fleet]] = {
     "tidegate": Tidegate,
     "redis": NginxRedis,
     "haproxy": Haproxy,
+    "optimistic": OptimisticTidegate,
 }
+DEFAULT_FLEETS = ["tidegate", "redis", "haproxy"]
 
 
 @dataclass(frozen=True)

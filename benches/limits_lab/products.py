@@ -15,6 +15,7 @@ from .network import BACKENDS, REDIS_HOST
 
 class Tidegate(Fleet):
     name, port = "tidegate", 8001
+    consistency = "auto"
 
     def __init__(self, lab: Lab, size: int) -> None:
         super().__init__(lab, size)
@@ -33,7 +34,8 @@ class Tidegate(Fleet):
         match: {{ path: /{limit.name} }}
         upstream: app
         rate_limit: {{ limit: {limit.requests}, window: {limit.seconds}s, burst: {limit.burst},
-          key: "{"rule" if limit is GLOBAL else "header:X-Key"}", headers: true }}"""
+          key: "{"rule" if limit is GLOBAL else "header:X-Key"}", headers: true,
+          consistency: {self.consistency} }}"""
             for limit in LIMITS
         )
         return f"""
@@ -92,6 +94,10 @@ cluster:
         command: Command = [self.binary, *arguments, "--admin", url]
         environment = {"TIDEGATE_TOKEN_FILE": self.token_file}
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+
+class OptimisticTidegate(Tidegate):
+    name, consistency = "optimistic", "optimistic"
 
 
 def metric_sum(metrics: str, prefix: str) -> float:
