@@ -3,6 +3,7 @@
 
 mod backend_limit;
 mod cluster;
+mod credential_store;
 mod mixed;
 mod round_trip;
 mod state;

@@ -2,6 +2,7 @@
 
 mod api_keys;
 mod certificates;
+mod credential_store;
 mod edits;
 mod failures;
 mod guards;

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use tidegate::admin::Client;
+use tidegate::admin::operations::AddApiKey;
 use tidegate_proxy::Reason;
 use tidegate_test_support::pages::read_page;
 use tidegate_test_support::wait::{TEST_TIMEOUT, wait_within_async};
@@ -47,6 +49,9 @@ async fn docs_list_every_metric_status_field_and_reason() {
         to = backend.address
     );
     let node = TestNode::start(host, &rule).await;
+    // The metrics of the credential store appear with its first key.
+    let admin = Client::new(format!("http://{host}:9900").parse().unwrap(), None);
+    admin.call_with::<AddApiKey>("?store=a", &json!({ "user": "a" })).await.unwrap();
     // A reason appears only after a session has ended with it.
     assert!(is_served(node.address(8001)).await);
     // The metrics of gRPC calls and maintenance pages appear on first use.

@@ -374,7 +374,26 @@ fn call_shared_config_operations(api: &mut Client, backend: &str) {
     assert_eq!(oversized.status, 413);
     assert_eq!(api.get("/api/v1/config/history")["revisions"][0]["revision"], 1);
     assert_eq!(api.get("/api/v1/overview")["nodes"][0]["shared_config"]["revision"], 1);
+    call_credential_operations(api);
     api.admin = first_admin;
+    api.post("api-keys?store=a", &json!({ "user": "acme" }), 409);
+}
+
+/// Calls the endpoints of the credential store, on a node that has gossip keys.
+fn call_credential_operations(api: &mut Client) {
+    let user = json!({ "user": "acme", "claims": { "plan": "pro" }, "expires": "2999-01-31" });
+    api.post("api-keys/set?store=a", &user, 404);
+    api.post("api-keys?store=a&min_copies=2", &user, 503);
+    let id = api.post("api-keys?store=a", &user, 200)["id"].take();
+    api.post("api-keys/set?store=a", &user, 200);
+    let keys = json!({ "keys": [{ "user": "acme", "sha256": "1".repeat(64) }] });
+    api.post("api-keys/import?store=a", &keys, 200);
+    let next = api.get("/api/v1/api-keys?store=a&user=acme&limit=1&usage=true")["next"].take();
+    api.get(&format!("/api/v1/api-keys?store=a&after={}", next.as_str().unwrap()));
+    api.post("api-keys/revoke?store=a", &json!({ "id": id }), 200);
+    api.post("tokens", &json!({ "name": "signup", "role": "api-keys", "store": "a" }), 200);
+    api.get("/api/v1/tokens?limit=1");
+    api.post("tokens/revoke", &json!({ "name": "signup" }), 200);
 }
 
 /// Calls the admin API's write endpoints. `a` and `b` are the addresses of the two backends.

@@ -3,5 +3,6 @@
 mod access_control;
 mod api_keys;
 mod auto_bans;
+mod credential_store;
 pub(super) mod jwt;
 mod sign_in;

@@ -1,0 +1,34 @@
+//! The credential store in a cluster with a member that is too old for it.
+
+use std::process::Command;
+
+use super::mixed::{check_membership, start_members};
+use super::{release_binary, releases};
+use crate::harness::backend::Backend;
+use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::server::temp_dir;
+use crate::harness::{Requirement, acquire_permit, binary};
+
+#[test]
+#[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
+fn sign_up_names_the_member_that_is_too_old() {
+    let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
+    let backend = Backend::http("b");
+    let rule = format!("backends: ['{}']", backend.address());
+    for release in releases() {
+        let dir = temp_dir();
+        let programs = [("new", binary()), ("old", release_binary(release))];
+        let mut members = start_members(&programs, dir.path(), &rule, &rule);
+        check_membership(&members);
+        let node = &mut members[0].node;
+        node.cli("leave").unwrap();
+        node.wait_exit(DEFAULT_TIMEOUT);
+        let config = format!("state_dir: state\n{}", node.config_text());
+        node.rewrite_config(&config);
+        node.spawn(Command::new);
+        check_membership(&members);
+
+        let error = members[0].node.cli("api-keys add acme --store a --min-copies 1").unwrap_err();
+        assert!(error.contains("upgrade old first"), "{release}: {error}");
+    }
+}

@@ -1,0 +1,96 @@
+//! The credential store across revisions, kills and upgrades.
+
+use std::io::{BufReader, Write as _};
+use std::net::{SocketAddr, TcpStream};
+
+use tidegate_test_support::response::Response;
+
+use super::site::{REQUIREMENTS, Site, rules};
+use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::{acquire_permit, wait_until};
+use crate::protocols::jwt::status;
+
+const AUTH: &str = "    auth: { api_keys: { store: customers } }\n";
+
+#[test]
+#[ignore = "needs root"]
+fn overlapping_sign_ups_and_a_revocation_persist_across_a_rollback_and_a_kill() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_site();
+    let leaked = sign_up(&site, "leaked");
+    site.write("next.yaml", &rules(82, AUTH));
+    let apply = std::thread::spawn(site.nodes[0].command("apply next.yaml"));
+    let sign_ups = ["a", "b", "c"].map(|user| {
+        std::thread::spawn(site.nodes[0].command(&format!("api-keys add {user} --store customers")))
+    });
+    let keys = sign_ups.map(|command| key_in(&command.join().unwrap().expect(true, &[])));
+    apply.join().unwrap().expect(true, &[]);
+    site.nodes[1].run("api-keys revoke leaked --store customers").expect(true, &[]);
+    site.nodes[2].run("config rollback").expect(true, &[]);
+    let check = |site: &Site| {
+        assert_eq!(statuses(site, &leaked), [401; 3]);
+        keys.iter().for_each(|key| assert_eq!(statuses(site, key), [200; 3]));
+    };
+    check(&site);
+
+    site.nodes.iter_mut().for_each(|node| node.kill());
+    for node in &mut site.nodes {
+        node.start();
+    }
+    for node in &site.nodes {
+        node.wait_for(|status| status["ready"] == true);
+    }
+    check(&site);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn both_processes_of_an_upgrade_follow_the_store() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_site();
+    let key = sign_up(&site, "acme");
+    // An old process closes a connection after its next response, so each attempt needs its own.
+    let connect = || TcpStream::connect(web()).unwrap();
+    let mut connections: Vec<_> =
+        (0..100).map(|_| site.nodes[1].host().run_inside(connect)).collect();
+    connections.iter().for_each(|connection| assert_eq!(status_on(connection, &key), 200));
+
+    assert!(site.nodes[1].upgrade()["old_processes"][0].is_object());
+    site.wait_for_cluster();
+    assert_eq!(statuses(&site, &key), [200; 3]);
+    site.nodes[1].run("api-keys revoke acme --store customers").expect(true, &[]);
+    assert_eq!(statuses(&site, &key), [401; 3]);
+    wait_until("the old process rejects the key", DEFAULT_TIMEOUT, || {
+        (status_on(&connections.pop()?, &key) == 401).then_some(())
+    });
+}
+
+fn web() -> SocketAddr {
+    ([127, 0, 0, 1], 8080).into()
+}
+
+fn start_site() -> Site {
+    let site = Site::start(3);
+    site.write("api.yaml", &rules(81, AUTH));
+    site.nodes[0].run("apply api.yaml").expect(true, &[]);
+    site
+}
+
+fn sign_up(site: &Site, user: &str) -> String {
+    key_in(&site.nodes[0].run(&format!("api-keys add {user} --store customers")).expect(true, &[]))
+}
+
+fn key_in(output: &str) -> String {
+    output.lines().find(|line| line.starts_with("tg_")).unwrap().to_owned()
+}
+
+fn statuses(site: &Site, key: &str) -> Vec<u16> {
+    site.nodes.iter().map(|node| node.host().run_inside(|| status(web(), key))).collect()
+}
+
+fn status_on(mut connection: &TcpStream, key: &str) -> u16 {
+    let request = format!("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {key}\r\n\r\n");
+    connection.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
+    connection.write_all(request.as_bytes()).unwrap();
+    Response::read(&mut BufReader::new(connection)).unwrap().status
+}

@@ -1,0 +1,94 @@
+//! Replication between three nodes, some of which are away.
+
+use std::fs;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use super::site::{ADD, ADMIN_TOKEN, KEY_RULE, LIST, REVOKE, SET, Site};
+use crate::node::world::wait_until;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_sign_ups_work_everywhere_when_their_calls_return() {
+    let site = Site::start(3, "auth: { api_keys: { store: customers } }").await;
+    let sign_up = async |index: usize| {
+        let added = site.ok(index % 3, ADD, json!({ "user": format!("user{index}") })).await;
+        assert_eq!((&added["copies"], &added["missing"]), (&json!(3), &json!([])));
+        assert_eq!(site.statuses(added["key"].as_str().unwrap()).await, [200; 3]);
+    };
+    join_all((0..100).map(sign_up)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_node_changes_lists_and_revokes_a_key() {
+    let site = Site::start(3, KEY_RULE).await;
+    let key = site.sign_up(0, "acme").await;
+    site.ok(1, SET, json!({ "user": "acme", "claims": { "plan": "pro" } })).await;
+    assert_eq!(site.statuses(&key).await, [200; 3]);
+    site.wait_for(2, &format!("{LIST}&usage=true"), "\"remaining\":497").await;
+    site.ok(2, REVOKE, json!({ "user": "acme" })).await;
+    assert_eq!(site.statuses(&key).await, [401; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sign_ups_continue_without_a_node_which_catches_up_before_it_is_ready() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    let file = site.path("state2/credentials.redb");
+    let leaked = site.sign_up(2, "leaked").await;
+    let backup = fs::read(&file).unwrap();
+    let after_backup = site.sign_up(2, "acme").await;
+    site.stop_node(2).await;
+    let while_away = site.sign_up(0, "globex").await;
+    let receipt = site.ok(1, REVOKE, json!({ "user": "leaked" })).await;
+    assert_eq!((&receipt["copies"], &receipt["missing"][0]["node"]), (&json!(2), &json!("n2")));
+
+    for content in [&backup[..], b"damaged"] {
+        fs::remove_file(&file).unwrap();
+        fs::write(&file, content).unwrap();
+        site.start_node(2).await;
+        for (key, expected) in [(&leaked, 401), (&after_backup, 200), (&while_away, 200)] {
+            assert_eq!(site.statuses(key).await, [expected; 3]);
+        }
+        site.stop_node(2).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a node searches for its peers"]
+async fn isolated_node_reports_its_state_and_still_revokes() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    let key = site.sign_up(0, "acme").await;
+    for node in 0..3 {
+        site.stop_node(node).await;
+    }
+    site.start_node(2).await;
+    site.wait_for(2, "GET status", "may be outdated").await;
+    assert_eq!(site.statuses(&key).await, [200]);
+
+    let user = || json!({ "user": "acme" });
+    assert_eq!(site.call(2, ADMIN_TOKEN, ADD, user()).await.0, 503);
+    assert_eq!(site.call(2, ADMIN_TOKEN, REVOKE, user()).await.0, 503);
+    assert_eq!(site.statuses(&key).await, [401]);
+    let added = site.ok(2, &format!("{ADD}&min_copies=1"), user()).await;
+
+    site.start_node(0).await;
+    wait_until("both nodes are current", async || {
+        site.statuses(&key).await == [401; 2]
+            && site.statuses(added["key"].as_str().unwrap()).await == [200; 2]
+            && !site.ok(2, "GET status", Value::Null).await.to_string().contains("may be outdated")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_cannot_save_is_not_a_copy() {
+    let site = Site::start(2, KEY_RULE).await;
+    let obstacle = site.path("state1/credentials.redb");
+    fs::create_dir(&obstacle).unwrap();
+    let (status, response) = site.call(0, ADMIN_TOKEN, ADD, json!({ "user": "acme" })).await;
+    assert!(status == 503 && response.to_string().contains("n1 cannot use"), "{response}");
+    assert_eq!(site.ok(0, LIST, Value::Null).await["keys"], json!([]));
+    site.wait_for(1, "GET status", "are not saved").await;
+    fs::remove_dir(&obstacle).unwrap();
+    assert_eq!(site.statuses(&site.sign_up(0, "acme").await).await, [200; 2]);
+}
