@@ -45,6 +45,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "reference/on-demand-tls",
     "reference/admin-api",
     "reference/api-keys",
+    "reference/credential-store",
     "reference/auth",
     "reference/jwt",
     "reference/backends",
