@@ -44,7 +44,9 @@ pub use authorization::{
 pub use bandwidth::client_pacers::{ClientPacer, ClientPacers, HeldBack, HeldBackClients};
 pub use bandwidth::pacer::Pacer;
 pub use bandwidth::shared_pacers::{BandwidthDemand, PacerControl, SharedPacers};
-pub use caps::adaptive::AdaptiveCap;
+pub use caps::adaptive::{AdaptiveCap, Ending, Tells};
+#[doc(hidden)]
+pub use caps::fair_order;
 #[doc(hidden)]
 pub use caps::inherited::{CapUsage, Recount};
 #[doc(hidden)]
@@ -55,7 +57,6 @@ pub use caps::permits::spare_permits;
 pub use caps::permits::waitlist::{PermitQueue, RELEASE_GRACE, Rank, Waiters};
 pub use caps::permits::{CapKey, PermitControl, PermitStore, PermitUsage, SharedCap};
 pub use caps::queue::{CapQueueEntry, CapQueuePlan};
-pub use caps::window::{Ending, Tells};
 pub use caps::{CapDenial, CapReached, ConnectionCaps, Permit};
 #[doc(hidden)]
 pub use client_key::client_network;

@@ -5,11 +5,10 @@
 //! that this node holds or must request one; see [`PermitStore`].
 
 pub(super) mod adaptive;
-mod gradient;
+pub mod fair_order;
 pub(super) mod inherited;
 pub(super) mod permits;
 pub(super) mod queue;
-pub(super) mod window;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

@@ -119,7 +119,8 @@ impl SharedCap {
     }
 
     /// Returns the number of permits that this node holds but does not use.
-    pub(crate) fn free(&self) -> u32 {
+    #[doc(hidden)]
+    pub fn free(&self) -> u32 {
         self.count().free()
     }
 
@@ -154,7 +155,9 @@ impl SharedCap {
     /// Passes a used permit to another node or an old process. Returns `false` if neither is next.
     fn hand_over(&self) -> bool {
         let mut waitlist = self.waitlist.lock();
-        if waitlist.is_rival_next() && self.handovers.lock().try_spend() {
+        if waitlist.has_rival_with_priority()
+            || waitlist.is_rival_next() && self.handovers.lock().try_spend()
+        {
             drop(waitlist);
             self.update(|count| count.release().keep(count.held.saturating_sub(1)));
             self.agent.mark(self.key);

@@ -15,6 +15,8 @@ pub const RELEASE_GRACE: Duration = Duration::from_millis(4);
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of handovers that a node can save up.
 const MAX_SAVED_HANDOVERS: u32 = 100;
+/// The bits of a rank's class from this position on contain the priority.
+pub(crate) const PRIORITY_SHIFT: u32 = 12;
 
 /// The position of a waiting request in the whole cluster. The lowest rank is served first.
 #[doc(hidden)]
@@ -89,6 +91,13 @@ impl Waitlist {
             self.inherited = Some(InheritedWaiter::Reserved);
         }
         is_waiting
+    }
+
+    /// Whether a request on another node has a higher priority than all local waiters.
+    pub(super) fn has_rival_with_priority(&self) -> bool {
+        self.rival.zip(self.waiters()).is_some_and(|(rival, local)| {
+            (rival.class >> PRIORITY_SHIFT) < (local.best.class >> PRIORITY_SHIFT)
+        })
     }
 
     /// Whether the next request in the cluster waits on another node.

@@ -9,7 +9,6 @@ use tokio::sync::Semaphore;
 
 use super::queuing::queue_len;
 use crate::proxy::http::*;
-use crate::support::wait_until;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const MS: Duration = Duration::from_millis(1);
@@ -133,8 +132,7 @@ async fn peak_ewma_prefers_faster_backend_until_it_saturates() {
     assert!(slow * 3 > fast, "{fast} and {slow}: the slow backend was underused");
 }
 
-/// Long polls that never finish exceed the adaptive concurrency limit, so requests queue. A normal
-/// request must still be served.
+/// Long polls that never finish are no sign of overload.
 #[tokio::test]
 async fn long_polls_do_not_exhaust_adaptive_limit() {
     let backend = BoundedBackend::start(200, Duration::ZERO, 1).await;
@@ -144,14 +142,13 @@ async fn long_polls_do_not_exhaust_adaptive_limit() {
     plan.pool.queue = QueuePlan { size: 200, timeout: 60_000 * MS };
     let proxy = Proxy::start(plan).await;
     let mut open_connections = Vec::new();
-    // More requests than the initial limit.
     for _ in 0..24 {
         let mut client = Client::connect(&proxy).await;
         client.send("GET /poll HTTP/1.1\r\nHost: a\r\n\r\n").await;
         open_connections.push(client);
     }
-    wait_until("a request is queued", || queue_len(&proxy) > 0).await;
     assert!(Client::connect(&proxy).await.request(GET).await.starts_with("HTTP/1.1 200 "));
+    assert_eq!(queue_len(&proxy), 0);
 }
 
 /// With 64 clients on a backend that handles four requests at a time, the adaptive concurrency

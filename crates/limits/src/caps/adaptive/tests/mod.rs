@@ -1,0 +1,170 @@
+//! Each case runs on one node and on three, with fixed seeds.
+
+mod site;
+
+use self::site::{Flow, flow, simulate};
+use super::*;
+
+const SEEDS: u32 = 10;
+
+/// Requires a mean percentage of timely responses for each flow.
+#[track_caller]
+fn assert_on_time(workers: usize, expected: &[(Flow, f64)]) {
+    let flows: Vec<Flow> = expected.iter().map(|(flow, _)| flow.clone()).collect();
+    let results = [1, 3].map(|nodes| {
+        let mut means = vec![0.0; flows.len()];
+        for seed in 0..SEEDS {
+            let report = simulate(&flows, Some(workers), nodes, seed.into());
+            for (mean, on_time) in means.iter_mut().zip(report.on_time) {
+                *mean += on_time / f64::from(SEEDS);
+            }
+        }
+        means
+    });
+    println!("percent on time, on 1 and 3 nodes: {results:.1?}");
+    for means in results {
+        assert!(means.iter().zip(expected).all(|(mean, (_, min))| mean >= min), "{means:.1?}");
+    }
+}
+
+/// Requires that no request waits for backends with spare capacity.
+#[track_caller]
+fn assert_harmless(flows: &[Flow]) {
+    for nodes in [1, 3] {
+        for seed in 0..SEEDS {
+            let queued = simulate(flows, None, nodes, seed.into()).queued;
+            assert_eq!(queued, 0, "{nodes} nodes, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn small_backends_keep_their_throughput_at_twice_the_capacity() {
+    let (before, after) = (flow(7, 0.5, 0..10), flow(7, 0.5, 40..60));
+    assert_on_time(3, &[(before, 99.0), (flow(24, 0.5, 10..40), 45.0), (after, 95.0)]);
+}
+
+#[test]
+fn uneven_requests_keep_their_throughput() {
+    let uneven = |rate, period| Flow { sigma: 1.3, ..flow(rate, 0.2, period) };
+    assert_on_time(8, &[(uneven(40, 0..10), 99.0), (uneven(160, 10..25), 47.0)]);
+}
+
+#[test]
+fn backends_that_share_their_cpus_keep_their_throughput() {
+    let threaded = |rate, period| Flow { time_slice: 0.02, ..flow(rate, 0.1, period) };
+    assert_on_time(4, &[(threaded(50, 0..5), 99.0), (threaded(160, 5..25), 45.0)]);
+}
+
+#[test]
+fn limit_does_not_drift_during_a_long_overload() {
+    let (early, late) = (flow(24, 0.5, 10..140), flow(24, 0.5, 140..200));
+    assert_on_time(3, &[(flow(7, 0.5, 0..10), 99.0), (early, 43.0), (late, 43.0)]);
+}
+
+#[test]
+fn overload_is_detected_without_a_calm_period() {
+    assert_on_time(3, &[(flow(20, 0.5, 0..30), 25.0), (flow(20, 0.5, 30..60), 40.0)]);
+}
+
+#[test]
+fn overload_is_detected_when_the_capacity_falls() {
+    assert_on_time(4, &[(flow(40, 0.1, 0..20), 99.0), (flow(40, 0.4, 20..60), 40.0)]);
+}
+
+#[test]
+fn overload_is_limited_beside_long_polls_and_tunnels() {
+    let polls = Flow { needs_worker: false, ..flow(2, 20.0, 0..70) };
+    let tunnels = Flow { streams_for: 30.0, ..flow(2, 0.005, 0..70) };
+    let (before, surge) = (flow(7, 0.5, 0..30), flow(24, 0.5, 30..70));
+    assert_on_time(3, &[(before, 97.0), (surge, 35.0), (polls, 0.0), (tunnels, 55.0)]);
+}
+
+#[test]
+fn limit_yields_to_a_dependency_that_slows_down_during_overload() {
+    let (before, surge) = (flow(100, 0.2, 0..5), flow(400, 0.2, 5..9));
+    assert_on_time(20, &[(before, 99.0), (surge, 50.0), (flow(25, 1.0, 9..45), 90.0)]);
+}
+
+#[test]
+fn long_polls_cannot_fill_a_lowered_limit() {
+    let polls = Flow { needs_worker: false, ..flow(20, 600.0, 10..15) };
+    let (before, surge) = (flow(40, 0.05, 0..5), flow(240, 0.05, 5..10));
+    assert_on_time(
+        3,
+        &[(before, 99.0), (surge, 45.0), (polls, 0.0), (flow(9, 0.05, 15..25), 99.0)],
+    );
+}
+
+#[test]
+fn limit_is_lifted_after_the_overload() {
+    let flows = [flow(7, 0.5, 0..10), flow(24, 0.5, 10..30), flow(2, 0.5, 30..120)];
+    assert!(simulate(&flows[..2], Some(3), 1, 0).ends_limited);
+    assert!(!simulate(&flows, Some(3), 1, 0).ends_limited);
+}
+
+#[test]
+fn tenfold_traffic_is_not_limited() {
+    let flows = [flow(4, 0.5, 0..15), flow(40, 0.5, 15..40)];
+    assert_harmless(&flows);
+    assert_harmless(&flows.map(|flow| Flow { sigma: 1.3, ..flow }));
+}
+
+#[test]
+fn start_under_full_load_is_not_limited() {
+    assert_harmless(&[flow(60, 0.5, 0..20)]);
+    assert_harmless(&[flow(1000, 0.05, 0..2)]);
+}
+
+#[test]
+fn traffic_after_cheap_monitoring_requests_is_not_limited() {
+    assert_harmless(&[flow(2, 0.002, 0..20), flow(50, 0.5, 20..50)]);
+}
+
+#[test]
+fn long_polls_and_websockets_are_not_limited() {
+    let websockets = Flow { streams_for: 60.0, ..flow(5, 0.005, 20..60) };
+    assert_harmless(&[flow(5, 0.05, 0..60), flow(10, 15.0, 10..60), websockets]);
+    assert_harmless(&[flow(10, 15.0, 0..90)]);
+}
+
+#[test]
+fn streamed_llm_responses_are_not_limited() {
+    assert_harmless(&[Flow { streams_for: 10.0, sigma: 0.7, ..flow(6, 0.4, 0..60) }]);
+}
+
+#[test]
+fn abandoned_long_polls_and_llm_requests_are_not_limited() {
+    let polls = Flow { cancelled_after: 3.0, ..flow(10, 30.0, 10..60) };
+    assert_harmless(&[flow(5, 0.05, 0..60), polls]);
+    assert_harmless(&[Flow { cancelled_after: 4.0, ..flow(6, 4.0, 0..60) }]);
+}
+
+#[test]
+fn mix_of_fast_and_slow_requests_is_not_limited() {
+    assert_harmless(&[flow(10, 0.005, 0..60), flow(10, 5.0, 0..60)]);
+}
+
+#[test]
+fn slower_dependency_is_not_limited() {
+    assert_harmless(&[flow(20, 0.1, 0..20), flow(20, 1.0, 20..80)]);
+    assert_harmless(&[flow(20, 0.5, 0..20), flow(20, 1.5, 20..80)]);
+}
+
+/// Two requests arrive for each response of a single worker.
+#[test]
+fn overload_is_detected_without_send_times() {
+    let (start, step) = (Instant::now(), Duration::from_millis(50));
+    let cap = AdaptiveCap::new(500, start, Duration::ZERO);
+    assert_eq!(cap.limit(), 500);
+    for index in 0..100 {
+        cap.begin();
+        cap.begin();
+        let ending = Ending { took: step * (index + 2), tells: Tells::Latency };
+        cap.end(start + step * 2 * (index + 1), ending, index + 2, 0);
+        if cap.limit() < 10 {
+            return;
+        }
+    }
+    panic!("the limit stayed at {}", cap.limit());
+}
