@@ -103,7 +103,10 @@ impl PoolPlan {
             connect_timeout: self.connect_timeout,
             connect_attempts: self.connect_attempts,
             connection_limit: self.connection_limit,
-            adaptive: self.adaptive,
+            // In the released API, `adaptive` has no effect without a limit.
+            adaptive: self.adaptive
+                && (self.connection_limit.is_some()
+                    || self.backends.iter().any(|backend| backend.max_connections.is_some())),
             shared_caps: self.shared_caps,
             queue: self.queue,
             bandwidth: self.bandwidth,

@@ -139,18 +139,47 @@ section! {
 }
 
 section! {
-    /// `100`, or `{ limit: 100 }`.
+    /// `100` or `auto`, or `{ limit: 100 }`.
     struct BackendConnectionLimit {
-        limit: Option<u32> => required(COUNT);
+        limit: Option<CountOrAuto> => required(Kind::CountOrAuto);
         scope: Option<Scope> => SCOPE;
         adaptive: bool => guard(Bool, "the limit is fixed"), omit_if "is_false";
     }
 }
 
+impl BackendConnectionLimit {
+    /// The key that makes the limit adaptive, if there is one.
+    pub(crate) fn adaptive_key(&self) -> Option<&'static str> {
+        match self.limit {
+            Some(CountOrAuto::Auto) => Some("backend_connection_limit"),
+            _ => self.adaptive.then_some("backend_connection_limit.adaptive"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) enum CountOrAuto {
+    #[serde(rename = "auto")]
+    Auto,
+    #[serde(untagged)]
+    Count(u32),
+}
+
 section! {
-    /// The queue of a backend connection limit or of a route's request limit.
+    /// `schema_check/implied.rs` supplies the defaults of a fair queue.
     struct BackendQueue {
         size: u32 => optional(COUNT_OR_NONE);
         timeout: Scalar<Duration> = seconds(1) => optional(TIMEOUT);
+        order: QueueOrder = QueueOrder::Fifo => optional(QueueOrder::KIND), omit_if "QueueOrder::is_fifo";
     }
 }
+
+keywords! { enum QueueOrder { Fifo = "fifo", Fair = "fair" } }
+
+impl QueueOrder {
+    fn is_fifo(&self) -> bool {
+        *self == QueueOrder::Fifo
+    }
+}
+
+keywords! { enum QueuePriority { High = "high", Normal = "normal", Low = "low" } }

@@ -47,6 +47,11 @@ rule_and_route! {
     inherited backend_connection_limit: Option<BackendConnectionLimit>
         => guard(Shorthand(BackendConnectionLimit::KEYS), "backends have no connection limit");
     inherited backend_queue: BackendQueue => optional(Section(BackendQueue::KEYS));
+    inherited hold_abandoned_for: Option<Scalar<Duration>>
+        => optional(DURATION).http_only(), omit_if "Option::is_none";
+    shared fair_by: Items<String> => optional(FAIR_BY).http_only(), omit_if "Vec::is_empty";
+    shared queue_priority: Option<QueuePriority>
+        => optional(QueuePriority::KIND).http_only(), omit_if "Option::is_none";
 
     /// An HTTP rule or route may have multiple limits.
     #[serde(serialize_with = "single_or_list")]

@@ -29,6 +29,8 @@ section! {
         backend_connection_limit: Option<BackendConnectionLimit>
             => rule_key("backend_connection_limit");
         backend_queue: BackendQueue => rule_key("backend_queue");
+        hold_abandoned_for: Option<Scalar<Duration>>
+            => rule_key("hold_abandoned_for"), omit_if "Option::is_none";
         bandwidth_limit: Option<BandwidthLimit> => rule_key("bandwidth_limit");
         backend_tls: Option<BackendTls> => rule_key("backend_tls");
         circuit_breaker: Option<CircuitBreaker> => rule_key("circuit_breaker");
@@ -58,6 +60,7 @@ impl Upstream {
             dns_expire_after: self.dns_expire_after,
             backend_connection_limit: self.backend_connection_limit,
             backend_queue: self.backend_queue,
+            hold_abandoned_for: self.hold_abandoned_for,
             bandwidth_limit: self.bandwidth_limit,
             backend_tls: self.backend_tls,
             circuit_breaker: self.circuit_breaker,

@@ -66,6 +66,8 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
     reject("circuit_breaker", NO_HTTP, "use `outlier` instead"),
     reject("balance", NO_LATENCY, "write `least_connections`").when(|value| value == "peak_ewma"),
     reject("backend_connection_limit.adaptive", NO_LATENCY, REMOVE).when(is_true),
+    reject("backend_connection_limit.limit", NO_LATENCY, "write a number")
+        .when(|value| value == "auto"),
     reject(
         "connect_timeout",
         "there is no handshake",

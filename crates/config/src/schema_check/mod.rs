@@ -3,6 +3,7 @@
 //! `file.rs`.
 
 mod directives;
+mod implied;
 mod keyed_list;
 mod rate;
 mod unknown;
@@ -432,6 +433,7 @@ impl Checker {
                 self.reject(&SpannedNode { position, value: Value::Null }, &child_field, problem);
             }
         }
+        implied::complete_backend_queue(&mut checked);
         self.enclosing_keys.pop();
         self.disabled = was_disabled;
         Some(Yaml::Mapping(checked))

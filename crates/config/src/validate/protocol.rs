@@ -32,6 +32,12 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
 fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     check_latency(rule, context, diagnostics);
     let mut unsupported = Vec::new();
+    // The order that `auto` implies needs no second error.
+    if rule.backend_queue.order == file::QueueOrder::Fair
+        && diagnostics.positions.has(&context.field("backend_queue.order"))
+    {
+        unsupported.push("backend_queue.order");
+    }
     for key in file::Rule::KEYS {
         if key.http_only
             && diagnostics.positions.has(&context.field(key.name))
@@ -75,9 +81,10 @@ fn check_latency(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut 
         let hint = "write `least_connections`, or `protocol: http`";
         diagnostics.error(&context.field("balance"), message, hint);
     }
-    if rule.backend_connection_limit.as_ref().is_some_and(|limit| limit.adaptive) {
-        let hint = "remove it for a fixed limit, or write `protocol: http`";
-        diagnostics.error(&context.field("backend_connection_limit.adaptive"), message, hint);
+    if let Some(key) = rule.backend_connection_limit.as_ref().and_then(|limit| limit.adaptive_key())
+    {
+        let hint = "use a fixed limit, or write `protocol: http`";
+        diagnostics.error(&context.field(key), message, hint);
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod auth_plan;
 pub mod cors;
+pub mod fair_by;
 pub mod http_plan;
 pub mod jwt_plan;
 pub mod sign_in;

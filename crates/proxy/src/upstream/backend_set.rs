@@ -1,8 +1,8 @@
 //! An immutable snapshot of a pool's backends, weights and selection order. They are published
 //! together so that workers always see a consistent state.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use tidegate_base::balance::Policy;
 use tidegate_base::health::failover::Affinity;
@@ -20,6 +20,14 @@ pub(super) struct BackendSet {
     sticky_index: StickyIndex,
     subsets: SubsetCache,
     has_available_backend: bool,
+    total_slots: OnceLock<Option<TotalSlots>>,
+}
+
+/// The sum of the connection limits of the backends that receive traffic.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TotalSlots {
+    pub(super) count: u32,
+    pub(super) is_cluster_wide: bool,
 }
 
 impl BackendSet {
@@ -32,6 +40,7 @@ impl BackendSet {
             sticky_index: StickyIndex::default(),
             subsets,
             has_available_backend,
+            total_slots: OnceLock::new(),
         }
     }
 
@@ -43,6 +52,18 @@ impl BackendSet {
     /// See [`SetInputs::has_available_backend`].
     pub(super) fn has_available_backend(&self) -> bool {
         self.has_available_backend
+    }
+
+    /// Returns `None` if a backend has no configured limit.
+    pub(super) fn total_slots(&self) -> Option<TotalSlots> {
+        *self.total_slots.get_or_init(|| {
+            let mut total = TotalSlots { count: 0, is_cluster_wide: true };
+            for backend in self.order.candidates(&[]) {
+                total.count = total.count.saturating_add(backend.cap?);
+                total.is_cluster_wide &= backend.shared_cap.is_some();
+            }
+            Some(total)
+        })
     }
 
     /// Whether too few backends are healthy, so that all are used.

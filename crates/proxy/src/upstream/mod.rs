@@ -79,6 +79,7 @@ pub use sources::lookups::Lookups;
 pub use status::{BackendState, BackendStatus, CircuitStatus, EjectionStatus, PoolStatus};
 pub(crate) use waiting::queue::QueueEntry;
 pub(crate) use waiting::restart_wait::FailedRound;
+pub(crate) use waiting::ticket::{QueueClient, Ticket};
 
 #[cfg(test)]
 mod tests;

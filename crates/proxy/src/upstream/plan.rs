@@ -23,6 +23,8 @@ pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const DEFAULT_CONNECT_ATTEMPTS: u32 = 3;
 /// The default [`PoolPlan::dns_expire_after`], which is HAProxy's default for `hold nx`.
 const DEFAULT_DNS_EXPIRE_AFTER: Duration = Duration::from_secs(30);
+/// The default [`PoolPlan::hold_abandoned_for`] under an adaptive limit.
+const ADAPTIVE_ABANDONED_HOLD: Duration = Duration::from_secs(30);
 
 /// A rule's backends and how they are used.
 #[derive(Clone, Debug, PartialEq)]
@@ -76,12 +78,16 @@ pub struct PoolPlan {
     pub dns_expire_after: Duration,
     /// Maximum number of concurrent connections per backend.
     pub connection_limit: Option<NonZeroU32>,
-    /// Treat the connection limit as a ceiling, and lower it when latency rises.
+    /// Limit the requests to an overloaded backend. Any connection limit is then a ceiling.
     pub adaptive: bool,
+    /// How long a request keeps its slot after its client has left. See [`PoolPlan::abandoned_hold`].
+    pub hold_abandoned_for: Option<Duration>,
     /// The rule's ID if connection limits are cluster-wide; `None` if they apply per node.
     pub shared_caps: Option<LimitId>,
     /// The queue for clients that find all backends full.
     pub queue: QueuePlan,
+    /// Whether the queue has `order: fair`. [`QueuePlan`] is part of the stable API.
+    pub has_fair_queue: bool,
     /// Bandwidth per backend.
     pub bandwidth: Rates,
     /// The rule's ID if the bandwidth limit is cluster-wide.
@@ -124,8 +130,10 @@ impl PoolPlan {
             dns_expire_after: DEFAULT_DNS_EXPIRE_AFTER,
             connection_limit: None,
             adaptive: false,
+            hold_abandoned_for: None,
             shared_caps: None,
             queue: QueuePlan::default(),
+            has_fair_queue: false,
             bandwidth: Rates::default(),
             shared_bandwidth: None,
             tls: None,
@@ -145,6 +153,12 @@ impl PoolPlan {
     pub(super) fn protects_sessions(&self) -> bool {
         (self.failover.has_default_ejection || self.outlier.failures == 0)
             && !self.breaker.is_some_and(|breaker| breaker.opens())
+    }
+
+    /// The value of `hold_abandoned_for`, or else its default.
+    pub fn abandoned_hold(&self) -> Duration {
+        let default = if self.adaptive { ADAPTIVE_ABANDONED_HOLD } else { Duration::ZERO };
+        self.hold_abandoned_for.unwrap_or(default)
     }
 
     /// The separate port on which `backend` is checked, if any. A Unix socket has none.

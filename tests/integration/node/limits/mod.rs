@@ -2,6 +2,7 @@
 
 mod cluster_bandwidth;
 mod limited_clients;
+mod overload;
 pub(super) mod queuing;
 mod quotas;
 mod rejections;

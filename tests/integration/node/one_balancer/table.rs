@@ -16,6 +16,9 @@ pub(super) const ALGORITHMS: [&str; 6] = [
 
 // The queues outlast a row, even on a stalled host.
 const BACKEND_QUEUE: &str = "backend_queue: { size: 100, timeout: 5m }";
+const FAIR_QUEUE: &str = "backend_queue: { order: fair, timeout: 5m }, routes: [\
+    { name: low, match: { headers: { x-priority: low } }, queue_priority: low }, \
+    { name: high, match: { headers: { x-priority: high } }, queue_priority: high }]";
 const ROUTE_QUEUE: &str = "queue: { size: 100, timeout: 5m }";
 
 pub(super) fn quick_rows() -> Vec<Row> {
@@ -23,6 +26,7 @@ pub(super) fn quick_rows() -> Vec<Row> {
         backend_limit(Affinity, Route, 8, 100).with("balance: consistent_hash"),
         backend_limit(ThreeFreeBackends, Route, 12, 1),
         backend_limit(BusyNode, Route, 1, 1).with(BACKEND_QUEUE),
+        backend_limit(FairOrder, Route, 1, 2).with(FAIR_QUEUE),
         Row::new(BackToBack, Route, "connection_limit", "total: 1"),
         Row::new(Quota { admitted: 10 }, Route, "rate_limit", "limit: 5, window: 30d"),
         Row::new(
@@ -52,6 +56,7 @@ pub(super) fn slow_rows() -> Vec<Row> {
         }
     }
     rows.extend(affinity_rows());
+    rows.extend(fair_queue_rows());
     rows.extend(connection_limit_rows());
     for traffic in [CacheReads, CacheWrites] {
         rows.push(Row::new(traffic, HttpRule, "cache", "enabled: true"));
@@ -88,6 +93,16 @@ fn backend_slot_rows(level: Level) -> Vec<Row> {
         }
     }
     rows
+}
+
+fn fair_queue_rows() -> [Row; 4] {
+    let rows = [
+        backend_limit(FairOrder, Route, 2, 1).with("fair_by: 'header:X-User'"),
+        backend_limit(Reserve, Route, 2, 3),
+        backend_limit(Backlog { per_backend: 2 }, Route, 2, 2),
+        backend_limit(StickyQueue, Route, 12, 1).with("sticky: cookie"),
+    ];
+    rows.map(|row| row.with(FAIR_QUEUE))
 }
 
 fn affinity_rows() -> Vec<Row> {

@@ -21,6 +21,13 @@ pub(crate) enum LimitKey {
     Combination(Vec<LimitKey>),
 }
 
+/// `fair_by` takes the keys of a rate limit. It has no `ipv4_prefix`, so it also takes `subnet`.
+pub(in crate::file) const FAIR_BY: Kind = OneOrMore(&Words(&{
+    let mut words = [Word::Name("subnet"); LimitKey::WORDS.len() + 1];
+    words.split_at_mut(LimitKey::WORDS.len()).0.copy_from_slice(LimitKey::WORDS);
+    words
+}));
+
 /// A single key is serialized as a string, so that its digest matches that of released versions.
 #[derive(Deserialize, Serialize)]
 #[serde(untagged)]
@@ -30,7 +37,9 @@ enum WrittenKey {
 }
 
 impl LimitKey {
-    pub(in crate::file) const KIND: Kind = OneOrMore(&Words(&[
+    pub(in crate::file) const KIND: Kind = OneOrMore(&Words(LimitKey::WORDS));
+
+    const WORDS: &[Word] = &[
         Word::Name("client"),
         Word::Name("rule"),
         Word::Name("identity"),
@@ -39,7 +48,7 @@ impl LimitKey {
         Word::Prefix("cookie:", "\"cookie:NAME\"", cookie_name),
         Word::Prefix("query:", "\"query:NAME\"", parameter_name),
         Word::Prefix("claim:", "\"claim:NAME\"", super::plans::claim_name),
-    ]));
+    ];
 
     /// The parts of a combination, or else this key alone.
     pub(crate) fn parts(&self) -> &[LimitKey] {
@@ -50,7 +59,7 @@ impl LimitKey {
     }
 
     /// Parses one part. The schema has already rejected unknown values.
-    fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         match (text, text.split_once(':')) {
             ("rule", _) => LimitKey::Rule,
             ("identity", _) => LimitKey::Identity,

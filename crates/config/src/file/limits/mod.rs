@@ -19,9 +19,16 @@ section! {
         per_client: Option<u32> => guard(COUNT, "one client can use every connection slot");
         total: Option<u32> => guard(COUNT, NO_CONNECTION_LIMIT);
         /// The request queue of a route.
-        queue: Option<BackendQueue> => optional(Section(BackendQueue::KEYS)),
+        queue: Option<RouteQueue> => optional(Section(RouteQueue::KEYS)),
             omit_if "Option::is_none";
         scope: Option<Scope> => SCOPE;
+    }
+}
+
+section! {
+    struct RouteQueue {
+        size: u32 => optional(COUNT_OR_NONE);
+        timeout: Scalar<Duration> = seconds(1) => optional(TIMEOUT);
     }
 }
 

@@ -7,6 +7,7 @@ mod cache;
 mod cdn;
 mod client_cert;
 mod cors;
+mod fair_queue;
 mod hash_by;
 mod header_rewrites;
 mod rewrites;
@@ -103,6 +104,8 @@ impl FilterPlanner {
                 diagnostics,
             ),
             auto_bans: auto_ban::plans(&rule.auto_ban, &self.ban_exemptions, context, diagnostics),
+            fair_by: fair_queue::key(&rule.fair_by),
+            queue_priority: fair_queue::priority(rule.queue_priority, options.queue_priority),
             hash_by: match hash_by::rule_conflict(&options, pool, context, diagnostics) {
                 Some(_) => None,
                 None => self.hash_by.clone(),
@@ -165,6 +168,8 @@ impl FilterPlanner {
                 diagnostics,
             ),
             auto_bans,
+            fair_by: fair_queue::key(&config.fair_by).or_else(|| base.fair_by.clone()),
+            queue_priority: fair_queue::priority(config.queue_priority, base.queue_priority),
             hash_by: hash_by::for_route(&options, inputs.matches, groups, route, diagnostics),
             ..options
         };
@@ -196,6 +201,7 @@ impl FilterPlanner {
         if self.hash_by.is_some() {
             hash_by::check_rule_key(&http.options, pool, routes, context, diagnostics);
         }
+        fair_queue::check(&http.options, pool, routes, context, diagnostics);
         shadowing::check(http, routes, diagnostics);
         auth_loops::check(http, routes, context, diagnostics);
         ambiguity::check(http, pool, routes, context, diagnostics);

@@ -362,7 +362,7 @@ pub(super) fn queue(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> CapQueuePlan {
-    let Some(file::BackendQueue { size, timeout }) = &config.queue else {
+    let Some(file::RouteQueue { size, timeout }) = &config.queue else {
         return CapQueuePlan::default();
     };
     let total = context.field("connection_limit.total");

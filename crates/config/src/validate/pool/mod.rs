@@ -121,23 +121,30 @@ pub(super) fn apply(
     }
     pool.connect_attempts = settings.connect_attempts.copied().unwrap_or(pool.connect_attempts);
     failover::apply(&settings, pool, context, diagnostics);
-    if let Some(file::BackendConnectionLimit { limit, scope, adaptive }) =
-        settings.backend_connection_limit
-    {
-        if *adaptive && *scope == Some(file::Scope::Cluster) {
+    if let Some(config) = settings.backend_connection_limit {
+        if let (Some(key), Some(file::Scope::Cluster)) = (config.adaptive_key(), config.scope) {
             let message =
                 "an adaptive limit is computed per node, so it cannot have `scope: cluster`";
-            let hint = "remove it, or write `scope: node`";
-            let field = context.field("backend_connection_limit.adaptive");
-            diagnostics.error(&field, message, hint);
+            diagnostics.error(&context.field(key), message, "remove it, or write `scope: node`");
         }
-        pool.adaptive = *adaptive;
-        pool.connection_limit = limit.and_then(NonZeroU32::new);
-        pool.shared_caps =
-            limits::cluster_limit_id(*scope, "backend_connection_limit", context, diagnostics);
+        pool.adaptive = config.adaptive_key().is_some();
+        pool.connection_limit = match config.limit {
+            Some(file::CountOrAuto::Count(limit)) => NonZeroU32::new(limit),
+            Some(file::CountOrAuto::Auto) | None => None,
+        };
+        pool.shared_caps = limits::cluster_limit_id(
+            config.scope,
+            "backend_connection_limit",
+            context,
+            diagnostics,
+        );
     }
-    if let Some(file::BackendQueue { size, timeout }) = settings.backend_queue {
+    if let Some(file::BackendQueue { size, timeout, order }) = settings.backend_queue {
         pool.queue = QueuePlan { size: *size, timeout: timeout.0 };
+        pool.has_fair_queue = *order == file::QueueOrder::Fair && *size > 0;
+    }
+    if let Some(time) = settings.hold_abandoned_for {
+        pool.hold_abandoned_for = Some(time.0);
     }
 }
 
@@ -169,7 +176,8 @@ pub(super) fn check_queue(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let has_limit = pool.connection_limit.is_some()
+    let has_limit = pool.adaptive
+        || pool.connection_limit.is_some()
         || pool.backends.iter().any(|backend| backend.max_connections.is_some());
     // If the rule has no backends, the queue applies to the backends of its routes.
     if pool.queue.size > 0 && !has_limit && !pool.backends.is_empty() {

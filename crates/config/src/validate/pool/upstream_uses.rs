@@ -210,7 +210,8 @@ fn check_suitability(
     }
     for (key, needs_latency) in [
         ("balance", pool.policy == Policy::PeakEwma),
-        ("backend_connection_limit.adaptive", pool.adaptive),
+        ("backend_connection_limit.adaptive", pool.adaptive && pool.connection_limit.is_some()),
+        ("backend_connection_limit", pool.adaptive && pool.connection_limit.is_none()),
     ] {
         if needs_latency && rule.http.is_none() {
             let message =
@@ -218,6 +219,11 @@ fn check_suitability(
             let hint = "remove it, or write `protocol: http` in the rule";
             diagnostics.error(&format!("{path}.{key}"), message, hint);
         }
+    }
+    if pool.has_fair_queue && !pool.adaptive && rule.http.is_none() {
+        let message = format!("`fair` orders HTTP requests, which rule `{name}` does not read");
+        let hint = "write `fifo`, or give the rule its own upstream";
+        diagnostics.error(&format!("{path}.backend_queue.order"), message, hint);
     }
     let mut uses = rule.pool_uses().filter(|other| other.rule == pool.rule);
     if rule.http.is_some()

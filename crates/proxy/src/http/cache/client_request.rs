@@ -139,6 +139,7 @@ pub(super) fn fill_request(
         started_at: request.started_at,
         client: request.client,
         hash_key: request.hash_key,
+        ticket: request.ticket.clone(),
         client_key: request.client_key(&cx.info.private_connections),
         connection: Some(connection),
         trace: request.trace.as_ref().map(|trace| trace.fork(Purpose::CacheFill)),

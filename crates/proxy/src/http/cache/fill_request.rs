@@ -27,6 +27,7 @@ use crate::http::trace::Trace;
 use crate::plan::auth_plan::{AuthMethod, AuthPlan};
 use crate::plan::http_plan::CacheSettings;
 use crate::rule::Rule;
+use crate::upstream::Ticket;
 use crate::worker::context::WorkerContext;
 
 /// A request that the cache could not serve immediately.
@@ -45,6 +46,8 @@ pub(super) struct FillRequest {
     pub(super) client: ClientAddr,
     /// The result of `hash_by`, which replaces the client in consistent hashing.
     pub(super) hash_key: Option<NonZeroU64>,
+    /// Set if the route has a fair queue.
+    pub(super) ticket: Option<Arc<Ticket>>,
     pub(super) client_key: ClientKey,
     /// `None` if another node sent the request.
     pub(super) connection: Option<ClientConnection>,

@@ -32,7 +32,7 @@ use crate::http::sticky::Binding;
 use crate::http::stream::{BodyReader, BodyRules, OutgoingHead, YIELD_BUDGET_BYTES};
 use crate::http::trace::{Purpose, Trace};
 use crate::outcome::Reason;
-use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams};
+use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams, Ticket};
 
 /// Fetches the response into `sink`, with the route's retries.
 pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
@@ -191,6 +191,10 @@ impl Caller for FillCaller<'_> {
 
     fn client_key(&self) -> ClientKey {
         self.request.client_key
+    }
+
+    fn ticket(&self) -> Option<&Arc<Ticket>> {
+        self.request.ticket.as_ref()
     }
 
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {

@@ -28,6 +28,7 @@ use super::response::CachedResponse;
 use super::sink::{FillSink, LeaderEvent};
 use super::{invalidation, lease};
 use crate::http::backend_head::BackendHead;
+use crate::http::filter::ticket_for_address;
 use crate::http::trace::{Purpose, Trace};
 use crate::worker::context::WorkerContext;
 
@@ -159,6 +160,7 @@ fn fill_request(
         started_at,
         client: ClientAddr(fetch.client),
         hash_key: fetch.hash_key,
+        ticket: Some(ticket_for_address(&route.options, fetch.client.ip())),
         client_key: ClientKey { connection, address: fetch.client.ip() },
         connection: None,
         trace,

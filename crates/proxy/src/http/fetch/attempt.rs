@@ -89,7 +89,7 @@ impl<C: Caller> Fetch<'_, C> {
         connection.measures_latency =
             attempt.upload.is_complete() && !is_resumed && !self.is_internal();
         if connection.measures_latency {
-            attempt.lease.report_request_sent();
+            attempt.lease.report_request_sent(connection.connected_at);
         }
         let is_new = !connection.is_reused && !is_resumed;
         let mut is_sent = false;

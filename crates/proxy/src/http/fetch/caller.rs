@@ -26,7 +26,7 @@ use crate::http::trace::Trace;
 use crate::stats::retry_counts::RetryResult;
 use crate::upstream::{
     AcquiredConnection, ConnectionOwner, DialError, IdleQuota, Lease, Pool, PrivateConnections,
-    PrivateScope, SelectionParams,
+    PrivateScope, SelectionParams, Ticket,
 };
 use crate::worker::context::WorkerContext;
 
@@ -58,6 +58,11 @@ pub(in crate::http) trait Caller: Send + Sync {
 
     /// How `pool` should choose a backend for this request.
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_>;
+
+    /// The request's client and priority, if its route has a fair queue.
+    fn ticket(&self) -> Option<&Arc<Ticket>> {
+        None
+    }
 
     /// Inspects the head of the final response once, and may delay [`Caller::on_response`].
     fn before_response(&self, _: &ResponseHead<'_>) -> Option<ResponseDelay> {

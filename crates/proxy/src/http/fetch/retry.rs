@@ -129,6 +129,10 @@ impl<C: Caller> Fetch<'_, C> {
             return Step::Fail(error);
         }
         self.caller.observe(FetchEvent::AttemptEnded);
+        if matches!(error, AttemptError::ClientGone) && self.may_hold_slot(&connection) {
+            self.hold_slot(connection);
+            return self.give_up(error);
+        }
         self.report_failure(&error, &connection);
         let request = self.caller.request();
         if let Some(call) = request.grpc {
@@ -174,6 +178,27 @@ impl<C: Caller> Fetch<'_, C> {
             }
             _ => self.give_up(error),
         }
+    }
+
+    /// Whether the slot stays taken after the client has left. An HTTP/2 backend does not confirm a
+    /// cancellation, and no backend can finish an incomplete request.
+    fn may_hold_slot(&self, connection: &BackendConnection) -> bool {
+        !self.pool.plan().abandoned_hold().is_zero()
+            && !connection.backend.is_multiplexed()
+            && connection.upload.is_complete
+            && !connection.lease.is_probe()
+    }
+
+    fn hold_slot(&self, mut connection: BackendConnection) {
+        // The latency is reported when the backend has finished.
+        let measures_latency = std::mem::take(&mut connection.measures_latency);
+        self.report_failure(&AttemptError::ClientGone, &connection);
+        connection.lease.hold_abandoned(
+            connection.backend,
+            self.pool.plan().abandoned_hold(),
+            measures_latency.then_some(connection.connected_at),
+            self.caller.ticket().cloned(),
+        );
     }
 
     /// Whether the connection failed rather than the backend, and the request is safe to send on

@@ -49,6 +49,10 @@ impl<C: Caller> Fetch<'_, C> {
         if let Some(recording) = self.recording() {
             recording.end_attempt(self.grpc_error(), completed.completed_at);
         }
+        // The queue must see the client's new count when it assigns the slot.
+        if let Some(ticket) = self.caller.ticket() {
+            ticket.release();
+        }
         let is_request_sent = connection.upload.is_complete;
         if let Some(reuse) = completed.reuse {
             self.release_connection(connection, reuse, completed.completed_at);

@@ -64,6 +64,9 @@ impl<C: Caller> Fetch<'_, C> {
     /// the random seed, if any, that lets `connect` continue the same selection.
     #[inline(always)]
     fn select_idle(&self) -> Result<AcquiredConnection, Option<PickSeed>> {
+        if self.caller.ticket().is_some_and(|ticket| !self.pool.admit(ticket)) {
+            return Err(None);
+        }
         let policy = self.caller.backend_policy();
         let is_allowed = |name: &Endpoint, address: &BackendSocket| policy.allows(name, address);
         let choice = self.build_selection_params(self.pool, &policy, &is_allowed);
@@ -151,6 +154,7 @@ impl<C: Caller> Fetch<'_, C> {
                     |name: &Endpoint, address: &BackendSocket| policy.allows(name, address);
                 let choice = SelectionParams {
                     resume_seed: seed.take(),
+                    ticket: self.caller.ticket(),
                     ..self.build_selection_params(pool, &policy, &is_allowed)
                 };
                 let find = self.connection_finder(pool);
@@ -186,6 +190,11 @@ impl<C: Caller> Fetch<'_, C> {
             Ok(acquired) => self.check_connection(reloaded_pool.as_ref().unwrap_or(pool), acquired),
             Err(WaitingDialError::Failed(error) | WaitingDialError::Unreachable(error, _)) => {
                 self.caller.observe(FetchEvent::ConnectFailed(&error));
+                if let (DialError::QueueFull | DialError::QueueTimeout, Some(ticket)) =
+                    (&error, self.caller.ticket())
+                {
+                    pool.record_shed(ticket);
+                }
                 Err(classify_dial_error(&error, pool))
             }
             Err(_) => Err(AttemptError::ClientGone),

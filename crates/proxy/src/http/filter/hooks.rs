@@ -4,7 +4,7 @@ use tidegate_base::common::out_of_line::out_of_line;
 
 use super::context::{HeadersContext, RequestContext, RoutingContext};
 use super::response::Response;
-use super::{Filter, RuleFilters, cache, client_cert, grpc, headers, sticky};
+use super::{Filter, RuleFilters, cache, client_cert, fair_queue, grpc, headers, sticky};
 use crate::http::error::ProxyError;
 use crate::http::request::Request;
 use crate::http::response::reply::Reply;
@@ -70,6 +70,10 @@ impl Filter {
             }
             Filter::Auth(filter) => out_of_line(|| filter.on_request(cx)).await,
             Filter::Concurrency(filter) => filter.on_request(cx).await,
+            Filter::FairQueue => {
+                fair_queue::on_request(cx);
+                Ok(())
+            }
             Filter::ClientCert => client_cert::on_request(cx),
             _ => Ok(()),
         }

@@ -8,6 +8,7 @@ pub(in crate::http) enum FilterKind {
     RateLimit,
     Auth,
     Concurrency,
+    FairQueue,
     Sticky,
     Headers,
     ClientCert,
@@ -22,11 +23,12 @@ pub(in crate::http) enum FilterKind {
 
 impl FilterKind {
     /// All kinds, in the documented order of checks and of the headers that they add.
-    pub(in crate::http) const ALL: [Self; 14] = [
+    pub(in crate::http) const ALL: [Self; 15] = [
         Self::Access,
         Self::RateLimit,
         Self::Auth,
         Self::Concurrency,
+        Self::FairQueue,
         Self::Sticky,
         Self::Headers,
         Self::ClientCert,

@@ -22,6 +22,7 @@ mod compression;
 mod concurrency;
 mod context;
 mod cors;
+mod fair_queue;
 mod grpc;
 mod headers;
 mod hooks;
@@ -42,6 +43,7 @@ pub(super) use compression::Compressor;
 use concurrency::ConcurrencyFilter;
 pub(super) use context::{HeadersContext, RequestContext, RoutingContext};
 use cors::{CorsFilter, Preflights};
+pub(super) use fair_queue::ticket_for_address;
 pub(super) use kind::FilterKind;
 use rate_limit::RateLimitFilter;
 pub(super) use rate_limit::refund_quota;
@@ -97,6 +99,7 @@ pub(super) enum Filter {
     RateLimit(RateLimitFilter),
     Auth(AuthFilter),
     Concurrency(ConcurrencyFilter),
+    FairQueue,
     Sticky,
     Headers,
     ClientCert,
@@ -126,6 +129,10 @@ impl Filter {
             FilterKind::Auth => AuthFilter::new(plan, parts).map(Filter::Auth),
             FilterKind::Concurrency => {
                 ConcurrencyFilter::new(&plan.name, parts).map(Filter::Concurrency)
+            }
+            FilterKind::FairQueue => {
+                let is_fair = parts.pools.iter().any(|pool| pool.plan().has_fair_queue);
+                is_fair.then_some(Filter::FairQueue)
             }
             FilterKind::Sticky => {
                 (options.sticky.is_some() || options.hash_by.is_some()).then_some(Filter::Sticky)

@@ -32,7 +32,7 @@ use super::trace::Trace;
 use crate::outcome::Reason;
 use crate::rule::Rule;
 use crate::survey::live_connection::Activity;
-use crate::upstream::{Lease, Pool, PrivateScope, SelectionParams};
+use crate::upstream::{Lease, Pool, PrivateScope, SelectionParams, Ticket};
 
 /// Forwards the request of `cx` to one of the `groups` of `route`.
 ///
@@ -259,6 +259,11 @@ impl Caller for ProxiedRequest<'_, '_> {
             Some(binding) => binding.apply(choice),
             None => choice,
         }
+    }
+
+    #[inline]
+    fn ticket(&self) -> Option<&Arc<Ticket>> {
+        self.cx.request.ticket.as_ref()
     }
 
     fn resends_after_reset(&self) -> bool {

@@ -40,7 +40,7 @@ use super::sticky::Binding;
 use super::stream::RequestBody;
 use super::trace::Trace;
 use crate::stats::mirror::Comparison;
-use crate::upstream::PrivateConnections;
+use crate::upstream::{PrivateConnections, Ticket};
 use crate::worker::context::WorkerContext;
 
 /// A request with a larger head gets an HTTP/2 backend connection of its own. nginx closes the whole
@@ -95,6 +95,8 @@ pub(super) struct Request {
     pub(super) binding: Option<Binding>,
     /// The result of `hash_by`, which replaces the client in consistent hashing.
     pub(super) hash_key: Option<NonZeroU64>,
+    /// Set if the route has a fair queue.
+    pub(super) ticket: Option<Arc<Ticket>>,
     /// The client's preferred content encoding. Set by the compression filter.
     pub(super) coding: Option<ContentEncoding>,
     /// Set by the auth filter.
@@ -131,6 +133,8 @@ pub(super) struct AuthState {
     pub(super) client_headers: HeaderList,
     /// The auth service's headers that select plans.
     pub(super) plan_headers: HeaderList,
+    /// The user that the auth service named.
+    pub(super) forwarded_user: Option<Box<str>>,
 }
 
 impl Request {
@@ -167,6 +171,7 @@ impl Request {
             has_second_limit_keys: false,
             binding: None,
             hash_key: None,
+            ticket: None,
             coding: None,
             auth: None,
             cache_status: None,

@@ -107,6 +107,7 @@ impl Protections {
                     }
                 }
                 FilterKind::Concurrency
+                | FilterKind::FairQueue
                 | FilterKind::Sticky
                 | FilterKind::Headers
                 | FilterKind::ClientCert

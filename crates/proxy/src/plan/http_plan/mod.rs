@@ -43,6 +43,7 @@ use tidegate_http::rewriting::rewrite::Rewrite;
 use tidegate_http::route::Condition;
 use tidegate_limits::NetworkSet;
 use tidegate_limits::auto_ban::AutoBanPlan;
+use tidegate_limits::fair_order::Priority;
 use tidegate_limits::request_limits::RequestLimitPlan;
 use tidegate_limits::{Access, AuthorizationPlan, BandwidthPlan, CapQueuePlan, CapsPlan};
 
@@ -50,6 +51,7 @@ use super::auth_plan::AuthPlan;
 use super::cors::CorsPolicy;
 use super::jwt_plan::JwtPlan;
 use super::sign_in::SignInUrl;
+use crate::plan::fair_by::FairBy;
 use crate::upstream::PoolPlan;
 
 /// The settings specific to a rule with `protocol: http`. Unrouted requests go to the rule's own
@@ -222,6 +224,10 @@ pub struct HttpOptions {
     pub sticky: Option<StickyPlan>,
     /// The input of consistent hashing. `None` means the client address.
     pub hash_by: Option<Arc<HashBy>>,
+    /// The key of a client in a fair queue. `None` means the client address.
+    pub fair_by: Option<Arc<FairBy>>,
+    /// The priority in a fair queue.
+    pub queue_priority: Priority,
     /// Authentication. `None` disables it.
     pub auth: Option<Arc<AuthPlan>>,
     /// Headers that backends trust. They are removed from client requests.
@@ -280,6 +286,8 @@ impl Default for HttpOptions {
             compression: None,
             sticky: None,
             hash_by: None,
+            fair_by: None,
+            queue_priority: Priority::Normal,
             auth: None,
             reserved_headers: Arc::default(),
             cors: None,

@@ -1,5 +1,6 @@
 //! A backend's counters and limits, and the lease that holds one of its connection slots.
 
+mod abandoned;
 mod moves;
 mod permits;
 mod reports;
@@ -113,6 +114,8 @@ pub(super) struct BackendCounters {
     /// The time and reason of the last forced close of the backend's open sessions.
     pub(super) last_cut: LastCut,
     pub(super) silent_closes: SilentCloses,
+    /// The number of slots that are held for requests whose clients have left.
+    abandoned: AtomicU32,
     /// Set if a circuit breaker is configured.
     circuit: OnceLock<Arc<SharedCircuit>>,
     pub(super) probe_permit: Mutex<ProbePermit>,
@@ -164,6 +167,7 @@ impl BackendCounters {
             idle: CappedIdle::default(),
             last_cut: LastCut::new(time::now()),
             silent_closes: SilentCloses::default(),
+            abandoned: AtomicU32::new(0),
             circuit: OnceLock::new(),
             probe_permit: Mutex::default(),
             requests: AtomicU64::new(0),
@@ -360,26 +364,23 @@ impl PoolBackend {
     fn try_acquire_backend_slot(self: &Arc<Self>) -> Option<Lease> {
         let active = &self.counters.load.own;
         // SeqCst here and on release prevents lost wakeups; see the `queue` module.
-        let acquired = match (&self.shared_cap, self.cap) {
-            (Some(shared_cap), _) => {
+        let acquired = match (&self.shared_cap, &self.adaptive, self.cap) {
+            (Some(shared_cap), ..) => {
                 let acquired = shared_cap.acquire();
                 active.fetch_add(u32::from(acquired), Ordering::SeqCst);
                 acquired
             }
-            (None, None) => {
+            (None, None, None) => {
                 active.fetch_add(1, Ordering::SeqCst);
                 true
             }
-            (None, Some(cap)) => match &self.adaptive {
-                None => self.try_increment_active(cap),
-                Some(adaptive) => {
-                    // A full adaptive limit can rise when it is queried, so the increment is
-                    // repeated.
-                    self.try_increment_active(adaptive.limit())
-                        || adaptive.has_room_after_all(time::now())
-                            && self.try_increment_active(adaptive.limit())
-                }
-            },
+            (None, None, Some(cap)) => self.try_increment_active(cap),
+            (None, Some(adaptive), _) => {
+                // A full adaptive limit can rise when it is queried, so the increment is repeated.
+                self.try_increment_active(adaptive.limit())
+                    || adaptive.has_room_after_all(time::now())
+                        && self.try_increment_active(adaptive.limit())
+            }
         };
         acquired.then(|| self.lease())
     }
@@ -390,9 +391,10 @@ impl PoolBackend {
         Lease(Arc::clone(self))
     }
 
-    /// The current connection limit.
+    /// The current connection limit. With `auto`, there is none until the backend is overloaded.
     pub(super) fn limit(&self) -> Option<u32> {
-        self.adaptive.as_ref().map(|adaptive| adaptive.limit()).or(self.cap)
+        let learned = self.adaptive.as_ref().map(|adaptive| adaptive.limit());
+        learned.filter(|limit| *limit < u32::MAX).or(self.cap)
     }
 
     /// Increments the connection count unless it has reached `cap`.

@@ -237,13 +237,10 @@ impl PoolInner {
         let stable_id = id::stable_hash(0, address.to_wire().to_string().as_bytes());
         let cluster_key = is_shared.then_some(KeyHash(stable_id));
         let shared_cap = cap.and_then(|cap| self.shared_backend_cap(cap.get(), cluster_key));
-        let adaptive = match cap {
-            Some(cap) if self.plan.adaptive => {
-                let previous_cap = previous_backend.and_then(|backend| backend.adaptive.as_ref());
-                Some(Self::adaptive_cap(cap.get(), stable_id, previous_cap, now))
-            }
-            _ => None,
-        };
+        let adaptive = self.plan.adaptive.then(|| {
+            let previous_cap = previous_backend.and_then(|backend| backend.adaptive.as_ref());
+            Self::adaptive_cap(cap.map_or(u32::MAX, u32::from), stable_id, previous_cap, now)
+        });
         let previous_upload = previous_backend.and_then(|backend| backend.upload.as_ref());
         let previous_download = previous_backend.and_then(|backend| backend.download.as_ref());
         let backend = Arc::new(PoolBackend {

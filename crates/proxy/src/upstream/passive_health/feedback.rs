@@ -18,9 +18,9 @@ pub(crate) fn is_failure_status(status: u16) -> bool {
 
 impl Lease {
     /// Reports that the complete request was sent. Its result must be reported later.
-    pub(crate) fn report_request_sent(&self) {
+    pub(crate) fn report_request_sent(&self, sent_at: Instant) {
         if let Some(adaptive) = &self.backend().adaptive {
-            adaptive.begin();
+            adaptive.begin_at(sent_at);
         }
     }
 
@@ -84,7 +84,7 @@ impl Lease {
         let Some(adaptive) = &self.backend().adaptive else { return };
         let (now, load) = (now(), &self.counters().load);
         let sample = Ending { took: now.saturating_duration_since(sent_at), tells: sample_kind };
-        if adaptive.end(now, sample, load.own(), load.elsewhere()) {
+        if adaptive.end(now, sample, load.own(), 0) {
             self.counters().observer.slot_released();
         }
     }

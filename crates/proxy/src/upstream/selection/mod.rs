@@ -8,6 +8,7 @@
 
 use std::net::IpAddr;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::balance::{PickSeed, Policy};
@@ -22,6 +23,7 @@ use super::pool::Pool;
 use super::selection::order::{SelectionOrder, SlotResult};
 use super::selection::sticky_backend::StickyBackend;
 use super::selection::subset::{BackendFilter, Subset};
+use super::waiting::ticket::Ticket;
 
 mod costly_moves;
 mod failures;
@@ -62,6 +64,8 @@ pub(crate) struct SelectionParams<'a> {
     pub(crate) retryable: bool,
     /// The seed of an earlier selection to resume without advancing the round-robin position.
     pub(crate) resume_seed: Option<PickSeed>,
+    /// The request's client and priority, for a fair queue.
+    pub(crate) ticket: Option<&'a Arc<Ticket>>,
 }
 
 impl SelectionParams<'_> {
@@ -75,6 +79,7 @@ impl SelectionParams<'_> {
         sticky: None,
         retryable: true,
         resume_seed: None,
+        ticket: None,
     };
 
     /// Any backend, with the address of `client` as the hash key.
@@ -115,6 +120,7 @@ pub(crate) struct Selection<'a> {
     /// Time spent in the queue. Stored as milliseconds to keep the dial future small.
     queued_ms: u32,
     retryable: bool,
+    ticket: Option<&'a Arc<Ticket>>,
 }
 
 impl Pool {
@@ -155,6 +161,7 @@ impl Pool {
             sticky,
             retryable,
             resume_seed,
+            ticket,
         }: SelectionParams<'a>,
         wait_context: WaitContext<'a>,
     ) -> Result<Selection<'a>, DialError> {
@@ -213,6 +220,7 @@ impl Pool {
             may_queue,
             queued_ms: 0,
             retryable,
+            ticket,
         })
     }
 
@@ -292,6 +300,10 @@ impl Selection<'_> {
     /// Reserves a slot at the next backend in the balancing policy's order. Waits for one if all
     /// backends are full or other connections are already queued.
     async fn next_by_policy(&mut self) -> Result<Lease, WaitingDialError> {
+        if self.must_queue() && !self.with_order(|order, _, excluded| order.is_exhausted(excluded))
+        {
+            return self.next_from_queue().await;
+        }
         let is_exhausted = match self.try_slot_unless_queued() {
             Some(SlotResult::Acquired(lease)) => return Ok(lease),
             result => matches!(result, Some(SlotResult::Exhausted)),
@@ -326,6 +338,11 @@ impl Selection<'_> {
                 }
             })
         })
+    }
+
+    /// Whether the request may get a slot only from the queue. See [`Pool::admit`].
+    fn must_queue(&self) -> bool {
+        self.ticket.is_some_and(|ticket| !self.pool.admit(ticket))
     }
 
     fn no_backend_error(&self) -> DialError {

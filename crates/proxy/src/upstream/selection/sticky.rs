@@ -133,7 +133,10 @@ impl Selection<'_> {
         // Released slots belong to the queued connections.
         let has_waiters =
             self.wait_context.entry.is_some() || (has_queue && pool.queue().waiter_count() > 0);
-        if !has_waiters && let Some(lease) = backend.try_acquire_slot() {
+        if !has_waiters
+            && !self.must_queue()
+            && let Some(lease) = backend.try_acquire_slot()
+        {
             return StickySlot::Free(keep_idle_connections(lease));
         }
         match has_queue || pool.plan().shared_caps.is_some() {
@@ -169,6 +172,7 @@ impl Selection<'_> {
             may_queue: self.may_queue,
             queued_ms: self.queued_ms,
             retryable: self.retryable,
+            ticket: self.ticket,
         };
         let started_at = time::now();
         let result = tokio::select! {

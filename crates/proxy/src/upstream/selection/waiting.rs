@@ -17,9 +17,9 @@ use crate::upstream::selection::subset::Subset;
 use crate::upstream::waiting::queue::{QueueEntry, QueueFull, QueueReply, SlotRequest};
 use crate::upstream::waiting::restart_wait::FailedRound;
 
-/// How often waiters recheck an adaptive limit. The limit also rises when no responses arrive,
-/// because all requests in flight may be long polls, but it does so only when it is queried.
-const ADAPTIVE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often waiters recheck the limits that rise without a released slot: an adaptive limit that is
+/// filled with long polls, and the limit of low priority once other requests have stopped.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a connection that may not queue, but waits for the cluster to confirm that all backends
 /// are full. Permit requests time out sooner.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -96,6 +96,7 @@ impl Selection<'_> {
         };
         let mut timed_out = pin!(sleep_until(entry.deadline.into()));
         let mut disconnected = pin!(wait_for_disconnect(self.wait_context.client));
+        let needs_recheck = pool.plan().adaptive || pool.plan().has_fair_queue;
         let reply = loop {
             tokio::select! {
                 // A disconnect takes priority over a slot that is granted at the same moment.
@@ -109,7 +110,7 @@ impl Selection<'_> {
                         entry.set_subset(subset);
                     }
                 }
-                () = sleep(ADAPTIVE_RECHECK_INTERVAL), if pool.plan().adaptive => pool.queue().dispatch_slots(),
+                () = sleep(RECHECK_INTERVAL), if needs_recheck => pool.queue().dispatch_slots(),
             }
         };
         let waited_ms = time::now().saturating_duration_since(entry.enqueued_at).as_millis() as u32;
@@ -130,6 +131,12 @@ impl Selection<'_> {
         subset: Option<Subset>,
     ) -> Result<QueueEntry, QueueFull> {
         let pool = self.pool;
+        let is_fair = pool.plan().has_fair_queue;
+        let ticket = if is_fair { self.ticket } else { None };
+        if let Some(ticket) = ticket {
+            // The queue counts the request again when it assigns a slot.
+            ticket.release();
+        }
         let request = SlotRequest {
             generation: pool.generation(),
             view: pool.view().clone(),
@@ -138,6 +145,9 @@ impl Selection<'_> {
             subset,
             follows_reload: self.wait_context.client.is_some(),
             permits: pool.plan().shared_caps.map(|_| Arc::clone(pool.permits())),
+            is_fair,
+            ticket: ticket.cloned(),
+            low_priority_limit: ticket.and_then(|ticket| pool.low_priority_limit(ticket)),
         };
         if let Some(mut entry) = self.wait_context.entry.take() {
             entry.move_to_new_pool(pool.queue(), request);
@@ -160,7 +170,7 @@ impl Selection<'_> {
     /// Takes a slot although the queue is full. This succeeds if the waiters are restricted to
     /// other backends.
     fn bypass_full_queue(&mut self, full: QueueFull) -> Result<Lease, DialError> {
-        if full.has_subsets {
+        if full.has_subsets && !self.must_queue() {
             self.pool.queue().dispatch_slots();
             if let SlotResult::Acquired(lease) = self.try_acquire_slot() {
                 return Ok(lease);

@@ -2,6 +2,7 @@
 
 pub(super) mod bandwidth;
 mod cache;
+mod fairness;
 mod limits;
 mod queues;
 mod rates;
@@ -28,6 +29,8 @@ pub(super) enum Traffic {
     BusyNode,
     Backlog { per_backend: usize },
     StickyQueue,
+    FairOrder,
+    Reserve,
     CacheReads,
     CacheWrites,
     ShortTransfers,
@@ -52,6 +55,8 @@ impl Traffic {
             Traffic::BusyNode => queues::busy_node(site).await,
             Traffic::Backlog { per_backend } => queues::backlog(site, per_backend).await,
             Traffic::StickyQueue => queues::sticky_queue(site).await,
+            Traffic::FairOrder => fairness::fair_order(site).await,
+            Traffic::Reserve => fairness::reserve(site).await,
             Traffic::CacheReads => cache::reads(site).await,
             Traffic::CacheWrites => cache::writes(site).await,
             Traffic::ShortTransfers => bandwidth::short_transfers(site).await,
@@ -62,7 +67,11 @@ impl Traffic {
     /// Only the patterns that depend on time are repeated, because a stalled host distorts them.
     pub(super) fn attempts(self) -> usize {
         match self {
-            Traffic::ShortTransfers | Traffic::LongTransfers | Traffic::SuddenBatch { .. } => 3,
+            Traffic::ShortTransfers
+            | Traffic::LongTransfers
+            | Traffic::SuddenBatch { .. }
+            | Traffic::FairOrder
+            | Traffic::Reserve => 3,
             _ => 1,
         }
     }

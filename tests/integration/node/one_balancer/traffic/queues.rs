@@ -9,7 +9,7 @@ use crate::node::one_balancer::site::{Held, Site};
 
 /// Requests that reach different nodes within a round trip have no defined order. On a busy host, a
 /// round trip includes the scheduling delays of several threads.
-const ARRIVAL_GAP: Duration = Duration::from_millis(150);
+pub(super) const ARRIVAL_GAP: Duration = Duration::from_millis(150);
 const QUEUE_LENGTH: usize = 6;
 
 /// Requests join the queue through random nodes.
@@ -90,7 +90,7 @@ async fn serve_queue(site: &mut Site<'_>, nodes: &[usize]) -> Vec<Count> {
     vec![Count::exactly("requests served out of order", out_of_order, 0)]
 }
 
-async fn next_from_queue(site: &mut Site<'_>) -> Held {
+pub(super) async fn next_from_queue(site: &mut Site<'_>) -> Held {
     site.next_admitted().await.expect("a queued request was rejected although a slot was free")
 }
 

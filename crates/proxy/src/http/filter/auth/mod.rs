@@ -187,6 +187,7 @@ async fn query_auth_service(
             let state = cx.request.auth.get_or_insert_default();
             state.client_headers = client_headers;
             state.plan_headers = plan_headers;
+            state.forwarded_user = user.as_deref().map(Box::from);
             if let Some(user) = &user {
                 cx.record.set_user(user);
             }

@@ -361,7 +361,7 @@ fn quota_in_rejection(mut quota: RemainingQuota, cost: u32, error: ProxyError) -
 
 /// The values for `name`, which is `cookie:NAME`, `query:NAME` or the name of a header. A header
 /// that only trusted proxies may send is absent if the client could have forged it.
-fn key_values<'h>(
+pub(super) fn key_values<'h>(
     rule: &HttpRule,
     origin: &Origin<'_>,
     head: &RequestHead<'h>,

@@ -5,8 +5,9 @@ use std::sync::{Arc, Weak};
 
 use tidegate_limits::{PermitQueue, Rank, Waiters};
 
-use super::{SlotRequest, Waiter};
+use super::{Fairness, SlotRequest, Waiter};
 use crate::upstream::backend::PoolBackend;
+use crate::upstream::waiting::ticket::LowPriorityLimit;
 
 /// The permits that a queue waits for.
 #[derive(Debug)]
@@ -14,18 +15,26 @@ pub(super) struct PermitDemand {
     queue: Weak<dyn PermitQueue>,
     /// The backends for which waiters are published.
     pub(super) backends: Vec<Arc<PoolBackend>>,
+    /// Set if waiters are published for the permits of low priority.
+    pub(super) low_priority: Option<LowPriorityLimit>,
 }
 
 impl PermitDemand {
     pub(super) fn new(queue: Weak<dyn PermitQueue>) -> Self {
-        PermitDemand { queue, backends: Vec::new() }
+        PermitDemand { queue, backends: Vec::new(), low_priority: None }
     }
 
     /// Replaces the published demand. A waiter counts for every backend that it may use.
-    pub(super) fn publish(&mut self, waiters: &VecDeque<Waiter>) {
+    pub(super) fn publish(&mut self, waiters: &VecDeque<Waiter>, fairness: Option<&Fairness>) {
         let mut by_key = HashMap::with_capacity(self.backends.len());
         let previous = std::mem::take(&mut self.backends);
-        for (request, group) in group_by_backends(waiters) {
+        let groups = group_by_slots(waiters, fairness);
+        self.publish_low_priority(&groups);
+        for (request, group) in groups {
+            // A backend's permit would stay unused while its waiters are held back.
+            if fairness.is_some_and(|fairness| !fairness.allows(request)) {
+                continue;
+            }
             let set = request.view.load();
             let Some(order) = set.order_for(request.subset.as_ref()) else { continue };
             for backend in order.candidates(&request.excluded) {
@@ -47,16 +56,44 @@ impl PermitDemand {
             }
         }
     }
-}
 
-/// Groups the waiters that choose among the same backends, in the order of each group's first waiter.
-fn group_by_backends(waiters: &VecDeque<Waiter>) -> Vec<(&SlotRequest, Waiters)> {
-    let mut groups: Vec<(&SlotRequest, Waiters)> = Vec::new();
-    for Waiter { request, enqueued_at, .. } in waiters {
-        match groups.iter_mut().find(|(first, _)| first.has_same_backends(request)) {
-            Some((_, group)) => group.count += 1,
-            None => groups.push((request, Waiters { count: 1, best: Rank::fifo(*enqueued_at) })),
+    fn publish_low_priority(&mut self, groups: &[(&SlotRequest, Waiters)]) {
+        let previous = self.low_priority.take();
+        let mut total = None;
+        for (request, group) in groups {
+            if let Some(limit) = &request.low_priority_limit {
+                self.low_priority = Some(limit.clone());
+                total.get_or_insert(Waiters { count: 0, ..*group }).count += group.count;
+            }
+        }
+        let current = self.low_priority.as_ref().and_then(|limit| limit.permits.as_ref());
+        if let Some(previous) = previous.and_then(|limit| limit.permits)
+            && current.is_none_or(|current| current.key() != previous.key())
+        {
+            previous.set_waiters(self.queue.clone(), None);
+        }
+        if let Some(current) = current {
+            current.set_waiters(self.queue.clone(), total);
         }
     }
+}
+
+/// Groups the waiters that accept the same slots, in the order of each group's first waiter.
+fn group_by_slots<'a>(
+    waiters: &'a VecDeque<Waiter>,
+    fairness: Option<&Fairness>,
+) -> Vec<(&'a SlotRequest, Waiters)> {
+    let mut groups: Vec<(&SlotRequest, Waiters)> = Vec::new();
+    for waiter in waiters {
+        let rank = fairness.map_or(Rank::fifo(waiter.enqueued_at), |fair| fair.rank(waiter));
+        match groups.iter_mut().find(|(first, _)| first.accepts_same_slots(&waiter.request)) {
+            Some((_, group)) => {
+                group.count += 1;
+                group.best = group.best.min(rank);
+            }
+            None => groups.push((&waiter.request, Waiters { count: 1, best: rank })),
+        }
+    }
+    groups.sort_by_key(|(_, group)| group.best);
     groups
 }

@@ -1,6 +1,6 @@
-//! The bounded FIFO queue of connections that wait for a full backend.
+//! The bounded queue of connections that wait for a full backend, in FIFO or `fair` order.
 //!
-//! A released slot is handed directly to the oldest waiter that may use it. Two sequentially
+//! A released slot is handed directly to the first waiter that may use it. Two sequentially
 //! consistent counters prevent lost wakeups without a lock on the fast path. A connection that
 //! releases a slot decrements its backend's count and then reads `waiter_count`. A connection that
 //! joins the queue increments `waiter_count` and then reads the backend's count. At least one of
@@ -18,23 +18,26 @@
 //! not fit then joins as *overflow*, and is rejected only once a `poll` has found all backends full.
 
 mod demand;
+mod fair;
 mod poll;
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use tidegate_base::balance::PickSeed;
 use tidegate_base::common::{BackendSocket, View, time};
-use tidegate_limits::{PermitQueue, PermitStore, Turnover};
+use tidegate_limits::fair_order::FairOrder;
+use tidegate_limits::{PermitQueue, PermitStore, SharedCap, Turnover};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
 
 use self::demand::PermitDemand;
 use self::poll::PollState;
+use super::ticket::{LowPriorityLimit, SlotUsage, Ticket};
 use crate::upstream::backend::{Lease, PoolBackend, SlotObserver};
 use crate::upstream::backend_set::BackendSet;
 use crate::upstream::selection::order::SlotResult;
@@ -55,18 +58,31 @@ pub(in crate::upstream) struct Queue {
     /// Notified when a backend set changes.
     changed: Notify,
     state: Mutex<QueueState>,
+    /// Set once a request has used the pool with a fair queue.
+    pub(super) usage: OnceLock<Arc<SlotUsage>>,
+    /// Keeps this node's spare permits between low-priority requests.
+    low_priority_permits: Mutex<Option<Arc<SharedCap>>>,
 }
 
 #[derive(Debug, Default)]
 struct QueueState {
     next_id: u64,
+    /// Ordered by arrival time and ID.
     waiters: VecDeque<Waiter>,
+    /// Set if the newest pool has a fair queue.
+    fairness: Option<Box<Fairness>>,
     /// Pools of lower generations have been replaced.
     generation: u64,
     turnover: Turnover,
     /// Set once a connection has waited under a cluster-wide limit.
     demand: Option<PermitDemand>,
     poll: PollState,
+}
+
+#[derive(Debug)]
+struct Fairness {
+    order: FairOrder,
+    usage: Arc<SlotUsage>,
 }
 
 #[derive(Debug)]
@@ -95,6 +111,12 @@ pub(in crate::upstream) struct SlotRequest {
     pub(in crate::upstream) follows_reload: bool,
     /// Set if the pool's connection limits are cluster-wide.
     pub(in crate::upstream) permits: Option<Arc<PermitStore>>,
+    /// Whether the pool has a fair queue.
+    pub(in crate::upstream) is_fair: bool,
+    /// Without a ticket, the waiter has normal priority and a client of its own. The request's own
+    /// reference outlives this one, so a ticket is never released under the queue's lock.
+    pub(in crate::upstream) ticket: Option<Arc<Ticket>>,
+    pub(in crate::upstream) low_priority_limit: Option<LowPriorityLimit>,
 }
 
 #[derive(Debug)]
@@ -102,7 +124,7 @@ pub(in crate::upstream) enum QueueReply {
     Lease(Lease),
     /// The waiter must dial the replacement pool.
     PoolReplaced,
-    /// All backends are full in the cluster, and the waiter does not fit into the queue.
+    /// All backends are full, and the waiter does not fit into the queue or was displaced from it.
     Overflow,
 }
 
@@ -155,17 +177,21 @@ impl Queue {
         let id = {
             let mut state = self.state.lock();
             let is_full = state.waiters.len() as u64 >= u64::from(size);
-            if is_full && !state.accepts_overflow(size, &request) {
+            let is_overflow = is_full && state.accepts_overflow(size, &request);
+            if is_full
+                && !is_overflow
+                && (size == 0 || !self.displace_last(&mut state, &request, enqueued_at))
+            {
                 let any_has_subset =
                     || state.waiters.iter().any(|waiter| waiter.request.subset.is_some());
                 return Err(QueueFull {
                     has_subsets: request.subset.is_some() || any_has_subset(),
                 });
             }
-            if is_full {
+            if is_overflow {
                 self.overflowed.notify_one();
             }
-            self.insert(&mut state, enqueued_at, request, sender, is_full.then_some(size))
+            self.insert(&mut state, enqueued_at, request, sender, is_overflow.then_some(size))
         };
         let entry = QueueEntry { queue: Arc::clone(self), id, enqueued_at, deadline, reply };
         self.dispatch_slots();
@@ -207,33 +233,10 @@ impl Queue {
         let mut undelivered = Vec::new();
         loop {
             let mut state = self.state.lock();
-            // The groups of backends that were found full in this pass, so that each is tried once.
-            let mut full_orders: Vec<(u64, usize)> = Vec::new();
-            let mut index = 0;
-            while let Some(waiter) = state.waiters.get(index) {
-                // This waiter is moving to a reloaded pool, and later waiters must not overtake it.
-                if waiter.reply.is_none() {
-                    break;
-                }
-                let order = waiter.request.order_id();
-                if full_orders.contains(&order) {
-                    index += 1;
-                    continue;
-                }
-                let Some(lease) = waiter.request.try_acquire_slot(acquire) else {
-                    // Later waiters may still get a slot at a backend that this waiter excludes.
-                    if waiter.request.excluded.is_empty() {
-                        full_orders.push(order);
-                    }
-                    index += 1;
-                    continue;
-                };
-                if let Some(Waiter { reply: Some(reply), .. }) = state.waiters.remove(index) {
-                    self.waiter_count.fetch_sub(1, Ordering::SeqCst);
-                    state.turnover.served(time::now());
-                    // Sending fails if the dial was just cancelled.
-                    undelivered.extend(reply.send(QueueReply::Lease(lease)).err());
-                }
+            if state.fairness.is_some() {
+                self.dispatch_fairly(&mut state, acquire, &mut undelivered);
+            } else {
+                self.dispatch_in_arrival_order(&mut state, acquire, &mut undelivered);
             }
             state.publish_demand();
             drop(state);
@@ -241,6 +244,53 @@ impl Queue {
                 return;
             }
             undelivered.clear();
+        }
+    }
+
+    fn dispatch_in_arrival_order(
+        &self,
+        state: &mut QueueState,
+        acquire: AcquireSlot<'_>,
+        undelivered: &mut Vec<QueueReply>,
+    ) {
+        // The groups of backends that were found full in this pass, so that each is tried once.
+        let mut full_orders: Vec<(u64, usize)> = Vec::new();
+        let mut index = 0;
+        while let Some(waiter) = state.waiters.get(index) {
+            // This waiter is moving to a reloaded pool, and later waiters must not overtake it.
+            if waiter.reply.is_none() {
+                break;
+            }
+            let order = waiter.request.order_id();
+            if full_orders.contains(&order) {
+                index += 1;
+                continue;
+            }
+            let Some(lease) = waiter.request.try_acquire_slot(acquire) else {
+                // Later waiters may still get a slot at a backend that this waiter excludes.
+                if waiter.request.excluded.is_empty() {
+                    full_orders.push(order);
+                }
+                index += 1;
+                continue;
+            };
+            state.turnover.served(time::now());
+            undelivered.extend(self.reply_to(state, index, QueueReply::Lease(lease)));
+        }
+    }
+
+    /// Removes the waiter at `index`. Returns `reply` if its dial was just cancelled.
+    fn reply_to(
+        &self,
+        state: &mut QueueState,
+        index: usize,
+        reply: QueueReply,
+    ) -> Option<QueueReply> {
+        let Some(waiter) = state.waiters.remove(index) else { return Some(reply) };
+        self.waiter_count.fetch_sub(1, Ordering::SeqCst);
+        match waiter.reply {
+            Some(sender) => sender.send(reply).err(),
+            None => Some(reply),
         }
     }
 
@@ -256,6 +306,7 @@ impl Queue {
         let id = state.next_id;
         state.next_id += 1;
         state.observe_generation(&request);
+        self.select_order(state, &request);
         self.start_polling(state, &request);
         let index = state.waiters.partition_point(|waiter| waiter.enqueued_at <= enqueued_at);
         state
@@ -274,6 +325,7 @@ impl Queue {
             let position = state.waiters.iter().position(|waiter| waiter.id == id);
             let removed = position.and_then(|index| state.waiters.remove(index));
             if removed.is_some() {
+                state.update_order();
                 state.publish_demand();
                 self.waiter_count.fetch_sub(1, Ordering::SeqCst);
             }
@@ -303,7 +355,7 @@ impl PermitQueue for Queue {
 impl QueueState {
     fn publish_demand(&mut self) {
         if let Some(demand) = &mut self.demand {
-            demand.publish(&self.waiters);
+            demand.publish(&self.waiters, self.fairness.as_deref());
         }
     }
 
@@ -345,6 +397,12 @@ impl SlotRequest {
         self.order_id() == other.order_id() && self.excluded == other.excluded
     }
 
+    /// Whether any slot that one of the requests can take is also open to the other.
+    fn accepts_same_slots(&self, other: &SlotRequest) -> bool {
+        self.has_same_backends(other)
+            && self.low_priority_limit.is_some() == other.low_priority_limit.is_some()
+    }
+
     /// Takes a free slot at an allowed backend.
     fn try_acquire_slot(&self, acquire: AcquireSlot<'_>) -> Option<Lease> {
         let set = self.view.load();
@@ -376,6 +434,7 @@ impl QueueEntry {
         if self.is_in(queue) {
             let mut state = self.queue.state.lock();
             state.observe_generation(&request);
+            queue.select_order(&mut state, &request);
             queue.start_polling(&mut state, &request);
             if let Some(waiter) = state.find(self.id) {
                 (waiter.request, waiter.reply) = (request, Some(sender));

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::demand::PermitDemand;
 use super::{Queue, QueueReply, QueueState, SlotRequest};
 use crate::upstream::backend::PoolBackend;
+use crate::upstream::waiting::ticket::LowPriorityLimit;
 
 /// Interval between polls while the queue has no overflow.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,6 +50,7 @@ impl Queue {
             let _ = timeout(POLL_INTERVAL, self.overflowed.notified()).await;
             let next_id = self.state.lock().next_id;
             sleep(RELEASE_GRACE).await;
+            self.request_low_priority_permit(&permits).await;
             let Some(backends) = self.state.lock().backends_to_poll() else { return };
             let ownerless = request_permits(&permits, &backends).await;
             self.dispatch_with(&|backend| {
@@ -63,13 +65,30 @@ impl Queue {
         }
     }
 
+    /// Requests a permit of low priority, if waiters lack one.
+    async fn request_low_priority_permit(&self, permits: &PermitStore) {
+        let limit =
+            self.state.lock().demand.as_ref().and_then(|demand| demand.low_priority.clone());
+        if let Some(LowPriorityLimit { slots, permits: Some(shared_cap) }) = limit
+            && shared_cap.free() == 0
+            && permits.request(shared_cap.key(), slots).await == OwnerReply::Nobody
+            && permits.acquire_shared_unconfirmed(&shared_cap)
+        {
+            // This leaves the node with a free permit from its equal share.
+            shared_cap.release();
+            self.dispatch_slots();
+        }
+    }
+
     /// Admits the overflow that now fits into the queue, and rejects the rest of it below `next_id`.
     fn reject_overflow(&self, next_id: u64) {
         let mut state = self.state.lock();
         state.poll.confirmed_below = next_id;
+        state.reassign_overflow();
+        let is_fifo = state.fairness.is_none();
         let mut position = 0;
         state.waiters.retain_mut(|waiter| {
-            waiter.exceeded_size.take_if(|size| position < *size);
+            waiter.exceeded_size.take_if(|size| is_fifo && position < *size);
             if waiter.exceeded_size.is_some()
                 && waiter.id < next_id
                 && let Some(reply) = waiter.reply.take()
@@ -91,7 +110,7 @@ impl QueueState {
     pub(super) fn accepts_overflow(&self, size: u32, request: &SlotRequest) -> bool {
         // If a waiter for the same backends has outlasted a poll, they have been full ever since.
         let is_confirmed_full = self.waiters.front().is_some_and(|first| {
-            first.id < self.poll.confirmed_below && first.request.has_same_backends(request)
+            first.id < self.poll.confirmed_below && first.request.accepts_same_slots(request)
         });
         request.permits.is_some()
             && !is_confirmed_full

@@ -1,0 +1,55 @@
+//! Keeps a slot taken while the backend works for a client that has left.
+//!
+//! The connection is half-closed. A backend that watches for disconnects then cancels the request
+//! and closes its side, while any other backend finishes the request and responds.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::time;
+use tidegate_http::transport::message_stream::MessageStream;
+use tidegate_net::RelayIo;
+use tokio::time::timeout;
+
+use super::Lease;
+use crate::upstream::waiting::ticket::Ticket;
+
+/// Maximum number of held slots per backend. Each needs a socket that no client limit counts.
+const MAX_HELD_SLOTS: u32 = 256;
+/// A read needs room for complete TLS records.
+const READ_BUFFER_BYTES: usize = 64 * 1024;
+
+impl Lease {
+    /// Releases the slot when `backend` responds or closes, or else after `max_time`. Until then, the
+    /// request counts for the client of `ticket`. `sent_at` is set if its latency is to be reported.
+    pub(crate) fn hold_abandoned(
+        self,
+        mut backend: MessageStream,
+        max_time: Duration,
+        sent_at: Option<Instant>,
+        ticket: Option<Arc<Ticket>>,
+    ) {
+        tokio::spawn(async move {
+            let may_hold = self.counters().abandoned.fetch_add(1, Relaxed) < MAX_HELD_SLOTS;
+            let has_responded = may_hold
+                && matches!(timeout(max_time, half_close(&mut backend)).await, Ok(Ok(true)));
+            self.counters().abandoned.fetch_sub(1, Relaxed);
+            if has_responded {
+                self.report_response_started(time::now(), sent_at);
+            } else if let Some(sent_at) = sent_at {
+                self.report_no_response(sent_at, true);
+            }
+            drop(ticket);
+        });
+    }
+}
+
+/// Signals the disconnect, and waits for the backend. Returns whether it has started a response.
+async fn half_close(backend: &mut MessageStream) -> io::Result<bool> {
+    poll_fn(|cx| backend.poll_end(cx, true)).await?;
+    let read = poll_fn(|cx| RelayIo::poll_read(backend, cx, &mut [0; READ_BUFFER_BYTES], 1));
+    Ok(read.await? > 0)
+}

@@ -1,0 +1,65 @@
+//! The part of fair queuing that applies before and after a request waits.
+
+use tidegate_base::common::{KeyHash, time};
+use tidegate_limits::CapKey;
+use tidegate_limits::fair_order::{Priority, low_priority_slots};
+use tidegate_limits::refusals::RefusedClients;
+
+use super::ticket::{LowPriorityLimit, Ticket};
+use crate::upstream::pool::Pool;
+
+impl Pool {
+    /// The clients that the fair queue has recently shed.
+    #[doc(hidden)]
+    pub fn shed_clients(&self) -> RefusedClients {
+        let usage = self.queue().usage.get();
+        usage.map(|usage| usage.shed.recorded(time::now())).unwrap_or_default()
+    }
+
+    pub(crate) fn record_shed(&self, ticket: &Ticket) {
+        if self.plan().has_fair_queue {
+            self.queue().slot_usage().record_shed(ticket);
+        }
+    }
+
+    /// Counts a request that is about to take a slot. Returns `false` if it must queue even if a slot
+    /// is free.
+    #[inline(never)]
+    pub(crate) fn admit(&self, ticket: &Ticket) -> bool {
+        if !self.plan().has_fair_queue {
+            return true;
+        }
+        let usage = self.queue().slot_usage();
+        let limit = self.low_priority_limit(ticket);
+        let is_allowed = limit.as_ref().is_none_or(|limit| {
+            self.queue().waiter_count() == 0 && usage.allows_low_priority(limit)
+        });
+        if is_allowed && usage.count(ticket, limit.as_ref()) || ticket.is_counted_in(usage) {
+            return true;
+        }
+        // The request may come from another pool, which it has failed to reach.
+        ticket.release();
+        is_allowed && usage.count(ticket, limit.as_ref())
+    }
+
+    /// Returns `None` unless `ticket` has low priority and the number of slots is fixed.
+    pub(in crate::upstream) fn low_priority_limit(
+        &self,
+        ticket: &Ticket,
+    ) -> Option<LowPriorityLimit> {
+        if ticket.priority != Priority::Low {
+            return None;
+        }
+        let total = self.view().load().total_slots()?;
+        let slots = low_priority_slots(total.count);
+        let permits = match self.plan().shared_caps {
+            Some(limit) if total.is_cluster_wide => {
+                let key = CapKey { limit: limit.part("low priority"), key: KeyHash(0) };
+                Some(self.permits().shared_cap(key, slots))
+            }
+            _ => None,
+        };
+        self.queue().keep_low_priority_permits(permits.clone());
+        Some(LowPriorityLimit { slots, permits })
+    }
+}

@@ -1,0 +1,177 @@
+//! Identifies a request in a fair queue, and counts the slots of each client and of low priority.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::{Duration, Instant};
+
+use ipnet::IpNet;
+use parking_lot::Mutex;
+use tidegate_base::common::id::{address_hash, stable_hash};
+use tidegate_base::common::time;
+use tidegate_limits::fair_order::{Class, Priority};
+use tidegate_limits::refusals::{ClientName, Refusals};
+use tidegate_limits::{PermitQueue, SharedCap};
+
+/// Clients are hashed into this many counters, as in stochastic fair queuing. Counting then needs no
+/// lock, and its memory does not depend on the number of clients.
+const BUCKETS: usize = 4096;
+/// Low priority may use all slots once no other request has arrived for this long.
+const RESERVE_PERIOD: Duration = Duration::from_secs(10);
+
+/// Keeps clients from choosing a key that shares the counter of another client.
+static SALT: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
+
+/// The value of `fair_by` for one request.
+#[derive(Debug)]
+pub(crate) enum QueueClient {
+    Network(IpNet),
+    Value { key_name: Arc<str>, value: Vec<u8> },
+}
+
+/// The client and the priority of one request.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    client: QueueClient,
+    key: u64,
+    pub(super) priority: Priority,
+    /// Set while the request has a slot or is about to take one.
+    claim: Mutex<Option<Claim>>,
+}
+
+#[derive(Debug)]
+struct Claim {
+    usage: Arc<SlotUsage>,
+    low_priority_permit: Option<Arc<SharedCap>>,
+}
+
+/// The clients of one fair queue. The counts persist across reloads.
+#[derive(Debug)]
+pub(super) struct SlotUsage {
+    by_client: Box<[AtomicU32]>,
+    low_priority: AtomicU32,
+    /// Set by requests above low priority, which saves them from reading the clock.
+    has_other_arrival: AtomicBool,
+    reserved_until: Mutex<Option<Instant>>,
+    queue: Weak<dyn PermitQueue>,
+    pub(super) shed: Refusals,
+}
+
+/// The slots of a pool that low priority may use while other requests are arriving.
+#[derive(Clone, Debug)]
+pub(in crate::upstream) struct LowPriorityLimit {
+    pub(super) slots: u32,
+    /// Set if the slots are counted across the cluster.
+    pub(super) permits: Option<Arc<SharedCap>>,
+}
+
+impl Ticket {
+    pub(crate) fn new(client: QueueClient, priority: Priority) -> Arc<Self> {
+        let key = match &client {
+            QueueClient::Network(network) => address_hash(*SALT, network.addr()),
+            QueueClient::Value { value, .. } => stable_hash(*SALT, value),
+        };
+        Arc::new(Ticket { client, key, priority, claim: Mutex::new(None) })
+    }
+
+    /// Stops counting the request. This may serve the queue, so its lock must not be held.
+    pub(crate) fn release(&self) {
+        let Some(Claim { usage, low_priority_permit }) = self.claim.lock().take() else { return };
+        usage.counter(self).fetch_sub(1, Relaxed);
+        if self.priority == Priority::Low {
+            usage.low_priority.fetch_sub(1, SeqCst);
+            if let Some(permit) = low_priority_permit {
+                permit.release();
+            }
+            if let Some(queue) = usage.queue.upgrade() {
+                queue.permits_added();
+            }
+        }
+    }
+
+    pub(super) fn is_counted_in(&self, usage: &Arc<SlotUsage>) -> bool {
+        self.claim.lock().as_ref().is_some_and(|claim| Arc::ptr_eq(&claim.usage, usage))
+    }
+
+    fn client_name(&self) -> ClientName {
+        match &self.client {
+            QueueClient::Network(network) => ClientName::Address(*network),
+            QueueClient::Value { key_name, value } => {
+                ClientName::header(key_name, Some(value), self.key)
+            }
+        }
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        if self.claim.get_mut().is_some() {
+            self.release();
+        }
+    }
+}
+
+impl SlotUsage {
+    pub(super) fn new(queue: Weak<dyn PermitQueue>) -> Self {
+        SlotUsage {
+            by_client: (0..BUCKETS).map(|_| AtomicU32::new(0)).collect(),
+            low_priority: AtomicU32::new(0),
+            has_other_arrival: AtomicBool::new(false),
+            reserved_until: Mutex::new(None),
+            queue,
+            shed: Refusals::default(),
+        }
+    }
+
+    pub(super) fn class(&self, ticket: &Ticket) -> Class {
+        Class { priority: ticket.priority, in_flight: self.counter(ticket).load(Relaxed) }
+    }
+
+    /// Counts the request of `ticket`. Returns `false` if it is already counted, here or elsewhere.
+    pub(super) fn count(
+        self: &Arc<Self>,
+        ticket: &Ticket,
+        limit: Option<&LowPriorityLimit>,
+    ) -> bool {
+        let mut claim = ticket.claim.lock();
+        if claim.is_some() {
+            return false;
+        }
+        self.counter(ticket).fetch_add(1, Relaxed);
+        if ticket.priority == Priority::Low {
+            self.low_priority.fetch_add(1, SeqCst);
+        } else if !self.has_other_arrival.load(Relaxed) {
+            self.has_other_arrival.store(true, Relaxed);
+        }
+        let low_priority_permit = limit.and_then(|limit| limit.permits.clone());
+        if let Some(permit) = &low_priority_permit {
+            permit.force_acquire();
+        }
+        *claim = Some(Claim { usage: Arc::clone(self), low_priority_permit });
+        true
+    }
+
+    /// Whether another low-priority request may take a slot.
+    pub(super) fn allows_low_priority(&self, limit: &LowPriorityLimit) -> bool {
+        let is_within_limit = self.low_priority.load(SeqCst) < limit.slots
+            && limit.permits.as_ref().is_none_or(|permits| permits.free() > 0);
+        !self.has_other_traffic(time::now()) || is_within_limit
+    }
+
+    pub(super) fn record_shed(&self, ticket: &Ticket) {
+        self.shed.record(ticket.key, &|| ticket.client_name(), time::now());
+    }
+
+    fn has_other_traffic(&self, now: Instant) -> bool {
+        let mut reserved_until = self.reserved_until.lock();
+        if self.has_other_arrival.swap(false, Relaxed) {
+            *reserved_until = Some(now + RESERVE_PERIOD);
+        }
+        reserved_until.is_some_and(|until| now < until)
+    }
+
+    fn counter(&self, ticket: &Ticket) -> &AtomicU32 {
+        &self.by_client[ticket.key as usize % BUCKETS]
+    }
+}

@@ -1,0 +1,190 @@
+//! Shedding from a fair queue, abandoned requests, and `backend_connection_limit: auto`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::Value;
+use tidegate::node::ReloadOutcome;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::node::cluster::start_cluster;
+use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
+use crate::support::TEST_TIMEOUT;
+use crate::support::backend::Backend;
+
+const HTTP: &str = "protocol: http, health_check: { type: none }, outlier: { failures: 0 }";
+const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+const CLUSTERS: [(usize, &str); 2] = [(1, "node"), (3, "cluster")];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_fair_queue_sheds_and_lists_the_greedy_client() {
+    for (size, scope) in CLUSTERS {
+        let (backend, keys) = backend_with_one_slot(scope).await;
+        let queue = "backend_queue: { size: 1, timeout: 5m, order: fair }";
+        let nodes =
+            start_cluster(size, &format!("{keys}, {queue}, fair_by: 'header:X-Tenant'")).await;
+        let _running = send(&nodes[0], "greedy").await;
+        let mut running = accept(&backend, "greedy").await;
+        let mut displaced = send(&nodes[0], "greedy").await;
+        wait_for_queued(&nodes[0], 1).await;
+
+        let _modest = send(&nodes[0], "modest").await;
+        for client in [&mut displaced, &mut send(&nodes[0], "greedy").await] {
+            let head = read_head(client).await;
+            assert!(head.starts_with("http/1.1 503 ") && head.contains("retry-after: "), "{head}");
+        }
+        let shed: Value = nodes[0].get_json("/api/v1/limits/clients").await;
+        assert_eq!(shed["clients"][0]["client"], "greedy", "{shed}");
+        assert_eq!(shed["clients"][0]["counts"], "queued requests");
+        running.write_all(OK).await.unwrap();
+        accept(&backend, "modest").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_are_served_after_reloads_change_the_order() {
+    let (host, (backend, keys)) = (unique_host(), backend_with_one_slot("node").await);
+    let config = |order: &str| {
+        web_rule(
+            host,
+            &format!("{keys}, backend_queue: {{ size: 9, timeout: 5m, order: {order} }}"),
+        )
+    };
+    let node = TestNode::start(host, &config("fifo")).await;
+    let mut clients = vec![send(&node, "first").await];
+    let mut running = accept(&backend, "first").await;
+    for order in ["fair", "fifo"] {
+        clients.push(send(&node, order).await);
+        wait_for_queued(&node, 1).await;
+        assert_eq!(node.reload(&config(order)).await, ReloadOutcome::Applied);
+        running.write_all(OK).await.unwrap();
+        running = accept(&backend, order).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_request_keeps_its_slot_until_the_backend_responds_or_closes() {
+    for (size, scope) in CLUSTERS {
+        let (backend, keys) = backend_with_one_slot(scope).await;
+        let keys =
+            format!("{keys}, backend_queue: {{ size: 9, timeout: 5m }}, hold_abandoned_for: 5m");
+        let nodes = start_cluster(size, &keys).await;
+        let mut client = send(&nodes[0], "a").await;
+        for (index, responds) in [(1, true), (2, false)] {
+            let mut abandoned = accept(&backend, "a").await;
+            abandon(client, &mut abandoned).await;
+            client = send(&nodes[index % size], "a").await;
+            wait_for_queued(&nodes[index % size], 1).await;
+            if responds {
+                abandoned.write_all(OK).await.unwrap();
+            } else {
+                abandoned.shutdown().await.unwrap();
+            }
+            wait_for_queued(&nodes[index % size], 0).await;
+        }
+        accept(&backend, "a").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_backend_does_not_keep_the_slot_of_an_abandoned_request() {
+    for hold in ["", ", hold_abandoned_for: 100ms"] {
+        let (host, (backend, keys)) = (unique_host(), backend_with_one_slot("node").await);
+        let keys = format!("{keys}, backend_queue: {{ size: 9, timeout: 5m }}{hold}");
+        let node = TestNode::start(host, &web_rule(host, &keys)).await;
+        let client = send(&node, "a").await;
+        let mut abandoned = accept(&backend, "a").await;
+        abandon(client, &mut abandoned).await;
+        let _next = send(&node, "b").await;
+        accept(&backend, "b").await;
+    }
+}
+
+/// The backend has two workers, and receives twice its capacity after a calm start.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "sends a surge for several seconds"]
+async fn auto_moves_the_queue_from_the_backend_to_the_nodes() {
+    const WORK: Duration = Duration::from_millis(100);
+    for (size, _) in CLUSTERS {
+        let workers = Arc::new(Semaphore::new(2));
+        let backend = Backend::start(move |mut stream| {
+            let workers = Arc::clone(&workers);
+            async move {
+                read_head(&mut stream).await;
+                let _worker = workers.acquire().await;
+                sleep(WORK).await;
+                let _ = stream.write_all(OK).await;
+            }
+        })
+        .await;
+        let keys =
+            format!("{HTTP}, backends: ['{}'], backend_connection_limit: auto", backend.address);
+        let nodes = start_cluster(size, &keys).await;
+        for node in nodes.iter().cycle().take(18) {
+            assert!(read_head(&mut send(node, "a").await).await.starts_with("http/1.1 200 "));
+        }
+        assert!(!has_limit(&nodes[0]).await);
+        let surge = nodes.iter().cycle().zip(0..320).map(|(node, index)| async move {
+            sleep(WORK / 4 * index).await;
+            read_head(&mut send(node, "a").await).await
+        });
+        let heads = join_all(surge).await;
+        let count = |start: &str| heads.iter().filter(|head| head.starts_with(start)).count();
+        let (served, shed) = (count("http/1.1 200 "), count("http/1.1 503 "));
+        assert!(served > 0 && shed > 0 && served + shed == heads.len(), "{served} and {shed}");
+        assert!(join_all(nodes.iter().map(has_limit)).await.contains(&true));
+    }
+}
+
+/// Returns the backend and the keys of its rule.
+async fn backend_with_one_slot(scope: &str) -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let limit = format!("backend_connection_limit: {{ limit: 1, scope: {scope} }}");
+    (listener, format!("{HTTP}, backends: ['{address}'], {limit}"))
+}
+
+async fn send(node: &TestNode, tenant: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(node.address(8001)).await.unwrap();
+    let request = format!("GET / HTTP/1.1\r\nHost: a\r\nX-Tenant: {tenant}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream
+}
+
+/// Receives the next request, which must come from `tenant`.
+async fn accept(backend: &TcpListener, tenant: &str) -> TcpStream {
+    let (mut stream, _) = timeout(TEST_TIMEOUT, backend.accept()).await.unwrap().unwrap();
+    let head = read_head(&mut stream).await;
+    assert!(head.contains(&format!("x-tenant: {tenant}\r")), "{head}");
+    stream
+}
+
+/// Resets the client's connection, and waits until the backend sees a disconnect.
+async fn abandon(client: TcpStream, at_backend: &mut TcpStream) {
+    client.set_zero_linger().unwrap();
+    drop(client);
+    timeout(TEST_TIMEOUT, at_backend.read_u8()).await.unwrap().unwrap_err();
+}
+
+/// Returns the start line and the headers in lowercase.
+async fn read_head(stream: &mut TcpStream) -> String {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        let byte = timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap().unwrap();
+        head.push(byte.to_ascii_lowercase().into());
+    }
+    head
+}
+
+async fn has_limit(node: &TestNode) -> bool {
+    node.metrics().await.contains("\ntidegate_backend_connection_limit{")
+}
+
+async fn wait_for_queued(node: &TestNode, count: usize) {
+    let line = format!("\ntidegate_queued_connections{{rule=\"web\"}} {count}\n");
+    wait_until(line.trim(), || async { node.metrics().await.contains(&line) }).await;
+}
