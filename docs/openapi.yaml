@@ -2420,7 +2420,7 @@ components:
         asked: {type: ["number", "null"], description: "The client's rate per second, if known."}
         by: {type: "string", description: "The type of key: `address`, `identity` or a header name."}
         client: {type: "string", description: "The key. A header that may contain a credential is reduced to a prefix and a fingerprint."}
-        counts: {type: "string", description: "The unit: `connections` or `requests` per second, `connections at once` or `requests at once` for concurrency limits, or `upload` or `download` in bytes per second."}
+        counts: {type: "string", description: "The unit: `connections` or `requests` per second, `connections at once` or `requests at once` for concurrency limits, `queued requests` for a fair queue, or `upload` or `download` in bytes per second."}
         last_s: {type: "number", description: "Seconds since the last rejection."}
         limit: {type: "string", description: "The limit, as `GET /api/v1/limits` names it: `web`, `web/api`, `web#2`."}
         nodes: {type: "object", additionalProperties: {type: "integer"}, description: "Rejections in the last 5 minutes, by node."}

@@ -1,4 +1,4 @@
-// Rate limits and the clients that they reject.
+// Rate limits, and the clients that rate limits and fair queues reject.
 
 import * as actions from "./actions.js";
 import { h, reconcile, set, text } from "./dom.js";
@@ -39,4 +39,15 @@ export const limitColumns = [
   { name: "Total admitted", number: true, title: "The sum over all clients, which can exceed the limit per client", cell: text((l) => perSecond(l.admitted) + (isMetered(l) ? `, ${number(l.charged)} tokens/s` : "")) },
   { name: "Total rejected", number: true, title: "The sum over all clients", cell: text((l) => perSecond(l.refused)) },
   { name: "Limited clients", wide: true, title: "Clients rejected in the last 5 minutes, with the number of rejections", cell: clientsCell },
+];
+
+/** The clients that fair queues have shed. */
+export const shedRows = ({ clients = [] }) => clients.filter((client) => client.counts === "queued requests");
+export const shedLevel = (client) => (client.refused_10s > 0 ? "warn" : "");
+
+export const shedColumns = [
+  { name: "Client", title: "The value of fair_by, which is the client address by default", cell: text((c) => c.client, (c) => c.by) },
+  { name: "Pool", title: "The upstream, rule or route whose backends were full", cell: text((c) => c.limit) },
+  { name: "Shed", number: true, title: "503 responses per second, over the last 10 seconds", cell: text((c) => perSecond(c.refused_10s / 10)) },
+  { name: "Shed, 5 min", number: true, title: "503 responses in the last 5 minutes", cell: text((c) => number(c.refused_5m)) },
 ];

@@ -7,7 +7,7 @@ import { acmeColumns, certificateLevel, certificateRows, fileColumns, isAcme, on
 import { h, reconcile, manual, set, table, text, worstFirst } from "./dom.js";
 import { eventColumns, mergeBackendEvents } from "./events.js";
 import { seriesOf } from "./history.js";
-import { limitColumns, limitKey, limitLevel, limitRows } from "./limits.js";
+import { limitColumns, limitKey, limitLevel, limitRows, shedColumns, shedLevel, shedRows } from "./limits.js";
 import { drawTotals, errorsCell, ruleColumns, ruleLevel } from "./traffic.js";
 import { ago, moment, ms, number, perSecond, until } from "./format.js";
 
@@ -20,6 +20,7 @@ const rulesTable = table(section("rules"), "Rules and routes on all nodes", rule
 const cacheSummary = section("cache").appendChild(h("dl", { class: "totals" }));
 const cacheTable = table(section("cache"), "HTTP caches on all nodes", cacheColumns, (r) => r.rule);
 const backendGroups = section("backends").appendChild(h("div", { class: "groups" }));
+const shedTable = table(section("overload"), "Shed clients on all nodes", shedColumns, (c) => `${c.limit}\n${c.by}\n${c.client}`);
 const limitsTable = table(section("limits"), "Rate limits on all nodes", limitColumns, limitKey);
 const eventsTable = table(section("events"), "Events, latest first", eventColumns, (e) => e.id);
 
@@ -107,6 +108,7 @@ const firstLimits = (rows, all) => firstOf("limits", rows, FIRST_LIMITS, all, (a
 
 const SECTIONS = [
   { id: "rules", name: "Traffic", level: ruleLevel, rows: (state) => state.rules.filter((row) => row.route === null), key: (rule) => rule.rule },
+  { id: "overload", name: "Overload", level: shedLevel, rows: shedRows },
   { id: "cache", name: "Cache", rows: (state) => cachedRules(state.rules) },
   // A backend that several rules share counts once.
   { id: "backends", name: "Backends", level: backendLevel, key: (backend) => backend.address },
@@ -147,6 +149,7 @@ export function draw(state, words) {
     drawTotals(totals, rows.filter((row) => row.route === null));
     rulesTable(collapseIdleRoutes(firstRules(rows, filtered).map(withSeries), filtered), ruleLevel);
   });
+  show("overload", filter(shedRows(state)), (rows) => shedTable(rows, shedLevel));
   show("cache", filter(cachedRules(state.rules)), (rows) => {
     drawTotals(cacheSummary, [], cacheTotals(rows));
     cacheTable(rows.map(withSeries));

@@ -36,6 +36,8 @@ struct Ports {
     routed: u16,
     /// HTTP, with a cache.
     cached: u16,
+    /// HTTP, with a learned limit and a fair queue.
+    busy: u16,
     admin: u16,
     gossip: u16,
     /// The connections between the nodes' caches.
@@ -154,6 +156,7 @@ fn pick_ports() -> std::io::Result<Ports> {
         limited: pick_port(8081, |address| TcpListener::bind(address)?.local_addr())?,
         routed: pick_port(8082, |address| TcpListener::bind(address)?.local_addr())?,
         cached: pick_port(8083, |address| TcpListener::bind(address)?.local_addr())?,
+        busy: pick_port(8084, |address| TcpListener::bind(address)?.local_addr())?,
         admin: pick_port(9900, |address| TcpListener::bind(address)?.local_addr())?,
         gossip: pick_port(9090, bind_cluster_port)?,
         cache_peers: pick_port(9091, |address| TcpListener::bind(address)?.local_addr())?,
@@ -254,6 +257,12 @@ rules:
     routes:
       - name: pages
         upstream: app
+  - name: busy
+    listen: "{host}:{busy}"
+    protocol: http
+    backends: [{first}]
+    backend_connection_limit: auto
+    fair_by: "header:User-Agent"
 cluster:
   enabled: true
   node_name: n{name}
@@ -266,6 +275,7 @@ cluster:
         limited = ports.limited,
         routed = ports.routed,
         cached = ports.cached,
+        busy = ports.busy,
         gossip = ports.gossip,
         name = index + 1,
     )
@@ -273,7 +283,7 @@ cluster:
 
 /// Builds the text that lists the demo's addresses and the commands to try.
 fn usage_guide(ports: &Ports) -> String {
-    let Ports { web, limited, routed, cached, admin, gossip, .. } = ports;
+    let Ports { web, limited, routed, cached, busy, admin, gossip, .. } = ports;
     let program = std::env::args().next().unwrap_or_else(|| "tidegate".into());
     let mut text = String::from(
         "tidegate demo: three nodes and three backends in one process. Press Ctrl-C to \
@@ -284,7 +294,8 @@ fn usage_guide(ports: &Ports) -> String {
         let _ = writeln!(
             text,
             "  n{name}: web {host}:{web}   limited {host}:{limited}   routed {host}:{routed}   \
-             cached {host}:{cached}   admin http://{host}:{admin}   gossip {host}:{gossip}"
+             cached {host}:{cached}   busy {host}:{busy}   admin http://{host}:{admin}   \
+             gossip {host}:{gossip}"
         );
     }
     let on_all_nodes = |port: &u16, path: &str| {
@@ -299,6 +310,7 @@ fn usage_guide(ports: &Ports) -> String {
     let rounds = rounds.join(" ");
     let (first, second, last) = (node_ip(0), node_ip(1), node_ip(NODE_COUNT - 1));
     let cached_url = format!("http://{first}:{cached}/max-age/300");
+    let work_url = format!("http://{first}:{busy}/work/100ms");
     let _ = write!(
         text,
         "
@@ -326,6 +338,9 @@ Try these commands in another terminal:
 
   Purge it on all nodes
     {program} purge {cached_url} --admin http://{first}:{admin}
+
+  Start a surge of twice a backend's capacity, and watch http://{first}:{admin}/; the crawler is shed while you are served
+    ({program} bench http {work_url} -H 'User-Agent: crawler' --rate 80 --connections 200 --duration 15s & sleep 7; for i in 1 2 3 4 5; do curl -s -o /dev/null -w 'your request: %{{http_code}} in %{{time_total}} s\\n' {work_url}; sleep 1; done; wait)
 
   Show requests, errors and latency per route, and the cache's hit ratio
     {program} rules --admin http://{first}:{admin}

@@ -56,7 +56,8 @@ pub(crate) struct BackendServerArgs {
     name: Option<String>,
     /// Serve HTTP/1.1. Responses contain the backend's name and the request's method, path and
     /// headers, as JSON if `Accept` requests it; `/` returns only the name. /status/503,
-    /// /delay/200ms, /bytes/N and /max-age/60 control the response, and /fail toggles /healthz
+    /// /delay/200ms, /work/200ms (a delay with four workers), /bytes/N and /max-age/60 control the
+    /// response, and /fail toggles /healthz
     /// between passing and failing
     #[arg(long)]
     http: bool,

@@ -1,6 +1,6 @@
 //! Reports the clients that this node's limits recently rejected or currently throttle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_admin::api::limited_clients::{
@@ -79,8 +79,10 @@ impl LimitedClientList {
         let node = self.name.to_string();
         let mut collector =
             Collector { node, rule_filter: rule, result: LimitedClients::default() };
+        let mut listed_pools = HashSet::new();
         for rule in &self.config.snapshot().rules {
             collector.add_rule(rule);
+            collector.add_fair_queues(rule, &mut listed_pools);
         }
         collector.result.retain_top(|_| true, None);
         collector.result
@@ -143,6 +145,25 @@ impl Collector<'_> {
             }
             if let Some(pacers) = &route.parts.client_pacers {
                 self.add_bandwidth_limit(&name, pacers);
+            }
+        }
+    }
+
+    /// Adds the clients that the fair queues of `rule` have shed. Rules can share a pool, which is
+    /// listed once.
+    fn add_fair_queues(&mut self, rule: &Rule, listed_pools: &mut HashSet<String>) {
+        for pool in rule.pools() {
+            let plan = pool.plan();
+            if plan.has_fair_queue && listed_pools.insert(plan.rule.to_string()) {
+                let template = LimitedClient {
+                    limit: plan.rule.to_string(),
+                    counts: "queued requests".to_owned(),
+                    allowed: plan.queue.size.into(),
+                    scope: scope_label(false),
+                    shared: true,
+                    ..LimitedClient::default()
+                };
+                self.add_rejected_clients(&template, || pool.shed_clients());
             }
         }
     }

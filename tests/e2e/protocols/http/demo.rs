@@ -40,7 +40,7 @@ fn every_command_printed_by_the_demo_works() {
 
     let mut transcript = String::new();
     for command in &commands {
-        let output = run(Command::new("sh").args(["-c", command]), Duration::from_secs(20));
+        let output = run(Command::new("sh").args(["-c", command]), Duration::from_secs(60));
         transcript += &format!("$ {command}\n{output}\n");
     }
     for expected in [
@@ -51,6 +51,7 @@ fn every_command_printed_by_the_demo_works() {
         " 429 ",
         "; fwd=uri-miss",
         "; hit; ttl=",
+        "your request: 200 in ",
         "on node n1\nrule cached, route pages: stored\n",
         "\nrouted/a ",
         "\nrouted/b ",

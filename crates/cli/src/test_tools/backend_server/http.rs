@@ -14,12 +14,15 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::sync::Semaphore;
 
 use super::request_dump::{as_json, as_text, wants_json};
 use super::{Stream, greeting};
 
 /// Upper limit for `/delay/TIME`.
 const MAX_DELAY: Duration = Duration::from_secs(60);
+/// The number of requests for `/work/TIME` that are served concurrently.
+const WORKERS: usize = 4;
 /// Filler for the response to `/bytes/N`.
 static ZEROS: [u8; 64 * 1024] = [b'0'; 64 * 1024];
 
@@ -29,6 +32,7 @@ pub(super) struct HttpResponder {
     greeting: Bytes,
     name_header: HeaderValue,
     failing: AtomicBool,
+    workers: Semaphore,
 }
 
 impl HttpResponder {
@@ -39,6 +43,7 @@ impl HttpResponder {
             // A name that is not a valid header value still appears in the body.
             name_header: HeaderValue::from_str(name).unwrap_or(HeaderValue::from_static("?")),
             failing: AtomicBool::new(false),
+            workers: Semaphore::new(WORKERS),
         }
     }
 
@@ -85,7 +90,9 @@ impl HttpResponder {
                 (StatusCode::OK, ResponseBody::text(message))
             }
             ("bytes", _, Some(length), _) => (StatusCode::OK, ResponseBody::zeros(length)),
-            ("delay", _, _, Some(requested_delay)) => {
+            ("delay" | "work", _, _, Some(requested_delay)) => {
+                let _worker =
+                    if endpoint == "work" { self.workers.acquire().await.ok() } else { None };
                 tokio::time::sleep(requested_delay.min(MAX_DELAY)).await;
                 (StatusCode::OK, name_body())
             }

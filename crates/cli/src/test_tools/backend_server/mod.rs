@@ -46,6 +46,7 @@ pub enum Mode {
     /// Serves HTTP/1.1 with keep-alive. Responses contain the backend's name and the request,
     /// except that `/` returns only the name. `/bytes/N`, `/delay/TIME`, `/status/CODE` and
     /// `/max-age/SECONDS` control the response, and `/fail` toggles the status of `/healthz`.
+    /// `/work/TIME` is a delay that occupies one of four workers.
     Http,
 }
 
