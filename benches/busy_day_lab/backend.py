@@ -37,11 +37,21 @@ class Backend:
         heapq.heapreplace(self.free_at, end)
         self.in_flight += 1
         self.peak = max(self.peak, self.in_flight)
-        self.reactor.call_at(end, partial(self.respond, connection))
+        self.reactor.call_at(end, partial(self.respond, connection, head))
 
-    def respond(self, connection: socket.socket) -> None:
+    def respond(self, connection: socket.socket, head: str) -> None:
+        """A stream consists of one late byte, and needs no slot."""
         self.in_flight -= 1
-        with contextlib.suppress(OSError):
-            connection.send(
-                f"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nX-Backend: {self.port}\r\n\r\n".encode()
-            )
+        streams_for = float(header(head, "x-stream"))
+        if header(head, "upgrade"):
+            start = "101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket"
+        else:
+            start = f"200 OK\r\nContent-Length: {1 if streams_for else 0}"
+        send(connection, f"HTTP/1.1 {start}\r\nX-Backend: {self.port}\r\n\r\n")
+        if streams_for:
+            self.reactor.call_at(monotonic() + streams_for, partial(send, connection, "."))
+
+
+def send(connection: socket.socket, text: str) -> None:
+    with contextlib.suppress(OSError):
+        connection.send(text.encode())

@@ -28,7 +28,7 @@ def ideal(scenario: Scenario, requests: list[Request]) -> list[Outcome]:
             slowness = heapq.heappop(free)
             end = now + request.work * slowness
             heapq.heappush(busy, (end, slowness))
-            latency = end - request.at + request.flow.transfer_time
+            latency = end - request.at + request.flow.transfer_time + request.flow.streams_for
             outcomes.append(
                 Outcome(request, "200" if latency <= request.flow.deadline else "timeout", latency)
             )

@@ -35,6 +35,10 @@ class Flow(NamedTuple):
     upload: int = 0
     download: int = 0
     transfer_time: float = 0
+    streams_for: float = 0  # The response ends this long after its headers.
+    is_websocket: bool = False
+    attempts: int = 1  # A failed request is sent again immediately.
+    roams: bool = False  # The requests of one client reach all nodes.
 
 
 class Request(NamedTuple):

@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from typing import TypedDict
 
 from .model import Flow, Outcome, Scenario
-from .setups import for_hash
+from .setups import for_hash, for_spare_capacity
 
 MAX_RELIABLE_LAG_MS = 25
 
@@ -81,6 +81,8 @@ def print_table(scenario: Scenario, rows: list[Row]) -> None:
             line += f"{row['peak']:>6}{len(used):>6}"
             if scenario.setups is for_hash:
                 line += f"  affinity {row['flows']['users']['affinity']}%"
+        if scenario.setups is for_spare_capacity:
+            line += f"  {sum(flow['statuses']['503'] for flow in flows)} shed"
         if row["ejections"]:
             line += f"  {row['ejections']} ejections"
         print(line, flush=True)

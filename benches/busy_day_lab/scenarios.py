@@ -161,3 +161,75 @@ SCENARIOS = [
         setups.for_hash,
     ),
 ]
+
+
+def find(name: str) -> Scenario:
+    return next(scenario for scenario in SCENARIOS if scenario.name == name)
+
+
+def with_gunicorn(name: str) -> Scenario:
+    description = f"{name} with gunicorn sync workers"
+    return find(name)._replace(name=f"{name}-gunicorn", description=description, gunicorn="tcp")
+
+
+def with_retries(name: str) -> Scenario:
+    return find(name)._replace(
+        name=f"{name}-retries",
+        description=f"{name}, but clients make three attempts",
+        flows=[flow._replace(attempts=3) for flow in find(name).flows],
+    )
+
+
+def with_spare_capacity(name: str, description: str, *flows: Flow) -> Scenario:
+    """The backends never queue, so a limit can only do harm."""
+    backends = [BackendSpec(1000)] * 2
+    return Scenario(f"spare-{name}", description, backends, [*flows], setups.for_spare_capacity)
+
+
+POLLS = Flow("polls", 6, 10, sigma=0.2, deadline=30, period=(10, 40))
+SOCKETS = POLLS._replace(
+    name="sockets", mean=0.005, streams_for=15, is_websocket=True, keeps_alive=False
+)
+SCENARIOS += [
+    *map(with_gunicorn, ["overload", "crawler"]),
+    *map(with_retries, ["overload", "crawler"]),
+    find("tenant")._replace(
+        name="tenant-roaming",
+        description="tenant, but its requests reach all nodes",
+        flows=[USERS, find("tenant").flows[1]._replace(roams=True, keeps_alive=False)],
+    ),
+    with_spare_capacity(
+        "tenfold",
+        "traffic suddenly rises tenfold",
+        Flow("before", 4, 0.5, period=(0, 15)),
+        Flow("after", 40, 0.5, period=(15, 35)),
+    ),
+    with_spare_capacity(
+        "start", "the nodes start under full load", Flow("users", 60, 0.5, period=(0, 15))
+    ),
+    with_spare_capacity("polls", "long polls and WebSockets beside pages", PAGES, POLLS, SOCKETS),
+    with_spare_capacity(
+        "llm",
+        "responses are streamed for 10 s",
+        Flow("prompts", 6, 0.4, sigma=0.7, deadline=30, period=(0, 40), streams_for=10),
+    ),
+    with_spare_capacity(
+        "abandoned",
+        "clients abandon all long polls and many LLM requests",
+        PAGES,
+        POLLS._replace(deadline=2),
+        Flow("prompts", 4, 4, deadline=4, period=(0, 40)),
+    ),
+    with_spare_capacity(
+        "mix",
+        "requests take either 5 ms or 5 s",
+        Flow("fast", 10, 0.005, period=(0, 30)),
+        Flow("slow", 10, 5, sigma=0.2, deadline=30, period=(0, 30)),
+    ),
+    with_spare_capacity(
+        "dependency",
+        "a dependency makes every request ten times slower",
+        Flow("before", 20, 0.1, period=(0, 15)),
+        Flow("after", 20, 1, deadline=10, period=(15, 45)),
+    ),
+]

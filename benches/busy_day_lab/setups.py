@@ -9,6 +9,7 @@ TIDEGATE_LEAST = Setup("tidegate", "least", "balance: least_connections")
 HAPROXY_LEAST = Setup("haproxy", "least", "balance leastconn")
 NGINX_LEAST = Setup("nginx", "least", "least_conn;")
 LEAST = [TIDEGATE_LEAST, HAPROXY_LEAST, NGINX_LEAST]
+AUTO = Setup("tidegate", "auto", "balance: least_connections, backend_connection_limit: auto")
 
 
 def share(total: int, nodes: int) -> int:
@@ -41,6 +42,11 @@ def queued(
     )
 
 
+def fair(scenario: Scenario, nodes: int) -> Setup:
+    fifo = queued(scenario, nodes)[0]
+    return fifo._replace(label="fair", pool=fifo.pool.replace("size: 1000", "order: fair"))
+
+
 def adaptive(scenario: Scenario) -> Setup:
     """The example in the guide to concurrency limits."""
     return Setup(
@@ -52,7 +58,7 @@ def adaptive(scenario: Scenario) -> Setup:
 
 
 def for_balance(scenario: Scenario, nodes: int) -> list[Setup]:
-    tuned = [*LEAST, *queued(scenario, nodes)]
+    tuned = [*LEAST, AUTO, *queued(scenario, nodes)]
     return [*DEFAULTS, adaptive(scenario), *(setup._replace(is_weighted=True) for setup in tuned)]
 
 
@@ -80,7 +86,9 @@ def for_overload(scenario: Scenario, nodes: int) -> list[Setup]:
     limit = share(3 * scenario.backends[0].slots, nodes)
     return [
         *DEFAULTS,
+        AUTO,
         adaptive(scenario),
+        fair(scenario, nodes),
         *queued(scenario, nodes),
         NGINX_LEAST._replace(label="cap", server=f"max_conns={limit}"),
     ]
@@ -90,6 +98,7 @@ def for_long_queue(scenario: Scenario, nodes: int) -> list[Setup]:
     tidegate, haproxy = queued(scenario, nodes)
     return [
         tidegate,
+        fair(scenario, nodes),
         adaptive(scenario),
         haproxy,
         haproxy._replace(label="no-abort", pool=haproxy.pool.replace("option abortonclose", "")),
@@ -107,6 +116,8 @@ def for_tenant(scenario: Scenario, nodes: int) -> list[Setup]:
     return [
         *DEFAULTS,
         tidegate,
+        fair(scenario, nodes),
+        AUTO,
         haproxy,
         tidegate._replace(label="cap", front=route),
         haproxy._replace(label="priority", front=priority),
@@ -120,11 +131,12 @@ def for_background(scenario: Scenario, nodes: int) -> list[Setup]:
     """The proxy recognizes the last flow, and gives it a lower priority or half of the slots."""
     (tidegate, haproxy), name = queued(scenario, nodes), scenario.flows[-1].name
     limit = sum(spec.slots for spec in scenario.backends) // 2
-    route = (
-        f"routes: [{{ name: low, match: {{ headers: {{ user-agent: {name} }} }}, upstream: app,"
-        f" connection_limit: {{ total: {limit}, {scope(nodes)},"
+    route = f"name: low, match: {{ headers: {{ user-agent: {name} }} }}, upstream: app"
+    capped = (
+        f"routes: [{{ {route}, connection_limit: {{ total: {limit}, {scope(nodes)},"
         " queue: { size: 100, timeout: 1s } } }]"
     )
+    low_priority = f"routes: [{{ {route}, queue_priority: low }}]"
     condition = f"if {{ req.hdr(user-agent) -m str {name} }}"
     cap = (
         "stick-table type integer size 1 store conn_cur\n"
@@ -135,7 +147,9 @@ def for_background(scenario: Scenario, nodes: int) -> list[Setup]:
     return [
         *DEFAULTS,
         tidegate,
-        tidegate._replace(label="cap", front=route),
+        tidegate._replace(label="cap", front=capped),
+        fair(scenario, nodes)._replace(label="priority", front=low_priority),
+        AUTO._replace(front=low_priority),
         haproxy._replace(label="cap", front=cap),
         haproxy._replace(
             label="priority", front=f"http-request set-priority-class int(1) {condition}"
@@ -155,7 +169,11 @@ def for_upload(_scenario: Scenario, _nodes: int) -> list[Setup]:
 
 
 def for_download(_scenario: Scenario, _nodes: int) -> list[Setup]:
-    return DEFAULTS
+    return [*DEFAULTS, Setup("tidegate", "buffer", front="http: { response_buffer: 8MiB }")]
+
+
+def for_spare_capacity(_scenario: Scenario, _nodes: int) -> list[Setup]:
+    return [TIDEGATE_LEAST, AUTO]
 
 
 def for_scale_out(_scenario: Scenario, _nodes: int) -> list[Setup]:
@@ -167,6 +185,12 @@ def for_hash(scenario: Scenario, nodes: int) -> list[Setup]:
     nginx_hash = Setup("nginx", "hash", "hash $uri consistent;")
     return [
         Setup("tidegate", "hash", "balance: consistent_hash", "hash_by: path"),
+        Setup(
+            "tidegate",
+            "bounded",
+            "balance: consistent_hash, hash_balance_factor: 1.5",
+            "hash_by: path",
+        ),
         queued(scenario, nodes, "consistent_hash")[0]._replace(front="hash_by: path"),
         Setup("haproxy", "hash", by_uri),
         Setup("haproxy", "bounded", f"{by_uri}\nhash-balance-factor 150"),
