@@ -30,6 +30,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "protocols",
     "udp",
     "quick-start",
+    "overload",
     "rate-limiting",
     "retries",
     "routing",
