@@ -178,6 +178,7 @@ impl Pool {
             open_circuits: AtomicU32::new(0),
             retryable_seen: AtomicBool::new(false),
             has_tied_clients: AtomicBool::new(false),
+            moved_clients: Default::default(),
             request_cap,
             zone_demand,
             maintenance: Maintenance::default(),

@@ -43,6 +43,16 @@ impl<C: Caller> Fetch<'_, C> {
         (self.pool.plan().policy == Policy::ConsistentHash).then_some(params.hash_key as u32)
     }
 
+    /// Excludes the backend that has kept failing this client's requests.
+    #[cold]
+    pub(super) fn exclude_avoided_backend(&mut self) {
+        if self.tried.is_empty()
+            && let Some(client) = self.tied_client()
+        {
+            self.tried.extend(self.pool.backend_avoided_by(client, time::now()));
+        }
+    }
+
     /// Receives a gRPC response whose `sample` awaits the status in the trailers.
     pub(super) async fn receive_sampled_stream(
         &mut self,

@@ -30,6 +30,9 @@ impl<C: Caller> Fetch<'_, C> {
         if with_backoff {
             out_of_line(|| self.back_off()).await?;
         }
+        if self.pool.has_moved_clients() {
+            self.exclude_avoided_backend();
+        }
         let seed = match self.select_idle() {
             Ok(acquired) => return self.check_connection(self.pool, acquired),
             Err(seed) => seed,

@@ -279,11 +279,17 @@ impl FailureObserver for PoolInner {
         if entry.is_ejected_for_failures() {
             return self.move_clients(state, address, reason, now);
         }
-        // Among stateless primaries, the comparison decides, because peers get the same requests.
-        if replacement_rank <= entry.order_key.rank
-            && !self.has_tied_clients.load(Ordering::Relaxed)
-        {
-            return;
+        if replacement_rank <= entry.order_key.rank {
+            // Among stateless primaries, the comparison decides, because peers get the same requests.
+            if !self.has_tied_clients.load(Ordering::Relaxed) {
+                return;
+            }
+            if let Some(clients) = backend.trouble.few_failing_clients() {
+                self.moved_clients.add(&clients, address, now);
+                let (rule, clients) = (&self.plan.rule, clients.len());
+                tracing::warn!(target: LOG_TARGET, %rule, %address, clients, reason, "failing clients move to another backend");
+                return;
+            }
         }
         let evidence = Evidence { reason, failures, is_conclusive: true };
         if backend.activity.may_be_restarting(backend.age(now)) {

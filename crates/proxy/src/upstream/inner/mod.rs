@@ -24,6 +24,7 @@ use super::backend_set::BackendSet;
 use super::carryover::SharedCarryover;
 use super::deps::PoolDeps;
 use super::health_checks::checker::Checker;
+use super::passive_health::moved_clients::MovedClients;
 use super::passive_health::sampler::Sampler;
 use super::passive_health::session_health::CutReason;
 use super::plan::{OnDown, PoolPlan};
@@ -76,6 +77,7 @@ pub(super) struct PoolInner {
     pub(super) retryable_seen: AtomicBool,
     /// A sticky cookie or a hash of a client has selected one of the backends.
     pub(super) has_tied_clients: AtomicBool,
+    pub(super) moved_clients: MovedClients,
     /// Set if the backends are compared with each other.
     pub(super) sampler: Option<Arc<Sampler>>,
     pub(super) waiting_room: WaitingRoom,

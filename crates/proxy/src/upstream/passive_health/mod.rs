@@ -3,6 +3,7 @@
 pub(super) mod activity;
 pub(super) mod delivery;
 pub(super) mod feedback;
+pub(super) mod moved_clients;
 pub(super) mod probe;
 pub(super) mod probe_permit;
 pub(super) mod sampler;

@@ -134,7 +134,7 @@ impl Sample {
         }
         match result {
             RequestResult::Served => counters.trouble.record_served(self.origin.request),
-            RequestResult::Failed => counters.trouble.record_unserved(self.origin.request),
+            RequestResult::Failed => counters.trouble.record_unserved(self.origin),
             RequestResult::Rejected => {}
         }
         self.backend.track_result(result, now);
@@ -155,7 +155,7 @@ impl Sample {
 impl Drop for Sample {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
-            self.backend.counters.trouble.record_unserved(self.origin.request);
+            self.backend.counters.trouble.record_unserved(self.origin);
             self.update(|comparison| comparison.abandon(ticket, time::now()));
         }
     }

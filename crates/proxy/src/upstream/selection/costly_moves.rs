@@ -53,6 +53,21 @@ impl Pool {
         Some(others.map(|backend| backend.counters.address.clone()).collect())
     }
 
+    /// Whether [`Pool::backend_avoided_by`] can return a backend.
+    #[inline]
+    pub(crate) fn has_moved_clients(&self) -> bool {
+        self.inner().moved_clients.has_moves()
+    }
+
+    /// The backend that keeps failing the tied `client`, if a backend of the same rank is available.
+    pub(crate) fn backend_avoided_by(&self, client: u32, now: Instant) -> Option<BackendSocket> {
+        let avoided = [self.inner().moved_clients.avoided_by(client, now)?];
+        let set = self.view().load();
+        let has_peer = set.order().next_rank(&avoided) == set.order().next_rank(&[]);
+        let [address] = avoided;
+        has_peer.then_some(address)
+    }
+
     pub(super) fn record_tied_client(&self) {
         // Reading first lets the workers share the cache line.
         if !self.inner().has_tied_clients.load(Relaxed) {

@@ -149,7 +149,7 @@ async fn lasting_failures_move_sessions_only_if_the_request_used_to_work() {
         let pool = start_pool(PoolPlan { policy: Policy::ConsistentHash, ..node_plan(&addresses) });
         let (lease, start) = (pool.try_lease(client(), None).unwrap(), time::now());
         let report = |request: u32, result, now| {
-            lease.sample(now, || (request, Some(1))).unwrap().finish(result, now);
+            lease.sample(now, || (request, None)).unwrap().finish(result, now);
         };
         report(working, RequestResult::Served, start);
         let ejected_at = (1..60).find(|seconds| {
@@ -158,4 +158,34 @@ async fn lasting_failures_move_sessions_only_if_the_request_used_to_work() {
         });
         assert_eq!(ejected_at, expected);
     }
+}
+
+/// A pool that hashes by client, and a lease of the backend at which client 1 has failed for 11 s.
+async fn pool_with_failing_client() -> (Arc<Pool>, Lease, [Server; 2]) {
+    let servers = [Server::start().await, Server::start().await];
+    let addresses = servers.each_ref().map(|server| server.address);
+    let pool = start_pool(PoolPlan { policy: Policy::ConsistentHash, ..node_plan(&addresses) });
+    let lease = pool.try_lease(client(), None).unwrap();
+    (0..12).for_each(|second| fail_at(&lease, 1, second));
+    (pool, lease, servers)
+}
+
+/// Reports a failure of `client`, with another URL in each `second`.
+fn fail_at(lease: &Lease, client: u32, second: u32) {
+    let now = time::now() + Duration::from_secs(second.into());
+    lease.sample(now, || (second, Some(client))).unwrap().finish(RequestResult::Failed, now);
+}
+
+#[tokio::test]
+async fn lasting_failures_of_few_clients_move_only_those_clients() {
+    let (pool, lease, _servers) = pool_with_failing_client().await;
+    let ejection = || backend_status(&pool, lease.address().tcp().unwrap()).ejection;
+    assert_eq!(pool.backend_avoided_by(1, time::now()), Some(lease.address()));
+    assert_eq!(pool.backend_avoided_by(2, time::now()), None);
+    assert!(ejection().is_none());
+    assert_eq!(pool.backend_avoided_by(1, time::now() + Duration::from_secs(30)), None);
+    assert!(!pool.has_moved_clients());
+
+    (2..=4).for_each(|client| fail_at(&lease, client, 10 + client));
+    assert!(!ejection().unwrap().keeps_clients);
 }
