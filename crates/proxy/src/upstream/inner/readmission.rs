@@ -11,8 +11,8 @@ use crate::upstream::backend::BackendCounters;
 use crate::upstream::state::{BackendEntry, PoolState};
 
 impl PoolInner {
-    /// Starts the trial of a restarting backend with the connection attempt, so that only one client
-    /// is delayed if the host has gone.
+    /// Starts the trial of a suspended backend with the connection attempt. Otherwise, every request
+    /// that arrives before the connection is established would reach the backend too.
     #[cold]
     pub(in crate::upstream) fn connecting_while_suspended(
         &self,
@@ -21,7 +21,6 @@ impl PoolInner {
     ) {
         let mut state = self.state.lock();
         if let Some(entry) = state.find(&counters.address)
-            && entry.health.suspension.cause() == Some(Cause::Restart)
             && entry.start_trial(&self.plan, now)
         {
             self.backend_changed(&mut state, now);

@@ -189,3 +189,17 @@ async fn lasting_failures_of_few_clients_move_only_those_clients() {
     (2..=4).for_each(|client| fail_at(&lease, client, 10 + client));
     assert!(!ejection().unwrap().keeps_clients);
 }
+
+#[tokio::test]
+async fn connection_attempt_takes_the_trial_of_a_failing_backend() {
+    let (pool, lease, _servers) = pool_with_failing_client().await;
+    (2..=4).for_each(|client| fail_at(&lease, client, 10 + client));
+    let trial_at = time::now() + Duration::from_secs(25);
+    let is_trial_due = || {
+        let mut state = pool.inner().state.lock();
+        state.find(&lease.address()).unwrap().health.suspension.withheld_for(trial_at).is_none()
+    };
+    assert!(is_trial_due());
+    pool.inner().connecting_while_suspended(lease.counters(), trial_at);
+    assert!(!is_trial_due());
+}
