@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::id::stable_hash;
 use tidegate_base::health::CombinedVerdict;
+use tidegate_base::health::failover::Cause;
 
 use super::backend::PoolBackend;
 use super::plan::PoolPlan;
@@ -35,6 +36,10 @@ impl SavedHealth {
     /// Adds the backends of a pool that have a verdict from its current check.
     pub(super) fn add(&mut self, plan: &PoolPlan, state: &PoolState) {
         for entry in state.backends().filter(|entry| !entry.health.has_new_check) {
+            if entry.health.suspension.cause() == Some(Cause::Errors) && !entry.keeps_clients(plan)
+            {
+                self.0.insert(failover_key(plan, &entry.backend), true);
+            }
             let is_healthy = match entry.health.tracker.combined() {
                 CombinedVerdict::Good | CombinedVerdict::Doubted => true,
                 CombinedVerdict::Bad => false,
@@ -53,6 +58,11 @@ impl SavedHealth {
         self.0.get(&key(plan, backend)).copied()
     }
 
+    /// Whether lasting errors had moved the sessions of `backend`, or activated a backup.
+    pub(super) fn had_failed_over(&self, plan: &PoolPlan, backend: &PoolBackend) -> bool {
+        !self.0.is_empty() && self.0.contains_key(&failover_key(plan, backend))
+    }
+
     /// Whether `backend` was healthy, or was down only because its checks timed out.
     pub(super) fn was_positive(&self, plan: &PoolPlan, backend: &PoolBackend) -> bool {
         self.get(plan, backend).is_some_and(|is_healthy| {
@@ -64,6 +74,10 @@ impl SavedHealth {
 /// Marks a backend whose checks time out. Versions that do not know this key never look it up.
 fn slow_check_key(plan: &PoolPlan, backend: &PoolBackend) -> String {
     key(plan, backend) + " slow"
+}
+
+fn failover_key(plan: &PoolPlan, backend: &PoolBackend) -> String {
+    key(plan, backend) + " ejected"
 }
 
 /// Identifies a backend and its check. If another version describes the check differently, it counts

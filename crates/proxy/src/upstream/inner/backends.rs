@@ -12,6 +12,7 @@ use tidegate_base::common::{
     BackendKey, BackendSocket, Endpoint, KeyHash, id, spawn_supervised, time,
 };
 use tidegate_base::health::BreakerPlan;
+use tidegate_base::health::failover::Cause;
 use tidegate_limits::{AdaptiveCap, CapKey, Pacer, SharedCap};
 use tidegate_net::resolver::SrvRecord;
 use tidegate_net::tls::{OriginatePlan, Originator};
@@ -276,6 +277,9 @@ impl PoolInner {
         let checks_disabled = self.plan.check.kind.is_none();
         // Shared verdicts decide whether this node is impaired, and thus whether it is ready.
         let shares_verdict = is_shared && !self.plan.is_mirror;
+        let resumes_failover = previous.is_none()
+            && self.sampler.is_some()
+            && self.carryover.lock().health.had_failed_over(&self.plan, &backend);
         let (mut previous_verdict, health) = match previous {
             // The cluster shares verdicts and circuits by pool, so a moved backend needs new ones.
             Some(previous)
@@ -337,6 +341,10 @@ impl PoolInner {
             check,
         };
         entry.inherit_circuit(self.plan.breaker.as_ref());
+        if resumes_failover {
+            entry.record_ejection("requests failed before an upgrade or a rollback", true, now);
+            entry.begin_suspension(Cause::Errors, &self.plan, now);
+        }
         entry
     }
 

@@ -203,3 +203,14 @@ async fn connection_attempt_takes_the_trial_of_a_failing_backend() {
     pool.inner().connecting_while_suspended(lease.counters(), trial_at);
     assert!(!is_trial_due());
 }
+
+#[tokio::test]
+async fn failover_persists_across_an_upgrade() {
+    let (old, lease, _servers) = pool_with_failing_client().await;
+    (2..=4).for_each(|client| fail_at(&lease, client, 10 + client));
+    let carryover = SharedCarryover::default();
+    old.export_health(&mut carryover.lock().health);
+    let plan = PoolPlan::clone(old.plan());
+    let new = Pool::start_in_node(plan, carryover, Checker::default(), deps(), None, 1);
+    assert_ne!(new.try_lease(client(), None).unwrap().address(), lease.address());
+}
