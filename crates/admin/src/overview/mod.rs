@@ -329,6 +329,8 @@ pub struct NodeReport {
     pub fullness: Vec<(SeriesKey, Occupancy)>,
     /// The backends that this node's own checks report as down.
     pub down: Vec<DownBackend>,
+    /// The backends that this node has ejected. Older nodes do not send this field.
+    pub ejected: Vec<EjectedBackend>,
     /// Recent traffic per backend. Older nodes do not send this field.
     pub backends: Option<BackendReport>,
     /// The caches by rule. Older nodes do not send this field.
@@ -396,6 +398,19 @@ impl From<StatusProblem> for NodeProblem {
         let since = since.as_deref().and_then(time::of_rfc3339).map(|ms| ms as f64 / 1000.0);
         NodeProblem { text, help, since }
     }
+}
+
+/// A backend that a node has ejected.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct EjectedBackend {
+    /// `rule` or `rule/route`.
+    pub rule: String,
+    /// The backend's address.
+    pub address: String,
+    /// A description of the failures.
+    pub reason: String,
+    /// Seconds since the ejection.
+    pub since_s: f64,
 }
 
 /// A backend that a node has found down.

@@ -1,6 +1,7 @@
 //! Builds the overview from the queried node's views and the reports of all nodes.
 
 mod absent;
+mod ejections;
 mod nodes;
 mod rates;
 
@@ -260,6 +261,7 @@ fn backend_rows(
         let applied = find_override(&backend.name).or_else(|| find_override(&backend.address));
         rows.push(backend_row(backend, failure, applied, now));
     }
+    ejections::mark_ejected(&mut rows, reports, now);
     rows
 }
 

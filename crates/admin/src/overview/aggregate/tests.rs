@@ -4,7 +4,7 @@ use crate::fake::FakeNode;
 use crate::overview::history::TrafficCounters;
 use crate::overview::history::backends::BackendReport;
 use crate::overview::summary::Severity;
-use crate::overview::{DownBackend, MetricsCoverage, NodeProblem};
+use crate::overview::{DownBackend, EjectedBackend, MetricsCoverage, NodeProblem};
 
 /// 23 December 2026.
 const NOW: u64 = 1_798_000_000_000;
@@ -222,6 +222,25 @@ fn drained_backend_shows_override_time_and_node() {
     let overview = build_overview(&views, &[], NOW);
     let row = &overview.backends[1];
     assert_eq!((row.since_s, row.why.as_deref()), (Some(600.0), Some("override issued on n2")));
+}
+
+#[test]
+fn ejection_on_another_node_is_shown_but_is_no_outage() {
+    let mut views = degraded_views();
+    let mut ejected = Vec::new();
+    for backend in &mut views.backends.backends {
+        backend.state = "up".into();
+        let (rule, address) = (backend.rule.clone(), backend.address.clone());
+        ejected.push(EjectedBackend { rule, address, reason: "errors".into(), since_s: 7.0 });
+    }
+    let first_row = |ejected: &[EjectedBackend]| {
+        let report = NodeReport { ejected: ejected.to_vec(), ..report_with_rate(0.0) };
+        build_overview(&views, &[response("n2", report)], NOW).backends.remove(0)
+    };
+    let row = first_row(&ejected[..1]);
+    assert_eq!((&*row.state, row.since_s), ("ejected", Some(7.0)));
+    assert_eq!(row.why.as_deref(), Some("errors (on n2)"));
+    assert_eq!(first_row(&ejected).state, "up");
 }
 
 #[test]

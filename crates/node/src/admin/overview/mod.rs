@@ -16,7 +16,9 @@ use tidegate_admin::overview::history::backends::BackendReport;
 use tidegate_admin::overview::history::{
     MAX_SERIES, STEP_MS, SeriesKey, TrafficCounters, TrafficHistory, TrafficRates,
 };
-use tidegate_admin::overview::{DownBackend, NodeProblem, NodeReport, Overview, SeriesByName};
+use tidegate_admin::overview::{
+    DownBackend, EjectedBackend, NodeProblem, NodeReport, Overview, SeriesByName,
+};
 use tidegate_base::common::{NodeName, time};
 use tidegate_base::health::Verdict;
 use tidegate_cluster::calls::MAX_RESPONSE_SIZE;
@@ -131,13 +133,15 @@ impl OverviewService {
         // The overview shows ACME problems once for the cluster, not once for each node.
         let problems =
             status.problems.into_iter().filter(|problem| problem.kind != ProblemKind::Acme);
+        let (mut down, mut ejected) = (Vec::new(), Vec::new());
+        for listed in listed_pools(&snapshot) {
+            list_failed_backends(listed.pool, &mut down, &mut ejected);
+        }
         NodeReport {
             faults: problems.map(NodeProblem::from).collect(),
             config_since: Some(config_since),
-            down: listed_pools(&snapshot)
-                .iter()
-                .flat_map(|listed| down_backends(listed.pool))
-                .collect(),
+            down,
+            ejected,
             // An empty report still distinguishes this node from an older one.
             backends: Some(if with_backends {
                 history.backends.report(MAX_BACKEND_BYTES)
@@ -261,10 +265,21 @@ async fn query_nodes(
         .collect()
 }
 
-/// The backends that this node's own checks report as down, with the last check result.
-fn down_backends(pool: &Pool) -> Vec<DownBackend> {
-    let mut down = Vec::new();
+/// Adds the backends that this node's own checks report as down, and those that it has ejected.
+fn list_failed_backends(
+    pool: &Pool,
+    down: &mut Vec<DownBackend>,
+    ejected: &mut Vec<EjectedBackend>,
+) {
     for backend in pool.snapshot().backends {
+        if let (Some(address), Some(ejection)) = (&backend.address, &backend.ejection) {
+            ejected.push(EjectedBackend {
+                rule: pool.plan().rule.to_string(),
+                address: address.to_string(),
+                reason: ejection.reason.clone(),
+                since_s: time::now().saturating_duration_since(ejection.since).as_secs_f64(),
+            });
+        }
         if !backend.checked_here || backend.state != BackendState::Down {
             continue;
         }
@@ -282,5 +297,4 @@ fn down_backends(pool: &Pool) -> Vec<DownBackend> {
         let rule = pool.plan().rule.to_string();
         down.push(DownBackend { rule, address: address.to_string(), why });
     }
-    down
 }
