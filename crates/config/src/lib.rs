@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bundle;
+mod closed_routes;
 pub mod effective;
 mod error;
 mod file;

@@ -17,7 +17,7 @@ use crate::syntax::variables::{self, Environment};
 use crate::syntax::yaml;
 use crate::watch::fingerprints::FileFingerprints;
 use crate::written::PlanSource;
-use crate::{schema_check, validate};
+use crate::{closed_routes, schema_check, validate};
 
 /// Loading a configuration with fewer fields needs only a few megabytes.
 const MIN_FIELDS_FOR_RELEASE: usize = 2000;
@@ -145,8 +145,11 @@ fn parse_texts(
     environment: Environment<'_>,
     copies: &FileCopies,
 ) -> Result<Loaded, ConfigErrors> {
+    let closed = closed_routes::warnings(&texts);
     let (source, draft) = Draft::record(texts, name, environment);
-    let loaded = draft?.into_loaded(name, dir, copies, None)?;
+    let mut loaded = draft?.into_loaded(name, dir, copies, None)?;
+    loaded.warnings.extend(closed);
+    loaded.warnings.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     let written = PlanSource::new(source.clone(), name, dir, loaded.fingerprints.clone());
     Ok(Loaded { source, plan: Plan { written, ..loaded.plan }, ..loaded })
 }
