@@ -56,6 +56,8 @@ rule.respond.status rule.respond.body rule.respond.content_type rule.strip_prefi
 rule.rewrite rule.rewrite_responses rule.http.request_buffer rule.http.reject_ambiguous
 rule.request_headers rule.request_headers.set rule.request_headers.add rule.request_headers.remove
 rule.response_headers rule.response_headers.set rule.response_headers.add rule.response_headers.remove
+rule.response_headers.by_status rule.response_headers.by_status.set rule.response_headers.by_status.add
+rule.response_headers.by_status.remove
 rule.http rule.http.path rule.http.backend_reuse rule.http.backend_protocol rule.http.max_body rule.http.header_timeout
 rule.http.request_timeout rule.http.first_byte_timeout rule.http.keep_alive rule.http.max_header
 rule.http.max_streams

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::error::Problem;
 use crate::file::*;
+use crate::scalars::Statuses;
 use crate::schema::parsers::{header_name, header_value, value_regex};
 
 section! {
@@ -11,6 +12,8 @@ section! {
         set: BTreeMap<String, String> => optional(Kind::Pairs(header_name, header_value));
         add: BTreeMap<String, String> => optional(Kind::Pairs(header_name, header_value));
         remove: Items<String> => optional(OneOrMore(&Text(header_name)));
+        by_status: Items<StatusHeaders>
+            => optional(List(&Section(StatusHeaders::KEYS))), omit_if "Vec::is_empty";
         replace: Items<HeaderReplacement>
             => optional(List(&Section(HeaderReplacement::KEYS))), omit_if "Vec::is_empty";
         cookie_flags: Items<String>
@@ -27,8 +30,18 @@ impl Headers {
         self.set.is_empty()
             && self.add.is_empty()
             && self.remove.is_empty()
+            && self.by_status.is_empty()
             && self.replace.is_empty()
             && self.cookie_flags.is_empty()
+    }
+}
+
+section! {
+    struct StatusHeaders {
+        status: Items<Scalar<Statuses>> => required(OneOrMore(&Text(any::<Statuses>)));
+        set: BTreeMap<String, String> => optional(Kind::Pairs(header_name, header_value));
+        add: BTreeMap<String, String> => optional(Kind::Pairs(header_name, header_value));
+        remove: Items<String> => optional(OneOrMore(&Text(header_name)));
     }
 }
 

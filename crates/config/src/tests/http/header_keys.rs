@@ -24,6 +24,10 @@ fn reports_one_error_for_each_mistake_without_quoting_secrets() {
         ("client_ip_header: { name: a }", "from"),
         ("client_ip_header: { name: Forwarded, from: [10.0.0.0/8] }", "`trusted_proxies`"),
         ("request_headers: { cookie_flags: [Secure] }", "cookie_flags"),
+        ("request_headers: { by_status: [{ status: 200 }] }", "by_status"),
+        ("response_headers: { by_status: [{ remove: a }] }", "status"),
+        ("response_headers: { by_status: [{ status: 600, remove: a }] }", "100 to 599"),
+        ("response_headers: { by_status: [{ status: 200, set: { a: '{1}' } }] }", "captures"),
         ("response_headers: { cookie_flags: [Secur] }", "did you mean `Secure`"),
         ("response_headers: { cookie_flags: [SameSite=Lax, SameSite=Strict] }", "more than one"),
         ("response_headers: { replace: [{ name: a, regex: b, with: '{1}' }] }", "no group 1"),
@@ -46,6 +50,25 @@ fn required_values_are_hidden_but_change_the_digest() {
     let shown = show(&first, &ShowOptions::default(), &[]).unwrap();
     for text in [shown.to_yaml(), shown.to_json().to_string(), format!("{first:?}")] {
         assert!(text.contains("require") && !text.contains("sesame"), "{text}");
+    }
+}
+
+#[test]
+fn status_entries_apply_in_order_and_routes_override_them() {
+    let http = plan(
+        "response_headers: { set: { a: all }, by_status: [{ status: 200-299, set: { a: ok, b: ok } }] }\n\
+         routes: [{ respond: 200, response_headers: { set: { b: route }, by_status: \
+         [{ status: [204, 404], set: { c: first } }, { status: 404, set: { c: second } }] } }]",
+    );
+    let route = &http.routes[0];
+    for (status, expected) in
+        [(200, "ok route"), (204, "ok route first"), (404, "all route second"), (500, "all route")]
+    {
+        let entry =
+            route.options.headers_by_status.iter().find(|entry| entry.statuses.contains(&status));
+        let edits = entry.map_or(&route.response_headers, |entry| &entry.edits);
+        let values: Vec<_> = edits.set.iter().map(|(_, value)| value.as_str()).collect();
+        assert_eq!(values.join(" "), expected, "{status}");
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidegate_http::cache_rules::directives::Directives;
 use tidegate_http::cache_rules::ignored::IgnoredNames;
 use tidegate_http::cache_rules::storable::Defaults;
-use tidegate_proxy::plan::http_plan::{CacheSettings, Group, HeaderEdits};
+use tidegate_proxy::plan::http_plan::{CacheSettings, Group, HeaderEdits, StatusEdits};
 use tidegate_proxy::upstream::PoolPlan;
 
 use crate::error::quote;
@@ -32,6 +32,7 @@ pub(super) struct CacheContext {
 /// The properties of a route, or of the rule's own backends, that limit its use of the cache.
 pub(super) struct Restrictions<'a> {
     pub(super) response_headers: &'a HeaderEdits,
+    pub(super) headers_by_status: &'a [StatusEdits],
     pub(super) has_authorization: bool,
     pub(super) is_sticky: bool,
     pub(super) sends_proxy_header: bool,
@@ -176,7 +177,10 @@ impl CacheContext {
                            client's sticky session or PROXY header";
             diagnostics.warn(field, message, "write `scope: node` in the `cache` section");
         }
-        let edits = restrictions.response_headers;
+        // An error is rarely stored, so `no-store` only for errors is no mistake.
+        let successes =
+            restrictions.headers_by_status.iter().find(|entry| entry.statuses.contains(&200));
+        let edits = successes.map_or(restrictions.response_headers, |entry| &entry.edits);
         if let Some((name, _)) =
             edits.set.iter().chain(&edits.add).find(|edit| self.restricts_caching(edit))
         {

@@ -23,7 +23,10 @@ pub(super) fn plan(
         Some(config) if config.enabled => Arc::new(policy(config, context, diagnostics)),
         Some(_) => return None,
     };
-    let mut edited = response_headers.set.keys().chain(response_headers.add.keys());
+    let by_status = response_headers.by_status.iter().flatten();
+    let by_status = by_status.flat_map(|entry| entry.set.keys().chain(entry.add.keys()));
+    let mut edited =
+        response_headers.set.keys().chain(response_headers.add.keys()).chain(by_status);
     if let Some(name) = edited.find(|name| is_managed_header(name)) {
         let message = format!("{} has no effect, because `cors` decides this header", quote(name));
         diagnostics.warn(&context.field("response_headers"), message, "remove it");

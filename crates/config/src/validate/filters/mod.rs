@@ -74,6 +74,7 @@ impl FilterPlanner {
         let restrictions = Restrictions {
             response_headers,
             has_authorization: rule.authorization.is_some(),
+            headers_by_status: &options.headers_by_status,
             is_sticky: options.sticky.is_some(),
             sends_proxy_header: pool.send_proxy.is_some(),
         };
@@ -133,6 +134,7 @@ impl FilterPlanner {
             has_authorization: config.authorization.is_some()
                 || inherited.parent.is_some_and(|parent| parent.config.authorization.is_some())
                 || context.rule.authorization.is_some(),
+            headers_by_status: &options.headers_by_status,
             is_sticky: options.sticky.is_some(),
             sends_proxy_header: groups.iter().any(|group| group.pool.send_proxy.is_some()),
         };

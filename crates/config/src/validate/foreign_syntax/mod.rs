@@ -43,7 +43,9 @@ fn value_context(value: &TextValue<'_>) -> Option<Context> {
         (_, [.., "auth", "sign_in"]) => return None,
         (Kind::Path, _) => Context::File,
         (_, [.., "redirect", "to"] | [.., "routes", "rewrite"]) => Context::Redirect,
-        (_, [.., "request_headers" | "response_headers", "set" | "add"]) => Context::Header,
+        (_, [.., "request_headers" | "response_headers" | "by_status", "set" | "add"]) => {
+            Context::Header
+        }
         (_, ["access_log", "add_fields"] | [.., "replace", "with"] | [.., "hash_by"]) => {
             Context::Header
         }

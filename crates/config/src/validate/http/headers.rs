@@ -1,5 +1,7 @@
 //! Validation of the header edits of rules and routes.
 
+use std::collections::BTreeMap;
+
 use tidegate_http::message::field_name::names_equal;
 use tidegate_http::template::Template;
 use tidegate_proxy::HttpRule;
@@ -16,11 +18,29 @@ pub(super) fn plan(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> HeaderEdits {
-    let edits = HeaderEdits {
-        set: config.set.clone().into_iter().collect(),
-        add: config.add.clone().into_iter().collect(),
-        remove: config.remove.iter().flatten().map(|name| name.to_ascii_lowercase()).collect(),
-    };
+    checked(convert(&config.set, &config.add, &config.remove), key, context, diagnostics)
+}
+
+/// Converts the keys of a section without validating them.
+pub(super) fn convert(
+    set: &BTreeMap<String, String>,
+    add: &BTreeMap<String, String>,
+    remove: &[Option<String>],
+) -> HeaderEdits {
+    HeaderEdits {
+        set: set.clone().into_iter().collect(),
+        add: add.clone().into_iter().collect(),
+        remove: remove.iter().flatten().map(|name| name.to_ascii_lowercase()).collect(),
+    }
+}
+
+/// Returns `edits` if they are valid. Otherwise it reports an error at `key`, and returns no edits.
+pub(super) fn checked(
+    edits: HeaderEdits,
+    key: &str,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) -> HeaderEdits {
     if let Err(error) = HttpRule::validate_edits(&edits) {
         let hint = "see docs/reference/routes.md for the syntax";
         diagnostics.error(&context.field(key), error.to_string(), hint);

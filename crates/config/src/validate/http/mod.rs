@@ -19,6 +19,7 @@ mod regex_limit;
 mod retries;
 mod route;
 mod route_list;
+mod status_headers;
 mod sticky;
 mod user_limits;
 

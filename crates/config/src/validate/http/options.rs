@@ -6,7 +6,7 @@ use tidegate_http::forward::ForwardedHeaders;
 use tidegate_proxy::plan::http_plan::{HeaderEdits, HttpOptions};
 use tidegate_proxy::upstream::PoolPlan;
 
-use super::{auth, compression, http3, jwt, pages, retries, sticky};
+use super::{auth, compression, http3, jwt, pages, retries, status_headers, sticky};
 use crate::file::{self, BackendReuse, PathForm};
 use crate::validate::Diagnostics;
 use crate::validate::context::{FileContext, RuleContext};
@@ -54,6 +54,13 @@ impl OptionsPlanner {
         options.auth =
             auth::plan(rule.auth.as_deref(), None, self.user_sources, context, diagnostics);
         options.http3 = http3::plan(context, diagnostics);
+        options.headers_by_status = status_headers::plan(
+            &rule.response_headers,
+            &[],
+            response_headers,
+            context,
+            diagnostics,
+        );
         options.resends_after_reset = rule.retries.is_none();
         options.retries = retries::plan(rule.retries.as_ref(), &options, context, diagnostics);
         options.compression =
@@ -95,6 +102,13 @@ impl OptionsPlanner {
         auth::check_headers(&config.request_headers, options.auth.as_ref(), context, diagnostics);
         options.error_pages =
             pages::plan(&config.error_pages, &base.error_pages, context, diagnostics);
+        options.headers_by_status = status_headers::plan(
+            &config.response_headers,
+            &base.headers_by_status,
+            inputs.response_headers,
+            context,
+            diagnostics,
+        );
         options.resends_after_reset &= config.retries.is_none();
         options.retries = retries::plan(config.retries.as_ref(), &options, context, diagnostics);
         options.compression =

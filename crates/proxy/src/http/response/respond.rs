@@ -111,6 +111,7 @@ pub(in crate::http) fn send_response(
         ResponseSource::Backend(head) => head.status,
         ResponseSource::Local(reply) => reply.outcome().0,
     };
+    let edits = edits.for_status(status);
     let is_final = status >= 200 || status == 101;
     let mut response = Response::new(source, &edits.edits, cx.session);
     if is_final {
@@ -222,7 +223,7 @@ pub(in crate::http) fn encode_cached_head(
     head: &ResponseHead<'_>,
     content: Option<&Content>,
 ) -> EncodedHead {
-    let (request, edits) = (&*cx.request, &route.response_edits);
+    let (request, edits) = (&*cx.request, route.response_edits.for_status(head.status));
     let mut response = Response::new(ResponseSource::Backend(head), &edits.edits, cx.session);
     response.cached_content = content;
     for filter in &route.filters {

@@ -22,6 +22,8 @@ use crate::plan::http_plan::{HeaderEdits, HttpOptions};
 pub(in crate::http) struct RouteEdits {
     pub(in crate::http) edits: Arc<Edits>,
     values: Vec<Template>,
+    /// Sorted lists of response statuses, each with the edits that replace these edits.
+    by_status: Vec<(Arc<[u16]>, RouteEdits)>,
 }
 
 /// `strip_prefix` and `rewrite_prefix`.
@@ -45,7 +47,7 @@ impl RouteEdits {
             Some(((_, host_text), value)) if !can_be_host(value) => {
                 Err(HttpPlanError::HostValue(host_text.clone()))
             }
-            _ => Ok(RouteEdits { edits: Arc::new(edits), values }),
+            _ => Ok(RouteEdits { edits: Arc::new(edits), values, by_status: Vec::new() }),
         }
     }
 
@@ -77,14 +79,33 @@ impl RouteEdits {
         plan: &HeaderEdits,
         options: &HttpOptions,
     ) -> Result<Self, HttpPlanError> {
-        let mut compiled = RouteEdits::new(plan)?;
-        Arc::make_mut(&mut compiled.edits).also_remove(options.http3.map(|_| "Alt-Svc"));
+        let compile = |edits: &HeaderEdits| -> Result<Self, HttpPlanError> {
+            let mut compiled = RouteEdits::new(edits)?;
+            Arc::make_mut(&mut compiled.edits).also_remove(options.http3.map(|_| "Alt-Svc"));
+            Ok(compiled)
+        };
+        let mut compiled = compile(plan)?;
+        for entry in &options.headers_by_status {
+            compiled.by_status.push((Arc::clone(&entry.statuses), compile(&entry.edits)?));
+        }
         Ok(compiled)
+    }
+
+    /// Selects the edits for a response with `status`.
+    #[inline]
+    pub(in crate::http) fn for_status(&self, status: u16) -> &Self {
+        for (statuses, edits) in &self.by_status {
+            if statuses.binary_search(&status).is_ok() {
+                return edits;
+            }
+        }
+        self
     }
 
     /// The highest capture group that a value uses, or 0.
     pub(in crate::http) fn max_group(&self) -> usize {
-        self.values.iter().map(Template::max_group).max().unwrap_or(0)
+        let by_status = self.by_status.iter().map(|(_, edits)| edits.max_group());
+        self.values.iter().map(Template::max_group).chain(by_status).max().unwrap_or(0)
     }
 
     /// Writes the value of the edit at `index`.

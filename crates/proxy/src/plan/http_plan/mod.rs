@@ -254,6 +254,8 @@ pub struct HttpOptions {
     pub client_ip_header: Option<Arc<ClientIpHeader>>,
     /// `replace` and `cookie_flags` of `response_headers`.
     pub header_rewrites: Option<Arc<HeaderRewrites>>,
+    /// The result of `response_headers.by_status`. No status appears in two entries.
+    pub headers_by_status: Vec<StatusEdits>,
     /// `http3`, which is the same for all routes of a rule.
     pub http3: Option<Http3Plan>,
 }
@@ -301,6 +303,7 @@ impl Default for HttpOptions {
             required_headers: Arc::default(),
             client_ip_header: None,
             header_rewrites: None,
+            headers_by_status: Vec::new(),
             http3: None,
         }
     }
@@ -429,6 +432,15 @@ pub struct Group {
     /// The group's pool. Its `rule` is `rule/route`, or `rule/route#2` for the second group, and is
     /// the key for health, load and concurrency limits. Groups of one upstream share its key and plan.
     pub pool: Arc<PoolPlan>,
+}
+
+/// The header edits for responses with certain statuses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StatusEdits {
+    /// The statuses, in ascending order.
+    pub statuses: Arc<[u16]>,
+    /// All edits for these responses, including the unconditional edits.
+    pub edits: HeaderEdits,
 }
 
 /// Header edits, applied in the order `remove`, `set`, `add`. Values may contain the same

@@ -250,6 +250,20 @@ async fn header_rewrites_apply_once_to_each_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn header_edits_follow_the_status_that_the_client_gets() {
+    let site = Site::start(
+        "cache: true, response_headers: { set: { X-A: other }, \
+         by_status: [{ status: 200, set: { X-A: ok } }] }",
+    )
+    .await;
+    let miss = site.miss("GET /a", "", (&format!("{FRESH}|ETag: \"1\""), "a")).await;
+    assert_eq!([miss.header("x-a"), site.hit("GET /a", "").await.header("x-a")], ["ok", "ok"]);
+    let unchanged = site.send("GET /a", "If-None-Match: \"1\"").complete().await;
+    assert_eq!(unchanged.status, 304);
+    assert_eq!(unchanged.header("x-a"), "other");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn response_that_varies_by_a_hidden_password_is_not_stored() {
     let dir = tempfile::tempdir().unwrap();
     let users = dir.path().join("users");
@@ -274,5 +288,6 @@ crate::support::http3_gateway::also_over_http3!(
     default_ttl_keeps_the_responses_of_api_keys_apart,
     required_header_protects_stored_responses_and_preflights,
     header_rewrites_apply_once_to_each_response,
+    header_edits_follow_the_status_that_the_client_gets,
     response_that_varies_by_a_hidden_password_is_not_stored,
 );
