@@ -6,12 +6,16 @@
 
 #![forbid(unsafe_code)]
 
+mod closed;
 mod directive;
 pub mod haproxy;
+mod inherit;
+mod masking;
 mod matcher;
 pub mod nginx;
 mod output;
 mod priority;
+mod retries;
 mod route;
 mod sites;
 mod source;

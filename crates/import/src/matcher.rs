@@ -47,6 +47,7 @@ impl Pattern {
         {
             return None;
         }
+        let text = without_lookahead(text).unwrap_or_else(|| text.to_owned());
         let text = format!("{}{text}", case_flag(ignore_case));
         let regex = RegexBuilder::new(&text).unicode(false).size_limit(1 << 18).build().ok()?;
         Some(Pattern::Regex(Expression(regex)))
@@ -237,13 +238,58 @@ pub(crate) fn is_plain_path(path: &str) -> bool {
 /// It is empty if the expression is not anchored or has alternatives.
 fn literal_start(regex: &str) -> &str {
     let Some(rest) = regex.strip_prefix('^') else { return "" };
-    if rest.contains('|') {
+    if has_outer_alternatives(rest) {
         return "";
     }
     let end =
         rest.find(|c: char| !c.is_ascii_alphanumeric() && !"/-_".contains(c)).unwrap_or(rest.len());
     let last_is_optional = rest[end..].starts_with(['?', '*', '{']);
     &rest[..end.saturating_sub(usize::from(last_is_optional))]
+}
+
+/// Whether `regex` may have a `|` outside all groups.
+fn has_outer_alternatives(regex: &str) -> bool {
+    // Counting is unreliable if a parenthesis can be a literal.
+    let mut classes = regex.split('[').skip(1).filter_map(|rest| rest.split(']').next());
+    if regex.contains("\\(")
+        || regex.contains("\\]")
+        || classes.any(|class| class.len() < 2 || class.contains('('))
+    {
+        return regex.contains('|');
+    }
+    let mut depth = 0;
+    for c in regex.chars() {
+        match c {
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            '|' if depth <= 0 => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Rewrites an expression that ends with a negative lookahead for literal text, such as
+/// `/\.(?!well-known).*`. The result lists each position at which the input can differ from the text.
+fn without_lookahead(regex: &str) -> Option<String> {
+    const MAX_LEN: usize = 32;
+    let (start, rest) = regex.split_once("(?!")?;
+    let (written, end) = rest.split_once(')')?;
+    let is_literal = written
+        .replace("\\.", "")
+        .replace("\\/", "")
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/-_".contains(c));
+    if !is_literal || written.len() > MAX_LEN || !matches!(end, "" | ".*" | ".*$") {
+        return None;
+    }
+    let text = written.replace('\\', "");
+    let mut chars = text.chars().rev();
+    let mut differs = format!("(?:$|[^{}])", chars.next()?);
+    for c in chars {
+        differs = format!("(?:$|[^{c}]|{}{differs})", escape(&c.to_string()));
+    }
+    Some(format!("{start}{differs}"))
 }
 
 fn case_flag(ignore_case: bool) -> &'static str {

@@ -1,15 +1,15 @@
 //! Collects the rules, upstreams and findings of a translation.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
 use crate::directive::{Directive, Finding, Position};
-use crate::priority;
 use crate::route::Route;
-use crate::values::{self, Names};
-use crate::yaml::{self, COMMENT};
+use crate::values::Names;
+use crate::yaml::{self, COMMENT, DISABLED};
+use crate::{closed, priority};
 
 /// The result of an import.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,7 +18,14 @@ pub struct Translation {
     pub yaml: String,
     /// One line for each directive that was not translated, with its position and a suggestion.
     pub findings: Vec<String>,
+    /// Differences and follow-up steps that do not make the translation incomplete.
+    pub notes: Vec<String>,
+    /// The configuration for nginx, if it is kept as a backend.
+    pub nginx: Option<String>,
 }
+
+/// Findings, each with whether it blocks traffic.
+pub(crate) type Findings = BTreeMap<Finding, bool>;
 
 struct Rule {
     name: String,
@@ -35,10 +42,8 @@ pub(crate) struct Output {
     upstreams: Vec<Value>,
     upstream_by_settings: HashMap<String, String>,
     upstream_names: Names,
-    /// Each finding, and whether it blocks traffic.
-    findings: BTreeMap<Finding, bool>,
-    /// Comments for the top of the output, about omissions that do not affect proxied traffic.
-    pub(crate) notes: Vec<Finding>,
+    findings: Findings,
+    notes: BTreeSet<Finding>,
 }
 
 impl Output {
@@ -46,6 +51,33 @@ impl Output {
     /// mark.
     pub(crate) fn report(&mut self, finding: Finding) {
         self.findings.entry(finding).or_default();
+    }
+
+    /// Records a finding because of which the caller closes a route or a port.
+    pub(crate) fn report_blocking(&mut self, finding: Finding) {
+        self.findings.insert(finding, true);
+    }
+
+    /// Reports the arguments in `tree` that no translator has consumed, unless their line already
+    /// has a finding.
+    pub(crate) fn report_leftovers(&mut self, tree: &[Directive]) {
+        let known: BTreeSet<_> =
+            self.findings.keys().map(|finding| finding.position.clone()).collect();
+        for finding in tree.iter().flat_map(Directive::leftovers) {
+            if !known.contains(&finding.position) {
+                self.report(finding);
+            }
+        }
+    }
+
+    /// Records a difference that leaves the translation complete.
+    pub(crate) fn note(&mut self, note: Finding) {
+        self.notes.insert(note);
+    }
+
+    /// Replaces the recorded findings, so that the caller can examine those of one step.
+    pub(crate) fn swap_findings(&mut self, findings: Findings) -> Findings {
+        std::mem::replace(&mut self.findings, findings)
     }
 
     /// Returns `value`, and reports the directive if there is none.
@@ -63,15 +95,15 @@ impl Output {
 
     /// Reports a finding, and returns the settings of a route that is closed because of it.
     pub(crate) fn close(&mut self, finding: Finding) -> Value {
-        let settings = json!({ COMMENT: format!("CLOSED by {finding}"), "respond": 503 });
-        self.findings.insert(finding, true);
+        let mut settings = Value::Null;
+        self.close_existing(&mut settings, finding);
         settings
     }
 
-    /// Reports a finding, and makes a rule reject all clients because of it.
-    pub(crate) fn close_rule(&mut self, rule: &mut Value, finding: Finding) {
-        rule[COMMENT] = self.close(finding)[COMMENT].take();
-        rule["access"] = values::deny_all();
+    /// Reports a finding, and closes a rule or route because of it.
+    pub(crate) fn close_existing(&mut self, settings: &mut Value, finding: Finding) {
+        closed::mark(settings, &finding);
+        self.report_blocking(finding);
     }
 
     /// Arranges the routes of a site, and closes the site if it has too many.
@@ -125,7 +157,7 @@ impl Output {
         if let Some(&(_, index)) = conflict {
             // The remaining rule would otherwise receive this address's clients.
             let mut other = self.rules[index].settings.take();
-            self.close_rule(
+            self.close_existing(
                 &mut other,
                 listen.finding(
                     "overlaps another listener on this port; give each one its own IP address",
@@ -157,23 +189,30 @@ impl Output {
             return Err(file.finding(findings.join(". ")));
         }
         let mut names = Names::default();
-        let mut used = HashSet::new();
+        let (mut translated, mut used) = (HashSet::new(), HashSet::new());
         for Rule { name, addresses, mut settings } in self.rules {
             let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
             settings["name"] = names.unique(&name, "rule").into();
             settings["listen"] = yaml::one_or_many(&addresses);
+            collect_upstreams(&settings, &mut translated);
+            closed::enforce(&mut settings);
             collect_upstreams(&settings, &mut used);
             yaml::push(&mut self.node["rules"], settings);
         }
-        for upstream in self.upstreams {
-            if used.contains(&upstream["name"]) {
-                yaml::push(&mut self.node["upstreams"], upstream);
-            }
+        self.upstreams.retain(|upstream| translated.contains(&upstream["name"]));
+        let (mut active, disabled): (Vec<_>, Vec<_>) =
+            self.upstreams.into_iter().partition(|upstream| used.contains(&upstream["name"]));
+        if !active.is_empty() {
+            active.push(json!({ DISABLED: disabled }));
+            self.node["upstreams"] = active.into();
+        } else if !disabled.is_empty() {
+            self.node[DISABLED]["upstreams"] = disabled.into();
         }
+        let notes: Vec<_> = self.notes.iter().map(Finding::to_string).collect();
         let mut text = format!("# Imported from {file}.\n");
-        text.extend(self.notes.iter().map(|note| format!("# {note}\n")));
+        text.extend(notes.iter().map(|note| format!("# Note: {note}\n")));
         text.extend(findings.iter().map(|finding| format!("# Not translated: {finding}\n")));
-        Ok(Translation { yaml: text + &yaml::render(&self.node), findings })
+        Ok(Translation { yaml: text + &yaml::render(&self.node), findings, notes, nginx: None })
     }
 }
 
@@ -187,7 +226,7 @@ fn overlaps(a: SocketAddr, b: SocketAddr) -> bool {
 }
 
 fn collect_upstreams(settings: &Value, used: &mut HashSet<Value>) {
-    used.insert(settings["upstream"].clone());
+    used.extend([settings["upstream"].clone(), settings["mirror"]["upstream"].clone()]);
     for routes in [&settings["routes"], &settings["tls"]["routes"]] {
         for route in routes.as_array().into_iter().flatten() {
             collect_upstreams(route, used);

@@ -6,6 +6,12 @@ use crate::directive::{Position, is_listed};
 use crate::matcher::Matcher;
 use crate::{values, yaml};
 
+/// The key of a route's rate limits, as pairs of a name and settings. `sites` turns them into the
+/// rule's `shared_limits`.
+pub(crate) const LIMITS: &str = "# limits";
+pub(crate) const USE_DASHBOARD: &str =
+    "the dashboard and the metrics of the admin listener replace this statistics page";
+
 /// A route with all its settings. In a list of routes, the first match wins.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Route {
@@ -52,6 +58,11 @@ pub(crate) fn respond(status: u16, body: &str, content_type: &str) -> Option<Val
     Some(json!({ "respond": { "status": status, "body": body, "content_type": content_type } }))
 }
 
+/// Returns the response for the URL of a statistics page, which must not reach a backend.
+pub(crate) fn former_statistics() -> Value {
+    json!({ "respond": { "status": 404, "body": "The statistics have moved to the dashboard.\n" } })
+}
+
 #[derive(Clone, Debug)]
 pub(crate) enum HeaderEdit {
     Set(String),
@@ -77,8 +88,7 @@ impl HeaderEdit {
                 return None;
             }
             HeaderEdit::Set(value) => {
-                take_edit(edits, "set", name);
-                take_edit(edits, "add", name);
+                clear_edits(edits, name);
                 edits["set"][name] = value.trim().into();
             }
             HeaderEdit::Add(value) => {
@@ -90,8 +100,7 @@ impl HeaderEdit {
                 };
             }
             HeaderEdit::Remove => {
-                take_edit(edits, "set", name);
-                take_edit(edits, "add", name);
+                clear_edits(edits, name);
                 yaml::push(&mut edits["remove"], name);
             }
         }
@@ -103,15 +112,25 @@ impl HeaderEdit {
 pub(crate) fn is_sent_by_default(name: &str, template: &str) -> bool {
     matches!(
         (name.to_ascii_lowercase().as_str(), template),
-        ("host", "{host}")
-            | ("x-forwarded-for", "{client}")
-            | ("x-forwarded-proto", "{scheme}")
-            | ("x-request-id", "{request_id}")
+        ("host", "{host}") | ("x-forwarded-proto", "{scheme}") | ("x-request-id", "{request_id}")
     )
 }
 
 fn has_capture(template: &str) -> bool {
     (1..=9).any(|group| template.contains(&format!("{{{group}}}")))
+}
+
+/// Removes all edits of the header `name`.
+fn clear_edits(edits: &mut Value, name: &str) {
+    take_edit(edits, "set", name);
+    take_edit(edits, "add", name);
+    if let Some(Value::Array(mut removed)) = yaml::remove(edits, "remove") {
+        removed
+            .retain(|other| !other.as_str().is_some_and(|other| other.eq_ignore_ascii_case(name)));
+        if !removed.is_empty() {
+            edits["remove"] = removed.into();
+        }
+    }
 }
 
 /// Removes and returns the edit of the header `name`, in any case, from the `set` or `add` mapping

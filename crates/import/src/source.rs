@@ -58,6 +58,20 @@ impl Source {
         read_text(File::open(path)?)
     }
 
+    pub(crate) fn is_file(&self, path: &Path) -> bool {
+        self.directory.is_some() && path.is_file()
+    }
+
+    /// Lists the files of a directory in name order, or returns `None` if it cannot be read.
+    pub(crate) fn files_in(&self, directory: &Path) -> Option<Vec<PathBuf>> {
+        self.directory.as_ref()?;
+        let entries = fs::read_dir(directory).ok()?.flatten();
+        let mut files: Vec<_> =
+            entries.map(|entry| entry.path()).filter(|path| path.is_file()).collect();
+        files.sort();
+        Some(files)
+    }
+
     /// Lists the files that match `pattern`, in name order. Returns `None` if their directory is
     /// missing, which suggests that the configuration was copied without its includes.
     pub(crate) fn list(&self, pattern: &Path) -> Option<Vec<PathBuf>> {

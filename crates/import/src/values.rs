@@ -36,18 +36,27 @@ pub(crate) fn milliseconds(text: &str, default_unit_ms: u64) -> Option<u64> {
     }
 }
 
-/// Converts a duration, capped at tidegate's maximum of one year.
 pub(crate) fn duration(text: &str, default_unit_ms: u64) -> Option<Value> {
-    let total = milliseconds(text, default_unit_ms)?.min(365 * DAY_MS);
-    Some(in_largest_unit(total, &[(3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")]))
+    milliseconds(text, default_unit_ms).map(from_milliseconds)
 }
 
-/// Converts a size such as `10m` into tidegate's spelling, `10MiB`.
-pub(crate) fn size(text: &str) -> Option<Value> {
+/// Formats a duration, capped at tidegate's maximum of one year.
+pub(crate) fn from_milliseconds(total: u64) -> Value {
+    in_largest_unit(
+        total.min(365 * DAY_MS),
+        &[(3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")],
+    )
+}
+
+/// Parses a size such as `10m`.
+pub(crate) fn bytes(text: &str) -> Option<u64> {
     let (count, unit) = leading_number(text)?;
     let power = ["", "k", "m", "g"].iter().position(|known| unit.eq_ignore_ascii_case(known))?;
-    let bytes = count.checked_mul(1 << (10 * power))?;
-    Some(in_largest_unit(bytes, &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")]))
+    count.checked_mul(1 << (10 * power))
+}
+
+pub(crate) fn from_bytes(bytes: u64) -> Value {
+    in_largest_unit(bytes, &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")])
 }
 
 pub(crate) fn number(text: &str) -> Option<Value> {

@@ -6,6 +6,8 @@ use crate::directive::is_unprintable;
 
 /// The key of a list item's comment. The space keeps it distinct from every header name.
 pub(crate) const COMMENT: &str = "# ";
+/// The key of entries that are written as comments. A list item with only this key is a comment.
+pub(crate) const DISABLED: &str = "# disabled";
 
 const WIDTH: usize = 100;
 const FIRST_KEYS: &str =
@@ -65,7 +67,12 @@ fn write_block(text: &mut String, value: &Value, indent: usize) {
             write_block(text, value, indent + 2);
         }
     }
+    write_disabled(text, &value[DISABLED], &margin);
     for item in value.as_array().into_iter().flatten() {
+        if item[DISABLED].is_array() {
+            write_disabled(text, &item[DISABLED], &margin);
+            continue;
+        }
         if let Some(comment) = item[COMMENT].as_str() {
             text.push_str(&format!("{margin}# {comment}\n"));
         }
@@ -79,10 +86,27 @@ fn write_block(text: &mut String, value: &Value, indent: usize) {
     }
 }
 
+/// Appends a mapping or a list as comments, which become valid entries without their `# `.
+fn write_disabled(text: &mut String, value: &Value, margin: &str) {
+    if value.is_null() {
+        return;
+    }
+    let mut block = String::new();
+    write_block(&mut block, value, margin.len());
+    for line in block.lines() {
+        if !line.is_empty() {
+            text.extend([margin, "# ", &line[margin.len()..]]);
+        }
+        text.push('\n');
+    }
+}
+
 /// Formats `value` on one line that starts at `column`. Returns `None` for a collection that is too
-/// wide, starts with a commented item or has nested routes.
+/// wide, contains comments or has nested routes.
 fn one_line(value: &Value, column: usize) -> Option<String> {
-    if !value[0][COMMENT].is_null() || !value["routes"].is_null() {
+    let has_commented_item =
+        value.as_array().into_iter().flatten().any(|item| !item[COMMENT].is_null());
+    if has_commented_item || !value[DISABLED].is_null() || !value["routes"].is_null() {
         return None;
     }
     let line = flow(value);
@@ -109,8 +133,10 @@ fn flow(value: &Value) -> String {
 
 /// Returns the entries that have a value, in the order in which people write them.
 fn entries(mapping: &Map<String, Value>) -> Vec<(&String, &Value)> {
-    let mut entries: Vec<_> =
-        mapping.iter().filter(|(key, value)| *key != COMMENT && !value.is_null()).collect();
+    let mut entries: Vec<_> = mapping
+        .iter()
+        .filter(|(key, value)| !key.starts_with(COMMENT) && !value.is_null())
+        .collect();
     entries.sort_by_cached_key(|(key, _)| {
         let first = FIRST_KEYS.split(' ').position(|first| first == *key);
         (first.unwrap_or(usize::MAX), LAST_KEYS.split(' ').position(|last| last == *key))

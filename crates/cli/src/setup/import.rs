@@ -1,6 +1,9 @@
 //! `tidegate import`: translates the configuration of another proxy.
 
-use std::path::PathBuf;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use tidegate_import::{Source, haproxy, nginx};
@@ -15,6 +18,12 @@ pub(crate) struct ImportArgs {
     /// The configuration file, or `-` for standard input
     #[arg(default_value = "-")]
     file: PathBuf,
+    /// Keep nginx as a backend for static files and FastCGI, and write its configuration to this file
+    #[arg(long, value_name = "FILE")]
+    keep_nginx: Option<PathBuf>,
+    /// Use loopback ports from this one upward for the kept nginx
+    #[arg(long, value_name = "PORT", default_value_t = 8480, requires = "keep_nginx", value_parser = clap::value_parser!(u16).range(1..))]
+    nginx_port: u16,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -24,14 +33,25 @@ enum Format {
 }
 
 pub(crate) fn run(args: &ImportArgs) -> Result<(), CliError> {
-    let import = match args.format {
-        Format::Nginx => nginx::import,
-        Format::Haproxy => haproxy::import,
-    };
+    if matches!(args.format, Format::Haproxy) && args.keep_nginx.is_some() {
+        return Err(CliError::Usage("--keep-nginx applies only to `import nginx`".to_owned()));
+    }
     let translation = Source::open(&args.file)
-        .and_then(|source| import(&source))
+        .and_then(|source| match (args.format, &args.keep_nginx) {
+            (Format::Nginx, Some(_)) => nginx::import_keeping_nginx(&source, args.nginx_port),
+            (Format::Nginx, None) => nginx::import(&source),
+            (Format::Haproxy, _) => haproxy::import(&source),
+        })
         .map_err(|error| CliError::Usage(error.to_string()))?;
+    if let (Some(path), Some(text)) = (&args.keep_nginx, &translation.nginx) {
+        write_nginx_file(path, text).map_err(|error| {
+            CliError::Usage(format!("cannot write {}: {error}", path.display()))
+        })?;
+    }
     console::print(&translation.yaml)?;
+    for note in &translation.notes {
+        console::print_note(format_args!("note: {note}"));
+    }
     if translation.findings.is_empty() {
         return Ok(());
     }
@@ -39,4 +59,17 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), CliError> {
     Err(CliError::Failed(format!(
         "{findings}\nThe translation is incomplete. Edit the output, and then run `tidegate check`."
     )))
+}
+
+/// Writes the configuration of the kept nginx. It replaces only the result of an earlier import,
+/// because the original is needed to switch back.
+fn write_nginx_file(path: &Path, text: &str) -> io::Result<()> {
+    let existing = if path.is_file() { fs::read(path)? } else { Vec::new() };
+    if !existing.is_empty() && !existing.starts_with(nginx::KEPT_HEADER.as_bytes()) {
+        return Err(io::Error::other("the file exists; choose a new name"));
+    }
+    // The text contains all included files, which may have secrets.
+    let mut file =
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())
 }

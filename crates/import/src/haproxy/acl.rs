@@ -3,7 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
+use super::rate_limit::Excess;
 use super::section::Section;
+use super::statuses;
 use crate::directive::{Directive, Finding, is_listed};
 use crate::matcher::{Matcher, Pattern, escape, is_plain_path};
 use crate::output::Output;
@@ -23,6 +25,9 @@ pub(super) enum Condition {
     /// The server name in a ClientHello that HAProxy does not decrypt.
     ServerName(String),
     Request(Matcher),
+    /// The response has one of these statuses.
+    Status(Vec<u16>),
+    Rate(Excess),
     Untranslated(Finding),
     Not(Rc<Condition>),
     All(Rc<[Condition]>),
@@ -55,6 +60,21 @@ impl Condition {
                 parts.iter().for_each(|part| part.for_each_test(visit))
             }
             test => visit(test),
+        }
+    }
+
+    /// Evaluates a condition that depends only on the status. Returns `None` for any other.
+    pub(super) fn for_status(&self, status: u16) -> Option<bool> {
+        match self {
+            Condition::Status(statuses) => Some(statuses.contains(&status)),
+            Condition::Not(inner) => Some(!inner.for_status(status)?),
+            Condition::All(parts) => {
+                parts.iter().try_fold(true, |all, part| Some(part.for_status(status)? && all))
+            }
+            Condition::Any(parts) => {
+                parts.iter().try_fold(false, |any, part| Some(part.for_status(status)? || any))
+            }
+            _ => None,
         }
     }
 
@@ -166,6 +186,9 @@ fn requires_trusted_proxy(name: &str) -> bool {
 /// Parses an ACL test such as `path_beg -i /api`, which consists of a sample fetch, flags and
 /// patterns. Returns `None` if the test cannot be translated.
 fn parse_test(words: &[&str]) -> Option<Condition> {
+    if let Some(excess) = Excess::parse(words) {
+        return Some(Condition::Rate(excess));
+    }
     let (fetch, mut patterns) = words.split_first()?;
     let mut ignore_case = fetch.ends_with(",lower");
     let fetch = fetch.trim_end_matches(",lower");
@@ -193,6 +216,7 @@ fn parse_test(words: &[&str]) -> Option<Condition> {
             matcher.headers.insert(argument, Pattern::Any);
         }
         _ if patterns.is_empty() => return None,
+        ("status", "str" | "int") => return statuses::parse(patterns).map(Condition::Status),
         ("dst_port", "str") => {
             return any_of(patterns, |port| port.parse().ok().map(Condition::Port));
         }

@@ -3,17 +3,27 @@
 use serde_json::Value;
 
 use super::acl::{self, Acls, Condition};
-use super::error_file;
-use super::section::Section;
+use super::client_address::SET_SRC;
+use super::log_format::{depends_on_listener, template};
+use super::rate_limit::{self, Excess, Tables, Tracker};
+use super::rewrite::{self, Rewrite};
+use super::section::{Section, is_exporter};
+use super::{error_file, statuses};
 use crate::directive::{Directive, Finding, is_listed};
 use crate::matcher::Pattern;
 use crate::output::Output;
 use crate::route::{self, HeaderEdit};
 use crate::values;
 
-/// Stands for the listener's port in a template. Literal text cannot produce it unescaped.
-pub(super) const PORT: &str = "{\0port}";
-pub(super) const USE_DASHBOARD: &str = "use the dashboard and the metrics of the admin listener";
+/// Actions that affect only logs, scheduling, or variables. A rule that reads a variable is reported.
+const HARMLESS: &str =
+    "capture set-log-level set-nice set-priority-* set-var* unset-var* strict-mode";
+/// Actions that cannot restrict access.
+const REPORTED: [(&str, &str); 3] = [
+    ("cache-use cache-store", "use `cache`"),
+    ("set-timeout wait-for-body", "use the timeouts and `request_buffer` in `http`"),
+    ("early-hint set-tos set-mark", "has no equivalent; remove it unless you rely on it"),
+];
 
 pub(super) enum Action {
     /// Skips the section's remaining `http-request` rules.
@@ -21,6 +31,12 @@ pub(super) enum Action {
     Respond(Value),
     Close(Finding),
     EditHeader(String, HeaderEdit),
+    /// Edits a header of the responses whose status is in a list of ranges.
+    EditForStatus(String, String, HeaderEdit),
+    Rewrite(Vec<Rewrite>),
+    Track(Tracker),
+    /// Denies the requests above a rate with a status.
+    Limit(Excess, u64),
     UseBackend,
 }
 
@@ -39,7 +55,11 @@ pub(super) struct Rules<'a> {
 
 /// Collects the request and response rules of a section in HAProxy's order of evaluation, and
 /// reports the rules that cannot be translated.
-pub(super) fn rules<'a>(section: &Section<'a>, output: &mut Output) -> Rules<'a> {
+pub(super) fn rules<'a>(
+    section: &Section<'a>,
+    tables: &Tables<'_>,
+    output: &mut Output,
+) -> Rules<'a> {
     let acls = Acls::new(section);
     let mut request = Vec::new();
     if let Some(finding) = &section.blocker {
@@ -50,14 +70,29 @@ pub(super) fn rules<'a>(section: &Section<'a>, output: &mut Output) -> Rules<'a>
         });
     }
     let mut lines: Vec<_> = section.get("monitor-uri").into_iter().collect();
+    lines.extend(
+        section.all("tcp-request").into_iter().filter(|line| rate_limit::is_tracking(line)),
+    );
     lines.extend(section.all("http-request"));
     lines.extend(
         section.get("stats uri").or(section.get("stats enable")).or(section.get("stats auth")),
     );
-    lines.extend(["reqadd", "redirect", "use_backend"].iter().flat_map(|name| section.all(name)));
-    lines.extend(section.get("option forwardfor").filter(|option| option.has("header")));
-    lines.retain(|line| !is_listed("*capture *set-log-level", &line.name));
-    request.extend(lines.into_iter().map(|line| rule(line, &acls, output)));
+    lines.extend(
+        ["reqrep", "reqadd", "redirect", "use_backend"].iter().flat_map(|name| section.all(name)),
+    );
+    lines.extend(section.get("unique-id-header"));
+    // `client_address` translates the `set-src` of a frontend.
+    lines.retain(|line| needs_rule(line, output) && line.name != SET_SRC);
+    request.extend(lines.into_iter().map(|line| rule(line, section, tables, &acls, output)));
+    let mut forwards_client = false;
+    if let Some(line) = section.get("option forwardfor") {
+        match forwarded_header(line, output) {
+            Some(action) => {
+                request.push(Rule { line, condition: Condition::Constant(true), action })
+            }
+            None => forwards_client = true,
+        }
+    }
     for rule in &mut request {
         if let Action::Respond(settings) = &mut rule.action {
             *settings = error_file::apply(&section.pages, rule.line, settings);
@@ -65,13 +100,24 @@ pub(super) fn rules<'a>(section: &Section<'a>, output: &mut Output) -> Rules<'a>
     }
     let mut response = Vec::new();
     for line in [section.all("http-response"), section.all("rspadd")].concat() {
-        let mut rule = rule(line, &acls, output);
+        if !needs_rule(line, output) {
+            continue;
+        }
+        let mut rule = rule(line, section, tables, &acls, output);
+        if let Action::EditHeader(name, edit) = &rule.action
+            && let Some(statuses) =
+                statuses::ranges(|status| rule.condition.for_status(status) == Some(true))
+        {
+            let action = Action::EditForStatus(statuses, name.clone(), edit.clone());
+            response.push(Rule { line, condition: Condition::Constant(true), action });
+            continue;
+        }
         // In a response rule, HAProxy no longer has the request, and `hdr` reads the response.
         let mut is_exact = matches!(rule.action, Action::EditHeader(..));
         rule.condition.for_each_test(&mut |test| {
             is_exact &= matches!(test, Condition::Constant(_) | Condition::Tls)
         });
-        if !is_exact && line.name.ends_with("-header") {
+        if !is_exact && is_listed("*-header *-value rspadd", &line.name) {
             output.report(line.unsupported("response_headers"));
             continue;
         }
@@ -86,21 +132,54 @@ pub(super) fn rules<'a>(section: &Section<'a>, output: &mut Output) -> Rules<'a>
             output.report(finding.clone());
         }
     }
-    let forwards_client =
-        section.get("option forwardfor").is_some_and(|option| !option.has("header"));
     Rules { request, response, forwards_client }
 }
 
-/// Translates one line into a condition and an action. The statistics page and untranslatable
-/// actions become `Action::Close`, which blocks the matching requests.
-fn rule<'a>(line: &'a Directive, acls: &Acls<'_>, output: &mut Output) -> Rule<'a> {
+/// Whether a line affects routing or access. Other lines are reported if they have any effect.
+fn needs_rule(line: &Directive, output: &mut Output) -> bool {
+    if let Some((_, advice)) = REPORTED.iter().find(|(list, _)| is_listed(list, verb(line))) {
+        output.report(line.finding(advice));
+        return false;
+    }
+    !is_listed(HARMLESS, verb(line))
+}
+
+fn verb(line: &Directive) -> &str {
+    line.name.rsplit(' ').next().unwrap_or_default()
+}
+
+/// Reads `option forwardfor`, and returns an action if it names a header of its own.
+fn forwarded_header(line: &Directive, output: &mut Output) -> Option<Action> {
+    let (except, is_optional) = (line.value_of("except"), line.has("if-none"));
+    if except.is_some() || is_optional {
+        output.note(line.finding("tidegate always adds the peer's address; list your proxies in `trusted_proxies` to keep their entries"));
+    }
+    let name =
+        line.value_of("header").filter(|name| !name.eq_ignore_ascii_case("x-forwarded-for"))?;
+    Some(Action::EditHeader(name.to_owned(), HeaderEdit::Set("{client}".to_owned())))
+}
+
+/// Translates one line into a condition and an action. An untranslatable action becomes
+/// `Action::Close`, which blocks the matching requests.
+fn rule<'a>(
+    line: &'a Directive,
+    section: &Section<'_>,
+    tables: &Tables<'_>,
+    acls: &Acls<'_>,
+    output: &mut Output,
+) -> Rule<'a> {
     let (words, condition) = acls.split(line, output);
     if line.name.starts_with("stats") {
         let uri = if line.name == "stats uri" { line.arg(0) } else { "/haproxy?stats" };
         // A URI with a query blocks nothing, because its path also belongs to the application.
         let condition = acl::path_test(uri, Pattern::path_prefix(uri, false))
             .unwrap_or(Condition::Constant(false));
-        return Rule { line, condition, action: Action::Close(line.finding(USE_DASHBOARD)) };
+        output.note(line.finding(route::USE_DASHBOARD));
+        return Rule { line, condition, action: Action::Respond(route::former_statistics()) };
+    }
+    if is_exporter(line) {
+        output.note(line.finding(route::USE_DASHBOARD));
+        return Rule { line, condition, action: Action::Respond(route::former_statistics()) };
     }
     if line.name == "monitor-uri"
         && let Some(condition) = acl::path_test(line.arg(0), Pattern::Exact(line.arg(0).to_owned()))
@@ -111,8 +190,25 @@ fn rule<'a>(line: &'a Directive, acls: &Acls<'_>, output: &mut Output) -> Rule<'
             action: Action::Respond(serde_json::json!({ "respond": 200 })),
         };
     }
-    let verb = line.name.rsplit(' ').next().unwrap_or_default();
-    let action = action(verb, &words).unwrap_or_else(|| Action::Close(advice(verb, line)));
+    let (verb, words) = match &words[..] {
+        [verb, rest @ ..] if line.name.starts_with("tcp-request") => (*verb, rest),
+        all => (verb(line), all),
+    };
+    let action = tables
+        .tracker(verb, words, section.name())
+        .map(Action::Track)
+        .or_else(|| action(verb, words))
+        .unwrap_or_else(|| Action::Close(advice(verb, line)));
+    if let ([Condition::Rate(excess)], Action::Respond(settings)) =
+        (&condition.alternatives()[..], &action)
+        && let Some(status @ 400..) = settings["respond"].as_u64()
+    {
+        return Rule {
+            line,
+            condition: Condition::Constant(true),
+            action: Action::Limit(excess.clone(), status),
+        };
+    }
     Rule { line, condition, action }
 }
 
@@ -121,10 +217,10 @@ fn rule<'a>(line: &'a Directive, acls: &Acls<'_>, output: &mut Output) -> Rule<'
 fn advice(verb: &str, line: &Directive) -> Finding {
     match verb {
         "auth" => line.unsupported("auth.basic"),
-        "use-service" => line.finding(USE_DASHBOARD),
+
         "use_backend" => line.unsupported("routes"),
         "redirect" => line.unsupported("redirect"),
-        _ if is_listed("*-path *-uri *-query", verb) => line.unsupported("rewrite"),
+        _ if is_listed("*-path *-uri *-query reqrep", verb) => line.unsupported("rewrite"),
         _ if verb.ends_with("-header") => line.unsupported("request_headers"),
         _ if verb.starts_with("track-") => line.unsupported("rate_limit"),
         _ => line.unknown(),
@@ -145,14 +241,14 @@ fn action(verb: &str, words: &[&str]) -> Option<Action> {
             Action::EditHeader(name.to_string(), HeaderEdit::Add(template(value)?))
         }
         ("del-header", [name]) => Action::EditHeader(name.to_string(), HeaderEdit::Remove),
-        ("forwardfor", [.., "header", name]) => {
-            Action::EditHeader(name.to_string(), HeaderEdit::Set("{client}".to_owned()))
+        ("unique-id-header", [name]) => {
+            Action::EditHeader(name.to_string(), HeaderEdit::Set("{request_id}".to_owned()))
         }
         ("reqadd" | "rspadd", [header]) => {
             let (name, value) = header.split_once(':')?;
             Action::EditHeader(name.to_owned(), HeaderEdit::Add(values::literal(value.trim())))
         }
-        _ => return None,
+        _ => Action::Rewrite(rewrite::parse(verb, words)?),
     })
 }
 
@@ -185,44 +281,11 @@ fn redirect(words: &[&str]) -> Option<Value> {
         }
     }
     let url = match target? {
-        (_, text) if text.contains("{header:") || text.contains(PORT) => return None,
+        (_, text) if text.contains("{header:") || depends_on_listener(&text) => return None,
         ("scheme", scheme) => format!("{scheme}://{{host}}{{path}}{query}"),
         ("prefix", prefix) if prefix == "/" => format!("{{path}}{query}"),
         ("prefix", prefix) => format!("{prefix}{{path}}{query}"),
         (_, location) => location,
     };
     route::redirect(&url, status)
-}
-
-/// Translates a log-format string.
-fn template(mut text: &str) -> Option<String> {
-    let mut template = String::new();
-    while let Some((literal, rest)) = text.split_once('%') {
-        let (name, rest) = match rest.strip_prefix('[') {
-            Some(bracketed) => bracketed.split_once(']')?,
-            None => rest.split_at_checked(if rest.starts_with('%') { 1 } else { 2 })?,
-        };
-        template.extend([values::literal(literal), sample(&name.to_ascii_lowercase())?]);
-        text = rest;
-    }
-    Some(template + &values::literal(text))
-}
-
-/// Translates a HAProxy sample fetch or log variable, such as `src` or `ci`, into a template
-/// placeholder. Returns `None` if there is no equivalent.
-fn sample(name: &str) -> Option<String> {
-    let template = match name.trim_start_matches("req.") {
-        "%" => "%",
-        "src" | "ci" => "{client}",
-        "dst_port" | "fp" => PORT,
-        "hdr(host)" => "{host}",
-        "path" => "{path}",
-        "pathq" | "capture.req.uri" => "{path}{query}",
-        "ssl_fc,iif(https,http)" => "{scheme}",
-        other => {
-            let header = other.strip_prefix("hdr(")?.strip_suffix(')')?;
-            return values::is_token(header).then(|| format!("{{header:{header}}}"));
-        }
-    };
-    Some(template.to_owned())
 }

@@ -2,38 +2,24 @@
 
 use serde_json::{Value, json};
 
-use super::health;
 use super::section::{Globals, Section};
-use crate::directive::{Directive, Finding, is_listed};
+use super::{health, server};
+use crate::directive::{Directive, Finding};
 use crate::output::Output;
-use crate::values::{self, Names};
-use crate::yaml;
+use crate::retries::Retries;
+use crate::{values, yaml};
 
-/// Options with one argument that only tune HAProxy, or that `sticky` and DNS resolution replace.
-const IGNORED_OPTIONS: &str = "cookie id resolvers resolve-* init-addr minconn maxqueue fastinter downinter pool-* ciphers ciphersuites";
 /// HAProxy's queue is unbounded.
 const QUEUE_SIZE: u32 = 10_000;
-
-/// The options of a `server` line, by the place where tidegate expects them.
-#[derive(Clone, Default)]
-struct Server {
-    backend: Value,
-    tls: Value,
-    check: Value,
-    pool: Value,
-    route: Value,
-    is_tls: bool,
-    is_checked: bool,
-    is_disabled: bool,
-}
 
 /// Adds the section's upstream, and returns the settings of a route or TCP rule that uses it.
 pub(super) fn translate(
     section: &Section<'_>,
     globals: &Globals<'_>,
+    client_port: Option<u16>,
     output: &mut Output,
 ) -> Result<Value, Finding> {
-    let servers = servers(section, globals, output)?;
+    let servers = server::translate(section, globals, client_port, output)?;
     let Some((_, first)) = servers.first() else {
         return Ok(section.pages.get("503").cloned().unwrap_or_else(|| json!({ "respond": 503 })));
     };
@@ -43,6 +29,17 @@ pub(super) fn translate(
     if let Some(checked) = checked {
         pool["health_check"] = health::translate(section, output);
         yaml::merge(&mut pool["health_check"], &checked.check);
+        for key in ["timeout", "fast_interval"] {
+            if pool["health_check"][key].is_null() {
+                pool["health_check"][key] = pool["health_check"]["interval"].clone();
+            }
+        }
+        // HAProxy never uses a server that is down.
+        pool["panic_threshold"] = "0%".into();
+    }
+    // Without `observe`, only health checks take a server out of rotation.
+    if !first.is_observed {
+        pool["outlier"] = json!({ "failures": 0 });
     }
     for (line, server) in &servers {
         let has_own_check =
@@ -71,12 +68,30 @@ pub(super) fn translate(
         pool["balance"] =
             output.or_report(balance(line, section.is_http(), &mut route), line, "balance");
     }
+    for line in section.all("stick") {
+        if matches!(line.words()[..], ["on" | "match" | "store-request", "src"])
+            && route["hash_by"].is_null()
+        {
+            pool["balance"] = "consistent_hash".into();
+            output.note(line.finding("a hash of the client's address replaces the table"));
+        } else {
+            output.report(line.finding("use `sticky` or `balance: consistent_hash`"));
+        }
+    }
+    let ramps_up = pool["balance"] == "least_connections" || pool["balance"] == "power_of_two";
+    if ramps_up && pool["slow_start"].is_null() {
+        pool["slow_start"] = 0.into();
+    }
     let timeout = section.timeout("server", output);
     let idle_timeout = section.timeout("tunnel", output).or(timeout.clone());
     if section.is_http() {
         // Without a timeout, HAProxy waits indefinitely.
         route["http"]["first_byte_timeout"] = timeout.unwrap_or(0.into());
-        route["http"]["idle_timeout"] = idle_timeout.into();
+        route["http"]["idle_timeout"] = idle_timeout.unwrap_or(0.into());
+        if let Some(size) = request_buffer(section) {
+            route["http"]["request_buffer"] = size.into();
+        }
+        route["retries"] = section.get("retry-on").map(|line| retries(line, section)).into();
         route["compression"] = compression(section);
         if let Some(line) = section.get("cookie") {
             route["sticky"] = output.or_report(sticky(line), line, "sticky");
@@ -89,154 +104,49 @@ pub(super) fn translate(
     Ok(route)
 }
 
+/// Translates `option http-buffer-request`, which waits for at most one of HAProxy's buffers.
+pub(super) fn request_buffer(section: &Section<'_>) -> Option<&'static str> {
+    section.get("option http-buffer-request").map(|_| "16KiB")
+}
+
 pub(super) fn compression(section: &Section<'_>) -> Value {
-    if !section.get("compression algo").is_some_and(|line| line.has("gzip")) {
+    if !section
+        .get("compression algo")
+        .is_some_and(|line| line.take("gzip deflate raw-deflate identity").contains(&"gzip"))
+    {
         return Value::Null;
     }
     json!({ "algorithms": ["gzip"], "types": section.get("compression type").map(Directive::words) })
 }
 
-/// Translates the `server` lines of a section, each with the `default-server` options before it. An
-/// untranslatable server is reported and omitted. Fails if that leaves no server, or if a
-/// `default-server` line cannot be translated.
-fn servers<'a>(
-    section: &Section<'a>,
-    globals: &Globals<'_>,
-    output: &mut Output,
-) -> Result<Vec<(&'a Directive, Server)>, Finding> {
-    let mut defaults = Server::default();
-    if globals.words("ssl-server-verify") == ["none"] {
-        defaults.tls["insecure_skip_verify"] = true.into();
+/// Translates `retry-on`. Unlike nginx, HAProxy resends requests with any method.
+fn retries(line: &Directive, section: &Section<'_>) -> Value {
+    let is_all = line.has("all-retryable-errors");
+    // `connect_attempts` covers failed connections, and tidegate sends no early data.
+    line.take("none conn-failure 0rtt-rejected");
+    let listed = line.take("401 403 404 408 421 425 429 500 501 502 503 504");
+    let mut statuses: Vec<u16> = listed.iter().filter_map(|status| status.parse().ok()).collect();
+    if is_all {
+        statuses.extend([500, 502, 503, 504]);
     }
-    let mut names = Names::default();
-    let mut servers = Vec::new();
-    let mut failure = None;
-    for &line in &section.lines {
-        let mut server = defaults.clone();
-        let result = match (line.name.as_str(), &line.words()[..]) {
-            ("default-server", options) => {
-                defaults.apply(options, line, globals)?;
-                continue;
-            }
-            ("server", [name, address, options @ ..])
-            | ("server-template", [name, _, address, options @ ..]) => {
-                server.backend["name"] = names.unique(name, "server").into();
-                server.apply(options, line, globals).and_then(|()| server.complete(address, line))
-            }
-            ("server" | "server-template", _) => Err(line.unsupported("backends")),
-            _ => continue,
-        };
-        match result {
-            Ok(()) => servers.push((line, server)),
-            Err(finding) => {
-                output.report(finding.clone());
-                failure = Some(finding);
-            }
-        }
+    if line.has("junk-response") {
+        statuses.push(502);
     }
-    match failure {
-        Some(finding) if servers.is_empty() => Err(finding),
-        _ => Ok(servers),
+    statuses.sort_unstable();
+    statuses.dedup();
+    let count = section.get("retries").and_then(|line| line.arg(0).parse().ok()).unwrap_or(3_usize);
+    let mut retries = Retries {
+        attempts: count.saturating_add(1),
+        on_closed_connection: line.has("empty-response") || is_all,
+        timeout_ms: None,
+        statuses,
+        for_all_methods: true,
+    };
+    if line.has("response-timeout") || is_all {
+        retries.timeout_ms =
+            section.get("timeout server").and_then(|line| values::milliseconds(line.arg(0), 1));
     }
-}
-
-impl Server {
-    /// Applies the options of a `server` or `default-server` line. Fails at the first option that
-    /// cannot be translated.
-    fn apply(
-        &mut self,
-        options: &[&str],
-        line: &Directive,
-        globals: &Globals<'_>,
-    ) -> Result<(), Finding> {
-        let mut options = options.iter().copied();
-        while let Some(option) = options.next() {
-            match option {
-                "check" | "no-check" => self.is_checked = option == "check",
-                "ssl" | "no-ssl" => self.is_tls = option == "ssl",
-                "disabled" | "enabled" => self.is_disabled = option == "disabled",
-                "backup" => self.backend["backup"] = true.into(),
-                "check-ssl" => self.check["tls"] = true.into(),
-                "send-proxy" => self.route["proxy_protocol"]["send"] = "v1".into(),
-                "send-proxy-v2" => self.route["proxy_protocol"]["send"] = "v2".into(),
-                "check-send-proxy" => {}
-                _ => {
-                    if options.next().and_then(|value| self.set(option, value, globals)).is_none() {
-                        return Err(line.finding(format_args!("the option `{option}` cannot be translated, so the server is omitted; remove the option")));
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Applies a server option that takes a value, or returns `None` if it cannot be translated.
-    /// Durations without a unit are in milliseconds.
-    fn set(&mut self, option: &str, value: &str, globals: &Globals<'_>) -> Option<()> {
-        match (option, value) {
-            ("weight", _) => self.backend["weight"] = values::number(value)?,
-            ("maxconn", "0") => self.backend["max_connections"] = Value::Null,
-            ("maxconn", _) => self.backend["max_connections"] = values::number(value)?,
-            ("port", _) => self.backend["check_port"] = values::number(value)?,
-            ("inter", _) => self.check["interval"] = values::duration(value, 1)?,
-            ("rise" | "fall", _) => self.check[option] = values::number(value)?,
-            ("on-marked-down", "shutdown-sessions") => self.check["on_down"] = "reset".into(),
-            ("slowstart", _) => self.pool["slow_start"] = values::duration(value, 1)?,
-            ("verify", _) => {
-                self.tls["insecure_skip_verify"] = (value == "none").then_some(true).into()
-            }
-            ("ca-file", _) => self.tls["ca"] = globals.path("ca-base", value),
-            ("crt", _) => self.tls["cert"] = globals.path("crt-base", value),
-            ("verifyhost", _) => self.tls["server_name"] = value.into(),
-            ("sni", _) => {
-                self.tls["server_name"] = value.strip_prefix("str(")?.strip_suffix(')')?.into()
-            }
-            ("proto" | "alpn", "h2") => self.route["http"]["backend_protocol"] = "h2".into(),
-            ("alpn", "h2,http/1.1") => self.route["http"]["backend_protocol"] = "auto".into(),
-            ("alpn", "http/1.1") => {}
-            _ if is_listed(IGNORED_OPTIONS, option) => {}
-            _ => return None,
-        }
-        Some(())
-    }
-
-    /// Sets the address, and the keys that depend on several options.
-    fn complete(&mut self, address: &str, line: &Directive) -> Result<(), Finding> {
-        let address = address
-            .trim_start_matches("ipv4@")
-            .trim_start_matches("ipv6@")
-            .trim_start_matches("unix@");
-        // In HAProxy, a wildcard stands for the address to which the client connected.
-        if address.starts_with("0.0.0.0:") {
-            return Err(line.unsupported("backends"));
-        }
-        if address.starts_with('_') && values::is_host_name(address) {
-            self.backend["srv"] = address.into();
-        } else if address.starts_with('/') {
-            self.backend["address"] = format!("unix:{address}").into();
-        } else {
-            self.backend["address"] = values::backend_address(address, None)
-                .ok_or_else(|| line.finding("needs a host and a fixed port; write `HOST:PORT`"))?
-                .into();
-        }
-        self.tls["enabled"] = true.into();
-        if self.tls["insecure_skip_verify"] == true {
-            yaml::remove(&mut self.tls, "ca");
-        }
-        if self.is_tls {
-            self.backend["tls"] = self.tls.clone();
-        }
-        if let Some(tls) = self.check.get_mut("tls") {
-            *tls = self.tls.clone();
-        }
-        if !self.is_checked {
-            yaml::remove(&mut self.backend, "check_port");
-        }
-        if self.is_disabled {
-            self.backend["weight"] = 0.into();
-        }
-        Ok(())
-    }
+    retries.to_yaml()
 }
 
 /// Translates a `balance` line into an algorithm name, or null for the default of round robin. A
@@ -259,13 +169,21 @@ fn balance(line: &Directive, is_http: bool, route: &mut Value) -> Option<Value> 
 /// Translates a `cookie` line into `sticky` settings. They use the application's cookie, unless
 /// `insert` makes the proxy set its own. Returns `None` for an unsupported option.
 fn sticky(line: &Directive) -> Option<Value> {
-    let mut sticky = json!({ "by": format!("cookie:{}", line.args.first()?), "ttl": 0 });
-    let mut options = line.args.iter().skip(1);
+    let mut sticky = json!({ "by": format!("cookie:{}", line.words().first()?), "ttl": 0 });
+    let mut options = line.words().into_iter().skip(1);
     while let Some(option) = options.next() {
-        match option.as_str() {
+        match option {
             "insert" => yaml::merge(&mut sticky, &json!({ "by": "cookie", "name": line.arg(0) })),
             "secure" => sticky["secure"] = true.into(),
             "domain" => sticky["domain"] = options.next()?.trim_start_matches('.').into(),
+            "attr" => {
+                sticky["same_site"] = options
+                    .next()?
+                    .to_ascii_lowercase()
+                    .strip_prefix("samesite=")
+                    .filter(|value| matches!(*value, "lax" | "strict" | "none"))?
+                    .into()
+            }
             "maxidle" => sticky["ttl"] = values::duration(options.next()?, 1000)?,
             "prefix" | "rewrite" | "indirect" | "nocache" | "httponly" | "dynamic" => {}
             _ => return None,

@@ -6,11 +6,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use serde_json::{Value, json};
 
 use super::acl::{Acls, Condition};
-use super::decide::Backend;
+use super::run::Backend;
 use super::section::{Globals, Section};
+use super::{certificates, rate_limit};
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
-use crate::{values, yaml};
+use crate::{closed, values, yaml};
 
 /// Parses the comma-separated addresses of a `bind` line. With `v4v6`, the IPv6 wildcard also adds
 /// the IPv4 wildcard.
@@ -31,6 +32,7 @@ pub(super) fn bind_options(
     bind: &Directive,
     is_http: bool,
     globals: &Globals<'_>,
+    output: &mut Output,
 ) -> Result<Value, Finding> {
     let (mut rule, mut tls) = (json!({}), json!({}));
     let mut options = globals
@@ -44,14 +46,18 @@ pub(super) fn bind_options(
             "no-tlsv12" | "force-tlsv13" => tls["min_version"] = "1.3".into(),
             _ if is_listed("ssl v4v6 v6only tfo defer-accept no-sslv3 no-tls* force-tlsv12 prefer-client-ciphers", option) => {}
             _ => match (option, options.next().unwrap_or_default()) {
-                ("crt", file) if !file.ends_with('/') => yaml::push(&mut tls["certificates"], json!({ "cert": globals.path("crt-base", file) })),
-                ("crt" | "crt-list", _) => return Err(bind.unsupported("tls.certificates")),
-                ("ca-file", file) => tls["client_ca"] = globals.path("ca-base", file),
-                ("crl-file", file) => tls["client_crl"] = globals.path("ca-base", file),
+                ("crt", file) => {
+                    for entry in certificates::translate(file, bind, globals, output)? {
+                        yaml::push(&mut tls["certificates"], entry);
+                    }
+                }
+                ("crt-list", _) => return Err(bind.unsupported("tls.certificates")),
+                ("ca-file", file) => tls["client_ca"] = globals.path("ca-base", file).into(),
+                ("crl-file", file) => tls["client_crl"] = globals.path("ca-base", file).into(),
                 ("verify", mode @ ("required" | "optional")) => tls["client_auth"] = mode.into(),
                 ("ssl-min-ver", "TLSv1.3") => tls["min_version"] = "1.3".into(),
                 ("alpn", list) if !is_http => tls["alpn"] = list.split(',').collect(),
-                ("verify", "none") => {}
+                ("verify", "none") | ("ssl-max-ver", "TLSv1.3") => {}
                 _ if is_listed("alpn npn proto name id ciphers ciphersuites curves ssl-min-ver backlog process thread", option) => {}
                 _ => return Err(bind.finding(format_args!("the option `{option}` cannot be translated; remove it unless it restricts access"))),
             },
@@ -75,8 +81,9 @@ pub(super) fn bind_options(
 pub(super) fn access(section: &Section<'_>, output: &mut Output) -> Result<Value, Finding> {
     let acls = Acls::new(section);
     let mut lines = section.all("tcp-request");
+    lines.retain(|line| !rate_limit::is_tracking(line));
     // A final `accept` only waits for data, such as a ClientHello.
-    while lines.last().is_some_and(|line| line.arg(0) == "accept") {
+    while lines.last().is_some_and(|line| line.peek().first() == Some(&"accept")) {
         lines.pop();
     }
     let mut entries = Vec::new();
@@ -114,14 +121,19 @@ pub(super) fn access(section: &Section<'_>, output: &mut Output) -> Result<Value
 pub(super) fn server_name_routes(
     section: &Section<'_>,
     backends: &HashMap<&str, Backend<'_>>,
+    port: u16,
     output: &mut Output,
 ) -> Result<Vec<Value>, Finding> {
     let acls = Acls::new(section);
     let mut routes = Vec::new();
     let mut seen = HashSet::new();
     // A `use_backend` without a condition makes the later lines unreachable.
-    for line in section.all("use_backend").into_iter().take_while(|line| line.args.len() != 1) {
-        let upstream = backends.get(line.arg(0)).and_then(|backend| backend.route.get("upstream"));
+    for line in section.all("use_backend").into_iter().take_while(|line| line.peek().len() != 1) {
+        let upstream = backends
+            .get(line.arg(0))
+            .map(|backend| backend.route(port))
+            .filter(|route| !closed::is_marked(route))
+            .and_then(|route| route.get("upstream"));
         for test in acls.split(line, output).1.alternatives() {
             let (Condition::ServerName(name), Some(upstream)) = (test, upstream) else {
                 return Err(line.unsupported("tls.routes"));

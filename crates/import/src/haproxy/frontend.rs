@@ -5,10 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use serde_json::{Value, json};
 
 use super::acl::Condition;
-use super::decide::{Backend, Frontend};
 use super::host_index::HostIndex;
+use super::rate_limit::Tables;
+use super::run::{Backend, Frontend};
 use super::section::{Globals, Section};
-use super::{actions, backend, connection};
+use super::{actions, backend, client_address, connection, decide};
 use crate::directive::Finding;
 use crate::output::Output;
 use crate::{sites, values, yaml};
@@ -17,14 +18,17 @@ use crate::{sites, values, yaml};
 /// connection settings cannot be translated rejects all clients.
 pub(super) fn translate(
     section: &Section<'_>,
+    all: &[Section<'_>],
     backends: &HashMap<&str, Backend<'_>>,
+    tables: &Tables<'_>,
     globals: &Globals<'_>,
     output: &mut Output,
 ) {
     let header = section.header;
-    let rules = actions::rules(section, output);
+    let rules = actions::rules(section, tables, output);
+    let client_address = client_address::translate(section, all, output);
     let host_index = HostIndex::new(&rules.request);
-    let unconditional = section.all("use_backend").into_iter().find(|line| line.args.len() == 1);
+    let unconditional = section.all("use_backend").into_iter().find(|line| line.peek().len() == 1);
     let default_backend = unconditional
         .or(section.get("default_backend"))
         .or((header.name == "listen").then_some(header));
@@ -35,7 +39,11 @@ pub(super) fn translate(
         .filter_map(|line| backends.get(line.arg(0)))
         .collect();
     // HAProxy upgrades a TCP connection whose backend is in HTTP mode.
-    let is_http = section.is_http() || used.iter().any(|backend| !backend.route["http"].is_null());
+    let is_http = section.is_http()
+        || used
+            .iter()
+            .flat_map(|backend| &backend.routes)
+            .any(|(_, route)| !route["http"].is_null());
     if section.get("log").is_some() {
         output.node["access_log"] = "stdout".into();
     }
@@ -68,13 +76,14 @@ pub(super) fn translate(
             let parts = [
                 routing,
                 connection_settings(section, &used, output),
-                connection::bind_options(bind, is_http, globals),
+                connection::bind_options(bind, is_http, globals, output),
+                client_address.clone(),
             ];
             for settings in parts.iter().flatten() {
                 yaml::merge(&mut rule, settings);
             }
             for finding in parts.into_iter().filter_map(Result::err) {
-                output.close_rule(&mut rule, finding);
+                output.close_existing(&mut rule, finding);
             }
             // A TCP rule needs backends, so without them the port stays closed.
             if is_http || !rule["upstream"].is_null() || !rule["backends"].is_null() {
@@ -122,9 +131,11 @@ fn http_settings(
 ) -> Value {
     // HAProxy has no body limit. A `max_header` above 32 KiB lifts the limit of 8 KiB on URLs.
     let mut rule = json!({ "http": { "max_body": 0, "max_header": "33KiB" }, "compression": backend::compression(section) });
-    for (kind, key) in [("http-request", "header_timeout"), ("http-keep-alive", "keep_alive")] {
-        rule["http"][key] = section.timeout(kind, output).filter(|timeout| *timeout != 0).into();
-    }
+    rule["http"]["request_buffer"] = backend::request_buffer(section).into();
+    let mut timeout = |kind| section.timeout(kind, output).filter(|timeout| *timeout != 0);
+    rule["http"]["header_timeout"] = timeout("http-request").into();
+    rule["http"]["keep_alive"] =
+        ["http-keep-alive", "http-request", "client"].into_iter().find_map(timeout).into();
     let mut names = BTreeSet::new();
     for step in
         used.iter().flat_map(|backend| &backend.rules.request).chain(&frontend.rules.request)
@@ -137,10 +148,10 @@ fn http_settings(
     }
     let mut hosts = Vec::new();
     for host in names {
-        let routes = frontend.routes(Some(&host), output);
+        let routes = decide::routes(frontend, Some(&host), output);
         hosts.push((host, output.arrange(&routes, section.header)));
     }
-    let fallback = frontend.routes(None, output);
+    let fallback = decide::routes(frontend, None, output);
     sites::add_routes(&mut rule, hosts, output.arrange(&fallback, section.header));
     rule
 }
@@ -155,14 +166,15 @@ fn tcp_settings(
 ) -> Result<Value, Finding> {
     let mut settings = json!({});
     rule["protocol"] = "tcp".into();
-    match frontend.default_backend.and_then(|line| frontend.backends.get(line.arg(0))) {
-        Some(backend) if !backend.route["upstream"].is_null() => yaml::merge(rule, &backend.route),
+    let backend = frontend.default_backend.and_then(|line| frontend.backends.get(line.arg(0)));
+    match backend.map(|backend| backend.route(frontend.port)) {
+        Some(route) if !route["upstream"].is_null() => yaml::merge(rule, route),
         _ => settings["backends"] = json!([]),
     }
     if let Some(finding) = &section.blocker {
         return Err(finding.clone());
     }
-    let routes = connection::server_name_routes(section, frontend.backends, output)?;
+    let routes = connection::server_name_routes(section, frontend.backends, frontend.port, output)?;
     if routes.is_empty() && rule["upstream"].is_null() {
         return Err(section
             .header

@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use super::section::Section;
-use crate::directive::is_listed;
+use super::statuses;
+use crate::directive::{Directive, is_listed};
 use crate::output::Output;
-use crate::values;
+use crate::{values, yaml};
 
 /// Translates a backend's check options into `health_check` settings, and reports the options that
 /// have no equivalent. The interval and the HTTP method start with HAProxy's defaults.
@@ -50,21 +51,53 @@ pub(super) fn translate(section: &Section<'_>, output: &mut Output) -> Value {
             check["type"] =
                 if option.name.contains("mysql") { "mysql" } else { "postgresql" }.into();
             check["user"] = option.arg(1).into();
+            // tidegate always uses the protocol of MySQL 4.1 and later.
+            option.take("post-41");
         } else {
             output.report(option.unsupported("health_check.user"));
         }
     }
-    for line in section.all("tcp-check") {
-        if line.name != "tcp-check connect" || !line.args.is_empty() {
-            output.report(
-                line.finding(
+    if kind == "option tcp-check" {
+        match tcp_dialog(&section.all("tcp-check")) {
+            Ok(dialog) => yaml::merge(&mut check, &dialog),
+            Err(line) => {
+                output.report(line.finding(
                     "only the connection is checked; use `health_check.send` and `expect`",
-                ),
-            );
+                ))
+            }
         }
     }
     check["timeout"] = section.timeout("check", output).into();
     check
+}
+
+/// Translates `tcp-check` steps into one exchange, or returns the step that does not fit. A dialog
+/// with Redis fits, because Redis accepts all commands in advance.
+fn tcp_dialog<'a>(steps: &[&'a Directive]) -> Result<Value, &'a Directive> {
+    const REDIS_ACKNOWLEDGMENTS: [&str; 2] = ["+OK", "+PONG"];
+    let (mut check, mut sent) = (json!({}), String::new());
+    let mut expected: Option<&str> = None;
+    for (index, &step) in steps.iter().enumerate() {
+        let is_open = expected.is_none_or(|text| REDIS_ACKNOWLEDGMENTS.contains(&text));
+        match (step.name.as_str(), &step.words()[..]) {
+            ("tcp-check connect", [] | ["default"]) if index == 0 => {}
+            ("tcp-check connect", ["port", port]) if index == 0 => {
+                check["port"] = values::number(port).ok_or(step)?
+            }
+            ("tcp-check send", [text]) if is_open || text.starts_with("QUIT") => {
+                sent.push_str(text)
+            }
+            ("tcp-check expect", ["string", "+OK"])
+                if expected.is_some() && sent.ends_with("QUIT\r\n") => {}
+            ("tcp-check expect", &["string", text]) if is_open => expected = Some(text),
+            _ => return Err(step),
+        }
+    }
+    if !sent.is_empty() {
+        check["send"] = sent.replace('\\', "\\\\").into();
+    }
+    check["expect"] = expected.map(|text| text.replace('\\', "\\\\")).into();
+    Ok(check)
 }
 
 /// Applies the arguments of `option httpchk` to `check`, or returns `None` if they cannot be
@@ -89,10 +122,20 @@ fn request_line(words: &[&str], check: &mut Value) -> Option<()> {
 /// Applies one `http-check` line to `check`, or returns `None` if it cannot be translated.
 fn http_step(name: &str, words: &[&str], check: &mut Value) -> Option<()> {
     match (name, words) {
-        ("http-check connect", []) => {}
-        ("http-check expect", ["status", codes]) => check["expect_status"] = (*codes).into(),
-        ("http-check expect", ["string", text]) => check["expect_body"] = (*text).into(),
-        ("http-check send", _) => {
+        ("http-check connect", [] | ["default"]) => {}
+        ("http-check connect", ["port", port]) => check["port"] = values::number(port)?,
+        ("http-check expect", ["string", text]) if check["expect_body"].is_null() => {
+            check["expect_body"] = (*text).into()
+        }
+        ("http-check expect", _) if check["expect_status"].is_null() => {
+            check["expect_status"] = statuses::expected(words)?.into()
+        }
+        // A request after an expectation would be a second check.
+        ("http-check send", _)
+            if check["expect_status"].is_null()
+                || !words.contains(&"uri")
+                || check["path"].is_null() =>
+        {
             let mut words = words.iter().copied();
             while let Some(option) = words.next() {
                 let value = words.next()?;

@@ -3,87 +3,122 @@
 mod acl;
 mod actions;
 mod backend;
+mod certificates;
+mod client_address;
 mod connection;
 mod decide;
 mod error_file;
 mod frontend;
+mod header_edits;
 mod health;
 mod host_index;
+mod log_format;
 mod parse;
+mod rate_limit;
+mod rewrite;
+mod run;
 mod section;
+mod server;
+mod statuses;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
-use decide::Backend;
+use rate_limit::Tables;
+use run::Backend;
 use section::{Globals, Section};
 use serde_json::Value;
 
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::{Output, Translation};
 use crate::source::Source;
-use crate::yaml;
+use crate::{route, yaml};
 
 /// Global settings that are translated, or that concern only the HAProxy process.
 const KNOWN_GLOBALS: &str = "log* chroot user group uid gid daemon debug quiet pidfile stats* maxconn maxpipes nbproc \
     nbthread cpu-map master-worker ulimit-n node description spread-checks tune.* ssl-* ca-base crt-base *setenv \
-    hard-stop-after server-state-* nosplice external-check insecure-fork-wanted";
+    hard-stop-after server-state-* nosplice external-check insecure-fork-wanted cpu-policy thread-group* noepoll nokqueue nopoll \
+    noreuseport strict-limits zero-warning set-dumpable fd-hard-limit mworker-max-reloads localpeer \
+    max-spread-checks maxcompcpuusage maxcomprate maxzlibmem expose-* close-spread-time grace";
 
 /// Translates a HAProxy configuration.
 pub fn import(source: &Source) -> Result<Translation, Finding> {
     let mut output = Output::default();
     let headers = parse::parse(source, &mut output)?;
     let (globals, sections) = resolve_sections(&headers, source, &mut output)?;
+    let tables = Tables::new(&sections);
     let mut backends = HashMap::new();
     for section in sections.iter().filter(|section| section.header.name != "frontend") {
-        let mut route = backend_route(section, &globals, &mut output)
-            .unwrap_or_else(|finding| output.close(finding));
-        let proxy_protocol = yaml::remove(&mut route, "proxy_protocol");
+        let mut routes = Vec::new();
+        let mut proxy_protocol = None;
+        for port in client_ports(section, &sections) {
+            let mut route = backend_route(section, &globals, port, &mut output);
+            proxy_protocol = yaml::remove(&mut route, "proxy_protocol");
+            routes.push((port, route));
+        }
         let content_rule = section
             .all("tcp-request content")
             .into_iter()
-            .find(|line| section.header.name == "listen" && line.arg(0) != "accept");
+            .find(|line| section.header.name == "listen" && line.peek().first() != Some(&"accept"));
         backends.insert(
             section.name(),
             Backend {
-                rules: actions::rules(section, &mut output),
-                route,
+                rules: actions::rules(section, &tables, &mut output),
+                routes,
                 proxy_protocol,
                 content_rule,
+                set_src: section.get(client_address::SET_SRC),
             },
         );
     }
     for section in sections.iter().filter(|section| section.header.name != "backend") {
-        frontend::translate(section, &backends, &globals, &mut output);
+        frontend::translate(section, &sections, &backends, &tables, &globals, &mut output);
     }
+    output.report_leftovers(&headers);
     output.finish(&source.name)
 }
 
-/// Returns the settings of a route to this backend. Fails if the section may restrict access in a
-/// way that the route cannot express.
+/// Lists the ports on which a backend's clients connect, if a server takes its port from them.
+/// Otherwise the only entry is `None`.
+fn client_ports(backend: &Section<'_>, sections: &[Section<'_>]) -> Vec<Option<u16>> {
+    if !backend.all("server").into_iter().any(server::uses_client_port) {
+        return vec![None];
+    }
+    let frontends = sections.iter().filter(|section| section.uses_backend(backend.name()));
+    let addresses = frontends
+        .flat_map(|section| section.all("bind"))
+        .filter_map(connection::addresses)
+        .flatten();
+    let ports: BTreeSet<_> = addresses.map(|address| Some(address.port())).collect();
+    ports.into_iter().collect()
+}
+
+/// Returns the settings of a route to this backend. The route is closed if the section may restrict
+/// access in a way that it cannot express.
 fn backend_route(
     section: &Section<'_>,
     globals: &Globals<'_>,
+    client_port: Option<u16>,
     output: &mut Output,
-) -> Result<Value, Finding> {
-    let route = backend::translate(section, globals, output)?;
+) -> Value {
+    let mut route = backend::translate(section, globals, client_port, output)
+        .unwrap_or_else(|finding| output.close(finding));
     if let Some(finding) = &section.blocker {
-        return Err(finding.clone());
+        output.close_existing(&mut route, finding.clone());
     }
-    if section.header.name == "backend" && !connection::access(section, output)?.is_null() {
-        return Err(section
-            .header
-            .finding("its `tcp-request` rules cannot be translated; move them to the frontend"));
+    if section.header.name == "backend" && connection::access(section, output) != Ok(Value::Null) {
+        let advice = "its `tcp-request` rules cannot be translated; move them to the frontend";
+        output.close_existing(&mut route, section.header.finding(advice));
     }
-    Ok(route)
+    route
 }
 
 /// Returns the global settings, and the enabled proxies with their defaults.
 fn resolve_sections<'a>(
     headers: &'a [Directive],
-    source: &Source,
+    source: &'a Source,
     output: &mut Output,
 ) -> Result<(Globals<'a>, Vec<Section<'a>>), Finding> {
-    let mut globals = Globals::default();
+    let mut globals = Globals { source, lines: Vec::new() };
     let mut defaults: Vec<Section<'a>> = Vec::new();
     let mut proxies = Vec::new();
     for header in headers {
@@ -104,8 +139,9 @@ fn resolve_sections<'a>(
             }
             "resolvers" => {
                 // Docker puts its own name server into /etc/resolv.conf.
-                for line in
-                    header.children("nameserver").filter(|line| line.arg(1) != "127.0.0.11:53")
+                for line in header
+                    .children("nameserver")
+                    .filter(|line| !line.peek().contains(&"127.0.0.11:53"))
                 {
                     output.report(line.finding(
                         "tidegate uses /etc/resolv.conf; make sure that it resolves the backends",
@@ -114,6 +150,8 @@ fn resolve_sections<'a>(
             }
             "userlist" => output
                 .report(header.finding("put the users into an htpasswd file for `auth.basic`")),
+            // `email-alert` has the note.
+            "mailers" => {}
             "peers" => output.report(header.unsupported("cluster")),
             _ => output.report(
                 header.finding("this section has no translation; see the table of equivalents"),
@@ -127,12 +165,7 @@ fn resolve_sections<'a>(
     }
     proxies.retain(|section| section.get("disabled").is_none());
     for section in proxies.extract_if(.., |section| section.serves_only_statistics()) {
-        output.notes.push(
-            section.header.finding(format_args!(
-                "the statistics page is omitted; {}",
-                actions::USE_DASHBOARD
-            )),
-        );
+        output.note(section.header.finding(route::USE_DASHBOARD));
     }
     Ok((globals, proxies))
 }

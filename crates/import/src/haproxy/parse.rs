@@ -7,7 +7,10 @@ use std::str::Chars;
 use crate::directive::{Directive, Finding, Position, is_listed};
 use crate::output::Output;
 use crate::source::{MAX_BYTES, Source, TOO_LARGE, check_encoding};
+use crate::values;
 
+/// Bounds the networks of one file, which routes compare in pairs.
+const MAX_INLINED_NETWORKS: usize = 1000;
 const SECTIONS: &str = "global defaults frontend backend listen resolvers userlist peers mailers cache program \
     http-errors ring log-forward fcgi-app crt-store traces acme";
 /// Keywords whose first argument is part of the directive's name.
@@ -23,11 +26,12 @@ pub(super) fn parse(source: &Source, output: &mut Output) -> Result<Vec<Directiv
     let mut position = Position::of_file(&source.name);
     for line in source.text.lines() {
         position.line += 1;
-        let words = lexer.words(line).map_err(|message| position.finding(message))?;
+        let mut words = lexer.words(line).map_err(|message| position.finding(message))?;
         if words.is_empty() {
             continue;
         }
         check_encoding(&words.concat(), &position)?;
+        inline_network_files(&mut words, source, &position, output);
         let mut directive = with_full_name(words, position.clone());
         if let Some(name) = lexer.unset.take() {
             output.report(
@@ -35,19 +39,24 @@ pub(super) fn parse(source: &Source, output: &mut Output) -> Result<Vec<Directiv
                     "the variable {name} is not set; set it and import again"
                 )),
             );
-            directive.args.truncate(usize::from(directive.name == "acl"));
+            let mut words = vec![directive.name.clone()];
+            if directive.name == "acl" {
+                words.push(directive.arg(0).to_owned());
+            }
             // Without arguments, `allow` would become unconditional.
-            directive.args.push("$".to_owned());
+            words.push("$".to_owned());
+            directive = Directive::new(position.clone(), words);
         }
         if directive.name.starts_with('.') {
             return Err(directive.finding(
                 "conditional blocks are not supported; keep only the branch that applies",
             ));
         }
-        if directive.name == "setenv"
-            || (directive.name == "presetenv" && lexer.lookup(directive.arg(0)).is_none())
-        {
-            lexer.variables.insert(directive.arg(0).to_owned(), directive.arg(1).to_owned());
+        if is_listed("setenv presetenv", &directive.name) {
+            let (name, value) = (directive.arg(0), directive.arg(1));
+            if directive.name == "setenv" || lexer.lookup(name).is_none() {
+                lexer.variables.insert(name.to_owned(), value.to_owned());
+            }
         }
         if is_listed(SECTIONS, &directive.name) {
             // Before version 1.6, an address could follow the name.
@@ -74,17 +83,46 @@ fn with_full_name(mut words: Vec<String>, position: Position) -> Directive {
     if words[0] == NEGATED {
         words.rotate_left(1);
     }
-    let mut directive = Directive::new(position, words);
-    if is_listed(COMPOUND, &directive.name) && !directive.args.is_empty() {
-        directive.name = format!("{} {}", directive.name, directive.args.remove(0));
+    if is_listed(COMPOUND, &words[0]) && words.len() > 1 {
+        let second = words.remove(1);
+        words[0] = format!("{} {second}", words[0]);
     }
-    let current_name = match directive.name.as_str() {
+    let current_name = match words[0].as_str() {
         "contimeout" => "timeout connect",
         "clitimeout" => "timeout client",
         "srvtimeout" => "timeout server",
-        _ => return directive,
+        "redispatch" => "option redispatch",
+        other => other,
     };
-    Directive { name: current_name.to_owned(), ..directive }
+    words[0] = current_name.to_owned();
+    Directive::new(position, words)
+}
+
+/// Replaces `-f FILE` in a test of `src` with the networks in that file, if it has only networks.
+fn inline_network_files(
+    words: &mut Vec<String>,
+    source: &Source,
+    position: &Position,
+    output: &mut Output,
+) {
+    while let Some(index) = words.windows(3).position(|test| test[0] == "src" && test[1] == "-f") {
+        let file = &words[index + 2];
+        let Ok(text) = source.read(&source.directory().join(file)) else { return };
+        let networks: Vec<_> = text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .collect();
+        if !(1..=MAX_INLINED_NETWORKS).contains(&networks.len())
+            || networks.iter().any(|line| values::network(line).is_none())
+        {
+            return;
+        }
+        output.note(position.finding(format_args!(
+            "the networks in {file} are copied; use `networks` to follow changes to the file"
+        )));
+        words.splice(index + 1..index + 3, networks.into_iter().map(str::to_owned));
+    }
 }
 
 struct Lexer<'a> {

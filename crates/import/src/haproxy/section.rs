@@ -14,24 +14,43 @@ const TRANSLATED: &str = "bind mode acl use_backend default_backend redirect req
     server server-template default-server balance cookie retries maxconn log disabled timeout:* compression:algo \
     compression:type option:forwardfor option:httpchk option:allbackups option:mysql-check option:pgsql-check \
     option:redis-check option:tcp-check http-check:* tcp-check:* tcp-request:connection tcp-request:content \
-    stats:enable stats:uri stats:auth monitor-uri";
-const IGNORED: &str = "description id enabled backlog fullconn hash-type http-reuse capture log-* stats:* stick-table \
+    stats:enable stats:uri stats:auth monitor-uri stick-table stick retry-on reqrep unique-id-header \
+    option:http-buffer-request";
+const IGNORED: &str = "description id enabled backlog fullconn hash-type http-reuse capture log-* stats:* \
     bind-process unique-id-format tcp-request:inspect-delay option:httplog option:httpslog option:tcplog \
     option:dontlog* option:log* option:redispatch option:http-server-close option:httpclose option:forceclose \
     option:http-keep-alive option:http-pretend-keepalive option:abortonclose option:contstats option:socket-stats \
-    *tcpka option:splice-* option:tcp-smart-* option:http-use-htx option:nolinger option:http-ignore-probes";
+    *tcpka option:splice-* option:tcp-smart-* option:http-use-htx option:nolinger option:http-ignore-probes \
+    dynamic-cookie-key declare grace guid error-log-format max-keep-alive-queue hash-balance-factor clitcpka-* \
+    srvtcpka-* option:http-no-delay option:independent-streams option:idle-close-on-response \
+    option:disable-h2-upgrade option:prefer-last-server http-check:comment tcp-check:comment";
+/// Directives whose omission needs no more than a note.
+const NOTED: [(&str, &str); 3] = [
+    (
+        "load-server-state-from-file server-state-file-name",
+        "set `state_dir` to keep drains and weights across restarts",
+    ),
+    ("email-alert", "tidegate sends no mail; use the alert rules for Prometheus"),
+    (
+        "compression:offload",
+        "backends may compress too; remove `Accept-Encoding` with `request_headers` to prevent that",
+    ),
+];
 /// Directives that do not restrict access.
 const REPORTED: [(&str, &str); 6] = [
-    ("errorfile* errorloc*", "put the page without its HTTP headers into `error_pages`"),
+    ("errorfile* errorloc* http-error", "put the page without its HTTP headers into `error_pages`"),
     (
-        "stick appsession option:prefer-last-server option:persist",
+        "appsession option:persist force-persist ignore-persist",
         "use `sticky` or `balance: consistent_hash`",
     ),
     ("*chk *-check", "only the connection is checked; see the types of `health_check`"),
-    ("retry-on", "use `retries.on`"),
-    ("option:http-buffer-request", "use `http.request_buffer`"),
     (
-        "email-alert compression:* load-server-state-from-file unique-id-header rspdel rspidel option:originalto",
+        "rspdel rspidel rsprep rspirep http-after-response:set-header http-after-response:add-header http-after-response:del-header",
+        "use `response_headers`",
+    ),
+    ("monitor", "the URI always responds with 200; use `/readyz` of the admin listener"),
+    (
+        "compression:* option:originalto http-send-name-header source option:accept-* option:h1-case-*",
         "has no equivalent; see the table of equivalents for alternatives",
     ),
 ];
@@ -70,10 +89,16 @@ impl<'a> Section<'a> {
             }
             let name = line.name.replace(' ', ":");
             let is_unknown_mode = name == "mode" && !is_listed("http tcp", line.arg(0));
-            if is_listed(TRANSLATED, &name) && !is_unknown_mode {
+            if is_listed(TRANSLATED, &name) && !is_unknown_mode && !name.ends_with(":comment") {
                 lines.push(line);
-            } else if is_listed(IGNORED, &name) || line.args == [NEGATED] {
+            } else if is_listed(IGNORED, &name)
+                || line.peek() == [NEGATED]
+                || (name == "filter" && line.peek() == ["compression"])
+            {
                 continue;
+            } else if let Some((_, advice)) = NOTED.iter().find(|(list, _)| is_listed(list, &name))
+            {
+                output.note(line.finding(advice));
             } else if let Some((_, advice)) =
                 REPORTED.iter().find(|(list, _)| is_listed(list, &name))
             {
@@ -105,17 +130,30 @@ impl<'a> Section<'a> {
             .iter()
             .copied()
             .rfind(|line| line.name == name)
-            .filter(|line| line.args != [NEGATED])
+            .filter(|line| line.peek() != [NEGATED])
     }
 
     /// Whether the section is a listener for HAProxy's statistics page and nothing else.
     pub(super) fn serves_only_statistics(&self) -> bool {
         let mut others =
-            "server server-template use_backend default_backend redirect http-request monitor-uri"
-                .split(' ');
+            "server server-template use_backend default_backend redirect monitor-uri".split(' ');
+        let rules = self.all("http-request");
         self.header.name != "backend"
-            && !self.all("stats").is_empty()
+            && (!self.all("stats").is_empty() || rules.iter().any(|line| is_exporter(line)))
+            && rules.iter().all(|line| {
+                is_exporter(line) || is_listed("*auth *allow *deny *set-log-level", &line.name)
+            })
             && others.all(|name| self.all(name).is_empty())
+    }
+
+    /// Whether this section can send traffic to the backend `name`.
+    pub(super) fn uses_backend(&self, name: &str) -> bool {
+        let is_own = self.header.name == "listen" && self.name() == name;
+        is_own
+            || self
+                .lines
+                .iter()
+                .any(|line| line.name.ends_with("_backend") && line.peek().first() == Some(&name))
     }
 
     pub(super) fn is_http(&self) -> bool {
@@ -134,15 +172,22 @@ impl<'a> Section<'a> {
     }
 }
 
-/// Whether `line` names one of Debian's copies of HAProxy's built-in error pages. These need no
+/// Whether a rule serves HAProxy's metrics.
+pub(super) fn is_exporter(line: &Directive) -> bool {
+    line.name == "http-request use-service" && line.peek().first() == Some(&"prometheus-exporter")
+}
+
+/// Whether `line` names one of the packaged copies of HAProxy's built-in error pages. These need no
 /// translation, because tidegate has its own pages.
 fn is_stock_error_page(line: &Directive) -> bool {
-    line.name == "errorfile" && line.arg(1) == format!("/etc/haproxy/errors/{}.http", line.arg(0))
+    line.name == "errorfile"
+        && line.arg(1).trim_start_matches("/usr/local")
+            == format!("/etc/haproxy/errors/{}.http", line.arg(0))
 }
 
 /// The settings of the `global` section.
-#[derive(Default)]
 pub(super) struct Globals<'a> {
+    pub(super) source: &'a Source,
     pub(super) lines: Vec<&'a Directive>,
 }
 
@@ -152,8 +197,8 @@ impl Globals<'_> {
     }
 
     /// Resolves a file name against `crt-base` or `ca-base`.
-    pub(super) fn path(&self, base: &str, file: &str) -> Value {
+    pub(super) fn path(&self, base: &str, file: &str) -> String {
         let directory = self.words(base).pop().unwrap_or_default();
-        std::path::Path::new(directory).join(file).display().to_string().into()
+        std::path::Path::new(directory).join(file).display().to_string()
     }
 }

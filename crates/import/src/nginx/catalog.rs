@@ -9,12 +9,14 @@ const HTTP: &str = "add_header allow deny satisfy auth_basic auth_basic_user_fil
     proxy_cache_valid proxy_redirect proxy_set_header grpc_set_header proxy_hide_header proxy_pass_header \
     proxy_connect_timeout grpc_connect_timeout proxy_read_timeout grpc_read_timeout proxy_next_upstream \
     proxy_next_upstream_tries proxy_ssl_verify proxy_ssl_trusted_certificate proxy_ssl_name \
-    proxy_ssl_certificate proxy_ssl_certificate_key root alias access_log keepalive_timeout";
+    proxy_ssl_certificate proxy_ssl_certificate_key root alias access_log keepalive_timeout \
+    charset charset_types mirror mirror_request_body proxy_request_buffering proxy_cache_use_stale \
+    proxy_cache_key proxy_cache_bypass proxy_no_cache limit_req_dry_run resolver try_files";
 const LISTENER: &str = "ssl ssl_certificate ssl_certificate_key ssl_protocols ssl_verify_client \
     ssl_client_certificate ssl_crl set_real_ip_from real_ip_header real_ip_recursive \
     client_header_timeout large_client_header_buffers";
-const STREAM: &str =
-    "allow deny proxy_timeout proxy_connect_timeout proxy_protocol proxy_responses access_log";
+const STREAM: &str = "allow deny proxy_timeout proxy_connect_timeout proxy_protocol proxy_responses access_log \
+    proxy_next_upstream proxy_next_upstream_tries resolver";
 
 /// Process settings, tuning, and definitions that matter only where another directive uses them.
 const IGNORED: &str = "user pid daemon master_process worker_* events load_module env pcre_jit error_log \
@@ -27,32 +29,60 @@ const IGNORED: &str = "user pid daemon master_process worker_* events load_modul
     proxy_ssl_server_name proxy_ssl_session_reuse proxy_cache_path proxy_cache_lock* \
     proxy_cache_revalidate resolver_timeout map geo split_clients limit_req_zone \
     limit_conn_zone *_log_level fastcgi_* uwsgi_* scgi_* absolute_redirect port_in_redirect \
-    chunked_transfer_encoding underscores_in_headers ssl_trusted_certificate";
-
-/// Directives that disable the cache of their routes, which `proxy` reports.
-pub(super) const CACHE_CONDITIONS: [&str; 3] =
-    ["proxy_cache_key", "proxy_cache_bypass", "proxy_no_cache"];
+    chunked_transfer_encoding underscores_in_headers ssl_trusted_certificate ssl_stapling_* \
+    etag if_modified_since msie_* max_ranges read_ahead postpone_output *send_lowat *_pool_size \
+    directio_alignment client_body_in_* uninitialized_variable_warn charset_map http3* quic_* \
+    proxy_cache_background_update proxy_cache_min_uses proxy_cache_convert_head proxy_ssl_ciphers \
+    brotli_static random_index mp4* flv working_directory debug_points proxy_half_close";
 
 pub(super) const KEEP_NGINX: &str =
-    "tidegate does not serve files or FastCGI; keep nginx as a backend for this location";
+    "tidegate does not serve files or FastCGI; import with `--keep-nginx FILE`";
+
+/// Directives whose omission needs no more than a note, and that do nothing if they are `off`.
+const NOTED: [(&str, &str); 4] = [
+    (
+        "ssl_stapling",
+        "tidegate does not fetch OCSP responses; it staples only the file in `tls.ocsp`",
+    ),
+    (
+        "ssl_early_data",
+        "tidegate does not accept early data, so clients send it after the handshake",
+    ),
+    ("proxy_ssl_protocols", "tidegate offers TLS 1.2 and 1.3 to backends"),
+    ("proxy_next_upstream_timeout", "only `retries.attempts` and the retry budget limit retries"),
+];
 
 /// Directives that do not restrict access, and do nothing if they are `off`.
-const REPORTED: [(&str, &str); 11] = [
+const REPORTED: [(&str, &str); 12] = [
     ("recursive_error_pages", "use `error_pages`, which applies only to tidegate's own errors"),
     ("proxy_intercept_errors", "backend errors pass unchanged; serve error pages from the backend"),
-    ("resolver", "tidegate uses /etc/resolv.conf; make sure that it resolves the backends"),
-    ("ssl_stapling*", "tidegate does not fetch OCSP responses; put one in `tls.ocsp`"),
-    ("sub_filter* charset* ssi", "tidegate does not edit content; do this in the backend"),
-    ("proxy_cache_* proxy_ignore_headers", "has no exact equivalent; see the keys of `cache`"),
-    ("proxy_cookie_* more_*_headers", "use `response_headers`"),
+    ("gunzip", "tidegate does not decompress responses; let the backend honor `Accept-Encoding`"),
+    ("otel_* opentracing* opentelemetry*", "use `tracing`"),
+    ("grpc_next_upstream*", "use `retries`"),
+    (
+        "sub_filter* subs_filter* *_charset ssi* add_before_body add_after_body addition_types pagespeed",
+        "tidegate does not edit content; do this in the backend",
+    ),
+    (
+        "proxy_cache_* proxy_ignore_headers proxy_store* proxy_force_ranges slice",
+        "has no exact equivalent; see the keys of `cache`",
+    ),
+    (
+        "proxy_cookie_* more_set_headers more_clear_headers grpc_hide_header grpc_pass_header",
+        "use `response_headers`",
+    ),
     (
         "limit_conn limit_conn_status",
         "use `connection_limit`, which counts per route rather than per zone",
     ),
-    ("limit_rate*", "use `bandwidth_limit`, which counts per client"),
-    ("brotli*", "add `br` to `compression.algorithms`"),
     (
-        "server_name_in_redirect etag mail rtmp ssl_early_data proxy_next_upstream_timeout",
+        "*limit_rate limit_rate_after proxy_upload_rate proxy_download_rate",
+        "use `bandwidth_limit`, which counts per client",
+    ),
+    ("brotli* zstd*", "add the encoding to `compression.algorithms`"),
+    (
+        "server_name_in_redirect mail rtmp add_trailer userid* proxy_ignore_client_abort proxy_bind \
+         geoip* *_browser *_browser_value status_zone vhost_traffic_status_zone fancyindex*",
         "has no equivalent; keep nginx if you need it",
     ),
 ];
@@ -69,60 +99,86 @@ pub(super) enum Context {
 
 /// Whether a block is a location that only serves one HTML file.
 pub(super) fn is_page(block: &Directive) -> bool {
-    matches!(block.words()[..], ["=", uri] if uri.ends_with(".html"))
+    matches!(block.peek()[..], ["=", uri] if uri.ends_with(".html"))
         && block.block.iter().all(|inner| is_listed("root internal access_log", &inner.name))
 }
 
-/// Reports the untranslated directives of a block, and returns the first that might restrict access.
-pub(super) fn review(block: &Directive, context: Context, output: &mut Output) -> Option<Finding> {
+/// Whether a directive includes one of the parameter files that nginx's packages install.
+pub(super) fn includes_stock_parameters(directive: &Directive) -> bool {
+    const FILES: &str = "fastcgi_params fastcgi.conf fastcgi-php.conf uwsgi_params scgi_params";
+    directive.name == "include"
+        && directive.arg(0).rsplit('/').next().is_some_and(|file| is_listed(FILES, file))
+}
+
+/// Whether the translation of a listener accounts for the TLS directive `name`.
+pub(super) fn is_known_tls_setting(name: &str) -> bool {
+    is_listed(LISTENER, name) || is_listed(IGNORED, name) || advice(&NOTED, name).is_some()
+}
+
+/// The first untranslated directive of each kind in a block.
+#[derive(Default)]
+pub(super) struct Review {
+    /// A directive that might restrict access.
+    pub(super) blocker: Option<Finding>,
+    /// A directive that cannot restrict access.
+    pub(super) omission: Option<Finding>,
+}
+
+/// Reports the untranslated directives of a block.
+pub(super) fn review(block: &Directive, context: Context, output: &mut Output) -> Review {
     let translated: &[&str] = match context {
         Context::Main => &["http stream"],
         Context::Http => &["server upstream", HTTP, LISTENER],
         Context::Server => &["listen server_name location return rewrite if set", HTTP, LISTENER],
-        Context::Location => &["location proxy_pass grpc_pass return rewrite if set", HTTP],
+        Context::Location => {
+            &["location proxy_pass grpc_pass return rewrite if set stub_status internal", HTTP]
+        }
         Context::Stream => &["server upstream", STREAM, LISTENER],
         Context::StreamServer => &["listen proxy_pass", STREAM, LISTENER],
     };
-    let mut blocker = None;
+    let mut review = Review::default();
     for directive in &block.block {
         let name = directive.name.as_str();
-        // Docker puts its own name server into /etc/resolv.conf.
-        let is_default = matches!(
-            (name, directive.arg(0)),
-            ("resolver", "127.0.0.11")
-                | ("proxy_pass_request_headers" | "merge_slashes" | "ignore_invalid_headers", "on")
-        );
+        let words = directive.peek();
+        let is_default = match words[..] {
+            ["on"] => is_listed("proxy_pass_request_* merge_slashes ignore_invalid_headers", name),
+            ["off"] => is_listed("disable_symlinks ssl_reject_handshake ssl_preread", name),
+            [file] => name == "include" && file.ends_with("mime.types"),
+            _ => false,
+        };
         if translated.iter().any(|list| is_listed(list, name))
             || is_default
-            || (name == "internal" && is_page(block))
             || is_listed(IGNORED, name)
-            || CACHE_CONDITIONS.contains(&name)
+            || includes_stock_parameters(directive)
         {
             continue;
         }
-        if let Some((_, advice)) = REPORTED.iter().find(|(list, _)| is_listed(list, name)) {
-            if directive.arg(0) != "off" {
+        if let Some(advice) = advice(&NOTED, name) {
+            if words != ["off"] {
+                output.note(directive.finding(advice));
+            }
+            continue;
+        }
+        if let Some(advice) = advice(&REPORTED, name) {
+            if words != ["off"] {
                 output.report(directive.finding(advice));
+                review.omission.get_or_insert_with(|| directive.finding(advice));
             }
             continue;
         }
         let finding = match name {
-            "include" => directive.finding(format_args!(
-                "cannot read {}; import the output of `nginx -T`",
-                directive.arg(0)
-            )),
-            "internal" => directive.finding(
-                "tidegate has no internal redirects and does not follow `X-Accel-Redirect`; keep nginx as a backend for the locations that lead here",
-            ),
-            "try_files" => directive.finding(KEEP_NGINX),
+            "include" => directive.finding("cannot be read; import the output of `nginx -T`"),
             "auth_request" | "auth_request_set" => directive.unsupported("auth.forward"),
             "limit_except" => directive.unsupported("match.method"),
             "ssl_preread" => directive.unsupported("tls.routes"),
-            "stub_status" => directive.finding("use `tidegate rules` or the metrics"),
             _ => directive.unknown(),
         };
         output.report(finding.clone());
-        blocker.get_or_insert(finding);
+        review.blocker.get_or_insert(finding);
     }
-    blocker
+    review
+}
+
+fn advice(table: &[(&str, &'static str)], name: &str) -> Option<&'static str> {
+    table.iter().find(|(list, _)| is_listed(list, name)).map(|(_, advice)| *advice)
 }

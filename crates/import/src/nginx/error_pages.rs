@@ -18,6 +18,10 @@ pub(super) fn add(route: &mut Value, scope: &Scope<'_>, pages: &[&Scope<'_>], ou
     for directive in scope.all("error_page").iter().rev() {
         let mut statuses = directive.words();
         let uri = statuses.pop().unwrap_or_default();
+        // nginx itself never responds with 404 where it proxies or redirects.
+        if statuses == ["404"] && route["respond"] != 404 {
+            continue;
+        }
         let Some(file) = file(uri, &statuses, pages) else {
             output.report(directive.finding(ADVICE));
             continue;
@@ -34,7 +38,7 @@ pub(super) fn add(route: &mut Value, scope: &Scope<'_>, pages: &[&Scope<'_>], ou
 
 /// Returns the file that nginx sends for these statuses, if it also keeps the status.
 fn file(uri: &str, statuses: &[&str], pages: &[&Scope<'_>]) -> Option<String> {
-    let page = pages.iter().find(|page| page.block.arg(1) == uri)?;
+    let page = pages.iter().find(|page| page.block.peek() == ["=", uri])?;
     let is_guarded = page.get("allow").is_some() || page.get("auth_basic").is_some();
     for &status in statuses {
         // A rejected client would not receive a guarded page.

@@ -5,10 +5,11 @@ use serde_json::{Value, json};
 use super::scope::Scope;
 use super::upstream;
 use crate::directive::{Directive, Finding};
+use crate::route::LIMITS;
 use crate::{values, yaml};
 
-/// Returns the settings that protect a location. Its rate limits are added to `shared_limits`.
-pub(super) fn translate(scope: &Scope<'_>, shared_limits: &mut Value) -> Result<Value, Finding> {
+/// Returns the settings that protect a location.
+pub(super) fn translate(scope: &Scope<'_>) -> Result<Value, Finding> {
     let mut route = json!({ "access": scope.access()? });
     if let Some(auth) = scope.get("auth_basic")
         && auth.arg(0) != "off"
@@ -29,14 +30,7 @@ pub(super) fn translate(scope: &Scope<'_>, shared_limits: &mut Value) -> Result<
     for directive in scope.all("limit_req") {
         let (zone, limit) =
             rate_limit(directive, scope).ok_or_else(|| directive.unsupported("rate_limit"))?;
-        // A shared limit has one burst size, whereas each use of a zone can have its own.
-        let mut names = values::Names::default();
-        let mut name = names.unique(zone, "zone");
-        while shared_limits.get(&name).is_some_and(|other| *other != limit) {
-            name = names.unique(zone, "zone");
-        }
-        shared_limits[&name] = limit;
-        yaml::push(&mut route["use_limits"], name);
+        yaml::push(&mut route[LIMITS], json!([zone, limit]));
     }
     Ok(route)
 }
@@ -61,6 +55,7 @@ fn exempt_networks(scope: &Scope<'_>) -> Option<Value> {
 fn rate_limit<'a>(directive: &'a Directive, scope: &Scope<'_>) -> Option<(&'a str, Value)> {
     let name = directive.option("zone=")?;
     let zone = scope.limit_zones.get(name)?;
+    zone.option("zone=")?;
     let (count, unit) = zone.option("rate=")?.split_once("r/")?;
     let count: u64 = count.parse().ok()?;
     let window = format!("1{unit}");
@@ -85,6 +80,9 @@ fn rate_limit<'a>(directive: &'a Directive, scope: &Scope<'_>) -> Option<(&'a st
         "429" => {}
         "" => limit["status"] = 503.into(),
         status => limit["status"] = values::number(status)?,
+    }
+    if scope.flag("limit_req_dry_run") == Some(true) {
+        limit["shadow"] = true.into();
     }
     if !matches!(zone.arg(0), "$binary_remote_addr" | "$remote_addr") {
         limit["key"] = upstream::request_key(zone.arg(0))?.into();

@@ -1,20 +1,25 @@
 //! Groups the servers of an `http` block by address, and selects a server for each host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
 use super::catalog::{Context, is_page};
-use super::locations::{self, Location, Translator};
+use super::kept::{self, Kept};
+use super::locations::{self, Location};
 use super::scope::Scope;
 use super::variables::Site;
-use super::{listener, script};
+use super::{certbot, listener, routes, script};
 use crate::directive::{Directive, Finding};
-use crate::output::Output;
+use crate::output::{Findings, Output};
 use crate::{sites, values};
 
 struct Server<'a> {
+    /// The position among the servers of the `http` block.
+    index: usize,
+    /// Whether nginx can serve the locations that cannot be translated.
+    can_be_kept: bool,
     scope: Scope<'a>,
     locations: Vec<Location<'a>>,
 }
@@ -22,52 +27,181 @@ struct Server<'a> {
 /// A server, and the directive with which it listens on an address.
 type Member<'a> = (&'a Server<'a>, &'a Directive);
 
-/// Translates an `http` block into a rule for each listen address. `stream_trusts_proxies` means
-/// that a `stream` block has real IP settings, which affect the whole node.
-pub(super) fn translate(http: &Scope<'_>, stream_trusts_proxies: bool, output: &mut Output) {
-    let mut servers = Vec::new();
-    for block in http.block.children("server") {
-        let mut scope = http.enter(block, Context::Server, output);
-        let locations = locations::collect(&mut scope, output);
-        for scope in locations.iter().map(|location| &location.scope).chain([&scope]) {
-            listener::add_access_log(scope, output);
-        }
-        servers.push(Server { scope, locations });
-    }
-    if stream_trusts_proxies
-        || servers.iter().any(|server| listener::sets_trusted_proxies(&server.scope))
-    {
-        for server in &mut servers {
-            report_forgeable_addresses(server, output);
-        }
-    }
-    let mut listeners: BTreeMap<_, Vec<Member<'_>>> = BTreeMap::new();
-    for server in &servers {
-        if server.scope.get("listen").is_none() {
-            listeners
-                .entry((80, SocketAddr::from(([0, 0, 0, 0], 80))))
-                .or_default()
-                .push((server, server.scope.block));
-        }
-        for &listen in server.scope.all("listen") {
-            if let Some(address) = listener::address(listen, output) {
-                listeners.entry((address.port(), address)).or_default().push((server, listen));
+/// Translates an `http` block.
+pub(super) struct Translator<'a> {
+    /// Whether a `stream` block has real IP settings, which affect the whole node.
+    pub(super) stream_trusts_proxies: bool,
+    /// The hosts whose certificates `certbot --nginx` manages.
+    pub(super) certbot_names: BTreeSet<String>,
+    pub(super) kept: &'a mut Kept,
+    pub(super) output: &'a mut Output,
+}
+
+impl Translator<'_> {
+    /// Adds a rule for each listen address.
+    pub(super) fn translate<'a>(&mut self, root: &Scope<'a>, block: &'a Directive) {
+        let servers = self.servers(root, block);
+        let mut listeners: BTreeMap<_, Vec<Member<'_>>> = BTreeMap::new();
+        for server in &servers {
+            if server.scope.get("listen").is_none() {
+                listeners
+                    .entry((80, SocketAddr::from(([0, 0, 0, 0], 80))))
+                    .or_default()
+                    .push((server, server.scope.block));
+            }
+            for &listen in server.scope.all("listen") {
+                if let Some(address) = listener::address(listen, self.output) {
+                    listeners.entry((address.port(), address)).or_default().push((server, listen));
+                }
             }
         }
+        for (&(port, address), members) in &listeners {
+            // Two rules cannot listen on `0.0.0.0` and `[::]` with one port.
+            if address.is_ipv6()
+                && address.ip().is_unspecified()
+                && let Some(ipv4) = listeners.get(&(port, SocketAddr::from(([0, 0, 0, 0], port))))
+                && !have_same_servers(members, ipv4)
+            {
+                for (_, listen) in members {
+                    self.output.report(listen.finding("this port has other servers on IPv4, so IPv6 is omitted; give every server both addresses"));
+                }
+                continue;
+            }
+            self.add_rule(address, members);
+        }
     }
-    for (&(port, address), members) in &listeners {
-        // Two rules cannot listen on `0.0.0.0` and `[::]` with one port.
-        if address.is_ipv6()
-            && address.ip().is_unspecified()
-            && let Some(ipv4) = listeners.get(&(port, SocketAddr::from(([0, 0, 0, 0], port))))
-            && !have_same_servers(members, ipv4)
+
+    /// Enters each server, and reports its untranslated directives unless nginx can keep it.
+    fn servers<'a>(&mut self, root: &Scope<'a>, block: &'a Directive) -> Vec<Server<'a>> {
+        let earlier = self.output.swap_findings(Findings::new());
+        let http = root.enter(block, Context::Http, self.output);
+        let mut shared_findings = self.output.swap_findings(earlier);
+        let shared_obstacle =
+            block.block.iter().filter(|inner| inner.name != "server").find_map(kept::obstacle);
+        let mut servers = Vec::new();
+        for (index, block) in block.children("server").enumerate() {
+            let earlier = self.output.swap_findings(Findings::new());
+            let mut scope = http.enter(block, Context::Server, self.output);
+            let locations = locations::collect(&mut scope, self.output);
+            let mut findings = self.output.swap_findings(earlier);
+            let obstacle = shared_obstacle.clone().or_else(|| kept::obstacle(block));
+            let can_be_kept = self.kept.is_enabled() && obstacle.is_none();
+            if self.kept.is_enabled()
+                && let Some(obstacle) = obstacle
+            {
+                self.output.note(obstacle);
+            }
+            if !can_be_kept {
+                findings.append(&mut shared_findings);
+                findings.into_keys().for_each(|finding| self.output.report(finding));
+            }
+            for scope in locations.iter().map(|location| &location.scope).chain([&scope]) {
+                listener::add_access_log(scope, self.output);
+            }
+            servers.push(Server { index, can_be_kept, scope, locations });
+        }
+        if servers.is_empty() {
+            shared_findings.into_keys().for_each(|finding| self.output.report(finding));
+        }
+        if self.stream_trusts_proxies
+            || servers.iter().any(|server| listener::sets_trusted_proxies(&server.scope))
         {
-            for (_, listen) in members {
-                output.report(listen.finding("this port has other servers on IPv4, so IPv6 is omitted; give every server both addresses"));
+            for server in &mut servers {
+                report_forgeable_addresses(server, self.output);
             }
-            continue;
         }
-        add_rule(address, members, output);
+        servers
+    }
+
+    /// Adds the rule for the servers that listen on `address`. As in nginx, the default server is the
+    /// one marked `default_server`, or else the first. It provides the listener's settings.
+    fn add_rule(&mut self, address: SocketAddr, members: &[Member<'_>]) {
+        let &(default, listen) = members
+            .iter()
+            .find(|(_, listen)| listen.has("default_server default"))
+            .unwrap_or(&members[0]);
+        let is_tls = has_option(members, "ssl")
+            || has_option(members, "quic")
+            || default.scope.value("ssl") == "on";
+        let mut rule = json!({});
+        if is_tls {
+            let mut scopes = vec![&default.scope];
+            scopes.extend(members.iter().map(|(server, _)| &server.scope));
+            listener::apply(&mut rule, listener::tls(&scopes, listen), self.output);
+        }
+        let admission = listener::admission(&default.scope, is_tls, self.output);
+        listener::apply(&mut rule, admission.clone(), self.output);
+        listener::add_client_limits(&mut rule, &default.scope, self.output);
+        if has_option(members, "quic") && !rule["tls"].is_null() {
+            rule["http3"]["enabled"] = true.into();
+        }
+        if has_option(members, "proxy_protocol") {
+            rule["proxy_protocol"]["accept"] = true.into();
+        }
+        let mut named_hosts: Vec<_> = members
+            .iter()
+            .flat_map(|(server, _)| script::tested_hosts(server.scope.block))
+            .collect();
+        if address.port() == 80 {
+            named_hosts.extend(self.certbot_names.iter().cloned());
+        }
+        let (owners, unknown_name) = assign_hosts(members, default, named_hosts, self.output);
+        let origin = kept::Origin { address, is_tls, default_server: default.index };
+        let site = Site { host: "", port: address.port(), is_tls };
+        let mut hosts = Vec::new();
+        for (host, server) in owners {
+            let routes = if listener::admission(&server.scope, is_tls, self.output) == admission {
+                self.site_routes(server, Site { host: &host, ..site }, origin)
+            } else {
+                vec![self.output.close(server.scope.block.finding("its client certificate or real IP settings differ from the default server's; give it its own address"))]
+            };
+            hosts.push((host, routes));
+        }
+        let mut fallback = self.site_routes(default, site, origin);
+        // The default server must not receive the requests of a server whose name was not translated.
+        if let Some(finding) = unknown_name {
+            fallback = vec![self.output.close(finding)];
+        }
+        sites::add_routes(&mut rule, hosts, fallback);
+        let scheme = if is_tls { "https" } else { "http" };
+        self.output.add_rule(&format!("{scheme}-{}", address.port()), address, rule, listen);
+    }
+
+    /// Translates a server's locations into routes for `site`.
+    fn site_routes(
+        &mut self,
+        server: &Server<'_>,
+        site: Site<'_>,
+        origin: kept::Origin,
+    ) -> Vec<Value> {
+        let Server { scope, locations, .. } = server;
+        let pages = locations
+            .iter()
+            .map(|location| &location.scope)
+            .filter(|scope| is_page(scope.block))
+            .collect();
+        let nginx =
+            if server.can_be_kept { self.kept.route(origin, scope, self.output) } else { None };
+        let mut translator = routes::Translator {
+            site,
+            pages,
+            locations,
+            nginx: nginx.as_ref(),
+            output: self.output,
+        };
+        let mut routes = translator.routes(scope);
+        if let Some(nginx) = nginx
+            && routes.iter().any(|route| route.settings["upstream"] == nginx["upstream"])
+        {
+            self.kept.keep(server.index, origin);
+        }
+        if site.port == 80
+            && self.certbot_names.contains(site.host)
+            && let Some(route) = certbot::challenge_route(scope.block, self.output)
+        {
+            routes.insert(0, route);
+        }
+        self.output.arrange(&routes, scope.block)
     }
 }
 
@@ -78,6 +212,8 @@ fn report_forgeable_addresses(server: &mut Server<'_>, output: &mut Output) {
     for Location { scope, .. } in &mut server.locations {
         if scope.all("allow").iter().any(|entry| entry.arg(0) != "all") {
             scope.blocker.get_or_insert_with(|| finding.clone());
+            // nginx would receive the forged address too.
+            server.can_be_kept = false;
         }
     }
     output.report(finding);
@@ -87,83 +223,23 @@ fn have_same_servers(a: &[Member<'_>], b: &[Member<'_>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| std::ptr::eq(a.0, b.0))
 }
 
-/// Adds the rule for the servers that listen on `address`. As in nginx, the default server is the
-/// one marked `default_server`, or else the first. It provides the listener's settings.
-fn add_rule(address: SocketAddr, members: &[Member<'_>], output: &mut Output) {
-    let &(default, listen) = members
-        .iter()
-        .find(|(_, listen)| listen.has("default_server") || listen.has("default"))
-        .unwrap_or(&members[0]);
-    let is_tls = has_option(members, "ssl")
-        || has_option(members, "quic")
-        || default.scope.value("ssl") == "on";
-    let mut rule = json!({});
-    if is_tls {
-        let mut scopes = vec![&default.scope];
-        scopes.extend(members.iter().map(|(server, _)| &server.scope));
-        listener::apply(&mut rule, listener::tls(&scopes, listen), output);
-    }
-    let admission = listener::admission(&default.scope, is_tls, output);
-    listener::apply(&mut rule, admission.clone(), output);
-    listener::add_client_limits(&mut rule, &default.scope, output);
-    if has_option(members, "quic") && !rule["tls"].is_null() {
-        rule["http3"]["enabled"] = true.into();
-    }
-    if has_option(members, "proxy_protocol") {
-        rule["proxy_protocol"]["accept"] = true.into();
-    }
-    let (owners, unknown_name) = assign_hosts(members, default, output);
-    let site = Site { host: "", port: address.port(), is_tls };
-    let mut hosts = Vec::new();
-    for (host, server) in owners {
-        let routes = if listener::admission(&server.scope, is_tls, output) == admission {
-            site_routes(server, Site { host: &host, ..site }, &mut rule, output)
-        } else {
-            vec![output.close(server.scope.block.finding("its client certificate or real IP settings differ from the default server's; give it its own address"))]
-        };
-        hosts.push((host, routes));
-    }
-    let mut fallback = site_routes(default, site, &mut rule, output);
-    // The default server must not receive the requests of a server whose name was not translated.
-    if let Some(finding) = unknown_name {
-        fallback = vec![output.close(finding)];
-    }
-    sites::add_routes(&mut rule, hosts, fallback);
-    let scheme = if is_tls { "https" } else { "http" };
-    output.add_rule(&format!("{scheme}-{}", address.port()), address, rule, listen);
-}
-
 fn has_option(members: &[Member<'_>], option: &str) -> bool {
     members.iter().any(|(_, listen)| listen.has(option))
 }
 
-/// Translates a server's locations into routes for `site`, and adds their rate limits to the
-/// `shared_limits` of `rule`.
-fn site_routes(
-    server: &Server<'_>,
-    site: Site<'_>,
-    rule: &mut Value,
-    output: &mut Output,
-) -> Vec<Value> {
-    let scopes = server.locations.iter().map(|location| &location.scope);
-    let pages = scopes.filter(|scope| is_page(scope.block)).collect();
-    let mut translator =
-        Translator { site, pages, shared_limits: &mut rule["shared_limits"], output };
-    let routes = translator.routes(&server.scope, &server.locations);
-    output.arrange(&routes, server.scope.block)
-}
-
-/// Maps each host that the servers mention to its server. Also returns an untranslatable name.
+/// Maps each server name and each of the `named_hosts` to its server. Also returns an untranslatable
+/// name.
 fn assign_hosts<'a>(
     members: &[Member<'a>],
     default: &'a Server<'a>,
+    named_hosts: Vec<String>,
     output: &mut Output,
 ) -> (BTreeMap<String, &'a Server<'a>>, Option<Finding>) {
     let mut owners = BTreeMap::new();
     let mut unknown_name = None;
     for &(server, _) in members {
         for directive in server.scope.all("server_name") {
-            for name in &directive.args {
+            for name in directive.words() {
                 match host_patterns(&name.to_ascii_lowercase()) {
                     Some(hosts) => {
                         for host in hosts {
@@ -180,8 +256,8 @@ fn assign_hosts<'a>(
             }
         }
     }
-    // A host that an `if` tests needs its own routes, because the result differs for it.
-    for host in members.iter().flat_map(|(server, _)| script::tested_hosts(server.scope.block)) {
+    // A host that an `if` tests or certbot validates needs routes of its own.
+    for host in named_hosts {
         let wildcard_owner =
             sites::wildcards(&host).find_map(|wildcard| owners.get(&wildcard).copied());
         if values::is_host_name(&host) && (wildcard_owner.is_some() || unknown_name.is_none()) {

@@ -10,17 +10,16 @@ use crate::output::Output;
 use crate::{values, yaml};
 
 const LISTEN_OPTIONS: &str = "default default_server ssl http2 quic udp proxy_protocol reuseport deferred bind \
-    ipv6only=on backlog=* rcvbuf=* sndbuf=* so_keepalive=* fastopen=*";
+    spdy ipv6only=* backlog=* rcvbuf=* sndbuf=* so_keepalive=* fastopen=*";
 
-/// Parses the address of a `listen` directive, whose default port is 80. An unknown option is
-/// reported, but the address is still returned.
+/// Parses the address of a `listen` directive, whose default port is 80. It consumes the
+/// known options.
 pub(super) fn address(listen: &Directive, output: &mut Output) -> Option<SocketAddr> {
     let text = listen.arg(0);
     let address =
         values::listen_address(text).or_else(|| values::listen_address(&format!("{text}:80")));
-    if address.is_none()
-        || !listen.args.iter().skip(1).all(|option| is_listed(LISTEN_OPTIONS, option))
-    {
+    listen.take(LISTEN_OPTIONS);
+    if address.is_none() {
         output.report(listen.unsupported("listen"));
     }
     address
@@ -114,7 +113,7 @@ pub(super) fn tls(servers: &[&Scope<'_>], listen: &Directive) -> Result<Value, F
         for (cert, key) in scope.all("ssl_certificate").iter().zip(scope.all("ssl_certificate_key"))
         {
             if seen.insert(cert.arg(0)) {
-                pairs.push(json!({ "cert": scope.path(cert)?, "key": scope.path(key)? }));
+                pairs.push(json!({ "cert": scope.path(cert)?, "key": scope.path(key)?, "ocsp": stapled_response(scope)? }));
             }
         }
     }
@@ -123,17 +122,28 @@ pub(super) fn tls(servers: &[&Scope<'_>], listen: &Directive) -> Result<Value, F
         1 => pairs.remove(0),
         _ => json!({ "certificates": pairs }),
     };
-    if servers[0].get("ssl_protocols").is_some_and(|versions| versions.args == ["TLSv1.3"]) {
+    if servers[0]
+        .get("ssl_protocols")
+        .is_some_and(|versions| versions.take("SSLv* TLSv1*") == ["TLSv1.3"])
+    {
         tls["min_version"] = "1.3".into();
     }
     Ok(json!({ "tls": tls }))
+}
+
+fn stapled_response(scope: &Scope<'_>) -> Result<Value, Finding> {
+    if scope.flag("ssl_stapling") == Some(true) {
+        scope.file("ssl_stapling_file")
+    } else {
+        Ok(Value::Null)
+    }
 }
 
 /// Adds settings to a rule, or closes the rule if they could not be translated.
 pub(super) fn apply(rule: &mut Value, settings: Result<Value, Finding>, output: &mut Output) {
     match settings {
         Ok(settings) => yaml::merge(rule, &settings),
-        Err(finding) => output.close_rule(rule, finding),
+        Err(finding) => output.close_existing(rule, finding),
     }
 }
 
@@ -143,15 +153,20 @@ pub(super) fn add_client_limits(rule: &mut Value, scope: &Scope<'_>, output: &mu
     for (name, key) in
         [("keepalive_timeout", "keep_alive"), ("client_header_timeout", "header_timeout")]
     {
-        if let Some(timeout) = scope.duration(name, output)
-            && timeout != 0
-        {
-            rule["http"][key] = timeout;
+        let Some(directive) = scope.get(name) else { continue };
+        match scope.milliseconds(name, output) {
+            Some(0) => output.note(
+                directive.finding(format_args!("`http.{key}` cannot be 0, so its default applies")),
+            ),
+            timeout => rule["http"][key] = timeout.map(values::from_milliseconds).into(),
+        }
+        if !directive.arg(1).is_empty() {
+            output.note(directive.finding("tidegate sends no `Keep-Alive` header"));
         }
     }
-    if scope
-        .get("large_client_header_buffers")
-        .is_some_and(|buffers| !is_listed("1k 2k 4k 8k", buffers.arg(1)))
+    if let Some(buffers) = scope.get("large_client_header_buffers")
+        && let [_count, size] = buffers.words()[..]
+        && !is_listed("1k 2k 4k 8k", size)
     {
         rule["http"]["max_header"] = "44KiB".into();
     }
@@ -159,7 +174,14 @@ pub(super) fn add_client_limits(rule: &mut Value, scope: &Scope<'_>, output: &mu
 
 /// Enables the access log, on standard output because the log file belongs to nginx.
 pub(super) fn add_access_log(scope: &Scope<'_>, output: &mut Output) {
-    if !matches!(scope.value("access_log"), "" | "off" | "/dev/null") {
-        output.node["access_log"] = json!({ "output": "stdout", "format": "combined" });
+    for log in scope.all("access_log") {
+        // The path, the format and the buffering describe nginx's file.
+        let words = log.words();
+        if !matches!(words[..], ["off" | "/dev/null", ..]) {
+            output.node["access_log"] = json!({ "output": "stdout", "format": "combined" });
+        }
+        if words.iter().any(|word| word.starts_with("if=")) {
+            output.note(log.finding("all requests are logged; use `access_log.skip`"));
+        }
     }
 }

@@ -1,19 +1,14 @@
-//! Turns a `server` into routes, in the order in which nginx selects its locations.
+//! Lists the locations of a `server` in the order in which nginx selects them.
 
 use std::cmp::Reverse;
 
-use serde_json::{Value, json};
-
-use super::catalog::{Context, KEEP_NGINX, is_page};
+use super::catalog::{Context, is_page};
+use super::proxy::pass_directive;
 use super::scope::Scope;
-use super::script::{self, Effect};
-use super::variables::Site;
-use super::{error_pages, guards, headers, proxy};
-use crate::directive::{Directive, Finding};
-use crate::matcher::{Matcher, Pattern, is_plain_path};
+
+use crate::matcher::{Pattern, is_plain_path};
 use crate::output::Output;
-use crate::route::{self, Route};
-use crate::{priority, values, yaml};
+use crate::priority;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
@@ -26,7 +21,7 @@ enum Stage {
 
 pub(super) struct Location<'a> {
     pub(super) scope: Scope<'a>,
-    path: Pattern,
+    pub(super) path: Pattern,
     stage: Stage,
 }
 
@@ -38,6 +33,8 @@ pub(super) fn collect<'a>(server: &mut Scope<'a>, output: &mut Output) -> Vec<Lo
         server.blocker = Some(server.block.finding(priority::TOO_MANY));
         return Vec::new();
     }
+    block_outranked_regexes(&mut locations);
+    report_accel_redirects(server, &mut locations, output);
     let [early, regexes] =
         [Stage::BeforeRegexes, Stage::Regex].map(|stage| paths_in(stage, &locations));
     for location in &mut locations {
@@ -54,6 +51,55 @@ pub(super) fn collect<'a>(server: &mut Scope<'a>, output: &mut Output) -> Vec<Lo
         _ => (location.stage, Reverse(0)),
     });
     locations
+}
+
+/// Blocks the regex locations that would take requests from a nested regex, which nginx tries first.
+fn block_outranked_regexes(locations: &mut [Location<'_>]) {
+    let mut parents = Vec::new();
+    for Location { scope, path, stage } in locations.iter() {
+        if *stage == Stage::Prefix
+            && scope.block.children("location").any(|inner| inner.peek().concat().starts_with('~'))
+        {
+            parents.extend(scope.blocker.clone().map(|finding| (path.clone(), finding)));
+        }
+    }
+    for Location { scope, path, stage } in locations {
+        if *stage == Stage::Regex
+            && let Some((_, finding)) = parents.iter().find(|(parent, _)| !parent.excludes(path))
+        {
+            scope.blocker.get_or_insert_with(|| finding.clone());
+        }
+    }
+}
+
+/// Reports the `internal` locations that no directive leads to. A backend reaches them with
+/// `X-Accel-Redirect`, so they affect every proxied location of the server.
+fn report_accel_redirects(server: &Scope<'_>, locations: &mut [Location<'_>], output: &mut Output) {
+    let scopes = locations.iter().map(|location| &location.scope).chain([server]);
+    let mut targets: Vec<_> = scopes
+        .flat_map(|scope| ["mirror", "auth_request", "error_page"].map(|name| scope.all(name)))
+        .flatten()
+        .filter_map(|directive| directive.peek().pop())
+        .map(str::to_owned)
+        .collect();
+    targets.dedup();
+    let mut omission = None;
+    for Location { scope, path, .. } in locations.iter_mut() {
+        if let Some(internal) = scope.get("internal")
+            && !is_page(scope.block)
+            && !targets.iter().any(|target| path.matches(target))
+        {
+            let finding = internal.finding("tidegate has no internal redirects and does not follow `X-Accel-Redirect`; import with `--keep-nginx FILE`");
+            output.report(finding.clone());
+            scope.blocker.get_or_insert_with(|| finding.clone());
+            omission = Some(finding);
+        }
+    }
+    for Location { scope, .. } in locations {
+        if scope.omission.is_none() && pass_directive(scope.block).is_some() {
+            scope.omission.clone_from(&omission);
+        }
+    }
 }
 
 fn paths_in(stage: Stage, locations: &[Location<'_>]) -> Vec<Pattern> {
@@ -74,8 +120,10 @@ fn add_locations<'a>(
 ) {
     let is_nested = parent.block.name == "location";
     if is_nested
-        && let Some(inner) =
-            parent.block.children("location").find(|inner| inner.arg(0).starts_with(['~', '^']))
+        && let Some(inner) = parent
+            .block
+            .children("location")
+            .find(|inner| inner.peek().concat().starts_with(['~', '^']))
     {
         parent.blocker =
             Some(inner.finding(
@@ -83,7 +131,7 @@ fn add_locations<'a>(
             ));
     }
     for block in parent.block.children("location") {
-        let written = block.args.concat();
+        let written = block.words().concat();
         let modifier = ["=", "^~", "~*", "~", "@"]
             .into_iter()
             .find(|modifier| written.starts_with(modifier))
@@ -92,9 +140,9 @@ fn add_locations<'a>(
         let mut scope = parent.enter(block, Context::Location, output);
         let (stage, path) = match modifier {
             "@" => {
-                output.report(
-                    block.finding("named locations have no equivalent; give its backend a route"),
-                );
+                output.report(block.finding(
+                    "named locations have no equivalent; import with `--keep-nginx FILE`",
+                ));
                 continue;
             }
             "~" | "~*" if is_nested => continue,
@@ -144,172 +192,4 @@ fn wider_pattern(text: &str, stage: Stage) -> Pattern {
         }
         _ => Pattern::Any,
     }
-}
-
-/// Translates the locations of one site.
-pub(super) struct Translator<'a> {
-    pub(super) site: Site<'a>,
-    /// The locations that can provide an error page.
-    pub(super) pages: Vec<&'a Scope<'a>>,
-    pub(super) shared_limits: &'a mut Value,
-    pub(super) output: &'a mut Output,
-}
-
-impl Translator<'_> {
-    /// Returns the routes of a server so that the first match wins. Its own `return` and `rewrite`
-    /// directives come first, then trailing-slash redirects, the locations and a fallback.
-    pub(super) fn routes(&mut self, server: &Scope<'_>, locations: &[Location<'_>]) -> Vec<Route> {
-        let mut routes = self.script_routes(server, &Pattern::Any);
-        // Unreachable locations are not worth a finding.
-        if is_complete(&routes, &Pattern::Any) && server.blocker.is_none() {
-            return routes;
-        }
-        routes.extend(
-            locations.iter().filter_map(|location| self.slash_redirect(location, locations)),
-        );
-        for Location { scope, path, .. } in locations {
-            let scripted = self.script_routes(scope, path);
-            let has_content = !is_complete(&scripted, path);
-            routes.extend(scripted);
-            if has_content {
-                let content = self.content(scope, path);
-                routes.push(self.finish(content, scope, path));
-            }
-        }
-        if !is_complete(&routes, &Pattern::Any) {
-            let content = self.content(server, &Pattern::Any);
-            routes.push(self.finish(content, server, &Pattern::Any));
-        }
-        routes
-    }
-
-    /// Returns the routes for the `return`, `rewrite` and `if` directives of a block. If the block
-    /// cannot be translated, the result is one route that blocks all of `path`.
-    fn script_routes(&mut self, scope: &Scope<'_>, path: &Pattern) -> Vec<Route> {
-        let effects = script::translate(scope, self.site, path);
-        if let Err(finding) = &effects {
-            self.output.report(finding.clone());
-        }
-        let effects = match scope.blocker.clone().map_or(effects, Err) {
-            Ok(effects) => effects,
-            Err(finding) => return vec![self.finish(Err(finding), scope, path)],
-        };
-        let mut routes = Vec::new();
-        for (pattern, effect) in effects {
-            let settings = match effect {
-                Effect::ForMethod(method, block) => {
-                    let inner = scope.enter(block, Context::Location, self.output);
-                    for mut route in self.script_routes(&inner, path) {
-                        route.matcher.methods = vec![method.to_owned()];
-                        routes.push(route);
-                    }
-                    continue;
-                }
-                Effect::Respond(settings) => Ok(settings),
-                Effect::Rewrite(target) => self
-                    .content(scope, path)
-                    .map(|(_, settings)| with_rewrite(settings, target, scope.block)),
-            };
-            routes.push(self.finish(settings.map(|settings| (pattern, settings)), scope, path));
-        }
-        routes
-    }
-
-    /// Returns the pattern and settings with which a block serves requests: its access controls,
-    /// and either a backend or a fixed status. Fails if nginx would serve files there.
-    fn content(&mut self, scope: &Scope<'_>, path: &Pattern) -> Result<(Pattern, Value), Finding> {
-        if is_page(scope.block) && scope.get("internal").is_some() {
-            return Ok((path.clone(), json!({ "respond": 404 })));
-        }
-        let mut settings = guards::translate(scope, self.shared_limits)?;
-        if settings["access"] == values::deny_all() {
-            return Ok((path.clone(), json!({ "respond": 403 })));
-        }
-        if let Some(pass) = pass_directive(scope.block) {
-            let (pattern, proxied) = proxy::translate(scope, self.site, pass, path, self.output)?;
-            yaml::merge(&mut settings, &proxied);
-            return Ok((pattern, settings));
-        }
-        if scope.block.name == "location" {
-            return Err(scope.block.finding(KEEP_NGINX));
-        }
-        if let Some(root) = scope.get("root") {
-            return Err(root.finding(KEEP_NGINX));
-        }
-        settings["respond"] = 404.into();
-        Ok((path.clone(), settings))
-    }
-
-    /// Returns the route that redirects `/app` to a proxied location `/app/`, as nginx does
-    /// implicitly. Returns `None` for other locations, or if `/app` has a location of its own.
-    fn slash_redirect(&mut self, location: &Location<'_>, all: &[Location<'_>]) -> Option<Route> {
-        pass_directive(location.scope.block)?;
-        let path = literal_path(location)?;
-        let bare = path.strip_suffix('/')?;
-        if bare.is_empty() || all.iter().any(|other| literal_path(other) == Some(bare)) {
-            return None;
-        }
-        let settings = route::redirect(&format!("{path}{{query}}"), 301)?;
-        Some(self.finish(
-            Ok((Pattern::Exact(bare.to_owned()), settings)),
-            &location.scope,
-            &location.path,
-        ))
-    }
-
-    /// Builds a route from `result`, with the block's response headers and error pages. An error is
-    /// reported, and gives a route that responds with 503 to all of `path`.
-    fn finish(
-        &mut self,
-        result: Result<(Pattern, Value), Finding>,
-        scope: &Scope<'_>,
-        path: &Pattern,
-    ) -> Route {
-        let (pattern, settings) = match result {
-            Ok((pattern, mut settings)) => {
-                headers::add_response(&mut settings, scope, self.site, self.output);
-                error_pages::add(&mut settings, scope, &self.pages, self.output);
-                (pattern, settings)
-            }
-            Err(finding) => (path.clone(), self.output.close(finding)),
-        };
-        Route::new(Matcher::path(pattern), settings, &scope.block.position)
-    }
-}
-
-/// Makes a proxying route rewrite the path to `target`. Its prefix settings are cleared, because
-/// nginx ignores the URI in `proxy_pass` after a rewrite. The exception is `$request_uri`, which
-/// sends the original URI.
-fn with_rewrite(mut settings: Value, target: String, location: &Directive) -> Value {
-    let sends_original =
-        pass_directive(location).is_some_and(|pass| pass.arg(0).ends_with("$request_uri"));
-    if !settings["upstream"].is_null() && !sends_original {
-        yaml::merge(
-            &mut settings,
-            &json!({ "rewrite": target, "strip_prefix": null, "rewrite_prefix": null }),
-        );
-    }
-    settings
-}
-
-/// Whether one of `routes` handles every request for `path`, with any method. A regular expression
-/// such as `^/app/(.*)` counts as equal to the prefix `/app/`.
-fn is_complete(routes: &[Route], path: &Pattern) -> bool {
-    let with_capture = format!("{}(.*)", path.to_regex());
-    routes.iter().filter(|route| route.matcher.methods.is_empty()).any(|route| {
-        route.matcher.path == *path
-            || (matches!(path, Pattern::Prefix { .. })
-                && route.matcher.path.to_regex().trim_end_matches('$') == with_capture)
-    })
-}
-
-fn literal_path<'a>(location: &'a Location<'_>) -> Option<&'a str> {
-    match &location.path {
-        Pattern::Exact(text) | Pattern::Prefix { text, .. } => Some(text),
-        _ => None,
-    }
-}
-
-fn pass_directive(block: &Directive) -> Option<&Directive> {
-    block.children("proxy_pass").chain(block.children("grpc_pass")).next()
 }

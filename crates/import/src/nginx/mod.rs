@@ -1,14 +1,23 @@
 //! The nginx importer.
 
+mod cache;
 mod catalog;
+mod certbot;
 mod error_pages;
+mod failover;
 mod guards;
 mod headers;
 mod http;
+mod kept;
+mod kept_file;
+mod lexer;
 mod listener;
 mod locations;
+mod mirror;
 mod parse;
 mod proxy;
+mod rewrite;
+mod routes;
 mod scope;
 mod script;
 mod stream;
@@ -16,6 +25,9 @@ mod upstream;
 mod variables;
 
 use catalog::Context;
+use kept::Kept;
+pub use kept_file::KEPT_HEADER;
+use parse::Parsed;
 use scope::Scope;
 
 use crate::directive::{Directive, Finding, Position, is_listed};
@@ -24,7 +36,17 @@ use crate::source::Source;
 
 /// Translates a complete configuration, a fragment of one, or the output of `nginx -T`.
 pub fn import(source: &Source) -> Result<Translation, Finding> {
-    let (mut directives, directory) = parse::parse(source)?;
+    translate(source, None)
+}
+
+/// Like [`import`], but routes the locations that cannot be translated to nginx. The result has a
+/// configuration in which nginx listens on loopback ports from `first_port` upward.
+pub fn import_keeping_nginx(source: &Source, first_port: u16) -> Result<Translation, Finding> {
+    translate(source, Some(first_port))
+}
+
+fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Finding> {
+    let Parsed { mut directives, directory, certbot_lines, notes } = parse::parse(source)?;
     // Wrap a fragment in the blocks that would surround it in a complete configuration.
     if contains(&directives, "location") {
         directives = vec![wrap("server", directives, source)];
@@ -36,21 +58,34 @@ pub fn import(source: &Source) -> Result<Translation, Finding> {
     }
     let main = wrap("main", directives, source);
     let mut output = Output::default();
+    for note in notes {
+        output.note(note);
+    }
+    let mut kept = Kept::new(&main, first_port);
     // Directives outside `http` and `stream` cannot restrict access, so they close nothing.
     catalog::review(&main, Context::Main, &mut output);
     let root = Scope::empty(&main, &directory);
     let stream_trusts_proxies = main.children("stream").any(sets_real_ip);
     for block in main.children("http") {
-        http::translate(
-            &root.enter(block, Context::Http, &mut output),
+        let certbot_names = certbot::managed_names(block, &certbot_lines, &mut output);
+        let mut translator = http::Translator {
             stream_trusts_proxies,
-            &mut output,
-        );
+            certbot_names,
+            kept: &mut kept,
+            output: &mut output,
+        };
+        translator.translate(&root, block);
     }
     for block in main.children("stream") {
         stream::translate(&root.enter(block, Context::Stream, &mut output), &mut output);
     }
-    output.finish(&source.name)
+    output.report_leftovers(&main.block);
+    let nginx = kept_file::render(&main, &kept, &directory, source, &mut output);
+    if nginx.is_none() && first_port.is_some() {
+        output
+            .note(main.position.finding("no route leads to nginx, so no file was written for it"));
+    }
+    Ok(Translation { nginx, ..output.finish(&source.name)? })
 }
 
 fn contains(directives: &[Directive], names: &str) -> bool {
@@ -62,5 +97,7 @@ fn sets_real_ip(directive: &Directive) -> bool {
 }
 
 fn wrap(name: &str, block: Vec<Directive>, source: &Source) -> Directive {
-    Directive { block, ..Directive::new(Position::of_file(&source.name), vec![name.to_owned()]) }
+    let mut directive = Directive::new(Position::of_file(&source.name), vec![name.to_owned()]);
+    directive.block = block;
+    directive
 }

@@ -1,20 +1,40 @@
 //! nginx's grammar, with includes from the file system or from the output of `nginx -T`.
 
-use std::collections::BTreeMap;
-use std::iter::Peekable;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::str::Chars;
 
+use super::lexer::{Lexer, Token};
 use crate::directive::{Directive, Finding, Position};
-use crate::source::{GLOB_OPTIONS, MAX_BYTES, Source, TOO_LARGE, check_encoding};
+use crate::source::{GLOB_OPTIONS, MAX_BYTES, Source, TOO_LARGE};
 
 const MAX_DEPTH: usize = 32;
 /// What an include counts toward `MAX_BYTES` besides its text, which bounds the number of includes.
 const INCLUDE_COST: usize = 256;
 
-/// Returns the top-level directives, and the directory from which relative paths start. An
-/// `include` remains in the tree only if it cannot be read.
-pub(super) fn parse(source: &Source) -> Result<(Vec<Directive>, PathBuf), Finding> {
+pub(super) const ASSUMED_STOCK: &str = "cannot be read, so the unmodified file is assumed; if you have edited it, import the output of `nginx -T`";
+/// Files that packages install, each with the part of its content that affects the translation.
+const STOCK_FILES: [(&str, &str); 2] = [
+    (
+        "proxy_params",
+        "proxy_set_header Host $http_host; proxy_set_header X-Real-IP $remote_addr; \
+         proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; proxy_set_header X-Forwarded-Proto $scheme;",
+    ),
+    ("letsencrypt/options-ssl-nginx.conf", ""),
+];
+
+/// A configuration with its includes. An `include` remains only if it cannot be read, or if it
+/// names `mime.types`.
+#[derive(Default)]
+pub(super) struct Parsed {
+    pub(super) directives: Vec<Directive>,
+    /// The directory from which relative paths start.
+    pub(super) directory: PathBuf,
+    /// The lines that certbot's nginx plugin has marked.
+    pub(super) certbot_lines: BTreeSet<Position>,
+    pub(super) notes: Vec<Finding>,
+}
+
+pub(super) fn parse(source: &Source) -> Result<Parsed, Finding> {
     let dump = split_dump(&source.text);
     let (name, text, directory) = match dump.first() {
         Some((path, text)) => {
@@ -25,11 +45,12 @@ pub(super) fn parse(source: &Source) -> Result<(Vec<Directive>, PathBuf), Findin
     let mut parser = Parser {
         source,
         dump: dump.into_iter().collect(),
-        directory,
+        parsed: Parsed { directory, ..Parsed::default() },
         open: Vec::new(),
         bytes: text.len(),
     };
-    Ok((parser.block(&mut Lexer::new(&name, &text), 0, Token::End)?, parser.directory))
+    let directives = parser.file(&name, &text, 0)?;
+    Ok(Parsed { directives, ..parser.parsed })
 }
 
 /// Splits the output of `nginx -T` into its files. Other input has none.
@@ -53,15 +74,24 @@ fn split_dump(text: &str) -> Vec<(PathBuf, String)> {
 struct Parser<'a> {
     source: &'a Source,
     dump: BTreeMap<PathBuf, String>,
-    directory: PathBuf,
+    parsed: Parsed,
     /// The chain of includes that is being read.
     open: Vec<PathBuf>,
     bytes: usize,
 }
 
 impl Parser<'_> {
+    fn file(&mut self, name: &str, text: &str, depth: usize) -> Result<Vec<Directive>, Finding> {
+        for (line, content) in (1..).zip(text.lines()) {
+            if content.trim_end().ends_with("# managed by Certbot") {
+                self.parsed.certbot_lines.insert(Position { file: name.into(), line });
+            }
+        }
+        self.block(&mut Lexer::new(name, text), depth, Token::End)
+    }
+
     /// Parses directives up to the token `end`, and replaces each `include` with the content of its
-    /// files. `mime.types` is skipped, because tidegate does not serve files.
+    /// files.
     fn block(
         &mut self,
         lexer: &mut Lexer<'_>,
@@ -73,8 +103,8 @@ impl Parser<'_> {
         }
         let mut directives = Vec::new();
         loop {
-            let mut directive = match lexer.token()? {
-                Token::Word(name) => Directive::new(lexer.position.clone(), vec![name]),
+            let (position, mut words) = match lexer.token()? {
+                Token::Word(name) => (lexer.position.clone(), vec![name]),
                 token if token == end => return Ok(directives),
                 Token::End => {
                     return Err(lexer.position.finding("unexpected end of file; a `}` is missing"));
@@ -87,19 +117,21 @@ impl Parser<'_> {
             };
             let terminator = loop {
                 match lexer.token()? {
-                    Token::Word(word) => directive.args.push(word),
+                    Token::Word(word) => words.push(word),
                     other => break other,
                 }
             };
+            let mut directive = Directive::new(position, words);
+            directive.has_block = terminator == Token::Open;
             match terminator {
                 Token::Semicolon => {}
                 Token::Open if directive.name.ends_with("_lua_block") => lexer.skip_lua()?,
                 Token::Open => directive.block = self.block(lexer, depth + 1, Token::Close)?,
                 _ => return Err(directive.finding("is not terminated by `;`")),
             }
-            if directive.name != "include" {
+            if directive.name != "include" || directive.arg(0).ends_with("mime.types") {
                 directives.push(directive);
-            } else if !directive.arg(0).ends_with("mime.types") {
+            } else {
                 directives.extend(self.include(directive, depth)?);
             }
         }
@@ -123,25 +155,33 @@ impl Parser<'_> {
             if self.bytes > MAX_BYTES {
                 return Err(include.finding(TOO_LARGE));
             }
-            let Some(text) = text else {
+            let Some(text) = text.or_else(|| self.stock_file(&path, &include)) else {
                 directives.push(include.clone());
                 continue;
             };
-            let name = path.strip_prefix(&self.directory).unwrap_or(&path).display().to_string();
+            let name =
+                path.strip_prefix(&self.parsed.directory).unwrap_or(&path).display().to_string();
             self.open.push(path);
-            directives.extend(self.block(&mut Lexer::new(&name, &text), depth + 1, Token::End)?);
+            directives.extend(self.file(&name, &text, depth + 1)?);
             self.open.pop();
         }
         Ok(directives)
+    }
+
+    /// Returns the usual content of a well-known file that cannot be read, and notes the assumption.
+    fn stock_file(&mut self, path: &Path, include: &Directive) -> Option<String> {
+        let &(_, text) = STOCK_FILES.iter().find(|(name, _)| path.ends_with(name))?;
+        self.parsed.notes.push(include.finding(ASSUMED_STOCK));
+        Some(text.to_owned())
     }
 
     /// Expands the argument of an `include` into paths. Wildcards match the files of the `nginx -T`
     /// dump if there is one, and otherwise the file system.
     fn list(&self, argument: &str) -> Option<Vec<PathBuf>> {
         if !argument.contains(['*', '?', '[']) {
-            return Some(vec![self.directory.join(argument)]);
+            return Some(vec![self.parsed.directory.join(argument)]);
         }
-        let directory = glob::Pattern::escape(self.directory.to_str()?);
+        let directory = glob::Pattern::escape(self.parsed.directory.to_str()?);
         // In glob(3), `**` does not descend into directories.
         let pattern = Path::new(&directory).join(argument.replace("**", "*"));
         if self.dump.is_empty() {
@@ -155,107 +195,5 @@ impl Parser<'_> {
                 .cloned()
                 .collect(),
         )
-    }
-}
-
-#[derive(PartialEq)]
-enum Token {
-    Word(String),
-    Semicolon,
-    Open,
-    Close,
-    End,
-}
-
-struct Lexer<'a> {
-    chars: Peekable<Chars<'a>>,
-    position: Position,
-}
-
-impl<'a> Lexer<'a> {
-    fn new(file: &str, text: &'a str) -> Lexer<'a> {
-        Lexer { chars: text.chars().peekable(), position: Position { file: file.into(), line: 1 } }
-    }
-
-    fn advance(&mut self) -> Option<char> {
-        let c = self.chars.next()?;
-        self.position.line += usize::from(c == '\n');
-        Some(c)
-    }
-
-    fn token(&mut self) -> Result<Token, Finding> {
-        let word = loop {
-            match self.advance() {
-                None => return Ok(Token::End),
-                Some(';') => return Ok(Token::Semicolon),
-                Some('{') => return Ok(Token::Open),
-                Some('}') => return Ok(Token::Close),
-                Some('#') => self.skip_line(),
-                Some(' ' | '\t' | '\n') => {}
-                Some(quote @ ('"' | '\'')) => break self.quoted(quote)?,
-                Some(first) => break self.bare(first),
-            }
-        };
-        check_encoding(&word, &self.position)?;
-        Ok(Token::Word(word))
-    }
-
-    /// Reads an unquoted word. As in nginx, `#`, `}` and quotes do not end it.
-    fn bare(&mut self, first: char) -> String {
-        let mut word = String::new();
-        self.push(&mut word, first);
-        while let Some(c) =
-            self.chars.next_if(|&c| !" \t\n;".contains(c) && (c != '{' || word.ends_with('$')))
-        {
-            self.push(&mut word, c);
-        }
-        word
-    }
-
-    fn quoted(&mut self, quote: char) -> Result<String, Finding> {
-        let start = self.position.clone();
-        let mut word = String::new();
-        while let Some(c) = self.advance() {
-            if c == quote {
-                return Ok(word);
-            }
-            self.push(&mut word, c);
-        }
-        Err(start.finding("the closing quote is missing"))
-    }
-
-    /// Appends a character, or the escape sequence that it starts.
-    fn push(&mut self, word: &mut String, c: char) {
-        if c != '\\' {
-            return word.push(c);
-        }
-        match self.advance() {
-            Some('n') => word.push('\n'),
-            Some('r') => word.push('\r'),
-            Some('t') => word.push('\t'),
-            Some(c @ ('"' | '\'' | '\\')) => word.push(c),
-            Some(c) => word.extend(['\\', c]),
-            None => {}
-        }
-    }
-
-    fn skip_line(&mut self) {
-        while self.advance().is_some_and(|c| c != '\n') {}
-    }
-
-    /// Skips a block of Lua code, so that its directive can be reported.
-    fn skip_lua(&mut self) -> Result<(), Finding> {
-        let mut depth = 1;
-        while depth > 0 {
-            match self.advance() {
-                Some('{') => depth += 1,
-                Some('}') => depth -= 1,
-                Some('-') if self.chars.peek() == Some(&'-') => self.skip_line(),
-                Some(quote @ ('"' | '\'')) => drop(self.quoted(quote)?),
-                Some(_) => {}
-                None => return Err(self.position.finding("a Lua block lacks its `}`")),
-            }
-        }
-        Ok(())
     }
 }

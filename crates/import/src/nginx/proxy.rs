@@ -2,14 +2,26 @@
 
 use serde_json::{Value, json};
 
-use super::catalog::CACHE_CONDITIONS;
 use super::scope::Scope;
+use super::upstream::Kind;
 use super::variables::{self, Site};
-use super::{headers, upstream};
+use super::{cache, failover, headers, upstream};
 use crate::directive::{Directive, Finding};
 use crate::matcher::{Pattern, escape, is_plain_path};
 use crate::output::Output;
-use crate::{values, yaml};
+use crate::values;
+
+/// nginx's default for `client_max_body_size`.
+const DEFAULT_MAX_BODY: u64 = 1 << 20;
+/// tidegate's maximum for `http.request_buffer`.
+const MAX_REQUEST_BUFFER: u64 = 64 << 20;
+/// Covers usual pages. nginx buffers up to 1 GiB, but on disk.
+const RESPONSE_BUFFER: &str = "8MiB";
+
+/// Returns the directive with which a location proxies its requests.
+pub(super) fn pass_directive(block: &Directive) -> Option<&Directive> {
+    block.children("proxy_pass").chain(block.children("grpc_pass")).next()
+}
 
 /// Returns the settings of a proxied location, and the pattern that provides their captures.
 pub(super) fn translate(
@@ -25,13 +37,13 @@ pub(super) fn translate(
     let (scheme, rest) = url.split_once("://").unwrap_or(("grpc", &url));
     let is_tls = matches!(scheme, "https" | "grpcs");
     let (authority, uri) = split_uri(rest);
-    let mut route = upstream::translate(scope, pass, authority, is_tls, output)?;
+    let mut route = upstream::translate(scope, pass, authority, Kind::Http { is_tls }, output)?;
     let host = if authority.starts_with("unix:") {
         "localhost"
     } else {
         authority.trim_end_matches(if is_tls { ":443" } else { ":80" })
     };
-    route["request_headers"] = headers::request(scope, site, pass, host)?;
+    route["request_headers"] = headers::request(scope, site, pass, host, output);
 
     let mut pattern = path.clone();
     let mut redirect = (format!("{url}/"), "/".to_owned());
@@ -52,21 +64,30 @@ pub(super) fn translate(
             route.pointer("/request_headers/set/Host").is_some_and(|sent| sent == host);
         let can_occur =
             !written.contains('$') && (sends_name || upstream::find(scope, authority).is_none());
-        headers::add_redirects(&mut route, scope, can_occur.then_some(redirect), output);
-        route["cache"] = cache(scope, output);
-        route["retries"] = retries(scope);
-    }
-    route["http"]["max_body"] = match scope.get("client_max_body_size") {
-        Some(limit) => {
-            values::size(limit.arg(0)).ok_or_else(|| limit.unsupported("http.max_body"))?
+        headers::add_redirects(&mut route, scope, site, can_occur.then_some(redirect), output);
+        cache::add(&mut route, scope, output);
+        if scope.flag("proxy_buffering") != Some(false) {
+            route["http"]["response_buffer"] = RESPONSE_BUFFER.into();
         }
-        None => "1MiB".into(),
-    };
-    if let Some(timeout) = scope.duration(&pass.name.replace("pass", "read_timeout"), output) {
-        route["http"]["first_byte_timeout"] = timeout.clone();
-        route["http"]["idle_timeout"] = timeout;
     }
-    if scope.value("gzip") == "on" {
+    let max_body = match scope.get("client_max_body_size") {
+        Some(limit) => {
+            values::bytes(limit.arg(0)).ok_or_else(|| limit.unsupported("http.max_body"))?
+        }
+        None => DEFAULT_MAX_BODY,
+    };
+    route["http"]["max_body"] = values::from_bytes(max_body);
+    // Buffering gives a chunked body the `Content-Length` that WSGI and CGI applications need.
+    if pass.name == "proxy_pass" && scope.flag("proxy_request_buffering") != Some(false) {
+        let size =
+            if max_body == 0 { MAX_REQUEST_BUFFER } else { max_body.min(MAX_REQUEST_BUFFER) };
+        route["http"]["request_buffer"] = values::from_bytes(size);
+    }
+    let timeout =
+        values::from_milliseconds(failover::timeout_ms(scope, pass, "read_timeout", output));
+    route["http"]["first_byte_timeout"] = timeout.clone();
+    route["http"]["idle_timeout"] = timeout;
+    if scope.flag("gzip") == Some(true) {
         route["compression"] = compression(scope);
     }
     Ok((pattern, route))
@@ -122,57 +143,6 @@ fn compression(scope: &Scope<'_>) -> Value {
     }
     types.sort_unstable();
     types.dedup();
-    json!({ "algorithms": ["gzip"], "types": types, "min_size": values::size(scope.value("gzip_min_length")) })
-}
-
-/// Translates `proxy_next_upstream` and its limit on tries into `retries` settings. Returns null if
-/// the directive is absent or `off`.
-fn retries(scope: &Scope<'_>) -> Value {
-    let Some(directive) = scope.get("proxy_next_upstream") else { return Value::Null };
-    if directive.has("off") {
-        return Value::Null;
-    }
-    let mut retries = json!({ "on": ["connect", "refused"] });
-    for status in directive.args.iter().filter_map(|arg| values::number(arg.strip_prefix("http_")?))
-    {
-        yaml::push(&mut retries["on"], status);
-    }
-    if directive.has("non_idempotent") {
-        retries["methods"] = "all".into();
-    }
-    if let Ok(tries @ 1..) = scope.value("proxy_next_upstream_tries").parse::<u32>() {
-        retries["attempts"] = tries.min(10).into();
-    }
-    retries
-}
-
-/// Translates `proxy_cache` and `proxy_cache_valid` into `cache` settings. Returns null if caching
-/// is off, or if it depends on a custom key or condition, which is reported.
-fn cache(scope: &Scope<'_>, output: &mut Output) -> Value {
-    if matches!(scope.value("proxy_cache"), "" | "off") {
-        return Value::Null;
-    }
-    let conditions: Vec<_> = CACHE_CONDITIONS.iter().filter_map(|name| scope.get(name)).collect();
-    for condition in &conditions {
-        output.report(condition.finding("has no equivalent, so caching is off; set `cache` if all clients may share the responses"));
-    }
-    if !conditions.is_empty() {
-        return Value::Null;
-    }
-    let mut cache = json!({ "enabled": true });
-    // The first directive for a status wins, so it is written last.
-    for valid in scope.all("proxy_cache_valid").iter().rev() {
-        let mut statuses = valid.words();
-        let lifetime = statuses.pop().and_then(|time| values::duration(time, 1000));
-        if statuses.is_empty() {
-            statuses = vec!["200", "301", "302"];
-        }
-        for status in statuses {
-            match (&lifetime, values::number(status)) {
-                (Some(lifetime), Some(_)) => cache["default_ttl"][status] = lifetime.clone(),
-                _ => output.report(valid.unsupported("cache.default_ttl")),
-            }
-        }
-    }
-    cache
+    let min_size = values::bytes(scope.value("gzip_min_length")).unwrap_or(20);
+    json!({ "algorithms": ["gzip"], "types": types, "min_size": values::from_bytes(min_size) })
 }

@@ -17,6 +17,8 @@ pub(super) struct Scope<'a> {
     pub(super) block: &'a Directive,
     /// An untranslated directive that might restrict access to this block.
     pub(super) blocker: Option<Finding>,
+    /// An untranslated directive that affects this block, but cannot restrict access.
+    pub(super) omission: Option<Finding>,
     levels: Vec<Rc<HashMap<&'a str, Vec<&'a Directive>>>>,
     /// The `upstream` blocks, by their name in lowercase.
     pub(super) upstreams: Rc<HashMap<String, &'a Directive>>,
@@ -30,6 +32,7 @@ impl<'a> Scope<'a> {
         Scope {
             block,
             blocker: None,
+            omission: None,
             levels: Vec::new(),
             upstreams: Rc::default(),
             limit_zones: Rc::default(),
@@ -56,15 +59,26 @@ impl<'a> Scope<'a> {
         }
         let mut limit_zones = Rc::clone(&self.limit_zones);
         for zone in block.children("limit_req_zone") {
-            if let Some((name, _size)) = zone.option("zone=").and_then(|text| text.split_once(':'))
+            if let Some((name, _size)) =
+                zone.peek().into_iter().find_map(|word| word.strip_prefix("zone=")?.split_once(':'))
             {
                 Rc::make_mut(&mut limit_zones).insert(name, zone);
             }
         }
         let mut levels = self.levels.clone();
         levels.push(Rc::new(by_name));
-        let blocker = self.blocker.clone().or(catalog::review(block, context, output));
-        Scope { block, blocker, levels, upstreams, limit_zones, directory: self.directory }
+        let review = catalog::review(block, context, output);
+        let blocker = self.blocker.clone().or(review.blocker);
+        let omission = self.omission.clone().or(review.omission);
+        Scope {
+            block,
+            blocker,
+            omission,
+            levels,
+            upstreams,
+            limit_zones,
+            directory: self.directory,
+        }
     }
 
     /// Returns the directives called `name` from the innermost block that has any. The name `allow`
@@ -82,6 +96,11 @@ impl<'a> Scope<'a> {
         self.get(name).map_or("", |directive| directive.arg(0))
     }
 
+    /// Returns the value of a directive that is `on` or `off`.
+    pub(super) fn flag(&self, name: &str) -> Option<bool> {
+        Some(*self.get(name)?.take("on off").first()? == "on")
+    }
+
     /// Returns the absolute path that a directive names, or null.
     pub(super) fn file(&self, name: &str) -> Result<Value, Finding> {
         self.get(name).map_or(Ok(Value::Null), |directive| self.path(directive))
@@ -96,9 +115,9 @@ impl<'a> Scope<'a> {
 
     /// Returns the duration in the directive `name`, and reports it if it is invalid. A number
     /// without a unit is in seconds.
-    pub(super) fn duration(&self, name: &str, output: &mut Output) -> Option<Value> {
+    pub(super) fn milliseconds(&self, name: &str, output: &mut Output) -> Option<u64> {
         let directive = self.get(name)?;
-        let duration = values::duration(directive.arg(0), 1000);
+        let duration = values::milliseconds(directive.arg(0), 1000);
         if duration.is_none() {
             output.report(directive.finding("invalid duration; write one such as `30s`"));
         }
@@ -121,7 +140,10 @@ impl<'a> Scope<'a> {
     /// Returns the value that the innermost `set` gives a variable, if it is constant.
     pub(super) fn constant(&self, name: &str) -> Option<&'a str> {
         let mut sets = self.levels.iter().filter_map(|level| level.get("set")).flatten();
-        let value = sets.rfind(|set| set.arg(0).strip_prefix('$') == Some(name))?.arg(1);
+        let value = sets
+            .rfind(|set| set.peek().first().and_then(|word| word.strip_prefix('$')) == Some(name))?
+            .words()
+            .pop()?;
         (!value.contains('$')).then_some(value)
     }
 }

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::rewrite::{self, Target};
 use super::scope::Scope;
 use super::variables::{self, Site, Usage};
 use crate::directive::{Directive, Finding, is_listed};
@@ -15,6 +16,8 @@ pub(super) enum Effect<'a> {
     Respond(Value),
     /// The path with which the location's backend receives the request.
     Rewrite(String),
+    /// The path for which a `rewrite` directive selects a location again.
+    Restart(String, &'a Directive),
 }
 
 /// Translates the script of a block that receives the paths in `path`.
@@ -35,7 +38,9 @@ pub(super) fn translate<'a>(
         }
     }
     let mut effects = Vec::new();
-    for directive in statements {
+    let last_action =
+        statements.iter().rposition(|statement| is_listed("if return rewrite", &statement.name));
+    for (index, directive) in statements.into_iter().enumerate() {
         if let Some(method) = answered_method(directive) {
             effects.push((path.clone(), Effect::ForMethod(method, directive)));
             continue;
@@ -46,9 +51,23 @@ pub(super) fn translate<'a>(
                     .ok_or_else(|| directive.unsupported("respond"))?;
                 (path.clone(), Effect::Respond(response))
             }
-            "rewrite" => rewrite(directive, scope, site, path)
-                .ok_or_else(|| directive.unsupported("rewrite"))?,
-            "set" if is_listed("$args $limit_rate $http_* $arg_*", directive.arg(0)) => {
+            "rewrite" => match rewrite::translate(directive, scope, site, path) {
+                Some((pattern, Target::Redirect(settings))) => (pattern, Effect::Respond(settings)),
+                Some((pattern, Target::SameLocation(target))) => (pattern, Effect::Rewrite(target)),
+                // Without a flag, the later directives would see the new path.
+                Some((pattern, Target::NewLocation(target)))
+                    if !directive.arg(2).is_empty() || Some(index) == last_action =>
+                {
+                    (pattern, Effect::Restart(target, directive))
+                }
+                _ => return Err(directive.unsupported("rewrite")),
+            },
+            "set"
+                if is_listed(
+                    "$args $limit_rate $http_* $arg_*",
+                    directive.peek().first().unwrap_or(&""),
+                ) =>
+            {
                 return Err(directive.unknown());
             }
             _ => continue,
@@ -76,8 +95,8 @@ pub(super) fn tested_hosts(block: &Directive) -> Vec<String> {
 
 /// Returns the words of an `if` condition without its parentheses.
 fn condition(test: &Directive) -> Vec<&str> {
-    test.args
-        .iter()
+    test.words()
+        .into_iter()
         .map(|arg| arg.trim_matches(['(', ')']))
         .filter(|word| !word.is_empty())
         .collect()
@@ -85,6 +104,9 @@ fn condition(test: &Directive) -> Vec<&str> {
 
 /// Recognizes an `if` that responds to one method, such as a CORS preflight.
 fn answered_method(test: &Directive) -> Option<&str> {
+    if test.name != "if" {
+        return None;
+    }
     let ["$request_method", "=", method] = condition(test)[..] else { return None };
     test.children("return").next()?;
     let only_responds = test.block.iter().all(|inner| is_listed("return add_header", &inner.name));
@@ -123,77 +145,4 @@ fn response(
     }
     let content_type = scope.get("default_type").map_or("text/plain", |default| default.arg(0));
     route::respond(status, &variables::constant(text, scope)?, content_type)
-}
-
-/// Translates a `rewrite` directive into the paths that it matches and a redirect or a path
-/// rewrite. Returns `None` if tidegate cannot express it.
-fn rewrite(
-    directive: &Directive,
-    scope: &Scope<'_>,
-    site: Site<'_>,
-    path: &Pattern,
-) -> Option<(Pattern, Effect<'static>)> {
-    let (pattern, replacement) = rewrite_pattern(directive.arg(0), directive.arg(1), path)?;
-    let usage = Usage::Url(pattern.groups());
-    // A final `?` drops the client's query.
-    let keeps_query = !replacement.ends_with('?');
-    let mut target = variables::template(replacement.trim_end_matches('?'), scope, site, usage)?;
-    let is_absolute =
-        ["http://", "https://", "$scheme"].iter().any(|start| replacement.starts_with(start));
-    let is_redirect = is_absolute || matches!(directive.arg(2), "permanent" | "redirect");
-    if keeps_query && (is_redirect || target.contains('?')) {
-        target.push_str("{query}");
-    }
-    if is_redirect {
-        let status = if directive.arg(2) == "permanent" { 301 } else { 302 };
-        return Some((pattern, Effect::Respond(route::redirect(&target, status)?)));
-    }
-    // Without `break`, nginx would select a location again.
-    let stays = directive.arg(2) == "break" && scope.block.name == "location";
-    let has_other_variables = ["{host}", "{scheme}", "{client}", "{identity}", "{request_id}"]
-        .iter()
-        .any(|name| target.contains(name));
-    let is_path = (target.starts_with('/') || target.starts_with("{path}")) && !has_other_variables;
-    (stays && is_path && (keeps_query || target.contains('?')))
-        .then_some((pattern, Effect::Rewrite(target)))
-}
-
-/// Returns the paths within `path` that a rewrite applies to, and its replacement for that pattern.
-fn rewrite_pattern(regex: &str, replacement: &str, path: &Pattern) -> Option<(Pattern, String)> {
-    let core = regex.trim_start_matches('^').trim_end_matches('$');
-    if !regex.contains('(') && replacement.contains("$1") {
-        return None;
-    }
-    // An expression that matches every path needs no pattern of its own.
-    if regex == "^" || core == ".*" || core == "(.*)" {
-        return Some((path.clone(), replacement.replace("$1", "${uri}")));
-    }
-    if core == "/(.*)" && !replacement.replace("/$1", "").contains("$1") {
-        return Some((path.clone(), replacement.replace("/$1", "${uri}")));
-    }
-    let (mut regex, mut replacement) = (regex.to_owned(), replacement.to_owned());
-    // Below `location /app/`, the slash after `/app` is always present.
-    if let Pattern::Prefix { text, .. } = path
-        && let Some(bare) = text.strip_suffix('/')
-    {
-        match core.strip_prefix(bare) {
-            Some("(.*)") => {
-                (regex, replacement) = (format!("{text}(.*)"), replacement.replace("$1", "/$1"))
-            }
-            Some("/?(.*)") => regex = format!("{text}(.*)"),
-            _ => {}
-        }
-    }
-    // tidegate needs a literal slash before the first capture.
-    if regex.matches('(').count() == 1 && core.ends_with("(/.*)") {
-        regex = regex.replace("(/.*)", "/(.*)");
-        replacement = replacement.replace("$1", "/$1");
-    }
-    if let Pattern::Prefix { text, .. } = path
-        && regex.trim_end_matches('$') == format!("{text}(.*)")
-    {
-        regex.insert(0, '^');
-    }
-    let pattern = Pattern::regex(&regex, false)?;
-    path.covers(&pattern).then_some((pattern, replacement))
 }

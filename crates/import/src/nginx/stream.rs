@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::catalog::Context;
 use super::scope::Scope;
+use super::upstream::Kind;
 use super::{listener, upstream};
 use crate::directive::{Directive, Finding};
 use crate::output::Output;
@@ -20,7 +21,7 @@ pub(super) fn translate(stream: &Scope<'_>, output: &mut Output) {
                     output.add_rule(&format!("stream-{}", address.port()), address, rule, listen)
                 }
                 // A rule needs backends, so the port stays closed.
-                Err(finding) => drop(output.close(finding)),
+                Err(finding) => output.report_blocking(finding),
             }
         }
     }
@@ -30,9 +31,11 @@ pub(super) fn translate(stream: &Scope<'_>, output: &mut Output) {
 /// no usable backend. Untranslatable access or TLS settings make the rule reject all clients.
 fn rule(scope: &Scope<'_>, listen: &Directive, output: &mut Output) -> Result<Value, Finding> {
     let pass = scope.get("proxy_pass").ok_or_else(|| scope.block.unsupported("backends"))?;
-    let mut rule = upstream::translate(scope, pass, pass.arg(0), false, output)?;
+    let kind = if listen.has("udp") { Kind::Udp } else { Kind::Tcp };
+    let mut rule = upstream::translate(scope, pass, pass.arg(0), kind, output)?;
     rule["protocol"] = if listen.has("udp") { "udp" } else { "tcp" }.into();
-    rule["idle_timeout"] = scope.duration("proxy_timeout", output).into();
+    rule["idle_timeout"] =
+        values::from_milliseconds(scope.milliseconds("proxy_timeout", output).unwrap_or(600_000));
     if let Some(responses) = scope.get("proxy_responses")
         && listen.has("udp")
     {
@@ -51,7 +54,7 @@ fn rule(scope: &Scope<'_>, listen: &Directive, output: &mut Output) -> Result<Va
     }
     listener::apply(&mut rule, listener::admission(scope, listen.has("ssl"), output), output);
     if let Some(finding) = &scope.blocker {
-        output.close_rule(&mut rule, finding.clone());
+        output.close_existing(&mut rule, finding.clone());
     }
     Ok(rule)
 }

@@ -2,10 +2,25 @@
 
 use serde_json::{Value, json};
 
+use super::failover;
 use super::scope::Scope;
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
 use crate::{values, yaml};
+
+/// The traffic that an upstream receives.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Kind {
+    Tcp,
+    Udp,
+    Http {
+        is_tls: bool,
+    },
+    /// Copies of requests, which need an upstream of their own.
+    Mirror {
+        is_tls: bool,
+    },
+}
 
 pub(super) fn find<'a>(scope: &Scope<'a>, name: &str) -> Option<&'a Directive> {
     scope.upstreams.get(&name.to_ascii_lowercase()).copied()
@@ -16,9 +31,10 @@ pub(super) fn translate(
     scope: &Scope<'_>,
     pass: &Directive,
     authority: &str,
-    is_tls: bool,
+    kind: Kind,
     output: &mut Output,
 ) -> Result<Value, Finding> {
+    let is_tls = matches!(kind, Kind::Http { is_tls: true } | Kind::Mirror { is_tls: true });
     // nginx has no active health checks.
     let mut pool = json!({ "health_check": { "type": "none" } });
     let mut route = json!({});
@@ -37,13 +53,33 @@ pub(super) fn translate(
     if pool["backends"].is_null() {
         return Err(pass.unsupported("backends"));
     }
-    if let Some(timeout) = scope.duration(&pass.name.replace("pass", "connect_timeout"), output) {
-        pool["connect_timeout"] = timeout;
+    if kind != Kind::Udp {
+        let retries = failover::translate(scope, pass, &mut pool, output);
+        if matches!(kind, Kind::Http { .. }) {
+            route["retries"] = retries;
+        }
+    }
+    // nginx uses `resolver` only for the names that it looks up at run time. Docker puts its own name
+    // server into /etc/resolv.conf.
+    let is_dynamic = match block {
+        Some(block) => block.children("server").any(|server| server.has("resolve")),
+        None => pass.arg(0).contains('$'),
+    };
+    if is_dynamic
+        && let Some(resolver) = scope.get("resolver")
+        && !resolver.peek().contains(&"127.0.0.11")
+    {
+        output
+            .report(resolver.finding(
+                "tidegate uses /etc/resolv.conf; make sure that it resolves the backends",
+            ));
     }
     if is_tls {
         pool["backend_tls"] = backend_tls(scope, authority)?;
     }
-    route["upstream"] = output.upstream(authority, pool, &block.unwrap_or(pass).position);
+    let suffix = if matches!(kind, Kind::Mirror { .. }) { "-mirror" } else { "" };
+    route["upstream"] =
+        output.upstream(&format!("{authority}{suffix}"), pool, &block.unwrap_or(pass).position);
     Ok(route)
 }
 
@@ -54,9 +90,11 @@ fn apply(directive: &Directive, pool: &mut Value, route: &mut Value) -> Option<(
         "server" => return add_server(directive, pool),
         "least_conn" => pool["balance"] = "least_connections".into(),
         "ip_hash" => pool["balance"] = "consistent_hash".into(),
-        "random" if directive.has("two") => pool["balance"] = "power_of_two".into(),
+        "random" if directive.has("two least_conn") => pool["balance"] = "power_of_two".into(),
         "random" => pool["balance"] = "random".into(),
         "hash" => {
+            // tidegate always hashes consistently.
+            directive.take("consistent");
             route["hash_by"] = match directive.arg(0) {
                 "$remote_addr" | "$binary_remote_addr" => Value::Null,
                 "$request_uri" => "{path}{query}".into(),
@@ -87,7 +125,7 @@ pub(super) fn request_key(variable: &str) -> Option<String> {
 /// Its `max_fails` and `fail_timeout` become settings of the whole pool.
 fn add_server(server: &Directive, pool: &mut Value) -> Option<()> {
     let mut backend = json!({ "address": values::backend_address(server.arg(0), Some(80))? });
-    for option in server.args.iter().skip(1) {
+    for option in server.words().into_iter().skip(1) {
         match option.split_once('=').unwrap_or((option, "")) {
             ("weight", "1") | ("max_conns", "0") | ("resolve" | "down", _) => {}
             ("weight", weight) => backend["weight"] = values::number(weight)?,

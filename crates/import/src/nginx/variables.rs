@@ -49,6 +49,9 @@ fn variable(name: &str, scope: &Scope<'_>, site: Site<'_>, usage: Usage) -> Opti
         "is_args_args" => "{query}",
         "request_id" => "{request_id}",
         "remote_user" if scope.get("auth_basic").is_some() => "{identity}",
+        "upstream_addr" if usage == Usage::Header => "{backend}",
+        "https" if site.is_tls => "on",
+        "https" => "",
         "server_port" => return Some(site.port.to_string()),
         "server_name" => {
             let first = scope.all("server_name").first().map_or("", |names| names.arg(0));

@@ -1,5 +1,9 @@
 //! Grammar, findings and closed routes. tests/e2e/manual/import compares the traffic.
 
+mod arguments;
+mod directives;
+mod kept;
+
 use crate::{Finding, Source, Translation, haproxy, nginx};
 
 type Importer = fn(&Source) -> Result<Translation, Finding>;
@@ -9,6 +13,11 @@ const HAPROXY: &str = "listen web\n mode http # mode\n bind :81\n server a app:8
 
 fn run(import: Importer, text: &str) -> Result<Translation, Finding> {
     import(&Source::isolated("in", text.as_bytes())?)
+}
+
+/// Returns `yaml` without its comments.
+fn active(yaml: &str) -> String {
+    yaml.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#')).collect()
 }
 
 #[test]
@@ -43,12 +52,12 @@ fn untranslated_nginx_restrictions_close_their_location() {
         let text = format!(
             "location / {{ proxy_pass http://public; }}\nlocation /a {{ {guard} proxy_pass http://private; }}"
         );
-        let Translation { yaml, findings } = run(nginx::import, &text).unwrap();
+        let Translation { yaml, findings, .. } = run(nginx::import, &text).unwrap();
         assert!(findings[0].starts_with("in:2: "), "{findings:?}");
         assert!(
             yaml.contains("respond: 503")
                 && yaml.contains("public:80")
-                && !yaml.contains("private"),
+                && !active(&yaml).contains("private"),
             "{yaml}"
         );
     }
@@ -67,10 +76,12 @@ fn untranslated_haproxy_restrictions_close_their_backend() {
         let text = format!(
             "{HAPROXY} use_backend b if {{ path /a }}\nbackend b\n mode http\n {guard}\n server b private:80"
         );
-        let Translation { yaml, findings } = run(haproxy::import, &text).unwrap();
+        let Translation { yaml, findings, .. } = run(haproxy::import, &text).unwrap();
         assert!(findings[0].starts_with("in:8: "), "{findings:?}");
         assert!(
-            yaml.contains("respond: 503") && yaml.contains("app:80") && !yaml.contains("private"),
+            yaml.contains("respond: 503")
+                && yaml.contains("app:80")
+                && !active(&yaml).contains("private"),
             "{yaml}"
         );
     }
@@ -78,7 +89,7 @@ fn untranslated_haproxy_restrictions_close_their_backend() {
 
 #[test]
 fn a_harmless_finding_leaves_the_route_open() {
-    let Translation { yaml, findings } =
+    let Translation { yaml, findings, .. } =
         run(nginx::import, &format!("error_page 502 /a;{NGINX}")).unwrap();
     assert_eq!(findings.len(), 1);
     assert!(yaml.contains("upstream: app"), "{yaml}");
@@ -87,15 +98,15 @@ fn a_harmless_finding_leaves_the_route_open() {
 #[test]
 fn a_statistics_listener_becomes_a_comment() {
     let text = format!("{HAPROXY}listen stats\n bind :8404\n stats uri /");
-    let Translation { yaml, findings } = run(haproxy::import, &text).unwrap();
+    let Translation { yaml, findings, .. } = run(haproxy::import, &text).unwrap();
     assert!(findings.is_empty() && yaml.contains("dashboard") && !yaml.contains("8404"), "{yaml}");
 }
 
 #[test]
 fn a_port_with_other_servers_on_ipv6_is_reported() {
     let text = format!("{NGINX}server {{ listen 81; listen [::]:81; server_name b; return 204; }}");
-    let Translation { yaml, findings } = run(nginx::import, &text).unwrap();
-    assert!(findings[0].contains("IPv6") && !yaml.contains("[::]"), "{yaml}");
+    let Translation { yaml, findings, .. } = run(nginx::import, &text).unwrap();
+    assert!(findings[0].contains("IPv6") && !active(&yaml).contains("[::]"), "{yaml}");
 }
 
 #[test]
@@ -103,14 +114,14 @@ fn a_dump_provides_its_own_includes() {
     let dump = format!(
         "# configuration file /n/main:\nhttp {{ include sites/*; }}\n# configuration file /n/sites/a:\n{NGINX}"
     );
-    let Translation { yaml, findings } = run(nginx::import, &dump).unwrap();
+    let Translation { yaml, findings, .. } = run(nginx::import, &dump).unwrap();
     assert!(findings.is_empty() && yaml.contains("# sites/a:3"), "{yaml}");
 }
 
 #[test]
 fn invalid_input_names_its_cause() {
     for (text, cause) in [
-        ("server {\n listen 80 }", "in:2: `listen`: is not terminated"),
+        ("server {\n listen 80 }", "in:2: `listen 80`: is not terminated"),
         ("a 'b;", "quote"),
         ("", "no listener"),
         ("s\0e\0", "UTF-16"),
@@ -166,10 +177,10 @@ fn trust_in_one_hop_is_reported_and_closes_only_access_lists() {
                 location / {{ proxy_pass http://public; }}
                 location /a {{ {guard} proxy_pass http://private; }}"
             );
-            let Translation { yaml, findings } = run(nginx::import, &text).unwrap();
+            let Translation { yaml, findings, .. } = run(nginx::import, &text).unwrap();
             assert!(findings.len() == 1 && findings[0].contains("could forge"), "{yaml}");
             assert!(yaml.contains("public:80"), "{yaml}");
-            assert_eq!(yaml.contains("private:80"), !is_closed, "{yaml}");
+            assert_eq!(active(&yaml).contains("private:80"), !is_closed, "{yaml}");
         }
     }
 }
@@ -194,7 +205,7 @@ fn a_head_check_that_expects_a_body_is_reported() {
     let text = format!(
         "{HAPROXY} server b b:80 check\n option httpchk HEAD /\n http-check expect string ok"
     );
-    let Translation { yaml, findings } = run(haproxy::import, &text).unwrap();
+    let Translation { yaml, findings, .. } = run(haproxy::import, &text).unwrap();
     assert!(findings.concat().contains("no body") && !yaml.contains("method: HEAD"), "{yaml}");
 }
 
@@ -215,7 +226,7 @@ fn a_regex_for_all_paths_needs_no_fallback() {
 #[test]
 fn a_static_error_page_is_translated_unless_it_changes_the_status() {
     let text = "error_page 500 502 /e.html; location = /e.html { root /www; internal; } location / { proxy_pass http://app; }";
-    let Translation { yaml, findings } = run(nginx::import, text).unwrap();
+    let Translation { yaml, findings, .. } = run(nginx::import, text).unwrap();
     assert!(findings.is_empty() && yaml.contains(r#"{ "502": /www/e.html }"#), "{yaml}");
     assert_eq!(run(nginx::import, &text.replace("502", "502 =200")).unwrap().findings.len(), 1);
 }
@@ -227,7 +238,8 @@ fn an_error_file_becomes_the_body_of_a_denial() {
     std::fs::write(directory.path().join("page"), page).unwrap();
     let path = directory.path().join("haproxy.cfg");
     std::fs::write(&path, format!("{HAPROXY} errorfile 403 page\n http-request deny")).unwrap();
-    let Translation { yaml, findings } = haproxy::import(&Source::open(&path).unwrap()).unwrap();
+    let Translation { yaml, findings, .. } =
+        haproxy::import(&Source::open(&path).unwrap()).unwrap();
     assert!(findings.is_empty() && yaml.contains("body: Private"), "{yaml}");
 }
 
@@ -248,7 +260,7 @@ fn acls_on_forwarded_headers_close_their_routes() {
         "http-request deny if { hdr(X-Forwarded-For) 10.0.0.1 }",
         "http-request deny if { req.hdr(X_Real_IP) -m found }",
     ] {
-        let Translation { yaml, findings } =
+        let Translation { yaml, findings, .. } =
             run(haproxy::import, &format!("{HAPROXY} {rule}")).unwrap();
         assert!(
             findings.concat().contains("trusted_proxies") && yaml.contains("respond: 503"),
@@ -260,10 +272,10 @@ fn acls_on_forwarded_headers_close_their_routes() {
 #[test]
 fn a_statistics_uri_with_a_query_leaves_its_path_open() {
     for (uri, is_closed) in [("/?stats", false), ("/stats", true)] {
-        let Translation { yaml, findings } =
+        let Translation { yaml, findings, notes, .. } =
             run(haproxy::import, &format!("{HAPROXY} stats uri {uri}")).unwrap();
-        assert!(findings.concat().contains("dashboard"), "{yaml}");
-        assert_eq!(yaml.contains("respond: 503"), is_closed, "{yaml}");
+        assert!(findings.is_empty() && notes.concat().contains("dashboard"), "{yaml}");
+        assert_eq!(yaml.contains("status: 404"), is_closed, "{yaml}");
     }
 }
 
@@ -272,7 +284,7 @@ fn request_uri_in_proxy_pass_overrides_a_rewrite() {
     for (uri, is_rewritten) in [("", true), ("$request_uri", false)] {
         let text =
             format!("location /a/ {{ rewrite ^/a/(.*) /$1 break; proxy_pass http://app{uri}; }}");
-        let Translation { yaml, findings } = run(nginx::import, &text).unwrap();
+        let Translation { yaml, findings, .. } = run(nginx::import, &text).unwrap();
         assert!(findings.is_empty(), "{yaml}");
         assert_eq!(yaml.contains("rewrite:"), is_rewritten, "{yaml}");
     }
@@ -280,9 +292,9 @@ fn request_uri_in_proxy_pass_overrides_a_rewrite() {
 
 #[test]
 fn proxy_pass_header_cancels_proxy_hide_header() {
-    let text = "proxy_hide_header X-A; proxy_hide_header X-B; location / { proxy_pass_header x-a; proxy_pass http://app; }";
-    let Translation { yaml, findings } = run(nginx::import, text).unwrap();
-    assert!(findings.is_empty() && !yaml.contains("X-A") && yaml.contains("X-B"), "{yaml}");
+    let text = "proxy_hide_header X-C; proxy_hide_header X-B; location / { proxy_pass_header x-c; proxy_pass http://app; }";
+    let Translation { yaml, findings, .. } = run(nginx::import, text).unwrap();
+    assert!(findings.is_empty() && !yaml.contains("X-C") && yaml.contains("X-B"), "{yaml}");
 }
 
 #[test]

@@ -1,0 +1,125 @@
+//! Translations that the comparison of traffic cannot show.
+
+use super::{HAPROXY, Importer, NGINX, active, run};
+use crate::{Translation, haproxy, nginx};
+
+#[track_caller]
+fn complete(import: Importer, text: &str) -> String {
+    let Translation { yaml, findings, .. } = run(import, text).unwrap();
+    assert!(findings.is_empty(), "{yaml}");
+    yaml
+}
+
+#[test]
+fn only_possible_restrictions_turn_a_site_into_comments() {
+    for (import, text, is_open) in [
+        (nginx::import as Importer, format!("gunzip on; {NGINX}"), true),
+        (nginx::import, format!("mystery on; {NGINX}"), false),
+        (nginx::import, format!("more_clear_input_headers X-User; {NGINX}"), false),
+        (nginx::import, NGINX.replace("81;", "81; if ($arg_a) { return 403; }"), false),
+        (haproxy::import, format!("{HAPROXY} dynamic-cookie-key a"), true),
+        (haproxy::import, format!("{HAPROXY} http-request set-var(txn.a) src"), true),
+        (haproxy::import, format!("{HAPROXY} http-request auth"), false),
+        (
+            haproxy::import,
+            format!(
+                "{HAPROXY} http-request track-sc0 path\n http-request deny if {{ sc0_http_req_rate gt 1 }}"
+            ),
+            false,
+        ),
+    ] {
+        let yaml = run(import, &text).unwrap().yaml;
+        assert!(yaml.contains("app:80"), "{yaml}");
+        assert_eq!(active(&yaml).contains("app:80"), is_open, "{yaml}");
+    }
+}
+
+#[test]
+fn an_outer_regex_does_not_bypass_a_nested_one() {
+    let text =
+        "location /a/ { location ~ php { deny all; } } location ~ php { proxy_pass http://app; }";
+    assert!(!active(&run(nginx::import, text).unwrap().yaml).contains("app:80"));
+}
+
+#[test]
+fn shared_settings_appear_once() {
+    let yaml = complete(
+        nginx::import,
+        "add_header X-One 1; add_header X-Two 2 always; proxy_set_header X-Three 3;
+        charset utf-8; deny 10.0.0.1; auth_basic a; auth_basic_user_file users;
+        location / { proxy_pass http://a; }
+        location /b { client_max_body_size 5m; proxy_pass http://b; }",
+    );
+    for setting in
+        ["X-One", "X-Two", "X-Three", "utf-8", "10.0.0.1", "users", "first_byte_timeout", "Server"]
+    {
+        assert_eq!(yaml.matches(setting).count(), 1, "{setting} in {yaml}");
+    }
+}
+
+#[test]
+fn a_cache_explains_cookies_and_stays_shared() {
+    let yaml = complete(nginx::import, &format!("proxy_cache a; include proxy_params; {NGINX}"));
+    assert!(
+        yaml.contains("ignore_cookies") && yaml.contains("X-Real-IP") && !yaml.contains("{client}"),
+        "{yaml}"
+    );
+}
+
+#[test]
+fn status_pages_and_stapling_become_notes() {
+    let yaml =
+        complete(nginx::import, "ssl_stapling on; resolver 192.0.2.1; location / { stub_status; }");
+    assert!(yaml.contains("tls.ocsp") && yaml.contains("dashboard"), "{yaml}");
+}
+
+#[test]
+fn a_server_without_a_port_uses_the_port_of_its_client() {
+    let yaml = complete(haproxy::import, "listen a\n bind :81,:82\n server a a\n server b b:+100");
+    for address in ["a:81", "a:82", "b:181", "b:182"] {
+        assert!(yaml.contains(address), "{yaml}");
+    }
+}
+
+#[test]
+fn reqrep_replaces_a_prefix() {
+    for arguments in [r"^([^\ :]*)\ /a/(.*) \1\ /b/\2", r"^([^\ ]*\ /)a[/]?(.*) \1b/\2"] {
+        let yaml = complete(haproxy::import, &format!("{HAPROXY} reqrep {arguments}"));
+        assert!(yaml.contains("strip_prefix: /a") && yaml.contains("rewrite_prefix: /b"), "{yaml}");
+    }
+}
+
+#[test]
+fn a_redis_dialog_expects_the_role() {
+    let steps = [
+        r"send PING\r\n",
+        "expect string +PONG",
+        r"send info\r\n",
+        "expect string role:master",
+        r"send QUIT\r\n",
+        "expect string +OK",
+    ];
+    let steps = steps.map(|step| format!(" tcp-check {step}\n")).concat();
+    let yaml = complete(
+        haproxy::import,
+        &format!("listen a\n bind :1\n option tcp-check\n{steps} server a a:1 check"),
+    );
+    assert!(yaml.contains(r#"expect: "role:master""#), "{yaml}");
+}
+
+#[test]
+fn haproxy_lines_that_would_change_their_meaning_are_reported() {
+    for (lines, advice) in [
+        ("server b 10.0.0.1:443 ssl verify required ca-file a", "verifyhost"),
+        ("bind :443 ssl crt /certs", "directory"),
+        ("http-request set-src hdr(a)", "lists your proxies"),
+        (
+            "http-request deny if { src ::2 }\n http-request set-src hdr(a) if { src ::1 }",
+            "earlier rule",
+        ),
+        ("http-request set-path /a%[path]\n http-request deny if { path /a/b }", "earlier rule"),
+    ] {
+        let findings = run(haproxy::import, &format!("{HAPROXY} {lines}")).unwrap().findings;
+        assert!(findings.concat().contains(advice), "{findings:?}");
+    }
+}
