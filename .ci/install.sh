@@ -9,6 +9,7 @@ stage_packages() {
         gunicorn:gunicorn dnsmasq:dnsmasq-base rsyslogd:rsyslog gtlsserver:ngtcp2-server gtlsclient:ngtcp2-client \
         mariadb-install-db:mariadb-server-core mariadb:mariadb-client-core \
         nginx:nginx-light /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream haproxy:haproxy \
+        php-cgi:php-cgi certbot:certbot /usr/lib/python3/dist-packages/certbot_nginx:python3-certbot-nginx \
         varnishtest:varnish htpasswd:apache2-utils promtool:prometheus goaccess:goaccess \
         iperf3:iperf3 wrk:wrk h2load:nghttp2-client slowhttptest:slowhttptest \
         pebble:pebble knotd:knot kdig:knot-dnsutils named:bind9 caddy:caddy faketime:faketime \

@@ -7,6 +7,7 @@
 mod bind;
 mod ca;
 mod caddy;
+mod certbot;
 mod challenges;
 mod client;
 mod clocks;

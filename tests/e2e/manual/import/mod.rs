@@ -1,9 +1,11 @@
 //! Runs nginx and HAProxy beside their imported configurations, and compares what clients and
 //! backends see.
 //!
-//! In a fixture, `@LISTEN` is the proxy's address, `@A` to `@C` are backends, and `@DIR/` has
+//! In a fixture, `@LISTEN` is the proxy's address, `backends` lists the backends, and `@DIR/` has
 //! certificates, a password file and an include. `traffic` describes the comments at its top.
 
+mod backends;
+mod kept;
 mod traffic;
 
 use std::fs;
@@ -14,7 +16,7 @@ use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr, temp_dir};
-use crate::harness::{acquire_permit, binary, repo_root, try_run};
+use crate::harness::{acquire_permit, binary, repo_root, run, try_run};
 
 #[test]
 #[ignore = "needs nginx: run with cargo test --test e2e -- --ignored"]
@@ -37,7 +39,7 @@ fn exit_status_tells_incomplete_from_invalid() {
         ("location / { root /srv; }", 1),
         ("include source;", 2),
     ] {
-        let output = import("nginx", text);
+        let output = import(&["nginx"], text);
         assert_eq!(output.status.code(), Some(status));
         assert_eq!(
             (output.stderr.is_empty(), output.stdout.is_empty()),
@@ -46,20 +48,41 @@ fn exit_status_tells_incomplete_from_invalid() {
     }
 }
 
-fn import(format: &str, text: &str) -> Output {
+#[test]
+fn check_warns_about_a_closed_route_until_it_is_opened() {
+    let output =
+        import(&["nginx"], "location / { auth_request /a; proxy_pass http://127.0.0.1:1; }");
+    let closed = String::from_utf8(output.stdout).unwrap();
+    let is_setting = |line: &&str| !line.contains("source") && !line.contains("respond: 503");
+    let opened: Vec<_> =
+        closed.lines().filter(is_setting).map(|line| line.replacen("# ", "", 1)).collect();
+    for (text, is_closed) in [(opened.join("\n"), false), (closed, true)] {
+        let directory = temp_dir();
+        let file = directory.path().join("lb.yaml");
+        fs::write(&file, text).unwrap();
+        let report = run(Command::new(binary()).arg("check").arg(file), DEFAULT_TIMEOUT);
+        assert_eq!(report.contains("importer has closed"), is_closed, "{report}");
+    }
+}
+
+fn import(arguments: &[&str], text: &str) -> Output {
     let directory = temp_dir();
     let file = directory.path().join("source");
     fs::write(&file, text).unwrap();
-    try_run(Command::new(binary()).args(["import", format]).arg(file), DEFAULT_TIMEOUT).unwrap()
+    try_run(Command::new(binary()).arg("import").args(arguments).arg(file), DEFAULT_TIMEOUT)
+        .unwrap()
 }
 
 fn compare_fixtures(format: &str, start: fn(SocketAddr, &str) -> Server) {
     let certs = Certs::generate();
     certs.write_bundle("server");
+    fs::create_dir(certs.path("sites")).unwrap();
+    fs::copy(certs.path("server.crt"), certs.path("sites/a.pem")).unwrap();
+    fs::copy(certs.path("server.key"), certs.path("sites/a.pem.key")).unwrap();
     fs::write(certs.path("htpasswd"), format!("user:{}\n", bcrypt::hash("pass", 4).unwrap()))
         .unwrap();
     fs::write(certs.path("headers.conf"), "proxy_set_header X-Test-Included yes;").unwrap();
-    let backends = ["@A", "@B", "@C"].map(|name| (name, traffic::start_backend(name).to_string()));
+    let backends = backends::start();
     let mut differences = Vec::new();
     for entry in fs::read_dir(repo_root().join("tests/e2e/manual/import").join(format)).unwrap() {
         let entry = entry.unwrap();
@@ -70,7 +93,7 @@ fn compare_fixtures(format: &str, start: fn(SocketAddr, &str) -> Server) {
         }
         let (original, imported) = (free_loopback_addr(), free_loopback_addr());
         let _server = start(original, &fixture.replace("@LISTEN", &original.to_string()));
-        let output = import(format, &fixture.replace("@LISTEN", &imported.to_string()));
+        let output = import(&[format], &fixture.replace("@LISTEN", &imported.to_string()));
         assert!(output.status.success(), "{entry:?}: {}", String::from_utf8_lossy(&output.stderr));
         let _node =
             Node::start(Host::local(), "imported", &String::from_utf8_lossy(&output.stdout));
@@ -81,7 +104,7 @@ fn compare_fixtures(format: &str, start: fn(SocketAddr, &str) -> Server) {
             served += usize::from(expected.starts_with("200"));
             if expected != actual {
                 differences.push(format!(
-                    "{:?} {request}\n  {format}: {expected:.300}\n  tidegate: {actual:.300}",
+                    "{:?} {request}\n  {format}: {expected:.500}\n  tidegate: {actual:.500}",
                     entry.file_name()
                 ));
             }

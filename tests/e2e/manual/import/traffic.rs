@@ -1,19 +1,33 @@
-//! The requests for a fixture, and backends that describe what they received.
+//! The requests for a fixture, and the parts of their responses that must agree.
 //!
 //! A fixture lists values in the comments `# hosts:`, `# paths:`, `# methods:`, `# headers:`,
 //! `# clients:` and `# bodies:` (sizes). Every combination is sent, along with near misses of the
-//! hosts and paths. `LONG` in a path stands for 12,000 characters.
+//! hosts and paths. `LONG` in a path stands for 12,000 characters. `# exact:` lists paths that get
+//! no near misses. With `Transfer-Encoding: chunked` among the headers, the body is sent as a chunk.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::fmt;
+use std::io::{Read, Write};
+use std::net::SocketAddr;
 use std::process::Command;
-use std::{fmt, thread};
 
 use socket2::{Domain, Socket, Type};
 use tidegate_test_support::response::Response;
 
 use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::run;
+
+/// Headers that describe the connection, the time or the proxy itself, and `Location`.
+const UNCOMPARED: [&str; 9] = [
+    "connection:",
+    "content-length:",
+    "transfer-encoding:",
+    "date:",
+    "expires:",
+    "server: nginx",
+    "x-request-id:",
+    "vary:",
+    "location:",
+];
 
 #[derive(Clone, Default)]
 pub(super) struct Request {
@@ -44,6 +58,7 @@ pub(super) fn requests(fixture: &str) -> Vec<Request> {
             .extend(["x", "/", "/x", "?q=1", "/a%20b?q=1"].map(|suffix| format!("{path}{suffix}")));
         paths.push(format!("/x{path}"));
     }
+    paths.extend(listed(fixture, "exact", "").into_iter().skip(1));
     let mut all = vec![Request { is_tls: fixture.contains(" ssl "), ..Request::default() }];
     vary(&mut all, &hosts, |request, host| request.host = host);
     vary(&mut all, &paths, |request, path| request.path = path);
@@ -87,32 +102,43 @@ impl Request {
         }
         let response = Response::parse(&message);
         // nginx makes relative redirects absolute, and writes the host in lowercase.
-        let origin = format!("http://{}:{}", self.host.to_lowercase(), proxy.port());
+        let scheme = if self.is_tls { "https" } else { "http" };
+        let origin = format!("{scheme}://{}:{}", self.host.to_lowercase(), proxy.port());
         let location = response.joined("location").to_lowercase().replace(&origin, "");
-        let mut headers: Vec<_> = response
-            .head
-            .lines()
-            .map(str::to_lowercase)
-            .filter(|line| line.starts_with("x-test"))
-            .collect();
+        // Each proxy has its own error pages, with their own headers.
+        let is_proxied = response.header("x-origin").is_some();
+        let mut headers: Vec<_> = response.head.lines().skip(1).map(str::to_lowercase).collect();
+        headers.retain(|line| {
+            line.starts_with("x-test")
+                || (is_proxied && !UNCOMPARED.iter().any(|start| line.starts_with(start)))
+        });
         headers.sort();
-        let body = if response.status == 200 { &response.body[..] } else { &[] };
+        let body = if is_proxied || response.status == 200 { &response.body[..] } else { &[] };
         format!("{} {location} {headers:?} {}", response.status, String::from_utf8_lossy(body))
     }
 
     fn send(&self, proxy: SocketAddr) -> Vec<u8> {
         let Request { host, method, header, body_size, .. } = self;
         let path = self.path.replace("LONG", &"a".repeat(12_000));
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{header}\r\nContent-Length: {body_size}\r\nConnection: close\r\n\r\n"
+        let mut body = "0123456789".repeat(body_size.div_ceil(10));
+        body.truncate(*body_size);
+        let mut head = format!(
+            "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{header}\r\nConnection: close\r\n"
         );
+        if !header.ends_with("chunked") {
+            head += &format!("Content-Length: {body_size}\r\n");
+        } else if body.is_empty() {
+            body = "0\r\n\r\n".to_owned();
+        } else {
+            body = format!("{body_size:x}\r\n{body}\r\n0\r\n\r\n");
+        }
         let mut socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::new(self.client.parse().unwrap(), 0).into()).unwrap();
         socket.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
         let mut message = Vec::new();
         // A proxy may reset a connection that it rejects. The bytes that arrived are the result.
         if socket.connect(&proxy.into()).is_ok() {
-            let _ = socket.write_all(&[head.into_bytes(), vec![0; *body_size]].concat());
+            let _ = socket.write_all([head, body].join("\r\n").as_bytes());
             let _ = socket.read_to_end(&mut message);
         }
         message
@@ -124,6 +150,10 @@ impl Request {
             "--silent",
             "--include",
             "--insecure",
+            "--http1.1",
+            "--path-as-is",
+            "--interface",
+            &self.client,
             "--noproxy",
             "*",
             "--header",
@@ -131,46 +161,4 @@ impl Request {
         ]);
         run(curl.arg(format!("https://{proxy}{}", self.path)), DEFAULT_TIMEOUT).into_bytes()
     }
-}
-
-pub(super) fn start_backend(name: &'static str) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            thread::spawn(move || describe_request(name, &stream));
-        }
-    });
-    address
-}
-
-/// Responds with a description of the request. `/go` redirects, and `/health` accepts only OPTIONS.
-fn describe_request(name: &str, mut stream: &TcpStream) -> io::Result<()> {
-    let mut reader = BufReader::new(stream);
-    let mut lines =
-        reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-    let first = lines.next().unwrap_or_default();
-    let request = first.split(" HTTP/").next().unwrap_or_default();
-    let mut headers: Vec<_> = lines.map(|line| line.to_lowercase()).collect();
-    let length =
-        headers.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    let received = io::copy(&mut reader.take(length.unwrap_or(0)), &mut io::sink())?;
-    headers.retain(|line| {
-        ["host:", "x-test", "x-real-ip:"].iter().any(|start| line.starts_with(start))
-    });
-    headers.sort();
-    let host = headers.iter().find_map(|line| line.strip_prefix("host: ")).unwrap_or_default();
-    let status = match request.split_once(' ') {
-        Some(("GET", "/health")) => "405 Method Not Allowed".to_owned(),
-        Some((_, path)) if path.ends_with("/go") => {
-            format!("302 Found\r\nLocation: http://{host}{path}ne")
-        }
-        _ => "200 OK".to_owned(),
-    };
-    let body = format!("{name} {request} {headers:?} {received}");
-    let head = format!(
-        "HTTP/1.1 {status}\r\nX-Test-Backend: {name}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(if request.starts_with("HEAD") { head } else { head + &body }.as_bytes())
 }
