@@ -82,8 +82,13 @@ impl CredentialService {
     /// The nodes that belong to the cluster, other than this node and the `live` peers.
     pub(super) fn absent_nodes(&self, live: &[Arc<Peer>]) -> Vec<MissingNode> {
         let Some(cluster) = &self.cluster else { return Vec::new() };
-        let configured = self.attendance.absent_members().into_iter();
-        let mut absent: BTreeMap<_, _> = configured.map(|peer| (peer.name, "is absent")).collect();
+        let mut absent = BTreeMap::new();
+        for configured in self.attendance.absent_members() {
+            // That list is up to a second old.
+            if !live.iter().any(|peer| peer.member.address.0.to_string() == configured.address) {
+                absent.insert(configured.name, "is absent");
+            }
+        }
         for member in cluster.members().iter() {
             let why = match member.state {
                 MemberState::Failed => "has failed",
