@@ -43,7 +43,7 @@ impl Site {
                 "workers: 1\nstate_dir: state{index}\n\
                  admin: {{ listen: '{host}:9900', token_file: token }}\n\
                  access_log: {{ output: ./access{index}.log, add_fields: {{ key_id: '{{key_id}}' }} }}\n\
-                 rules: [{{ listen: '{host}:8001', protocol: http, routes: [{{ respond: 200 }}], {rule} }}]\n"
+                 rules: [{{ name: api, listen: '{host}:8001', protocol: http, routes: [{{ respond: 200 }}], {rule} }}]\n"
             );
             if count > 1 {
                 let peers =
