@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::credentials::{
     ApiKeyList, ApiKeyQuery, Page, StoreChange, StoreReceipt, TokenList,
@@ -55,9 +55,9 @@ impl CredentialService {
         let (warnings, withdrawal) =
             (warnings(&command, &self.config.snapshot()), command.withdrawal());
         let count = self.execute(command).await?;
-        let saved = self.store.with_replica(Replica::save).await;
-        let pushes =
-            join_all(responding.iter().map(|peer| within(PUSH_TIMEOUT, peer.push()))).await;
+        let pushes = join_all(responding.iter().map(|peer| within(PUSH_TIMEOUT, peer.push())));
+        // The pushes start first, so that all nodes wait for their disks at the same time.
+        let (pushes, saved) = join(pushes, self.store.with_replica(Replica::save)).await;
         let mut copies = succeeded(&responding, pushes, &mut missing).len();
         match saved {
             Ok(()) => copies += 1,
