@@ -1762,6 +1762,47 @@ components:
         upstream: {type: ["string", "null"], description: "A named upstream. It excludes `rule` and `route`."}
         weight: {type: ["integer", "null"], maximum: 65535, minimum: 0}
 
+    AdminToken:
+      type: "object"
+      required: ["created", "name", "role", "store"]
+      description: "An admin token in the credential store."
+      properties:
+        created: {type: "string", format: "date-time", description: "The creation time."}
+        name: {type: "string", description: "The token's name."}
+        role: {type: "string", description: "`read`, `api-keys` or `admin`. Later versions may add roles."}
+        store: {type: ["string", "null"], description: "The store whose keys the role `api-keys` manages."}
+
+    ApiKey:
+      type: "object"
+      required: ["claims", "expires", "id", "sha256", "user"]
+      description: "A key in a store."
+      properties:
+        claims: {type: "object", additionalProperties: {type: "string"}, description: "The user's claims."}
+        expires: {type: ["string", "null"], description: "The expiry time, or `null` if the key does not expire."}
+        id: {type: "string", description: "The first 12 digits of `sha256`."}
+        sha256: {type: "string", description: "The SHA-256 hash of the key, in hexadecimal."}
+        user: {type: "string", description: "The key's user."}
+
+    ApiKeyList:
+      type: "object"
+      required: ["keys", "missing", "next", "usage"]
+      description: "One page of the keys that are not revoked."
+      properties:
+        keys: {type: "array", items: {$ref: "#/components/schemas/ApiKey"}, description: "The keys, ordered by user."}
+        missing: {type: "array", items: {$ref: "#/components/schemas/MissingNode"}, description: "The nodes that did not report their usage."}
+        next: {type: ["string", "null"], description: "The value of `after` for the next page, or `null` on the last page."}
+        usage: {type: "object", additionalProperties: {type: "array", items: {$ref: "#/components/schemas/BucketUsage"}}, description: "With `usage=true`, the usage of each listed user in the limits that count by user or claim."}
+
+    ApiKeyRequest:
+      type: "object"
+      additionalProperties: false
+      required: ["user"]
+      description: "The settings of a new key, or the changes to all keys of a user."
+      properties:
+        claims: {type: "object", additionalProperties: {type: "string"}, description: "The claims to set for all keys of the user. An empty value removes a claim."}
+        expires: {type: ["string", "null"], description: "The expiry time, such as `2030-01-31`, `2030-01-31T12:00:00Z` or `never`."}
+        user: {type: "string", description: "The user name for rate limits and logs."}
+
     ApplyOutcome:
       type: "string"
       enum: ["applied", "unchanged", "valid", "failed"]
@@ -2295,6 +2336,25 @@ components:
         plaintext_until: {type: ["string", "null"], format: "date-time", description: "For a node with keys, the time until which it also accepts plaintext, RFC 3339 UTC."}
         state: {anyOf: [{$ref: "#/components/schemas/StateDirectory"}, {type: "null"}], description: "The state directory; `null`: none is configured."}
 
+    ImportKeysRequest:
+      type: "object"
+      additionalProperties: false
+      required: ["keys"]
+      description: "Keys that were created elsewhere."
+      properties:
+        keys: {type: "array", items: {$ref: "#/components/schemas/ImportedKey"}, description: "The keys. Known and revoked keys are skipped."}
+
+    ImportedKey:
+      type: "object"
+      additionalProperties: false
+      required: ["sha256", "user"]
+      description: "One key of an import."
+      properties:
+        claims: {type: "object", additionalProperties: {type: "string"}, description: "The claims of a new user. A known user keeps the claims in the store."}
+        expires: {type: ["string", "null"], description: "The expiry time."}
+        sha256: {type: "string", description: "The SHA-256 hash of the key, in hexadecimal."}
+        user: {type: "string", description: "The key's user."}
+
     KeyRequest:
       type: "object"
       additionalProperties: false
@@ -2420,7 +2480,7 @@ components:
         asked: {type: ["number", "null"], description: "The client's rate per second, if known."}
         by: {type: "string", description: "The type of key: `address`, `identity` or a header name."}
         client: {type: "string", description: "The key. A header that may contain a credential is reduced to a prefix and a fingerprint."}
-        counts: {type: "string", description: "The unit: `connections` or `requests` per second, `connections at once` or `requests at once` for concurrency limits, `queued requests` for a fair queue, or `upload` or `download` in bytes per second."}
+        counts: {type: "string", description: "The unit: `connections` or `requests` per second, `connections at once` or `requests at once` for concurrency limits, or `upload` or `download` in bytes per second."}
         last_s: {type: "number", description: "Seconds since the last rejection."}
         limit: {type: "string", description: "The limit, as `GET /api/v1/limits` names it: `web`, `web/api`, `web#2`."}
         nodes: {type: "object", additionalProperties: {type: "integer"}, description: "Rejections in the last 5 minutes, by node."}
@@ -2590,6 +2650,46 @@ components:
         address: {type: "string", description: "The floating IP."}
         node: {type: "string", description: "The next holder's name."}
 
+    NameReport:
+      type: "object"
+      required: ["acme", "hint", "name", "rules", "state", "summary"]
+      description: "Whether a name has a valid certificate and, if not, why."
+      properties:
+        acme: {anyOf: [{$ref: "#/components/schemas/ListedCertificate"}, {type: "null"}], description: "The name's ACME certificate or order, if it has one."}
+        hint: {type: ["string", "null"], description: "What the operator can do."}
+        name: {type: "string", description: "The name in canonical form."}
+        rules: {type: "array", items: {type: "string"}, description: "The rules that serve a valid certificate for the name."}
+        state: {$ref: "#/components/schemas/NameState", description: "The result."}
+        summary: {type: "string", description: "The result as a sentence. It may contain untrusted text from the CA."}
+
+    NameState:
+      type: "string"
+      enum: ["valid", "not_covered", "invalid_name", "denied", "ask_failed", "max_names", "order_limit", "order_failed", "pending", "approved"]
+      description: "The result of a `NameReport`. `valid`: A valid certificate is served. `not_covered`: No valid certificate covers the name, and none will be ordered. `invalid_name`: The name is not a host name. `denied`: `ask` denies the name. `ask_failed`: `ask` made no decision. `max_names`: `max_names` is reached. `order_limit`: A limit on orders is reached. `order_failed`: The latest order has failed. `pending`: The order is queued or running. `approved`: The first visitor will start the order."
+
+    NewApiKey:
+      type: "object"
+      required: ["copies", "count", "id", "key", "missing", "warnings"]
+      description: "A key that has just been created."
+      properties:
+        copies: {type: "integer", description: "The number of nodes that have the change on disk."}
+        count: {type: "integer", description: "The number of keys or tokens that were added, changed or revoked."}
+        id: {type: "string", description: "The ID by which the key is listed, logged and revoked."}
+        key: {type: "string", description: "The key, which cannot be retrieved again."}
+        missing: {type: "array", items: {$ref: "#/components/schemas/MissingNode"}, description: "The other nodes. They fetch the change when they return."}
+        warnings: {type: "array", items: {type: "string"}, description: "Probable mistakes in the request, such as a plan that no limit defines."}
+
+    NewToken:
+      type: "object"
+      required: ["copies", "count", "missing", "token", "warnings"]
+      description: "A token that has just been created."
+      properties:
+        copies: {type: "integer", description: "The number of nodes that have the change on disk."}
+        count: {type: "integer", description: "The number of keys or tokens that were added, changed or revoked."}
+        missing: {type: "array", items: {$ref: "#/components/schemas/MissingNode"}, description: "The other nodes. They fetch the change when they return."}
+        token: {type: "string", description: "The token, which cannot be retrieved again."}
+        warnings: {type: "array", items: {type: "string"}, description: "Probable mistakes in the request, such as a plan that no limit defines."}
+
     NodeProcess:
       type: "object"
       required: ["pid", "version"]
@@ -2660,6 +2760,34 @@ components:
     OrderFailure:
       type: "string"
       enum: ["unavailable", "rate_limited", "validation", "account_invalid", "rejected", "local"]
+
+    OrderRequest:
+      type: "object"
+      additionalProperties: false
+      required: ["names"]
+      description: "The names to order ahead of their first visitor."
+      properties:
+        names: {type: "array", items: {type: "string"}, description: "Between 1 and 100 host names."}
+
+    OrderResult:
+      type: "string"
+      enum: ["queued", "issued", "order_failed", "invalid_name", "denied", "ask_failed", "max_names"]
+      description: "The result of an `OrderedName`. `queued`: The order is queued or running. `issued`: The name already has a valid ACME certificate. `order_failed`: An earlier order has failed, and will be retried. `invalid_name`: The name is not a host name. `denied`: `ask` denies the name. `ask_failed`: `ask` made no decision. `max_names`: `max_names` is reached."
+
+    OrderedName:
+      type: "object"
+      required: ["name", "result"]
+      description: "The result for one requested name."
+      properties:
+        name: {type: "string", description: "The name in canonical form."}
+        result: {$ref: "#/components/schemas/OrderResult", description: "The result."}
+
+    OrderedNames:
+      type: "object"
+      required: ["names"]
+      description: "The response to an `OrderRequest`."
+      properties:
+        names: {type: "array", items: {$ref: "#/components/schemas/OrderedName"}, description: "One entry for each requested name."}
 
     OverrideKind:
       type: "string"
@@ -2931,6 +3059,22 @@ components:
         revision: {type: "integer", description: "The revision number."}
         summary: {type: "string", description: "The rules that it added, changed and removed."}
 
+    RevokeKeysRequest:
+      type: "object"
+      additionalProperties: false
+      description: "Selects the keys to revoke. At least one field is required."
+      properties:
+        id: {type: ["string", "null"], description: "Selects the key with this ID."}
+        user: {type: ["string", "null"], description: "Selects the keys of this user."}
+
+    RevokeTokenRequest:
+      type: "object"
+      additionalProperties: false
+      required: ["name"]
+      description: "Selects the token to revoke."
+      properties:
+        name: {type: "string", description: "The token's name."}
+
     Route:
       type: "object"
       required: ["errors", "latency_ms", "name", "requests", "statuses"]
@@ -3146,6 +3290,16 @@ components:
       additionalProperties: {type: "number"}
       description: "HTTP responses per second by status class, from `1xx` to `5xx`. Classes without responses are omitted."
 
+    StoreReceipt:
+      type: "object"
+      required: ["copies", "count", "missing", "warnings"]
+      description: "The result of a change of the credential store."
+      properties:
+        copies: {type: "integer", description: "The number of nodes that have the change on disk."}
+        count: {type: "integer", description: "The number of keys or tokens that were added, changed or revoked."}
+        missing: {type: "array", items: {$ref: "#/components/schemas/MissingNode"}, description: "The other nodes. They fetch the change when they return."}
+        warnings: {type: "array", items: {type: "string"}, description: "Probable mistakes in the request, such as a plan that no limit defines."}
+
     StoredEncoding:
       type: "object"
       required: ["bytes", "name"]
@@ -3233,6 +3387,24 @@ components:
         sealing_s: {type: ["number", "null"], description: "Seconds for which the current secret has been encrypting tickets; `null` if there is none."}
         secrets: {type: "integer", description: "Number of known secrets."}
         shared: {type: "boolean", description: "Whether other nodes have the secrets, so that sessions resume there."}
+
+    TokenList:
+      type: "object"
+      required: ["next", "tokens"]
+      description: "One page of the tokens that are not revoked."
+      properties:
+        next: {type: ["string", "null"], description: "The value of `after` for the next page, or `null` on the last page."}
+        tokens: {type: "array", items: {$ref: "#/components/schemas/AdminToken"}, description: "The tokens, ordered by name."}
+
+    TokenRequest:
+      type: "object"
+      additionalProperties: false
+      required: ["name", "role"]
+      description: "The settings of a new admin token."
+      properties:
+        name: {type: "string", description: "The name that events show, and by which the token is revoked."}
+        role: {type: "string", description: "`read`, `api-keys` or `admin`."}
+        store: {type: ["string", "null"], description: "The store whose keys the role `api-keys` manages."}
 
     UnbanRequest:
       type: "object"
