@@ -11,8 +11,10 @@ use serde_json::{Value, json};
 use super::scope::Scope;
 use super::{catalog, headers};
 use crate::directive::{Directive, Finding, is_listed};
+use crate::matcher::{Matcher, Pattern};
 use crate::output::Output;
-use crate::values;
+use crate::route::Route;
+use crate::{values, yaml};
 
 /// The header in which nginx receives the client's address.
 pub(super) const CLIENT_HEADER: &str = "X-Real-IP";
@@ -100,6 +102,21 @@ impl Origin {
         }
         self
     }
+}
+
+/// Returns a route to nginx for paths with encoded separators, if one of `routes` bypasses nginx.
+/// nginx decodes `/admin%2Fa` before it selects a location, and may then enforce a restriction that
+/// tidegate does not know.
+pub(super) fn encoded_paths_route(routes: &[Route], nginx: &Value) -> Option<Route> {
+    let mut upstreams = routes.iter().map(|route| &route.settings["upstream"]);
+    if upstreams.all(|upstream| upstream.is_null() || *upstream == nginx["upstream"]) {
+        return None;
+    }
+    let matcher = Matcher::path(Pattern::regex("%(?:0a|2[146-9abcf]|3[abd]|40)", true)?);
+    let mut settings = nginx.clone();
+    settings[yaml::COMMENT] =
+        "nginx selects the location for paths with encoded separators.".into();
+    Some(Route { matcher, settings })
 }
 
 /// Finds a directive in `tree` that would work differently behind tidegate, or cannot be copied.
