@@ -11,6 +11,27 @@ use super::pick::mix;
 /// Extra connections allowed above the bound. Without them, affinity would break at low load: with
 /// two connections in total, an even split allows one per backend.
 const SLACK: u64 = 64;
+/// The slack with a [`HashBalanceFactor`], which must protect backends that have only a few workers.
+const FACTOR_SLACK: u64 = 2;
+
+/// The multiple of its share of the load above which a backend passes keys on to other backends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct HashBalanceFactor {
+    percent: u16,
+}
+
+impl HashBalanceFactor {
+    /// Returns `None` unless `factor` is from 1 to 10.
+    pub fn new(factor: f64) -> Option<Self> {
+        let percent = (factor * 100.0).round() as u16;
+        (1.0..=10.0).contains(&factor).then_some(HashBalanceFactor { percent })
+    }
+
+    /// The factor, rounded to two decimals.
+    pub fn get(self) -> f64 {
+        f64::from(self.percent) / 100.0
+    }
+}
 
 /// The score of `backend` for `client`, in (0, ∞). Higher is better.
 pub(super) fn score(client: u64, backend: &WeightedBackend) -> f64 {
@@ -31,10 +52,16 @@ pub fn belongs_to(
 }
 
 /// The connection bound for a backend of `weight` when a pool with `load` connections gets one
-/// more: 5/4 of its share, plus slack.
-pub(super) fn load_bound(load: u64, weight: u32, total_weight: u64) -> u64 {
-    let share = u128::from(load + 1) * u128::from(weight) * 5;
-    (share.div_ceil(u128::from(total_weight.max(1)) * 4) as u64).saturating_add(SLACK)
+/// more: `factor` times its share, or 5/4 by default, plus slack.
+pub(super) fn load_bound(
+    load: u64,
+    weight: u32,
+    total_weight: u64,
+    factor: Option<HashBalanceFactor>,
+) -> u64 {
+    let (percent, slack) = factor.map_or((125, SLACK), |factor| (factor.percent, FACTOR_SLACK));
+    let share = u128::from(load + 1) * u128::from(weight) * u128::from(percent);
+    (share.div_ceil(u128::from(total_weight.max(1)) * 100) as u64).saturating_add(slack)
 }
 
 #[cfg(test)]
@@ -43,9 +70,17 @@ mod tests {
 
     #[test]
     fn load_bound_is_125_percent_of_share_plus_slack() {
-        assert_eq!(load_bound(999, 1, 2), 625 + SLACK);
-        assert_eq!(load_bound(999, 1, 4), 313 + SLACK);
-        assert_eq!(load_bound(0, 1, 3), 1 + SLACK);
+        assert_eq!(load_bound(999, 1, 2, None), 625 + SLACK);
+        assert_eq!(load_bound(999, 1, 4, None), 313 + SLACK);
+        assert_eq!(load_bound(0, 1, 3, None), 1 + SLACK);
+    }
+
+    #[test]
+    fn factor_replaces_the_multiple_and_the_slack() {
+        let factor = HashBalanceFactor::new(1.5);
+        assert_eq!(load_bound(7, 1, 4, factor), 3 + 2);
+        assert_eq!(load_bound(999, 2, 4, factor), 750 + 2);
+        assert_eq!([0.9, 150.0, f64::NAN].map(HashBalanceFactor::new), [None; 3]);
     }
 
     #[test]

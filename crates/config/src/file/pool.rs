@@ -1,9 +1,11 @@
 //! Backend and pool settings.
 
+use tidegate_base::balance::HashBalanceFactor;
 use tidegate_base::common::{Endpoint, Ratio, Service, ServiceError};
 use tidegate_base::health::{BreakerPlan, OutlierPlan};
 
 use super::*;
+use crate::error::{Problem, quote};
 use crate::scalars::{BackendAddress, SrvName};
 use crate::schema::parsers::tls_name;
 
@@ -183,3 +185,19 @@ impl QueueOrder {
 }
 
 keywords! { enum QueuePriority { High = "high", Normal = "normal", Low = "low" } }
+
+/// `hash_balance_factor`.
+pub(crate) type HashFactor = Scalar<HashBalanceFactor>;
+
+impl ConfigScalar for HashBalanceFactor {
+    fn parse(text: &str) -> Result<Self, Problem> {
+        text.parse().ok().and_then(HashBalanceFactor::new).ok_or_else(|| {
+            let message = format!("{} is not a number from 1 to 10", quote(text));
+            Problem::new(message, "write a multiple of the mean load, such as `1.5` for 150%")
+        })
+    }
+
+    fn canonical(&self) -> String {
+        self.get().to_string()
+    }
+}

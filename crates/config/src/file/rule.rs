@@ -1,5 +1,6 @@
 //! The keys of rules and routes.
 
+use tidegate_base::balance::HashBalanceFactor;
 use tidegate_base::common::Ratio;
 use tidegate_base::health::failover::FailoverPlan;
 use tidegate_limits::request_limits::MAX_COST;
@@ -25,6 +26,8 @@ rule_and_route! {
     rule udp: Option<Udp> => optional(Section(Udp::KEYS)), omit_if "Option::is_none";
 
     inherited balance: Balance = Balance::WeightedRoundRobin => optional(Balance::KIND);
+    inherited hash_balance_factor: Option<HashFactor>
+        => optional(Text(any::<HashBalanceFactor>)), omit_if "Option::is_none";
     rule backends: Option<Items<Backend>> => required_unless(BACKENDS, &["routes", "upstream"]);
     rule upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
     inherited backup_policy: BackupPolicy = BackupPolicy::All

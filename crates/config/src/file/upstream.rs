@@ -11,6 +11,8 @@ section! {
         name: Option<String> => required(IDENTIFIER);
         backends: Option<Items<Backend>> => required(BACKENDS);
         balance: Balance = Rule::default().balance => rule_key("balance");
+        hash_balance_factor: Option<HashFactor>
+            => rule_key("hash_balance_factor"), omit_if "Option::is_none";
         backup_policy: BackupPolicy = Rule::default().backup_policy => rule_key("backup_policy");
         prefer_zone: bool => rule_key("prefer_zone"), omit_if "is_false";
         health_check: HealthCheck => rule_key("health_check");
@@ -49,6 +51,7 @@ impl Upstream {
         Rule {
             backends: self.backends,
             balance: self.balance,
+            hash_balance_factor: self.hash_balance_factor,
             backup_policy: self.backup_policy,
             prefer_zone: self.prefer_zone,
             health_check: Box::new(self.health_check),

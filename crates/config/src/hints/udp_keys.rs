@@ -58,6 +58,8 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
     ),
     reject("sticky", NO_HTTP, HASH_HINT),
     reject("hash_by", NO_HTTP, HASH_HINT),
+    reject("hash_balance_factor", "all nodes must select the same backend for a flow", REMOVE)
+        .shareable(),
     reject(
         "retries",
         NO_HTTP,

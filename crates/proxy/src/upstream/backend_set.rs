@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use tidegate_base::balance::Policy;
+use tidegate_base::balance::{HashBalanceFactor, Policy};
 use tidegate_base::health::failover::Affinity;
 
 use super::backend::PoolBackend;
@@ -86,15 +86,22 @@ impl BackendSet {
         &self,
         filter: BackendFilter<'_>,
         policy: Policy,
+        hash_factor: Option<HashBalanceFactor>,
         affinity: Affinity,
         start: u64,
     ) -> Subset {
-        self.subsets.get_or_insert(&self.inputs, filter, policy, affinity, start)
+        self.subsets.get_or_insert(&self.inputs, filter, policy, hash_factor, affinity, start)
     }
 
     #[cfg(test)]
     pub(super) fn subset(&self, filter: BackendFilter<'_>, start: u64) -> Subset {
-        self.ordered_subset(filter, self.inputs.policy, Affinity::Free, start)
+        self.ordered_subset(
+            filter,
+            self.inputs.policy,
+            self.inputs.hash_factor,
+            Affinity::Free,
+            start,
+        )
     }
 
     /// Returns the selection order of `subset`, or of all backends if there is no subset. Returns

@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::balance::Policy;
+use tidegate_base::balance::{HashBalanceFactor, Policy};
 use tidegate_base::common::{Endpoint, LimitId, Ratio, RuleName};
 use tidegate_base::health::failover::FailoverPlan;
 use tidegate_base::health::{BackupPolicy, BreakerPlan, CheckPlan, DatagramCheck, OutlierPlan};
@@ -32,7 +32,7 @@ pub struct PoolPlan {
     /// The text of the pool's `PoolKey`.
     pub rule: RuleName,
     /// The name of the upstream, or `None` for inline backends. The plans of one upstream differ
-    /// only in `protocol`, in `send_proxy` and in whether consistent hashing replaces `policy`.
+    /// only in their [`PoolPlan::variant_key`].
     pub upstream: Option<Arc<str>>,
     /// Whether the pool receives only copies of requests, so that no client depends on it.
     pub is_mirror: bool,
@@ -40,6 +40,8 @@ pub struct PoolPlan {
     pub backends: Vec<BackendPlan>,
     /// The load balancing algorithm.
     pub policy: Policy,
+    /// Replaces the default load bound of consistent hashing. It is `None` for sticky sessions.
+    pub hash_factor: Option<HashBalanceFactor>,
     /// Keep traffic in the zone in which it arrives, as far as that zone's capacity allows.
     pub prefer_zone: bool,
     /// This node's zone, if `prefer_zone` is set.
@@ -111,6 +113,7 @@ impl PoolPlan {
             is_mirror: false,
             backends: Vec::new(),
             policy: Policy::WeightedRoundRobin,
+            hash_factor: None,
             prefer_zone: false,
             local_zone: None,
             check: CheckPlan::default(),
@@ -144,8 +147,10 @@ impl PoolPlan {
     }
 
     /// The settings in which the plans of one upstream can differ.
-    pub fn variant_key(&self) -> (Policy, BackendProtocol, Option<HeaderVersion>) {
-        (self.policy, self.protocol, self.send_proxy)
+    pub fn variant_key(
+        &self,
+    ) -> (Policy, Option<HashBalanceFactor>, BackendProtocol, Option<HeaderVersion>) {
+        (self.policy, self.hash_factor, self.protocol, self.send_proxy)
     }
 
     /// Whether an ejected backend keeps its tied clients and outranks the backups at first. An

@@ -130,6 +130,7 @@ impl Pool {
         }
         let (publisher, view) = publish_and_view(BackendSet::new(SetInputs {
             policy: plan.policy,
+            hash_factor: plan.hash_factor,
             panic_threshold: plan.panic_threshold,
             backup_policy: plan.backup_policy,
             backends: Arc::from([]),

@@ -7,7 +7,7 @@
 use super::cost::{Cost, RelativeLoad};
 use super::parts::PARTS;
 use super::pick::{mix, random_below};
-use super::rendezvous::{load_bound, score};
+use super::rendezvous::{HashBalanceFactor, load_bound, score};
 use super::sampler::WeightedSampler;
 use super::smooth_wrr::build_sequence;
 use super::tried::TriedSet;
@@ -58,6 +58,7 @@ pub struct Selector {
     backends: Box<[WeightedBackend]>,
     total_weight: u64,
     compiled: CompiledPolicy,
+    hash_factor: Option<HashBalanceFactor>,
 }
 
 #[derive(Debug)]
@@ -85,7 +86,13 @@ impl Selector {
             Policy::Random => CompiledPolicy::Random(WeightedSampler::new(backends)),
         };
         let total_weight = backends.iter().map(|backend| u64::from(backend.weight)).sum();
-        Selector { backends: backends.into(), total_weight, compiled }
+        Selector { backends: backends.into(), total_weight, compiled, hash_factor: None }
+    }
+
+    /// Replaces the default load bound of consistent hashing.
+    #[doc(hidden)]
+    pub fn set_hash_factor(&mut self, factor: Option<HashBalanceFactor>) {
+        self.hash_factor = factor;
     }
 
     /// The backends for one connection in order of preference, computed lazily.
@@ -316,7 +323,12 @@ impl<L: Loads> Candidates<'_, L> {
         let total_load: u64 = (0..count).map(|index| u64::from(self.loads.load(index))).sum();
         let mut best: Option<(usize, (bool, f64))> = None;
         for (index, backend) in self.untried(self.scan_start()) {
-            let max_load = load_bound(total_load, backend.weight, self.selector.total_weight);
+            let max_load = load_bound(
+                total_load,
+                backend.weight,
+                self.selector.total_weight,
+                self.selector.hash_factor,
+            );
             let is_within_bound = u64::from(self.loads.load(index)) < max_load;
             let rank = (is_within_bound, score(self.seed.client, &backend));
             if best.is_none_or(|(_, highest)| rank > highest) {

@@ -91,7 +91,9 @@ pub(super) fn inherited_action(
             group.pool = variant.unwrap_or_else(|| Arc::clone(&group.pool));
         } else if group.pool.protocol != template.protocol {
             conflict = Some("http.backend_protocol");
-        } else if uses_hashing && group.pool.policy != Policy::ConsistentHash {
+        } else if uses_hashing
+            && (group.pool.policy != Policy::ConsistentHash || group.pool.hash_factor.is_some())
+        {
             conflict = Some("sticky");
         }
     }

@@ -125,5 +125,7 @@ fn cookie_plan(
 pub(in crate::validate) fn apply_sticky_policy(sticky: Option<&Sticky>, pool: &mut PoolPlan) {
     if sticky.is_some_and(uses_hashing) {
         pool.policy = Policy::ConsistentHash;
+        // A tight load bound would move sessions.
+        pool.hash_factor = None;
     }
 }

@@ -32,6 +32,9 @@ pub(in crate::validate) fn check_rule(
     let route_pools = rule.http.iter().flat_map(|http| http.pools());
     let pools = iter::once(&rule.pool).chain(route_pools);
     check_backup_policy(Some(context.rule.backup_policy), pools, path, diagnostics);
+    if context.rule.hash_balance_factor.is_some() {
+        check_hash_factor(rule.pool_uses(), path, diagnostics);
+    }
     if context.rule.prefer_zone {
         check_prefer_zone(rule.pool_uses().filter(|pool| !pool.is_mirror), path, diagnostics);
     }
@@ -59,6 +62,9 @@ pub(in crate::validate) fn check_route(
         }
     }
     let pools = groups.iter().map(|group| &*group.pool);
+    if config.hash_balance_factor.is_some() {
+        check_hash_factor(pools.clone(), path, diagnostics);
+    }
     if config.prefer_zone == Some(true) {
         check_prefer_zone(pools.clone(), path, diagnostics);
     }
@@ -73,6 +79,9 @@ pub(super) fn check_upstream(
 ) {
     let (config, path) = (context.rule, context.path);
     check_health_check(pool, path, diagnostics);
+    if config.hash_balance_factor.is_some() {
+        check_hash_factor(iter::once(pool), path, diagnostics);
+    }
     if config.prefer_zone {
         check_prefer_zone(iter::once(pool), path, diagnostics);
     }
@@ -196,4 +205,16 @@ fn check_prefer_zone<'a>(
         format!("has no effect, because {reason}"),
         hint,
     );
+}
+
+/// Warns if none of `pools` applies the `hash_balance_factor` that is set at `path`.
+fn check_hash_factor<'a>(
+    mut pools: impl Iterator<Item = &'a PoolPlan>,
+    path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    if !pools.any(|pool| pool.policy == Policy::ConsistentHash && pool.hash_factor.is_some()) {
+        let message = "applies only to `balance: consistent_hash`, and never to `sticky`";
+        diagnostics.warn(&format!("{path}.hash_balance_factor"), message, "remove it");
+    }
 }

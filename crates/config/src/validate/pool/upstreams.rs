@@ -86,14 +86,15 @@ pub(in crate::validate) fn resolve(
         report_unknown(name, &field, diagnostics);
         return None;
     };
-    let policy = if uses_hashing { Policy::ConsistentHash } else { plan.policy };
+    let (policy, hash_factor) =
+        if uses_hashing { (Policy::ConsistentHash, None) } else { (plan.policy, plan.hash_factor) };
     let PoolPlan { protocol, send_proxy, .. } = *inline;
     if let Some(existing) =
-        uses.iter().find(|plan| plan.variant_key() == (policy, protocol, send_proxy))
+        uses.iter().find(|plan| plan.variant_key() == (policy, hash_factor, protocol, send_proxy))
     {
         return Some(Arc::clone(existing));
     }
-    uses.push(Arc::new(PoolPlan { policy, protocol, send_proxy, ..plan.clone() }));
+    uses.push(Arc::new(PoolPlan { policy, hash_factor, protocol, send_proxy, ..plan.clone() }));
     uses.last().cloned()
 }
 

@@ -306,6 +306,7 @@ impl PoolInner {
         }
         let set = BackendSet::new(SetInputs {
             policy: self.plan.policy,
+            hash_factor: self.plan.hash_factor,
             panic_threshold: self.plan.panic_threshold,
             backup_policy: self.plan.backup_policy,
             backends: state.map_backends(|entry| Arc::clone(&entry.backend)).into(),

@@ -171,9 +171,10 @@ impl Pool {
         if affinity == Affinity::Tied || sticky.is_some() {
             self.record_tied_client();
         }
-        // A subset provides another selection order. A variant with another policy needs one, and so
+        // A subset provides another selection order. A variant that balances differently needs one, and so
         // does a hash of the content while an ejected backend keeps its tied clients.
         let needs_other_order = policy != self.inner().plan.policy
+            || is_hashed && self.plan().hash_factor != self.inner().plan.hash_factor
             || is_hashed && affinity == Affinity::Free && self.treats_tied_clients_differently();
         let filter = match filter {
             None if needs_other_order => Some(ALL_BACKENDS),
@@ -234,7 +235,13 @@ impl Pool {
         affinity: Affinity,
     ) -> Result<Subset, DialError> {
         let set = self.view().load();
-        let subset = set.ordered_subset(filter, self.plan().policy, affinity, seed.noise);
+        let subset = set.ordered_subset(
+            filter,
+            self.plan().policy,
+            self.plan().hash_factor,
+            affinity,
+            seed.noise,
+        );
         if subset.is_empty() {
             // An unresolved name is not in the set, but the filter may still allow it.
             let allows_unresolved =
@@ -399,7 +406,8 @@ impl Selection<'_> {
         let Some(filter) = self.filter else { return read(set.order(), seed, excluded) };
         let subset = self.subset.take().filter(|subset| subset.belongs_to(set.inputs()));
         let subset = subset.unwrap_or_else(|| {
-            set.ordered_subset(filter, self.pool.plan().policy, self.affinity, seed.noise)
+            let plan = self.pool.plan();
+            set.ordered_subset(filter, plan.policy, plan.hash_factor, self.affinity, seed.noise)
         });
         read(self.subset.insert(subset).order().unwrap_or(set.order()), seed, excluded)
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tidegate_base::balance::{Policy, ZoneDemand};
+use tidegate_base::balance::{HashBalanceFactor, Policy, ZoneDemand};
 use tidegate_base::common::{BackendSocket, Endpoint, Ratio};
 use tidegate_base::health::failover::{Affinity, Candidate, Preference, Standing};
 use tidegate_base::health::{BackupPolicy, Condition, Eligibility};
@@ -29,6 +29,7 @@ const MAX_CACHED_SUBSETS: usize = 64;
 #[derive(Debug)]
 pub(in crate::upstream) struct SetInputs {
     pub(in crate::upstream) policy: Policy,
+    pub(in crate::upstream) hash_factor: Option<HashBalanceFactor>,
     pub(in crate::upstream) panic_threshold: Ratio,
     pub(in crate::upstream) backup_policy: BackupPolicy,
     pub(in crate::upstream) backends: Arc<[Arc<PoolBackend>]>,
@@ -70,7 +71,7 @@ impl SetInputs {
 
     /// The selection order of all backends. With consistent hashing, it is the order for tied clients.
     pub(in crate::upstream) fn order(&self) -> SelectionOrder {
-        self.order_where(self.policy, Affinity::Tied, |_| true)
+        self.order_where(self.policy, Affinity::Tied, |_| true).with_hash_factor(self.hash_factor)
     }
 
     /// The order of the backends whose index `allows` accepts. `affinity` describes the hash key, so
@@ -140,7 +141,7 @@ impl Mask {
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct SubsetCache(Mutex<HashMap<SubsetKey, Subset>>);
 
-type SubsetKey = (Discriminant<Policy>, Affinity, Mask);
+type SubsetKey = (Discriminant<Policy>, Option<HashBalanceFactor>, Affinity, Mask);
 
 impl SubsetCache {
     /// The subset of `inputs` that `filter` allows. A new subset starts round robin at the random
@@ -151,10 +152,12 @@ impl SubsetCache {
         inputs: &Arc<SetInputs>,
         filter: BackendFilter<'_>,
         policy: Policy,
+        hash_factor: Option<HashBalanceFactor>,
         affinity: Affinity,
         start: u64,
     ) -> Subset {
-        let key = (discriminant(&policy), affinity, Mask::new(&inputs.backends, filter));
+        let key =
+            (discriminant(&policy), hash_factor, affinity, Mask::new(&inputs.backends, filter));
         // Build under the lock, so that two threads cannot create separate counters for one subset.
         let mut cache = self.0.lock();
         if let Some(subset) = cache.get(&key) {
@@ -167,9 +170,12 @@ impl SubsetCache {
         let count = mask.count();
         let needs_order = count < inputs.backends.len()
             || policy != inputs.policy
+            || hash_factor != inputs.hash_factor
             || policy == Policy::ConsistentHash && affinity == Affinity::Free;
         let restricted = needs_order.then(|| SubsetOrder {
-            order: inputs.order_where(policy, affinity, |index| mask.allows(index)),
+            order: inputs
+                .order_where(policy, affinity, |index| mask.allows(index))
+                .with_hash_factor(hash_factor),
             dial_counter: AtomicU64::new(start),
         });
         let inner = SubsetInner { inputs: Arc::clone(inputs), restricted, is_empty: count == 0 };

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidegate_base::balance::{
-    BackendLoad, Loads, PARTS, PickSeed, Policy, Selector, WeightedBackend, ZoneDemand,
+    BackendLoad, HashBalanceFactor, Loads, PARTS, PickSeed, Policy, Selector, WeightedBackend,
+    ZoneDemand,
 };
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::failover::Preference;
@@ -146,6 +147,14 @@ impl SelectionOrder {
             panic: preference.panic,
             last_resort: preference.is_last_resort,
         }
+    }
+
+    /// Sets the load bound of consistent hashing in every tier.
+    pub(super) fn with_hash_factor(mut self, factor: Option<HashBalanceFactor>) -> Self {
+        for tier in &mut self.tiers {
+            tier.selector.set_hash_factor(factor);
+        }
+        self
     }
 
     /// Takes a slot at the first backend in service that has room and is not in `excluded`. The
