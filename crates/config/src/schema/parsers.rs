@@ -363,9 +363,9 @@ pub(crate) fn value_regex(text: &str) -> Result<(), Problem> {
     })
 }
 
-/// The size up to which request bodies are buffered. Each request in flight can hold that much.
-pub(crate) fn request_buffer_size(text: &str) -> Result<(), Problem> {
-    let message = format!("{} is out of range for the request buffer", quote(text));
+/// The size up to which bodies are buffered. Each request in flight can hold that much.
+pub(crate) fn body_buffer_size(text: &str) -> Result<(), Problem> {
+    let message = format!("{} is out of range for a body buffer", quote(text));
     let out_of_range = Problem::new(message, "write a size up to `64MiB`, or `0` for no buffering");
     Size::read_within(text, 0..=64 << 20, out_of_range).map(drop)
 }

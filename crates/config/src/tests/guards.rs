@@ -53,7 +53,7 @@ rule.tls.acme.on_demand.max_background_orders
 rule.access_log rule.access_log.format
 rule.routes rule.backends rule.groups rule.groups.weight rule.redirect rule.redirect.status rule.respond
 rule.respond.status rule.respond.body rule.respond.content_type rule.strip_prefix rule.rewrite_prefix
-rule.rewrite rule.rewrite_responses rule.http.request_buffer rule.http.reject_ambiguous
+rule.rewrite rule.rewrite_responses rule.http.request_buffer rule.http.response_buffer rule.http.reject_ambiguous
 rule.request_headers rule.request_headers.set rule.request_headers.add rule.request_headers.remove
 rule.response_headers rule.response_headers.set rule.response_headers.add rule.response_headers.remove
 rule.response_headers.by_status rule.response_headers.by_status.set rule.response_headers.by_status.add

@@ -21,7 +21,7 @@ use tidegate_proxy::upstream;
 
 use super::*;
 use crate::schema::parsers::{
-    error_status, forwarded_header, header_size, opt_in_method, request_buffer_size,
+    body_buffer_size, error_status, forwarded_header, header_size, opt_in_method,
 };
 
 section! {
@@ -34,7 +34,9 @@ section! {
         /// 0 means unlimited.
         max_body: Option<Scalar<Size>> => optional(Text(any::<Size>));
         /// 0 streams every body.
-        request_buffer: Option<Scalar<Size>> => optional(Text(request_buffer_size));
+        request_buffer: Option<Scalar<Size>> => optional(Text(body_buffer_size));
+        response_buffer: Option<Scalar<Size>>
+            => optional(Text(body_buffer_size)), omit_if "Option::is_none";
         header_timeout: Option<Scalar<Duration>> => optional(TIMEOUT);
         request_timeout: Option<Scalar<Duration>> => optional(DURATION);
         first_byte_timeout: Option<Scalar<Duration>> => optional(DURATION);
@@ -58,6 +60,7 @@ impl Http {
             "backend_protocol",
             "max_body",
             "request_buffer",
+            "response_buffer",
             "request_timeout",
             "first_byte_timeout",
             "idle_timeout",
@@ -77,6 +80,7 @@ impl From<HttpOptions> for Http {
             backend_protocol: Some(BackendProtocol::H1),
             max_body: Some(Scalar(Size(options.max_body.unwrap_or(0)))),
             request_buffer: Some(Scalar(Size(0))),
+            response_buffer: None,
             max_header: Some(Scalar(Size(options.max_header as u64))),
             header_timeout: Some(Scalar(options.header_timeout)),
             request_timeout: Some(Scalar(options.request_timeout)),

@@ -173,6 +173,9 @@ fn merge_options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
     if let Some(size) = &http.request_buffer {
         options.request_buffer = size.0.0 as usize;
     }
+    if let Some(size) = &http.response_buffer {
+        options.response_buffer = size.0.0 as usize;
+    }
     if let Some(time) = &http.header_timeout {
         options.header_timeout = time.0;
     }

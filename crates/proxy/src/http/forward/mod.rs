@@ -2,6 +2,7 @@
 
 mod invalidate;
 mod relay;
+mod response_buffer;
 
 use std::sync::Arc;
 use std::task::Context;
@@ -16,6 +17,7 @@ use tidegate_http::transport::h2::ClientKey;
 use tidegate_http::transport::message_stream::MessageStream;
 use tidegate_net::{ByteCounter as _, HeaderVersion};
 
+use self::response_buffer::BufferedResponse;
 use super::downstream::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::fetch::{
@@ -48,7 +50,10 @@ pub(super) async fn forward(
     let pool = pool.ok_or_else(|| ProxyError::upstream(503, Reason::NoBackend))?;
     let policy =
         route.options.retries.as_deref().map_or(RetryPolicy::Never, RetryPolicy::Configured);
-    let result = fetch(pool, &mut proxied, policy).await;
+    let mut result = fetch(pool, &mut proxied, policy).await;
+    if let Some(response) = proxied.buffered {
+        result = Box::pin(response.deliver(proxied.cx, proxied.bandwidth.as_deref(), result)).await;
+    }
     match (proxied.progress, result) {
         (ResponseProgress::TunnelEnded(disposition), _) => Ok(disposition),
         (ResponseProgress::Responding(framing), Ok(outcome)) => {
@@ -79,6 +84,8 @@ struct ProxiedRequest<'a, 'c> {
     /// The rule and the route that replaced the request's own while it was queued.
     reloaded: Option<(Arc<Rule>, Arc<Route>)>,
     progress: ResponseProgress,
+    /// A response whose backend has finished, and whose client may not have all of it yet.
+    buffered: Option<Box<BufferedResponse>>,
 }
 
 /// How much of a response the client has received.
@@ -92,6 +99,8 @@ enum ResponseProgress {
 /// The part of a response that follows its head.
 enum ResponseRemainder {
     Body(Box<Download>),
+    /// A body that is read ahead of the client.
+    Buffered(Box<BufferedResponse>),
     /// Another protocol, after a 101.
     Tunnel,
     /// The body, if any, of a metered response whose client has already given up.
@@ -112,6 +121,7 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
             bandwidth,
             reloaded: None,
             progress: ResponseProgress::Waiting,
+            buffered: None,
         }
     }
 
@@ -333,6 +343,14 @@ impl Caller for ProxiedRequest<'_, '_> {
             {
                 return Ok(None);
             }
+            // gRPC and other bidirectional streams rely on backpressure.
+            Some(download)
+                if self.route.options.response_buffer > 0
+                    && is_request_sent
+                    && self.cx.request.grpc.is_none() =>
+            {
+                ResponseRemainder::Buffered(BufferedResponse::new(download, self.cx))
+            }
             Some(download) => ResponseRemainder::Body(Box::new(download)),
         };
         // The remainder may take hours, and the request will not be sent again.
@@ -357,6 +375,10 @@ impl Caller for ProxiedRequest<'_, '_> {
             match remainder {
                 ResponseRemainder::Body(mut download) => {
                     relay::stream_bodies(self.cx, attempt, &mut download).await?;
+                    Ok(BodyEnd::Complete)
+                }
+                ResponseRemainder::Buffered(response) => {
+                    Box::pin(self.buffered.insert(response).receive(self.cx, attempt)).await?;
                     Ok(BodyEnd::Complete)
                 }
                 ResponseRemainder::Abandoned(reader) => {

@@ -64,20 +64,15 @@ pub(super) async fn stream_bodies(
             }
         }
         if polled.is_ready() {
-            return polled.map_err(|error| match error {
-                BodyError::Write => ProxyError::CLIENT_GONE,
-                _ => ProxyError::upstream(502, Reason::AnswerTruncated),
-            });
+            return polled.map_err(download_error);
         }
         let is_active = pump.take_active() || has_uploaded;
         watch.poll(task, cx, is_active, attempt.upload.is_complete()).map(Err)
     })
     .await;
-    // A client can also end its response with an invalid request body, or by not reading it.
     if let Err(error) = result
         && download.reader.meter().is_some()
-        && (error.is_cancellation() || error.status < 500 || pump.is_blocked())
-        && !error.is_cut()
+        && is_caused_by_client(error, &pump)
     {
         // Without a response message, the call may be an upload, which must not appear complete.
         if cx.request.grpc.is_some() && download.reader.length() > 0 {
@@ -86,6 +81,20 @@ pub(super) async fn stream_bodies(
         Box::pin(attempt.drain(&mut download.reader, cx.timer)).await;
     }
     result
+}
+
+/// The error for a response body that could not be transferred.
+pub(super) fn download_error(error: BodyError) -> ProxyError {
+    match error {
+        BodyError::Write => ProxyError::CLIENT_GONE,
+        _ => ProxyError::upstream(502, Reason::AnswerTruncated),
+    }
+}
+
+/// Whether the client has ended the response that `pump` sends. Besides disconnecting, it can do
+/// that with an invalid request body, or by not reading.
+pub(super) fn is_caused_by_client(error: ProxyError, pump: &Pump<'_>) -> bool {
+    (error.is_cancellation() || error.status < 500 || pump.is_blocked()) && !error.is_cut()
 }
 
 /// Relays bytes in both directions after a protocol switch, and records how that ended.

@@ -80,13 +80,20 @@ pub(in crate::http) struct Download {
 impl Download {
     /// Records the content that was sent since the last call, and the gRPC status in the trailers.
     pub(in crate::http) fn record(&mut self, record: &RequestRecord<'_>, request: &Request) {
-        let length = self.writer.filtered_length().unwrap_or(self.reader.length());
+        self.record_sent(record, 0);
+        if let (Some(call), Some(trailers)) = (&request.grpc, self.reader.trailers()) {
+            call.set_status_from(trailers.iter());
+        }
+    }
+
+    /// Records the content that was read since the last call, except for the last `unsent` bytes.
+    #[inline]
+    pub(in crate::http) fn record_sent(&mut self, record: &RequestRecord<'_>, unsent: usize) {
+        let unfiltered = self.reader.length().saturating_sub(unsent as u64);
+        let length = self.writer.filtered_length().unwrap_or(unfiltered);
         if length > self.recorded_bytes {
             record.moved(0, length - self.recorded_bytes);
             self.recorded_bytes = length;
-        }
-        if let (Some(call), Some(trailers)) = (&request.grpc, self.reader.trailers()) {
-            call.set_status_from(trailers.iter());
         }
     }
 }

@@ -7,6 +7,7 @@
 //!            └─────────── Pump: splice, if both are unfiltered HTTP/1 ─┘
 //! ```
 
+mod backlog;
 pub(super) mod bandwidth;
 mod outgoing_head;
 mod pump;
@@ -18,6 +19,7 @@ mod scratch;
 mod tests;
 mod writer;
 
+pub(super) use backlog::Backlog;
 pub(super) use outgoing_head::OutgoingHead;
 pub(super) use pump::{FILTER_COST, Pump, YIELD_BUDGET_BYTES};
 pub(super) use reader::{BodyError, BodyObserver, BodyReader, BodyRules, BodyStart};

@@ -2,10 +2,12 @@
 
 use std::task::{Context, Poll, ready};
 
+use tidegate_http::message::body::Frame;
 use tidegate_http::transport::body::{BodyTransfer, TransferError, yield_to_reactor};
 use tidegate_http::transport::message_stream::MessageStream;
 use tidegate_limits::Pacer;
 
+use super::backlog::Backlog;
 use super::reader::{BodyError, BodyReader};
 use super::request_body::RequestBody;
 use super::writer::BodyWriter;
@@ -134,6 +136,62 @@ impl<'a> Pump<'a> {
         }
     }
 
+    /// Reads at most `max` bytes into `backlog`, and returns their number.
+    ///
+    /// # Errors
+    /// The source failed, or the body is invalid.
+    pub(in crate::http) fn poll_read_ahead(
+        &mut self,
+        cx: &mut Context<'_>,
+        (source, reader): (&mut MessageStream, &mut BodyReader),
+        backlog: &mut Backlog,
+        max: usize,
+    ) -> Poll<Result<usize, BodyError>> {
+        reader.poll_frame(cx, &mut self.transfer, source, max, |_, frame| {
+            backlog.push(frame.data);
+            frame.data.len()
+        })
+    }
+
+    /// Sends `backlog`, and the end of the body if `reader` has reached it. Ready when `destination`
+    /// has all of it. The sent bytes are deducted from `budget`, and the task yields at 0.
+    ///
+    /// # Errors
+    /// The destination or the filter failed.
+    pub(in crate::http) fn poll_backlog(
+        &mut self,
+        cx: &mut Context<'_>,
+        (backlog, reader): (&mut Backlog, &BodyReader),
+        (destination, writer): (&mut MessageStream, &mut BodyWriter),
+        budget: &mut usize,
+    ) -> Poll<Result<(), BodyError>> {
+        let cost = if writer.filtered_length().is_some() { FILTER_COST } else { 1 };
+        while !backlog.is_empty() {
+            ready!(self.poll_flush(cx, destination))?;
+            if *budget == 0 {
+                return yield_to_reactor(cx);
+            }
+            let max = ready!(self.transfer.poll_quota(cx)).min(destination.preferred_write_len());
+            let data = backlog.front(max.max(1));
+            let length = data.len();
+            let frame = if length == backlog.len() {
+                reader.frame(data)
+            } else {
+                Frame { data, ..Frame::default() }
+            };
+            writer.send(cx, destination, frame)?;
+            backlog.advance(length);
+            self.transfer.charge(length);
+            *budget = budget.saturating_sub(length * cost);
+        }
+        ready!(self.poll_flush(cx, destination))?;
+        if reader.has_ended() {
+            // The end can arrive without data. The writer ignores a repeated end.
+            writer.send(cx, destination, reader.frame(&[]))?;
+        }
+        self.poll_flush(cx, destination)
+    }
+
     /// Copies an unfiltered, unchunked HTTP/1 body directly from `source` to `destination`, and
     /// updates the byte count of `reader`.
     fn poll_copy(
@@ -161,7 +219,7 @@ impl<'a> Pump<'a> {
     }
 
     /// Flushes `destination`, and records whether it made progress and whether it is blocked.
-    fn poll_flush(
+    pub(in crate::http) fn poll_flush(
         &mut self,
         cx: &mut Context<'_>,
         destination: &mut MessageStream,

@@ -248,6 +248,8 @@ pub struct HttpOptions {
     pub rewrites_responses: bool,
     /// `http.request_buffer` in bytes. 0 streams every body.
     pub request_buffer: usize,
+    /// `http.response_buffer` in bytes. With 0, a response is read at the pace of its client.
+    pub response_buffer: usize,
     /// `require.headers`, which is the same for all routes of a rule.
     pub required_headers: Arc<Vec<RequiredHeader>>,
     /// `client_ip_header`, which is the same for all routes of a rule.
@@ -300,6 +302,7 @@ impl Default for HttpOptions {
             sign_in: None,
             rewrites_responses: false,
             request_buffer: 0,
+            response_buffer: 0,
             required_headers: Arc::default(),
             client_ip_header: None,
             header_rewrites: None,
