@@ -17,6 +17,7 @@ mod closed_routes;
 pub mod effective;
 mod error;
 mod file;
+mod geoip;
 mod guard;
 mod hints;
 mod json_schema;

@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
-use tidegate_limits::{Algorithm, AuthorizationPlan, LimitKey, LimitPlan, Permission, Quota};
+use tidegate_limits::{
+    Algorithm, AuthorizationPlan, ClientOptions, LimitKey, LimitPlan, Permission, Quota,
+};
 use tidegate_net::HeaderVersion;
 use tidegate_net::tls::{TlsMode, TlsPlan, Trust};
 use tidegate_proxy::RuleSpec;
@@ -37,7 +39,13 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         let shared = rule.http.iter().flat_map(|http| &http.shared_limits);
         let shared = shared.map(|shared| {
             let limit = &shared.plan;
-            let text = rate_limit_text(&limit.limit, &rule.rates, "request", limit.value_name());
+            let text = rate_limit_text(
+                &limit.limit,
+                &limit.clients,
+                &rule.rates,
+                "request",
+                limit.value_name(),
+            );
             format!("{text} shared as {}", limit.name)
         });
         for feature in features(rule).into_iter().chain(shared).chain(cache) {
@@ -134,8 +142,10 @@ fn sticky_text(plan: &StickyPlan) -> String {
 /// Describes what each rate limit counts and the rate that it allows.
 fn rate_limit_texts(rule: &RuleSpec, rates: &WrittenRates) -> Vec<String> {
     let unit = if rule.udp.is_some() { "flow" } else { "connection" };
-    let connection_limits =
-        rule.rate_limit.iter().map(|limit| rate_limit_text(limit, rates, unit, None));
+    let connection_limits = rule
+        .rate_limit
+        .iter()
+        .map(|limit| rate_limit_text(limit, &rule.limit_clients, rates, unit, None));
     let mut texts: Vec<String> = connection_limits.collect();
     if let Some(http) = &rule.http {
         let rule_limits = http.rate_limits.iter().map(|limit| (limit, String::new()));
@@ -144,7 +154,8 @@ fn rate_limit_texts(rule: &RuleSpec, rates: &WrittenRates) -> Vec<String> {
             route.rate_limits.iter().map(move |limit| (limit, suffix.clone()))
         });
         texts.extend(rule_limits.chain(route_limits).map(|(limit, suffix)| {
-            rate_limit_text(&limit.limit, rates, "request", limit.value_name()) + &suffix
+            rate_limit_text(&limit.limit, &limit.clients, rates, "request", limit.value_name())
+                + &suffix
         }));
     }
     texts
@@ -154,6 +165,7 @@ fn rate_limit_texts(rule: &RuleSpec, rates: &WrittenRates) -> Vec<String> {
 /// names the value by which requests are counted, if any.
 fn rate_limit_text(
     limit: &LimitPlan,
+    clients: &ClientOptions,
     rates: &WrittenRates,
     unit: &str,
     header: Option<&str>,
@@ -165,7 +177,11 @@ fn rate_limit_text(
     };
     let scope = match (header, limit.key) {
         (Some(header), _) => format!("for each {header}"),
-        (None, LimitKey::Client) => "for each client".to_owned(),
+        (None, LimitKey::Client) => match (clients.geo_key, clients.ipv4_prefix) {
+            (Some(attribute), _) => format!("for each {}", attribute.name()),
+            (None, Some(length)) => format!("for each /{length} subnet"),
+            (None, None) => "for each client".to_owned(),
+        },
         (None, LimitKey::Identity) => "for each identity".to_owned(),
         (None, LimitKey::Rule) => "for all clients together".to_owned(),
     };

@@ -8,6 +8,7 @@ use tidegate_base::auth::api_keys::KeyId;
 use tidegate_base::auth::jwt::ClaimPath;
 use tidegate_base::common::Endpoint;
 use tidegate_base::common::redact::{MASK, Mask, SecretNames};
+use tidegate_limits::geoip::GeoIp;
 
 use crate::headers::trace_context::{TraceId, with_trace_id_text};
 use crate::message::RequestHead;
@@ -29,6 +30,8 @@ pub type AddedFields = Box<[(Arc<str>, String)]>;
 pub struct LogOptions {
     /// `add_fields`, in the order in which they are written.
     pub fields: Vec<(Arc<str>, FieldTemplate)>,
+    /// The databases for `{asn}` and `{country}`.
+    pub geoip: GeoIp,
     /// The values that are masked for all rules.
     pub secrets: SecretNames,
     /// The requests that are not logged.

@@ -2,11 +2,40 @@
 //! usually has a whole prefix.
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 
 use tidegate_base::common::KeyHash;
 use tidegate_base::common::id::address_hash;
+
+use crate::geoip::{GeoAttribute, GeoIp, GeoSet, GeoValue};
+
+/// How a rate limit groups and exempts clients, beyond the fields of the released `LimitPlan`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientOptions {
+    /// IPv4 clients are grouped by this many bits. `None` counts each address.
+    pub ipv4_prefix: Option<u8>,
+    /// Replaces the address as the key of each client that has a record.
+    pub geo_key: Option<GeoAttribute>,
+    /// The node's databases, for the key or for one of its parts.
+    pub geoip: GeoIp,
+    /// The autonomous systems and countries in `exempt`.
+    pub exempt: Vec<Arc<GeoSet>>,
+}
+
+impl ClientOptions {
+    /// Whether a key covers more than one IPv4 address.
+    #[inline]
+    pub(crate) fn has_groups(&self) -> bool {
+        self.ipv4_prefix.is_some() || self.geo_key.is_some()
+    }
+
+    /// The autonomous system or country that `client` is counted by, if any.
+    pub(crate) fn geo_value(&self, client: IpAddr) -> Option<GeoValue> {
+        self.geoip.lookup(self.geo_key?, client)
+    }
+}
 
 /// The network that counts as one client: an IPv4 address, or the first `ipv6_prefix` bits of an
 /// IPv6 address. An IPv4-mapped address counts as IPv4, and a translated address is not grouped.
@@ -17,6 +46,19 @@ pub fn client_network(client: IpAddr, ipv6_prefix: u8) -> IpNet {
         }
         address => address.into(),
     }
+}
+
+/// Like [`client_network`], and groups IPv4 clients by `ipv4_prefix`, also behind `64:ff9b::/96`.
+pub fn client_subnet(client: IpAddr, ipv4_prefix: Option<u8>, ipv6_prefix: u8) -> IpNet {
+    let client = client.to_canonical();
+    let length = match (client, ipv4_prefix) {
+        (IpAddr::V4(_), Some(length)) => length.min(32),
+        (IpAddr::V6(ip), Some(length)) if ip.segments()[..6] == [0x64, 0xff9b, 0, 0, 0, 0] => {
+            96 + length.min(32)
+        }
+        _ => return client_network(client, ipv6_prefix),
+    };
+    IpNet::new_assert(client, length).trunc()
 }
 
 /// The first address of [`client_network`].

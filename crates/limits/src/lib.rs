@@ -21,6 +21,8 @@ mod bandwidth;
 mod caps;
 mod client_key;
 #[doc(hidden)]
+pub mod geoip;
+#[doc(hidden)]
 pub mod limiter;
 mod metrics;
 pub mod refusals;
@@ -59,7 +61,7 @@ pub use caps::permits::{CapKey, PermitControl, PermitStore, PermitUsage, SharedC
 pub use caps::queue::{CapQueueEntry, CapQueuePlan};
 pub use caps::{CapDenial, CapReached, ConnectionCaps, Permit};
 #[doc(hidden)]
-pub use client_key::client_network;
+pub use client_key::{ClientOptions, client_network, client_subnet};
 pub use cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitSpec, NoCluster, UsageReport, UsageSource,
 };

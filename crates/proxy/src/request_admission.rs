@@ -107,6 +107,7 @@ mod tests {
                 header: None,
                 per_user: false,
                 claim: None,
+                clients: Default::default(),
                 plans: None,
                 charge: None,
                 advertise_quota: false,

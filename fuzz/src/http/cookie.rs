@@ -58,6 +58,7 @@ fn assert_flag_is_added_once(cookie: &[u8]) {
         path: "",
         query: None,
         client: [0_u8; 4].into(),
+        geoip: tidegate::traffic::geoip::GeoIp::NONE,
         identity: "",
         request_id: "",
         captures: None,

@@ -54,6 +54,7 @@ impl RulePlan {
             tls_pools: Vec::new(),
             idle_timeout: self.idle_timeout,
             rate_limit: self.rate_limit.clone(),
+            limit_clients: Default::default(),
             caps: self.caps,
             bandwidth: self.bandwidth,
             access: Access::new(&self.access),

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::compose::node_setting_errors;
 use super::{Bundle, Contents, FORMAT_VERSION};
 use crate::error::{ConfigError, ConfigErrors, file_error};
-use crate::file::{Cluster, File, Scalar};
+use crate::file::{Cluster, File, GeoIpPaths, Scalar};
 use crate::load::{Draft, base_dir, display_name, open_argument, process_env, read_texts};
 use crate::schema::Kind;
 use crate::schema::walk::for_each_text;
@@ -78,12 +78,16 @@ impl Bundle {
 
 impl File {
     /// Adds the node settings that shared rules may depend on. Each node later checks the rules
-    /// against its own ports, state directory and discovery APIs.
+    /// against its own ports, state directory, GeoIP databases and discovery APIs.
     pub(crate) fn imply_node_settings(&mut self) {
         let any_port = Scalar(SocketAddr::from(([127, 0, 0, 1], 0)));
         self.admin.listen = any_port.clone();
         self.cluster = Some(Cluster { bind_addr: any_port, ..Cluster::default() });
         self.state_dir = Some("state".into());
+        self.geoip = Some(GeoIpPaths {
+            country: Some(GeoIpPaths::ELSEWHERE),
+            asn: Some(GeoIpPaths::ELSEWHERE),
+        });
         let discovery = self.discovery.get_or_insert_default();
         discovery.kubernetes.get_or_insert_default();
         discovery.consul.get_or_insert_default();

@@ -14,6 +14,7 @@ mod authorization;
 mod cluster;
 mod discovery;
 mod floating_ips;
+mod geoip;
 mod health_check;
 mod http;
 mod limits;
@@ -39,6 +40,7 @@ pub(crate) use authorization::*;
 pub(crate) use cluster::*;
 pub(crate) use discovery::*;
 pub(crate) use floating_ips::*;
+pub(crate) use geoip::*;
 pub(crate) use health_check::*;
 pub(crate) use http::api_keys::*;
 pub(crate) use http::auth::*;
@@ -164,6 +166,8 @@ section! {
         log: Log => optional(Section(Log::KEYS)).node_specific();
         access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS)).node_specific();
         admin: Admin => optional(Section(Admin::KEYS)).node_specific();
+        geoip: Option<GeoIpPaths>
+            => optional(Section(GeoIpPaths::KEYS)).node_specific(), omit_if "Option::is_none";
         networks: NetworkDefinitions
             => optional(NETWORK_DEFINITIONS), omit_if "NetworkDefinitions::is_empty";
         trusted_proxies: NetworkEntries => optional(NETWORKS);

@@ -13,7 +13,7 @@ pub(crate) type NetworkDefinitions = BTreeMap<String, Items<NetworkSource>>;
 pub(crate) type NetworkEntries = Items<Scalar<NetworkEntry>>;
 
 pub(super) const NETWORK_DEFINITIONS: Kind =
-    Kind::Map(identifier, &OneOrMore(&Kind::TextOr(any::<IpNet>, NetworkFile::KEYS)));
+    Kind::Map(identifier, &OneOrMore(&Kind::TextOr(any::<IpNet>, NetworkItem::KEYS)));
 pub(super) const NETWORK: Kind = Text(any::<NetworkEntry>);
 pub(super) const NETWORKS: Kind = List(&NETWORK);
 
@@ -22,12 +22,18 @@ pub(super) const NETWORKS: Kind = List(&NETWORK);
 #[serde(untagged)]
 pub(crate) enum NetworkSource {
     Network(Scalar<IpNet>),
-    File(NetworkFile),
+    Mapping(NetworkItem),
 }
 
 section! {
-    struct NetworkFile {
-        file: Option<PathBuf> => required(PATH);
+    struct NetworkItem {
+        file: Option<PathBuf> => required_unless(PATH, &["asn", "country"]);
+        asn: Items<Scalar<Asn>>
+            => guard(OneOrMore(&Text(any::<Asn>)), "no autonomous system is listed"),
+            omit_if "Vec::is_empty";
+        country: Items<Scalar<Country>>
+            => guard(OneOrMore(&Text(any::<Country>)), "no country is listed"),
+            omit_if "Vec::is_empty";
     }
 }
 

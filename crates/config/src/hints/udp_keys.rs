@@ -90,8 +90,12 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
         "write `optimistic`",
     )
     .when(|value| value == "strict"),
-    reject("rate_limit.key", "only the address identifies a client", "write `client` or `rule`")
-        .when(is_request_key),
+    reject(
+        "rate_limit.key",
+        "only the address identifies a client",
+        "write `client`, `asn`, `country` or `rule`",
+    )
+    .when(is_request_key),
     reject("rate_limit.status", "a rejected client gets no response", REMOVE),
     reject("rate_limit.headers", NO_HTTP, REMOVE).when(is_true),
     reject("rate_limit.charge", NO_HTTP, REMOVE),
@@ -132,10 +136,12 @@ fn is_stream_address(value: &Yaml) -> bool {
     text.contains("://") || BackendAddress::read(text).is_ok_and(is_socket)
 }
 
-/// Whether the rate limit key `value` is a combination, or anything other than `client` and `rule`.
+/// Whether the rate limit key `value` is a combination, or needs more than the client address.
 fn is_request_key(value: &Yaml) -> bool {
     match value.as_sequence() {
         Some(parts) => parts.len() > 1 || parts.iter().any(is_request_key),
-        None => value.as_str().is_some_and(|key| !["client", "rule"].contains(&key)),
+        None => {
+            value.as_str().is_some_and(|key| !["client", "asn", "country", "rule"].contains(&key))
+        }
     }
 }

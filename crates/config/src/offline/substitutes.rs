@@ -15,7 +15,7 @@ use tidegate_cluster::transport::keyring::{Key, KeyId, Keyring};
 use tidegate_proxy::explain::SUBSTITUTE_EXTENSION;
 
 use super::certificates;
-use crate::file::{File, Yaml};
+use crate::file::{File, GeoIpPaths, Yaml};
 use crate::schema::Kind;
 use crate::schema::walk::{for_each_text, join};
 use crate::validate::resolve;
@@ -53,6 +53,8 @@ impl SubstituteFiles {
             } else if matches!(*key, "ocsp" | "client_crl") {
                 // These files are optional, so the setting is removed instead.
                 replacements.insert(field.clone(), None);
+            } else if field.starts_with("geoip.") {
+                replacements.insert(field.clone(), Some(GeoIpPaths::ELSEWHERE));
             } else if let Some(generate) = generator(key) {
                 let file = self.create(path, &format!("{key}.{SUBSTITUTE_EXTENSION}"), generate)?;
                 replacements.insert(field.clone(), Some(file));

@@ -16,11 +16,13 @@ pub use tidegate_base::common::file::source_path::SourcePath;
 use tidegate_cluster::ClusterPlan;
 use tidegate_cluster::floating_ips::FloatingIpPlan;
 use tidegate_http::log_options::LogOptions;
+use tidegate_limits::geoip::GeoIp;
 use tidegate_net::TcpOptions;
 use tidegate_net::tls::{Certificate, CertificateFiles};
 use tidegate_proxy::AccessLogPlan;
 use tidegate_proxy::otlp::TracingPlan;
 
+use crate::geoip::GeoIpFile;
 use crate::scalars::max_memory::MaxMemory;
 use crate::scalars::url::Url;
 use crate::written::PlanSource;
@@ -86,6 +88,10 @@ pub struct NodeSettings {
     pub state_dir_key: &'static str,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
+    /// The GeoIP databases.
+    pub geoip: GeoIp,
+    /// The files of those databases.
+    pub geoip_files: Vec<GeoIpFile>,
     /// The floating IPs, in file order.
     pub floating_ips: Vec<FloatingIpPlan>,
     /// The APIs from which backends are discovered.

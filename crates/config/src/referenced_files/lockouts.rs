@@ -93,5 +93,5 @@ fn network_lockout(plan: &Plan, list: &NetworkList) -> Option<String> {
 
 /// Whether `set` includes `list`, and has no network from any source.
 fn is_emptied_by(set: &NetworkSet, list: &NetworkList) -> bool {
-    set.iter().next().is_none() && set.has_list(list)
+    set.iter().next().is_none() && set.geo().is_empty() && set.has_list(list)
 }

@@ -19,6 +19,8 @@ pub enum FileKind {
     Overrides,
     /// The files of `networks:`.
     Networks,
+    /// The databases of `geoip:`. They are not part of the digest.
+    GeoIp,
 }
 
 /// A file that is unreadable or invalid.
@@ -45,7 +47,9 @@ impl Plan {
     /// hold back the others, which may contain revocations.
     pub fn refresh_files(&self) -> Refresh {
         let mut refresh = Refresh { plan: self.clone(), changed: Vec::new(), errors: Vec::new() };
-        for kind in [FileKind::Credentials, FileKind::Overrides, FileKind::Networks] {
+        for kind in
+            [FileKind::Credentials, FileKind::Overrides, FileKind::Networks, FileKind::GeoIp]
+        {
             let mut plan = refresh.plan.clone();
             let errors = reload_kind(&mut plan, kind, &Originals::of(self));
             refresh.errors.extend(errors.into_iter().map(|error| FileError { kind, error }));
@@ -86,6 +90,11 @@ fn reload_kind(plan: &mut Plan, kind: FileKind, originals: &Originals<'_>) -> Ve
             plan.digest = with_files(plan);
         }
         FileKind::Networks => update_networks(plan, visit),
+        FileKind::GeoIp => {
+            for file in &mut plan.node.geoip_files {
+                errors.extend(file.refresh().err().map(file_error));
+            }
+        }
     }
     errors
 }

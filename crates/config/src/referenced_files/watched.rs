@@ -47,6 +47,7 @@ impl Plan {
                 }
             }
         });
+        files.extend(self.geoip_files.iter().map(|file| (file.path.clone(), Polling::Always)));
         files
     }
 }

@@ -17,7 +17,7 @@ backends.check_port backend_connection_limit backend_connection_limit.limit back
 connection_limit connection_limit.per_client connection_limit.total connection_limit.scope
 rate_limit rate_limit.enabled rate_limit.requests_per_second rate_limit.connections_per_second rate_limit.burst
 rate_limit.type rate_limit.limit rate_limit.window rate_limit.scope rate_limit.on_partition rate_limit.on_isolated
-rate_limit.ipv6_prefix rate_limit.exempt rate_limit.shadow rate_limit.max_keys
+rate_limit.ipv4_prefix rate_limit.ipv6_prefix rate_limit.exempt rate_limit.shadow rate_limit.max_keys
 ";
 
 fn udp_rule(extra: &str) -> String {

@@ -9,6 +9,7 @@ mod discovery;
 mod filters;
 mod floating_ips;
 mod foreign_syntax;
+mod geoip;
 mod http;
 mod likely_mistakes;
 mod limits;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 
 use tidegate_base::common::file::{open, read_text};
 use tidegate_cluster::ClusterPlan;
+use tidegate_limits::geoip::GeoIp;
 use tidegate_net::tls::Certificate;
 use tidegate_net::{Keepalive, TcpOptions};
 use tidegate_proxy::RuleSpec;
@@ -62,6 +64,7 @@ pub(crate) struct Diagnostics<'a> {
     /// Set while shared rules are validated. Their paths resolve only inside the bundle.
     bundle: Option<&'a SharedRules>,
     cache: FileCache,
+    geoip: GeoIp,
     networks: networks::NamedNetworks,
     upstreams: pool::upstreams::Upstreams,
     /// The text of the rate limits of the rule that is being built.
@@ -153,6 +156,7 @@ pub(crate) fn plan(
         copies,
         bundle: None,
         cache: FileCache::default(),
+        geoip: GeoIp::default(),
         networks: networks::NamedNetworks::default(),
         upstreams: pool::upstreams::Upstreams::default(),
         rates: WrittenRates::default(),
@@ -177,6 +181,7 @@ pub(crate) fn plan(
     diagnostics.lacks_gossip_keys = diagnostics.positions.has("cluster")
         && file.cluster.as_ref().is_some_and(|cluster| !cluster::has_keys(cluster, &diagnostics));
     diagnostics.bundle = shared;
+    let geoip_files = geoip::load(file, &mut diagnostics);
     networks::define(file, &mut diagnostics);
     let trusted = diagnostics.networks.resolve(&file.trusted_proxies);
     let upstreams = pool::upstreams::define(file, tcp, &mut diagnostics);
@@ -185,6 +190,7 @@ pub(crate) fn plan(
     pool::upstream_uses::check(file, &rules, &routes, &mut diagnostics);
     diagnostics.bundle = None;
     networks::report_unknown_names(written, &mut diagnostics);
+    geoip::check_uses(written, &mut diagnostics);
     let admin = admin(&file.admin, &mut diagnostics);
     let tracing = file
         .tracing
@@ -231,6 +237,8 @@ pub(crate) fn plan(
         tcp,
         state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
         cluster,
+        geoip: diagnostics.geoip.clone(),
+        geoip_files,
         floating_ips: floating_ips::plans(file, &mut diagnostics),
         discovery: discovery::plan(file, &rules, &mut diagnostics),
         tracing,

@@ -1,14 +1,15 @@
 //! Loads the lists of `networks:`, and resolves their names in other settings.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use tidegate_base::common::LimitId;
+use tidegate_limits::geoip::{GeoAttribute, GeoSet};
 
 use tidegate_limits::{Access, NetworkList, NetworkSet};
 
-use super::Diagnostics;
+use super::{Diagnostics, geoip};
 use crate::error::quote;
 use crate::file::{self, File, NetworkEntries, NetworkEntry, NetworkSource, Scalar, Yaml};
 use crate::plan::rule_set::NetworkFiles;
@@ -26,6 +27,8 @@ const MAX_HINTED_NAMES: usize = 10;
 #[derive(Default)]
 pub(super) struct NamedNetworks {
     by_name: BTreeMap<String, Vec<Arc<NetworkList>>>,
+    /// The autonomous systems and countries of the lists that have any.
+    pub(super) geo_by_name: BTreeMap<String, Vec<Arc<GeoSet>>>,
     /// The names that could not be resolved, for [`report_unknown_names`].
     unknown: RefCell<HashSet<String>>,
     pub(super) files: NetworkFiles,
@@ -36,16 +39,19 @@ impl NamedNetworks {
     /// twice is added once.
     pub(super) fn resolve(&self, entries: &NetworkEntries) -> NetworkSet {
         let (mut labels, mut networks, mut lists) = (Vec::new(), Vec::new(), Vec::new());
-        let mut names = HashSet::new();
+        let (mut names, mut geo) = (HashSet::new(), Vec::new());
         for Scalar(entry) in entries.iter().flatten() {
             labels.push(entry.canonical());
             match entry {
                 NetworkEntry::Network(network) => networks.push(*network),
-                NetworkEntry::Name(name) if names.insert(name) => lists.extend(self.lists(name)),
+                NetworkEntry::Name(name) if names.insert(name) => {
+                    lists.extend(self.lists(name));
+                    geo.extend(self.geo_by_name.get(name).into_iter().flatten().cloned());
+                }
                 NetworkEntry::Name(_) => {}
             }
         }
-        NetworkSet::new(labels.join(", "), networks, lists)
+        NetworkSet::new(labels.join(", "), networks, lists).with_geo(&geo)
     }
 
     pub(super) fn access(&self, config: &file::Access) -> Access {
@@ -74,10 +80,13 @@ pub(super) fn define(file: &File, diagnostics: &mut Diagnostics<'_>) {
     for (name, sources) in &file.networks {
         let field = format!("networks.{name}");
         let (mut networks, mut lists) = (Vec::new(), Vec::new());
+        let (mut asns, mut countries) = (BTreeSet::new(), BTreeSet::new());
         for source in sources.iter().flatten() {
             match source {
                 NetworkSource::Network(network) => networks.push(network.0),
-                NetworkSource::File(source) => {
+                NetworkSource::Mapping(source) => {
+                    asns.extend(source.asn.iter().flatten().map(|asn| asn.0.0));
+                    countries.extend(source.country.iter().flatten().map(|country| country.0.0));
                     lists.extend(
                         source.file.as_ref().and_then(|path| load(path, &field, diagnostics)),
                     );
@@ -88,12 +97,22 @@ pub(super) fn define(file: &File, diagnostics: &mut Diagnostics<'_>) {
         if !networks.is_empty() || lists.is_empty() {
             lists.push(Arc::new(NetworkList::new(networks, None)));
         }
-        if lists.iter().all(|list| list.networks().next().is_none()) {
+        if asns.is_empty()
+            && countries.is_empty()
+            && lists.iter().all(|list| list.networks().next().is_none())
+        {
             diagnostics.warn(
                 &field,
                 "is empty, so it matches no client",
                 "add an address or a network",
             );
+        }
+        for (attribute, values) in [(GeoAttribute::Asn, asns), (GeoAttribute::Country, countries)] {
+            if !values.is_empty() {
+                let database = geoip::require(attribute, &field, diagnostics);
+                let sets = diagnostics.networks.geo_by_name.entry(name.clone()).or_default();
+                sets.push(Arc::new(GeoSet { database, values }));
+            }
         }
         diagnostics.networks.by_name.insert(name.clone(), lists);
     }

@@ -70,7 +70,10 @@ fn is_removed(rule: &file::Rule, key: &str) -> bool {
 
 fn requires_http(limit: &file::RateLimit) -> bool {
     let has_overrides = !limit.overrides.is_empty() || limit.overrides_file.is_some();
-    let has_tcp_key = matches!(limit.key, LimitKey::Client | LimitKey::Rule | LimitKey::Identity);
+    let has_tcp_key = matches!(
+        limit.key,
+        LimitKey::Client | LimitKey::Rule | LimitKey::Identity | LimitKey::Geo(_)
+    );
     limit.headers || limit.plan.is_some() || has_overrides || !has_tcp_key
 }
 

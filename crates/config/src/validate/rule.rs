@@ -132,8 +132,9 @@ fn plan<'f>(
         (Some(http), routes, None)
     } else {
         let limits = limits::rate_limits(&rule.rate_limit, context, diagnostics);
-        (None, Vec::new(), limits.into_iter().next().map(|plan| plan.limit))
+        (None, Vec::new(), limits.into_iter().next())
     };
+    let (rate_limit, limit_clients) = rate_limit.map(|plan| (plan.limit, plan.clients)).unzip();
     let spec = RuleSpec {
         name: context.name.clone(),
         listen: values(&rule.listen),
@@ -144,6 +145,7 @@ fn plan<'f>(
         acme_names: Vec::new(),
         acme_on_demand: false,
         rate_limit,
+        limit_clients: limit_clients.unwrap_or_default(),
         caps: limits::connection_limits(&rule.connection_limit, context, diagnostics),
         bandwidth,
         access: diagnostics.networks.access(&rule.access),

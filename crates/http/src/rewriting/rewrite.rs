@@ -1,6 +1,7 @@
 //! `rewrite`: builds the path and query for the backend from a template.
 
 use std::net::Ipv4Addr;
+use tidegate_limits::geoip::GeoIp;
 
 use crate::template::captures::Captures;
 use crate::template::{Template, TemplateError, Values};
@@ -57,6 +58,7 @@ impl Rewrite {
             path: normalized_path,
             query,
             client: Ipv4Addr::UNSPECIFIED.into(),
+            geoip: GeoIp::NONE,
             identity: "",
             request_id: "",
             captures,

@@ -58,6 +58,7 @@ mod tests {
             path: "/",
             query: None,
             client: std::net::Ipv4Addr::LOCALHOST.into(),
+            geoip: tidegate_limits::geoip::GeoIp::NONE,
             identity: "",
             request_id: "",
             captures: None,

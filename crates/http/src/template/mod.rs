@@ -7,6 +7,7 @@
 //! | `{path}` | the path as received, without the query |
 //! | `{query}` | the query with its `?`, or nothing |
 //! | `{client}` | the client's address |
+//! | `{asn}`, `{country}` | the client's autonomous system and country, or nothing |
 //! | `{identity}` | the name in the client certificate, or nothing |
 //! | `{request_id}` | the request ID |
 //! | `{1}` to `{9}` | a group of the route's `path_regex`, percent-encoded |
@@ -33,6 +34,7 @@ use std::net::IpAddr;
 use capture::Position;
 use captures::Captures;
 pub use edit::EditVariable;
+use tidegate_limits::geoip::{GeoAttribute, GeoIp};
 
 use crate::route::split_port;
 use crate::uri::path::{decode, encode, is_pchar, is_unreserved};
@@ -58,6 +60,8 @@ pub struct Values<'v> {
     pub query: Option<&'v str>,
     /// The client address.
     pub client: IpAddr,
+    /// The databases in which the client is looked up.
+    pub geoip: &'v GeoIp,
     /// The name in the client certificate, or empty.
     pub identity: &'v str,
     /// The request ID.
@@ -128,6 +132,7 @@ enum Part {
     /// The query, with the separator that precedes it.
     Query(&'static str),
     Client,
+    Geo(GeoAttribute),
     Identity,
     RequestId,
     /// A group of `path_regex`, or the path for 0.
@@ -144,8 +149,8 @@ enum PortPolicy {
     IfScheme(&'static str),
 }
 
-const PLACEHOLDERS: [&str; 7] =
-    ["scheme", "host", "path", "query", "client", "identity", "request_id"];
+const PLACEHOLDERS: [&str; 9] =
+    ["scheme", "host", "path", "query", "client", "identity", "request_id", "asn", "country"];
 
 /// Placeholder names from other load balancers, and their equivalents here.
 const ALIASES: &[(&str, &str)] = &[
@@ -230,6 +235,8 @@ impl Template {
                     Some(_) => "&",
                 }),
                 "client" => Part::Client,
+                "asn" => Part::Geo(GeoAttribute::Asn),
+                "country" => Part::Geo(GeoAttribute::Country),
                 "identity" => Part::Identity,
                 // `find_placeholder` has rejected unknown names, so only `request_id` remains.
                 _ => Part::RequestId,
@@ -347,6 +354,11 @@ impl Template {
                 }
                 // Writing to a vector cannot fail.
                 Part::Client => _ = write!(out, "{}", values.client),
+                Part::Geo(attribute) => {
+                    if let Some(value) = values.geoip.lookup(*attribute, values.client) {
+                        _ = write!(out, "{value}");
+                    }
+                }
                 Part::Identity => self.write_text(out, values.identity),
                 Part::RequestId => self.write_text(out, values.request_id),
                 Part::Capture(group, position) => position.write(out, start, *group, values),
@@ -496,6 +508,12 @@ fn remedy(meant: &Option<&'static str>) -> String {
         Some(meant) => format!("write `{{{meant}}}`"),
         None => format!("use one of `{{1}}` to `{{9}}`, {}", named_placeholders()),
     }
+}
+
+/// Whether the text of a template contains `placeholder`, which includes its braces.
+pub fn has_placeholder(template: &str, placeholder: &str) -> bool {
+    // `{{` is an escaped brace, which starts no placeholder.
+    template.replace("{{", "").contains(placeholder)
 }
 
 /// Lists the placeholders other than captures, for an error message.

@@ -51,14 +51,25 @@ impl Access {
         if self.allow.is_unset() && self.deny.is_unset() {
             return true;
         }
+        let decision =
+            if self.has_geo() { self.decide_with_geo(client) } else { self.decide(client) };
         // An unlisted client is allowed only if there is no allow list.
-        self.decide(client).unwrap_or(self.allow.is_unset())
+        decision.unwrap_or(self.allow.is_unset())
     }
 
     /// Whether `client` is explicitly denied, as opposed to missing from the allow list.
     #[inline]
     pub fn denies(&self, client: IpAddr) -> bool {
+        // This test applies to trusted proxies, whose location says nothing about their clients.
+        // Autonomous systems and countries are therefore ignored.
         !self.deny.is_unset() && self.decide(client) == Some(false)
+    }
+
+    /// Whether a list has autonomous systems or countries, which [`Access::boundaries`] omits.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_geo(&self) -> bool {
+        !self.allow.geo().is_empty() || !self.deny.geo().is_empty()
     }
 
     /// The first address of each range whose addresses all get the same decision.
@@ -71,11 +82,23 @@ impl Access {
     #[inline(never)]
     fn decide(&self, client: IpAddr) -> Option<bool> {
         let client = client.to_canonical();
-        match (self.allow.longest_prefix(client), self.deny.longest_prefix(client)) {
-            (None, None) => None,
-            // The longer prefix wins, and a tie denies. `None` is less than any prefix length.
-            (allowed, denied) => Some(allowed > denied),
-        }
+        compare(self.allow.longest_prefix(client), self.deny.longest_prefix(client))
+    }
+
+    /// Like [`Access::decide`], including autonomous systems and countries.
+    #[inline(never)]
+    fn decide_with_geo(&self, client: IpAddr) -> Option<bool> {
+        let client = client.to_canonical();
+        compare(self.allow.best_match(client), self.deny.best_match(client))
+    }
+}
+
+/// Whether the best match in the allow list wins, or `None` if neither list matches.
+fn compare<T: Ord>(allowed: Option<T>, denied: Option<T>) -> Option<bool> {
+    match (allowed, denied) {
+        (None, None) => None,
+        // The more specific match wins, and a tie denies. `None` is less than any match.
+        (allowed, denied) => Some(allowed > denied),
     }
 }
 

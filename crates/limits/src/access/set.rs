@@ -9,6 +9,7 @@ use ipnet::IpNet;
 
 use super::list::NetworkList;
 use super::networks::canonical;
+use crate::geoip::{GeoSet, GeoValue};
 
 /// Up to this many networks are scanned, which is cheaper than a lookup in an index.
 const MAX_SCANNED: usize = 4;
@@ -17,11 +18,23 @@ const MAX_SCANNED: usize = 4;
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct NetworkSet(Option<Arc<Members>>);
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 struct Members {
     label: String,
     scanned: Vec<IpNet>,
     lists: Vec<Arc<NetworkList>>,
+    geo: Vec<Arc<GeoSet>>,
+}
+
+/// How closely an entry matches an address, from the least specific to the most specific.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Specificity {
+    /// `0.0.0.0/0` or `::/0`.
+    Everything,
+    Country,
+    Asn,
+    /// A network with this prefix length.
+    Network(u8),
 }
 
 impl NetworkSet {
@@ -36,7 +49,21 @@ impl NetworkSet {
         } else {
             lists.push(Arc::new(NetworkList::new(networks, None)));
         }
-        NetworkSet(Some(Arc::new(Members { label, scanned, lists })))
+        NetworkSet(Some(Arc::new(Members { label, scanned, lists, geo: Vec::new() })))
+    }
+
+    /// Adds autonomous systems and countries.
+    pub fn with_geo(mut self, geo: &[Arc<GeoSet>]) -> Self {
+        if !geo.is_empty() {
+            Arc::make_mut(self.0.get_or_insert_default()).geo.extend_from_slice(geo);
+        }
+        self
+    }
+
+    /// The autonomous systems and countries, whose networks [`NetworkSet::iter`] omits.
+    #[inline]
+    pub fn geo(&self) -> &[Arc<GeoSet>] {
+        self.0.as_ref().map_or(&[], |members| &members.geo)
     }
 
     /// Whether the setting has no entries. The name of an empty list counts as an entry, so that
@@ -62,6 +89,7 @@ impl NetworkSet {
         let Some(members) = &self.0 else { return false };
         members.scanned.iter().any(|other| other.contains(&network) || network.contains(other))
             || members.lists.iter().any(|list| list.overlaps(network))
+            || members.geo.iter().any(|set| set.overlaps(network))
     }
 
     /// The prefix length of the smallest network that contains the canonical address `ip`.
@@ -73,6 +101,19 @@ impl NetworkSet {
         scanned.map(IpNet::prefix_len).chain(listed).max()
     }
 
+    /// The most specific entry that contains the canonical address `ip`.
+    pub(super) fn best_match(&self, ip: IpAddr) -> Option<Specificity> {
+        let prefix = self.longest_prefix(ip);
+        if let Some(length @ 1..) = prefix {
+            return Some(Specificity::Network(length));
+        }
+        let matches = self.geo().iter().filter_map(|set| set.find(ip)).map(|value| match value {
+            GeoValue::Asn(_) => Specificity::Asn,
+            GeoValue::Country(_) => Specificity::Country,
+        });
+        matches.max().or(prefix.map(|_| Specificity::Everything))
+    }
+
     /// All networks, possibly with duplicates.
     pub fn iter(&self) -> impl Iterator<Item = IpNet> {
         self.0.iter().flat_map(|members| {
@@ -81,9 +122,10 @@ impl NetworkSet {
         })
     }
 
-    /// Whether some networks come from a file, and can therefore change without a reload.
+    /// Whether some networks come from a file or a GeoIP database, and can change without a reload.
     pub fn has_file(&self) -> bool {
         self.0.iter().flat_map(|members| &members.lists).any(|list| list.file().is_some())
+            || !self.geo().is_empty()
     }
 
     /// Whether the set includes the file of `list`.
@@ -143,6 +185,7 @@ impl Members {
         let ip = ip.to_canonical();
         self.scanned.iter().any(|network| network.contains(&ip))
             || self.lists.iter().any(|list| list.longest_prefix(ip).is_some())
+            || self.geo.iter().any(|set| set.find(ip).is_some())
     }
 }
 

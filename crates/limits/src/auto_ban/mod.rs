@@ -9,7 +9,7 @@ use ipnet::IpNet;
 pub use sliding_log::SlidingLog;
 
 use super::access::set::NetworkSet;
-use super::client_key::client_network;
+use super::client_key::client_subnet;
 use super::{
     Action, Algorithm, IPV6_PREFIX, LimitKey, LimitPlan, LimitScope, MAX_KEYS, Quota, Sharing,
 };
@@ -32,6 +32,8 @@ pub struct AutoBanPlan {
     pub duration: Duration,
     /// IPv6 clients are counted and banned as networks of this prefix length.
     pub ipv6_prefix: u8,
+    /// The same for IPv4 clients. `None` counts and bans single addresses.
+    pub ipv4_prefix: Option<u8>,
     /// The exemptions of the whole configuration, because a ban applies to every rule.
     pub exemptions: NetworkSet,
 }
@@ -43,7 +45,7 @@ impl AutoBanPlan {
             return None;
         }
         let address = IpNet::from(client.to_canonical());
-        let network = client_network(client, self.ipv6_prefix);
+        let network = client_subnet(client, self.ipv4_prefix, self.ipv6_prefix);
         // If the client shares its network with an exempt address, only the client is banned.
         [network, address].into_iter().find(|candidate| !self.exemptions.overlaps(*candidate))
     }
@@ -82,6 +84,7 @@ mod tests {
             window: Duration::from_secs(60),
             duration: Duration::from_secs(60),
             ipv6_prefix: 64,
+            ipv4_prefix: None,
             exemptions: exempt.into(),
         };
         plan.offender(status, client.parse().unwrap()).map(|network| network.to_string())

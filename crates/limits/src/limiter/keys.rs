@@ -24,8 +24,15 @@ impl Limiter {
     /// The keys that an operator may mean by `text`, each with the name of what it counts.
     #[doc(hidden)]
     pub fn keys_named(&self, text: &str) -> Vec<(&'static str, KeyHash)> {
+        if let Some(value) = self.parse_geo_value(text) {
+            return vec![(
+                value.attribute().name(),
+                KeyHash(TableKey::new(value.key_hash(self.salt)).hash()),
+            )];
+        }
         let no_address = IpAddr::from(Ipv4Addr::UNSPECIFIED);
-        let by_address = parse_client(text).map(|address| ("address", LimitSubject::from(address)));
+        let by_address =
+            self.parse_address(text).map(|address| ("address", LimitSubject::from(address)));
         let subjects = match self.plan.key {
             LimitKey::Rule => [(text == "rule").then(|| ("rule", no_address.into())), None],
             LimitKey::Client => [by_address, None],

@@ -6,6 +6,7 @@
 
 #[doc(hidden)]
 pub mod calendar;
+mod clients;
 pub(super) mod cluster;
 pub(super) mod counts;
 mod decision;
@@ -56,7 +57,7 @@ use tiers::TierIndex;
 use waiting_line::WaitingLines;
 
 use super::access::set::NetworkSet;
-use super::client_key::{client_hash, client_key};
+use super::client_key::{ClientOptions, client_hash, client_key};
 use super::cluster_api::{LimitIdentity, NoCluster, UsageReport};
 use super::plan::{Action, LimitKey, LimitPlan};
 use super::refusals::Refusals;
@@ -110,6 +111,7 @@ pub struct Limiter {
     plan: LimitPlan,
     spec: TableSpec,
     exempt: NetworkSet,
+    clients: ClientOptions,
     salt: u64,
     /// A separate salt for identities, so that their keys differ from address keys.
     identity_salt: u64,
@@ -279,7 +281,9 @@ impl Limiter {
 
     /// Marks this limiter as a tier of `parent`.
     pub(super) fn with_parent(self, parent: &Limiter) -> Self {
-        Limiter { parent: Some(parent.plan.id), ..self }.with_accounting(parent.accounting)
+        Limiter { parent: Some(parent.plan.id), ..self }
+            .with_accounting(parent.accounting)
+            .with_clients(parent.clients.clone())
     }
 
     pub(super) fn with_accounting(self, accounting: Accounting) -> Self {
@@ -323,6 +327,7 @@ impl Limiter {
         };
         Limiter {
             exempt: plan.exempt.clone().into(),
+            clients: ClientOptions::default(),
             plan,
             spec,
             salt,
@@ -465,6 +470,7 @@ impl Limiter {
             (LimitKey::Rule, _) => stable_hash(self.salt, b"rule"),
             (LimitKey::Identity, Some(name)) => stable_hash(self.identity_salt, name.as_bytes()),
             // A client without a certificate is keyed by its address.
+            _ if self.clients.has_groups() => self.group_hash(client.address),
             (LimitKey::Client | LimitKey::Identity, _) => {
                 client_hash(client_key(client.address, self.plan.ipv6_prefix), self.salt).0
             }

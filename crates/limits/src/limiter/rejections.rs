@@ -25,7 +25,7 @@ impl Limiter {
         let Some(key) = self.key_of(client) else { return };
         let name = || match (self.plan.key, client.identity) {
             (LimitKey::Identity, Some(name)) => ClientName::identity(name),
-            _ => ClientName::address(address, prefix),
+            _ => self.group_name(client.address),
         };
         self.add_rejection(key.0, &name, &|| self.admitted_total(key.0), now);
     }

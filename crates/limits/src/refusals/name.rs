@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::client_key::client_network;
+use crate::geoip::GeoValue;
 use tidegate_base::common::secrecy::{looks_secret, names_subject};
 use tidegate_base::common::text::printable;
 
@@ -35,6 +36,14 @@ impl ClientName {
     /// Creates the name for a client address. IPv6 clients are grouped by `prefix` bits.
     pub(crate) fn address(address: IpAddr, prefix: u8) -> Self {
         ClientName::Address(client_network(address, prefix))
+    }
+
+    /// Creates the name for an autonomous system or a country. This released enum cannot gain a variant.
+    pub(crate) fn geo(value: GeoValue) -> Self {
+        ClientName::Header {
+            name: value.attribute().name().into(),
+            value: value.to_string().into(),
+        }
     }
 
     pub(crate) fn identity(name: &str) -> Self {

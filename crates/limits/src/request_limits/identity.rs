@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::charge::CostSource;
 use super::{RequestLimit, RequestLimitPlan};
 use crate::cluster_api::LimitIdentity;
+use crate::geoip::GeoAttribute;
 use crate::limiter::AlternateIds;
 use crate::limiter::calendar::max_length;
 use crate::limiter::reload::renames::find_counterparts;
@@ -175,13 +176,19 @@ fn counter_name(plan: &RequestLimitPlan) -> String {
 
 /// Names the attribute that the limit counts by. The name is an input of the limit's ID.
 pub fn key_name(plan: &RequestLimitPlan) -> String {
-    let name = match (&plan.header, plan.limit.key) {
+    let mut name = match (&plan.header, plan.limit.key) {
         _ if plan.per_user => plan.claim.as_deref().unwrap_or("user").to_owned(),
         (Some(header), _) => format!("header:{header}"),
-        (None, LimitKey::Client) => "client".to_owned(),
+        (None, LimitKey::Client) => {
+            plan.clients.geo_key.map_or("client", GeoAttribute::name).to_owned()
+        }
         (None, LimitKey::Rule) => "rule".to_owned(),
         (None, LimitKey::Identity) => "identity".to_owned(),
     };
+    // A list often limits both addresses and their subnets.
+    if let Some(length) = plan.clients.ipv4_prefix {
+        name += &format!(" /{length}");
+    }
     // Requests and metered tokens are different units, so neither continues the other.
     if plan.charge.is_some() { format!("metered {name}") } else { name }
 }
@@ -226,6 +233,7 @@ mod tests {
                 header: None,
                 per_user: false,
                 claim: None,
+                clients: Default::default(),
                 plans: None,
                 charge: None,
                 advertise_quota: false,

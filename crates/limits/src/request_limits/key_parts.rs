@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use super::authorization_header;
-use crate::limiter::parse_client;
+use crate::geoip::GeoAttribute;
 use crate::limiter::table::TableKey;
 use crate::{LimitSubject, Limiter};
 use tidegate_base::common::id::stable_hash;
@@ -23,6 +23,7 @@ pub(super) struct KeyParts(Box<[Part]>);
 enum Part {
     Client,
     Identity,
+    Geo(GeoAttribute),
     /// A header, cookie or query parameter, with the name by which it is looked up.
     Value(Box<str>, Encoding),
 }
@@ -38,7 +39,7 @@ enum Encoding {
 impl KeyParts {
     /// Parses the comma-separated parts of a key, such as `cookie:id` or `header:x-tenant,client`.
     /// A name without a prefix is a header if it stands alone. In a combination, it means the
-    /// client's address or identity.
+    /// client's address, autonomous system, country or identity.
     pub(super) fn parse(names: &str) -> Self {
         let header = |name: &str| match name {
             "authorization" => Part::Value(name.into(), Encoding::Authorization),
@@ -50,6 +51,8 @@ impl KeyParts {
             Some(("query", _)) => Part::Value(name.into(), Encoding::Query),
             Some((_, name)) => header(name),
             None if is_combination && name == "client" => Part::Client,
+            None if is_combination && name == "asn" => Part::Geo(GeoAttribute::Asn),
+            None if is_combination && name == "country" => Part::Geo(GeoAttribute::Country),
             None if is_combination => Part::Identity,
             None => header(name),
         };
@@ -64,7 +67,7 @@ impl KeyParts {
     pub(super) fn value_names(&self) -> impl Iterator<Item = &str> {
         self.0.iter().filter_map(|part| match part {
             Part::Value(name, _) => Some(&**name),
-            Part::Client | Part::Identity => None,
+            Part::Client | Part::Identity | Part::Geo(_) => None,
         })
     }
 
@@ -91,6 +94,9 @@ impl KeyParts {
         let hash = self.0.iter().try_fold(salt, |salt, part| match part {
             Part::Client => Some(hash_address(salt, client, limiter)),
             Part::Identity => Some(stable_hash(salt, client.identity?.as_bytes())),
+            Part::Geo(attribute) => {
+                Some(limiter.clients().geoip.lookup(*attribute, client.address)?.key_hash(salt))
+            }
             Part::Value(name, encoding) => encoding.hash(salt, lookup(name)?),
         });
         hash.map(TableKey::new)
@@ -102,8 +108,11 @@ impl KeyParts {
         let hash = self.0.iter().try_fold(salt, |salt, part| {
             let value = values.next()?;
             match part {
-                Part::Client => Some(hash_address(salt, parse_client(value)?.into(), limiter)),
+                Part::Client => {
+                    Some(hash_address(salt, limiter.parse_address(value)?.into(), limiter))
+                }
                 Part::Identity => Some(stable_hash(salt, value.as_bytes())),
+                Part::Geo(attribute) => Some(attribute.parse_value(value)?.key_hash(salt)),
                 Part::Value(_, encoding) => encoding.hash(salt, value.as_bytes()),
             }
         });

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::{RequestKeys, RequestLimit, RequestLimits};
-use crate::limiter::parse_client;
 use crate::limiter::table::TableKey;
 use crate::refusals::ClientName;
 use crate::{LimitKey, LimitSubject, Limiter};
@@ -37,10 +36,11 @@ impl KeyBucket {
     #[doc(hidden)]
     pub fn of_client(limiter: &Arc<Limiter>, client: LimitSubject<'_>) -> KeyBucket {
         let plan = limiter.plan();
+        let group = limiter.group_name(client.address);
         let (by, name) = match (plan.key, client.identity) {
             (LimitKey::Rule, _) => ("rule", "(all clients)".to_owned()),
             (LimitKey::Identity, Some(name)) => ("identity", name.to_owned()),
-            _ => ("address", ClientName::address(client.address, plan.ipv6_prefix).to_string()),
+            _ => (group.kind(), group.to_string()),
         };
         KeyBucket {
             by: by.to_owned(),
@@ -56,13 +56,14 @@ impl KeyBucket {
 
     /// The buckets of `limiter` for the address or identity in `text`.
     pub fn find(limiter: &Arc<Limiter>, text: &str) -> Vec<KeyBucket> {
-        let address = parse_client(text);
+        let address = limiter.parse_address(text);
         let bucket = |(by, key): (&str, KeyHash)| KeyBucket {
             by: by.to_owned(),
-            name: match address {
-                Some(address) => address.to_string(),
-                None if by != "rule" => fingerprint(key.0),
-                None => text.to_owned(),
+            name: match (limiter.parse_geo_value(text), address) {
+                (Some(value), _) => value.to_string(),
+                (None, Some(address)) => address.to_string(),
+                _ if by != "rule" => fingerprint(key.0),
+                _ => text.to_owned(),
             },
             key,
             limiter: Arc::clone(limiter),

@@ -27,7 +27,9 @@ use std::time::{Duration, Instant};
 
 pub use self::identity::{PreviousLimits, key_name, list_identities, load_limits};
 pub use self::key_parts::COMBINATION_SEPARATOR;
-pub use self::limit::overrides::{KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax};
+pub use self::limit::overrides::{
+    KeyOverride, KeySyntax, OverridePlan, OverrideQuota, OverrideSyntax,
+};
 pub use self::limit::{RequestLimit, RequestLimitPlan};
 pub use self::lookup::KeyBucket;
 pub use self::pending::{AdmissionStep, OwnerQuery, PendingAdmission};

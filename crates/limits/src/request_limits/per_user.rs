@@ -190,6 +190,7 @@ fn is_ip_limit(limit: &RequestLimit) -> bool {
     let plan = limit.plan();
     plan.limit.key == LimitKey::Client
         && plan.value_name().is_none()
+        && !plan.clients.has_groups()
         && !plan.needs_auth()
         && plan.charge.is_none()
         && !plan.limit.shadow

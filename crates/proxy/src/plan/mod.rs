@@ -16,7 +16,9 @@ use std::time::Duration;
 use http_plan::{HttpPlan, RouteAction};
 use tidegate_base::common::{LimitId, RuleName};
 use tidegate_limits::NetworkSet;
-use tidegate_limits::{Access, AuthorizationPlan, BandwidthPlan, CapsPlan, LimitPlan};
+use tidegate_limits::{
+    Access, AuthorizationPlan, BandwidthPlan, CapsPlan, ClientOptions, LimitPlan,
+};
 use tidegate_net::tls::{CipherSuites, ServedPlan, TlsMode, TlsPlan};
 
 use crate::upstream::PoolPlan;
@@ -37,6 +39,8 @@ pub struct RuleSpec {
     pub idle_timeout: Duration,
     /// The limit on new connections per second.
     pub rate_limit: Option<LimitPlan>,
+    /// The settings of `rate_limit` for subnets, autonomous systems and countries.
+    pub limit_clients: ClientOptions,
     /// The limits on concurrent connections.
     pub caps: CapsPlan,
     /// The bandwidth limits.

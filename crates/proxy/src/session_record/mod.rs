@@ -378,6 +378,7 @@ pub(crate) fn connection_fields(
         path: "",
         query: None,
         client: client.ip(),
+        geoip: &options.geoip,
         identity: identity.unwrap_or_default(),
         request_id: "",
         captures: None,

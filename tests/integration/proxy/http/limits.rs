@@ -57,6 +57,7 @@ async fn start_limited_proxy(action: Action, backend: SocketAddr, advertise: boo
         header: None,
         per_user: false,
         claim: None,
+        clients: Default::default(),
         plans: None,
         charge: None,
         advertise_quota: advertise,

@@ -1,5 +1,7 @@
 //! `rate_limit.key`: what a limit counts by.
 
+use tidegate_limits::geoip::GeoAttribute;
+
 use crate::error::{Problem, quote};
 use crate::file::*;
 use crate::schema::parsers::{cookie_name, header_name};
@@ -11,6 +13,8 @@ pub(crate) enum LimitKey {
     Rule,
     Identity,
     User,
+    /// The client's autonomous system or country.
+    Geo(GeoAttribute),
     /// The value of the header with this lowercase name.
     Header(String),
     Cookie(String),
@@ -44,6 +48,8 @@ impl LimitKey {
         Word::Name("rule"),
         Word::Name("identity"),
         Word::Name("user"),
+        Word::Name("asn"),
+        Word::Name("country"),
         Word::Prefix("header:", "\"header:NAME\"", header_name),
         Word::Prefix("cookie:", "\"cookie:NAME\"", cookie_name),
         Word::Prefix("query:", "\"query:NAME\"", parameter_name),
@@ -64,6 +70,8 @@ impl LimitKey {
             ("rule", _) => LimitKey::Rule,
             ("identity", _) => LimitKey::Identity,
             ("user", _) => LimitKey::User,
+            ("asn", _) => LimitKey::Geo(GeoAttribute::Asn),
+            ("country", _) => LimitKey::Geo(GeoAttribute::Country),
             (_, Some(("header", name))) => LimitKey::Header(name.to_ascii_lowercase()),
             (_, Some(("cookie", name))) => LimitKey::Cookie(name.to_owned()),
             (_, Some(("query", name))) => LimitKey::Query(name.to_owned()),
@@ -81,6 +89,7 @@ impl std::fmt::Display for LimitKey {
             LimitKey::Rule => f.write_str("rule"),
             LimitKey::Identity => f.write_str("identity"),
             LimitKey::User => f.write_str("user"),
+            LimitKey::Geo(attribute) => f.write_str(attribute.name()),
             LimitKey::Header(name) => write!(f, "header:{name}"),
             LimitKey::Cookie(name) => write!(f, "cookie:{name}"),
             LimitKey::Query(name) => write!(f, "query:{name}"),

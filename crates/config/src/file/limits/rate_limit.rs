@@ -30,6 +30,7 @@ section! {
         status: Option<u16> => optional(Int(400, 599)), omit_if "Option::is_none";
         delay_queue: Option<u32> => optional(COUNT);
         delay_max: Option<Scalar<Duration>> => optional(TIMEOUT);
+        ipv4_prefix: Option<u8> => optional(Int(1, 32)), omit_if "Option::is_none";
         ipv6_prefix: u8 = tidegate_limits::IPV6_PREFIX => optional(Int(1, 128));
         exempt: NetworkEntries => optional(NETWORKS);
         shadow: bool => optional(Bool);
@@ -77,6 +78,14 @@ pub(in crate::file) fn shared_limit_name(text: &str) -> Result<(), Problem> {
 const FULL_RATE: &str = "each side of a network partition allows the full rate";
 
 impl RateLimit {
+    /// The prefix length of the IPv4 subnets that count as one client, if there are any.
+    pub(crate) fn subnet_length(&self) -> Option<u8> {
+        if self.key == LimitKey::Rule {
+            return None;
+        }
+        self.ipv4_prefix.filter(|length| *length < 32)
+    }
+
     /// Moves `connections_per_second` to `requests_per_second`, unless both are set.
     pub(crate) fn normalize(&mut self) {
         if self.requests_per_second.is_none() {

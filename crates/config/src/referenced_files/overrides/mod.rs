@@ -26,13 +26,14 @@ use tidegate_base::common::file::{open, read_text};
 use tidegate_limits::limiter::calendar::CALENDAR_MONTH;
 use tidegate_limits::limiter::parse_client;
 use tidegate_limits::request_limits::{
-    COMBINATION_SEPARATOR, KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax,
+    COMBINATION_SEPARATOR, KeyOverride, KeySyntax, OverridePlan, OverrideQuota, OverrideSyntax,
 };
-use tidegate_limits::{Algorithm, Quota, client_network};
+use tidegate_limits::{Algorithm, Quota, client_subnet};
 use tidegate_proxy::plan::http_plan::HttpPlan;
 
 use self::line::{Entries, LINE_HINT};
 use crate::error::Problem;
+use crate::file::geo_hint;
 use crate::file::{LimitOverride, Scalar, Yaml};
 use crate::scalars::{ConfigScalar as _, Window, format_window};
 use crate::schema::{COUNT, COUNT_OR_NONE, Kind, WINDOW};
@@ -72,17 +73,21 @@ impl<'a> OverrideReader<'a> {
 
     /// Returns `key` with each address replaced by the client that the limit counts it as.
     pub(crate) fn normalize<'k>(&self, key: &'k str) -> Cow<'k, str> {
-        let OverrideSyntax { is_address, ipv6_prefix, .. } = self.syntax;
-        if !is_address.contains(&true) {
+        let OverrideSyntax { parts, ipv4_prefix, ipv6_prefix, .. } = self.syntax;
+        if parts.iter().all(|part| *part == KeySyntax::Text) {
             return Cow::Borrowed(key);
         }
         let mut values: Vec<String> = Vec::new();
-        for (value, is_address) in
-            key.splitn(is_address.len(), COMBINATION_SEPARATOR).zip(is_address)
-        {
-            if *is_address && let Some(ip) = parse_client(value) {
-                // All addresses within one IPv6 prefix count as the same client.
-                values.push(client_network(ip, *ipv6_prefix).addr().to_string());
+        for (value, part) in key.splitn(parts.len(), COMBINATION_SEPARATOR).zip(parts) {
+            if *part == KeySyntax::Address
+                && let Some(ip) = parse_client(value)
+            {
+                // All addresses within one prefix count as the same client.
+                values.push(client_subnet(ip, *ipv4_prefix, *ipv6_prefix).addr().to_string());
+            } else if let KeySyntax::Geo(attribute) = part
+                && let Some(value) = attribute.parse_value(value)
+            {
+                values.push(value.to_string());
             } else {
                 values.push(value.to_owned());
             }
@@ -92,9 +97,14 @@ impl<'a> OverrideReader<'a> {
 
     /// The hint for a `key` that appears twice.
     pub(crate) fn duplicate_hint(&self, key: &str) -> &'static str {
-        match self.syntax.is_address.contains(&true) && key.contains(':') {
-            true => "keep one of them; IPv6 addresses within one `ipv6_prefix` are the same key",
-            false => "keep one of them",
+        match self.syntax.parts.contains(&KeySyntax::Address) {
+            true if key.contains(':') => {
+                "keep one of them; IPv6 addresses within one `ipv6_prefix` are the same key"
+            }
+            true if self.syntax.ipv4_prefix.is_some() => {
+                "keep one of them; addresses within one `ipv4_prefix` are the same key"
+            }
+            _ => "keep one of them",
         }
     }
 
@@ -104,9 +114,9 @@ impl<'a> OverrideReader<'a> {
         if key.starts_with("(hidden ") {
             return Ok(());
         }
-        let count = self.syntax.is_address.len();
+        let count = self.syntax.parts.len();
         let mut values = key.splitn(count, COMBINATION_SEPARATOR);
-        for is_address in &self.syntax.is_address {
+        for part in &self.syntax.parts {
             let Some(value) = values.next().filter(|value| !value.is_empty()) else {
                 let hint = match count {
                     1 => "write the value that clients send".to_owned(),
@@ -116,7 +126,14 @@ impl<'a> OverrideReader<'a> {
                 };
                 return Err(Problem::new("the key lacks a value", hint));
             };
-            if *is_address && (value.contains('/') || parse_client(value).is_none()) {
+            if let KeySyntax::Geo(attribute) = part
+                && attribute.parse_value(value).is_none()
+            {
+                let message = format!("the key is not a valid `{}`", attribute.name());
+                return Err(Problem::new(message, geo_hint(*attribute)));
+            }
+            if *part == KeySyntax::Address && (value.contains('/') || parse_client(value).is_none())
+            {
                 let hint = "write one address; to exempt a network, use the limit's `exempt`";
                 return Err(Problem::new(
                     "the limit counts by `client`, but the key is not an IP address",
@@ -373,7 +390,8 @@ mod tests {
         let syntax = OverrideSyntax {
             is_fixed_window: false,
             window,
-            is_address: vec![false],
+            parts: vec![KeySyntax::Text],
+            ipv4_prefix: None,
             ipv6_prefix: 64,
             reserve: 0,
         };

@@ -53,6 +53,7 @@ pub(in crate::validate) fn plan(
         fields: fields.collect(),
         secrets: SecretNames { parameters, headers, public },
         skip: skip.collect(),
+        geoip: diagnostics.geoip.clone(),
         only: log.only.as_ref().map(line_filter),
         syslog: syslog_target(log, diagnostics),
     };

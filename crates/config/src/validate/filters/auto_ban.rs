@@ -87,6 +87,7 @@ pub(super) fn plans(
             window: window.0,
             duration: duration.0,
             ipv6_prefix: entry.ipv6_prefix,
+            ipv4_prefix: entry.ipv4_prefix,
             exemptions: exemptions.clone(),
         }));
     }

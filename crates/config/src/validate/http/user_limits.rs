@@ -47,6 +47,7 @@ impl Destination<'_> {
             LimitKey::Client
             | LimitKey::Rule
             | LimitKey::Identity
+            | LimitKey::Geo(_)
             | LimitKey::User
             | LimitKey::Claim(_)
             | LimitKey::Combination(_) => return None,

@@ -13,8 +13,8 @@ use tidegate_base::common::LimitId;
 use tidegate_limits::limiter::calendar::CALENDAR_MONTH;
 use tidegate_limits::request_limits::RequestLimitPlan;
 use tidegate_limits::{
-    Action, Algorithm, BandwidthPlan, CapQueuePlan, CapsPlan, Consistency, LimitKey, LimitPlan,
-    LimitScope, OnIsolated, OnPartition, Quota, Rates, Sharing,
+    Action, Algorithm, BandwidthPlan, CapQueuePlan, CapsPlan, ClientOptions, Consistency, LimitKey,
+    LimitPlan, LimitScope, OnIsolated, OnPartition, Quota, Rates, Sharing,
 };
 
 use super::context::RuleContext;
@@ -84,6 +84,16 @@ pub(super) fn request_limit(
     let plan = RequestLimitPlan {
         name: context.name.to_string().into(),
         limit: plan,
+        clients: ClientOptions {
+            ipv4_prefix: limit.subnet_length(),
+            geo_key: if let file::LimitKey::Geo(attribute) = limit.key {
+                Some(attribute)
+            } else {
+                None
+            },
+            geoip: diagnostics.geoip.clone(),
+            exempt: diagnostics.networks.resolve(&limit.exempt).geo().to_vec(),
+        },
         charge,
         header,
         per_user: is_claim || limit.key == file::LimitKey::User,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidegate_limits::Algorithm;
 use tidegate_limits::limiter::calendar::max_length;
 use tidegate_limits::request_limits::{
-    MAX_PLANS, OverrideQuota, OverrideSyntax, PlanSource, Plans,
+    KeySyntax, MAX_PLANS, OverrideQuota, OverrideSyntax, PlanSource, Plans,
 };
 
 use super::windows::check_window;
@@ -54,9 +54,18 @@ pub(super) fn override_syntax(limit: &RateLimit) -> OverrideSyntax {
     OverrideSyntax {
         is_fixed_window: limit.kind == Some(LimitKind::FixedWindow),
         window: limit.window.as_ref().map_or(Duration::from_secs(1), |window| window.0.0),
-        is_address: limit.key.parts().iter().map(|part| *part == LimitKey::Client).collect(),
+        parts: limit.key.parts().iter().map(key_syntax).collect(),
+        ipv4_prefix: limit.subnet_length(),
         ipv6_prefix: limit.ipv6_prefix,
         reserve: limit.charge.as_ref().and_then(|charge| charge.reserve).unwrap_or(0),
+    }
+}
+
+fn key_syntax(part: &LimitKey) -> KeySyntax {
+    match part {
+        LimitKey::Client => KeySyntax::Address,
+        LimitKey::Geo(attribute) => KeySyntax::Geo(*attribute),
+        _ => KeySyntax::Text,
     }
 }
 

@@ -16,7 +16,7 @@ use super::plans::Plans;
 use crate::limiter::Accounting;
 use crate::limiter::table::TableKey;
 use crate::refusals::ClientName;
-use crate::{ClockOrigin, Fetch, LimitKey, LimitPlan, LimitSubject, Limiter};
+use crate::{ClientOptions, ClockOrigin, Fetch, LimitKey, LimitPlan, LimitSubject, Limiter};
 
 /// The validated configuration of one request limit.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,6 +25,8 @@ pub struct RequestLimitPlan {
     pub name: Arc<str>,
     /// The underlying limit. Its ID is unique within the node.
     pub limit: LimitPlan,
+    /// The settings for subnets, autonomous systems and countries.
+    pub clients: ClientOptions,
     /// The lowercase name of the header whose value is the key. A request without the header is
     /// keyed by identity if `limit.key` is `Identity`, and by address otherwise.
     /// Other keys are named `cookie:NAME` or `query:NAME`. A combination lists its parts with
@@ -105,7 +107,9 @@ impl RequestLimit {
         origin: impl Into<ClockOrigin>,
         fetch: Fetch,
     ) -> Self {
-        let limiter = Limiter::new(plan.limiter_plan(), salt, secret, origin).fetching(fetch);
+        let limiter = Limiter::new(plan.limiter_plan(), salt, secret, origin)
+            .fetching(fetch)
+            .with_clients(plan.clients.clone());
         RequestLimit::with_limiter(plan, limiter)
     }
 
@@ -116,9 +120,11 @@ impl RequestLimit {
             && plan.per_user == self.plan.per_user
             && plan.claim == self.plan.claim
         {
-            self.limiter.succeed(plan.limiter_plan(), origin)
+            self.limiter.succeed_with(plan.limiter_plan(), plan.clients.clone(), origin)
         } else {
-            self.limiter.successor_without_usage(plan.limiter_plan(), origin)
+            self.limiter
+                .successor_without_usage(plan.limiter_plan(), origin)
+                .with_clients(plan.clients.clone())
         };
         let charge_counters = Arc::clone(&self.charge_counters);
         let next = RequestLimit { charge_counters, ..RequestLimit::with_limiter(plan, limiter) };
@@ -139,6 +145,7 @@ impl RequestLimit {
         let plan = RequestLimitPlan {
             name: Arc::default(),
             limit: limiter.plan().clone(),
+            clients: limiter.clients().clone(),
             header: None,
             per_user: false,
             claim: None,

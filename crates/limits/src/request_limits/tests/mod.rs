@@ -32,6 +32,7 @@ fn plan(id: u64, key: LimitKey, algorithm: Algorithm) -> RequestLimitPlan {
         header: None,
         per_user: false,
         claim: None,
+        clients: Default::default(),
         plans: None,
         charge: None,
         advertise_quota: false,

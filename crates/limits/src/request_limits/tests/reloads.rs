@@ -63,7 +63,8 @@ impl Node {
             let syntax = OverrideSyntax {
                 is_fixed_window: true,
                 window: DAY,
-                is_address: vec![true],
+                parts: vec![crate::request_limits::KeySyntax::Address],
+                ipv4_prefix: None,
                 ipv6_prefix: 64,
                 reserve: 0,
             };

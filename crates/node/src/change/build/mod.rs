@@ -253,13 +253,16 @@ fn connection_limiter(
 ) -> Option<Arc<Limiter>> {
     if let Some(old) = old
         && old.plan.rate_limit == plan.rate_limit
+        && old.plan.limit_clients == plan.limit_clients
     {
         return old.limiter.clone();
     }
-    let limit = plan.rate_limit.clone()?;
+    let (limit, clients) = (plan.rate_limit.clone()?, plan.limit_clients.clone());
     let limiter = match old.and_then(|old| old.limiter.as_deref()) {
-        Some(old) => old.succeed(limit, clock_origin()),
-        None => Limiter::new(limit, deps.salt, deps.secret, clock_origin()).fetching(prefetch),
+        Some(old) => old.succeed_with(limit, clients, clock_origin()),
+        None => Limiter::new(limit, deps.salt, deps.secret, clock_origin())
+            .fetching(prefetch)
+            .with_clients(clients),
     };
     Some(Arc::new(limiter))
 }

@@ -62,7 +62,9 @@ impl FileRefresher {
         for Rejection { kind, cause } in self.rejections.lock().iter() {
             lines.push(match kind {
                 FileKind::Credentials => cause.clone(),
-                FileKind::Overrides | FileKind::Networks => format!("{}: {cause}", label(*kind)),
+                FileKind::Overrides | FileKind::Networks | FileKind::GeoIp => {
+                    format!("{}: {cause}", label(*kind))
+                }
             });
         }
         (!lines.is_empty()).then(|| lines.join("\n"))
@@ -113,7 +115,7 @@ impl FileRefresher {
                 self.events.tell(EventKind::CertificatesRenewed, &self.name, text);
                 self.expiry.warn_about_expiry();
             }
-            FileKind::Overrides | FileKind::Networks => {
+            FileKind::Overrides | FileKind::Networks | FileKind::GeoIp => {
                 self.reload_status.record_activation(&self.config.plan().digest);
                 self.events.tell(EventKind::ConfigReloaded, &self.name, text);
             }
@@ -132,5 +134,6 @@ fn label(kind: FileKind) -> &'static str {
         FileKind::Credentials => "certificates and credentials",
         FileKind::Overrides => "rate limit overrides",
         FileKind::Networks => "networks",
+        FileKind::GeoIp => "GeoIP databases",
     }
 }

@@ -224,6 +224,7 @@ fn as_request_limit(rule: &RuleSpec, limit: &LimitPlan) -> RequestLimitPlan {
         header: None,
         per_user: false,
         claim: None,
+        clients: rule.limit_clients.clone(),
         plans: None,
         charge: None,
         advertise_quota: false,

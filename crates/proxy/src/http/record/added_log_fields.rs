@@ -98,6 +98,7 @@ impl FieldInputs {
             path: parts.next().unwrap_or_default(),
             query: parts.next(),
             client,
+            geoip: &self.options.geoip,
             identity: identity.unwrap_or_default(),
             request_id: strings.request_id(),
             captures: None,

@@ -15,6 +15,7 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::Instant;
 use tidegate_limits::NetworkSet;
+use tidegate_limits::geoip::GeoIp;
 
 pub(super) use reader::{ReadOutcome, RequestReader};
 use tidegate_base::auth::Credentials;
@@ -265,6 +266,7 @@ impl Request {
             path: self.head.path(),
             query: self.head.query(),
             client: self.client.ip(),
+            geoip: self.route.as_ref().map_or(GeoIp::NONE, |route| &route.options.geoip),
             identity: self.user().or(cert_identity).unwrap_or_default(),
             request_id: self.head.request_id(),
             captures: self.captures.as_deref(),

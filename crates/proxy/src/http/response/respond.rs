@@ -18,6 +18,7 @@ use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::message::sink::{EditingSink, FieldSink as _, HeadSink};
 use tidegate_http::message::{Framing, ResponseHead, Version};
 use tidegate_http::rewriting::edits::ValueWriter;
+use tidegate_http::template::Values;
 use tidegate_net::ByteCounter as _;
 
 use super::reply::Reply;
@@ -286,7 +287,7 @@ impl<'r> HeadEncoder<'_, '_, 'r> {
         if rewrites.is_none() && log.is_none() {
             return self.write_head(out);
         }
-        let values = cx.request.template_values(cx.info.identity());
+        let values = template_values(cx);
         let mut logged = HeaderList::default();
         let edit = &mut |name: &str, buffer: &mut Vec<u8>, start: usize| {
             // The headers of an error must keep it uncacheable, and tell the client how to proceed.
@@ -415,8 +416,13 @@ impl<'r> HeadEncoder<'_, '_, 'r> {
 /// Writes the value of the response header edit at `index`.
 #[inline]
 fn write_edit(cx: &RequestContext<'_>, edits: &RouteEdits, out: &mut Vec<u8>, index: usize) {
-    let values = || cx.request.template_values(cx.info.identity());
+    let values = || template_values(cx);
     edits.write(out, index, values, |out, variable| {
         cx.request.write_variable(out, variable, &cx.record.timings.backend);
     });
+}
+
+/// The values for response headers. A request without a route uses the databases of its rule.
+fn template_values<'v>(cx: &'v RequestContext<'_>) -> Values<'v> {
+    Values { geoip: &cx.options().geoip, ..cx.request.template_values(cx.info.identity()) }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tidegate_base::common::stable_hash;
 use tidegate_http::cache::{Caches, RouteCounters, Store};
+use tidegate_http::template::has_placeholder;
 
-use crate::http::rule::identity_headers::has_placeholder;
 use crate::plan::http_plan::{CacheSettings, RoutePlan};
 
 /// The cache that the routes of a rule share.
@@ -48,7 +48,9 @@ impl RouteCache {
         let (options, edits) = (&plan.options, &plan.request_headers);
         let names_client = |(_, value): &(String, String)| {
             // A copied header may be a credential, under a name that the cache does not know.
-            ["{client}", "{identity}", "{header:"].iter().any(|start| has_placeholder(value, start))
+            ["{client}", "{asn}", "{country}", "{identity}", "{header:"]
+                .iter()
+                .any(|start| has_placeholder(value, start))
         };
         let identifies_clients = rule.has_client_certificates
             || options.auth.is_some()

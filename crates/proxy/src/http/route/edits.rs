@@ -10,6 +10,7 @@ use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::route::overrides::PATH_HEADERS;
 use tidegate_http::template::{EditVariable, Template, TemplateError, Values};
 use tidegate_http::uri::path;
+use tidegate_limits::geoip::GeoIp;
 use tidegate_limits::request_limits::RequestLimit;
 use tidegate_limits::request_limits::charge::CostSource;
 
@@ -193,6 +194,7 @@ fn can_be_host(value: &Template) -> bool {
         path: "/",
         query: None,
         client: Ipv4Addr::LOCALHOST.into(),
+        geoip: GeoIp::NONE,
         identity: placeholder,
         request_id: placeholder,
         captures: None,

@@ -184,6 +184,12 @@ impl Protection {
     fn implies(&self, required: &Protection) -> bool {
         match (self, required) {
             (Self::Blocked, _) => true,
+            // A database update can change how two different lists relate.
+            (Self::Access(access), Self::Access(required))
+                if access.has_geo() || required.has_geo() =>
+            {
+                access == required
+            }
             (Self::Access(access), Self::Access(required)) => {
                 // A list's decision changes only at the boundaries of its networks.
                 let mut addresses = access.boundaries().chain(required.boundaries());

@@ -6,6 +6,7 @@
 
 use tidegate_http::forward::client::Origin;
 use tidegate_http::message::field_name::{Role, is_alias, names_equal};
+use tidegate_http::template::has_placeholder;
 
 use crate::plan::auth_plan::AuthMethod;
 use crate::plan::http_plan::HttpPlan;
@@ -36,6 +37,9 @@ const IDENTITY_WORDS: [&str; 16] = [
 const CLIENT_HEADERS: [&str; 6] =
     ["authorization", "baggage", "cookie", "origin", "referer", "user-agent"];
 
+/// The header values that are derived from the client address.
+const ADDRESS_VALUES: [&str; 3] = ["{client}", "{asn}", "{country}"];
+
 /// The headers of RFC 9440.
 pub(in crate::http) const CLIENT_CERT_HEADERS: [&str; 2] = ["Client-Cert", "Client-Cert-Chain"];
 
@@ -59,7 +63,8 @@ impl IdentityHeaders {
         for (edits, options) in routes.chain([(&plan.request_headers, &plan.options)]) {
             let written = edits.set.iter().chain(&edits.add);
             let identities = written.filter(|(_, value)| has_placeholder(value, "{identity}"));
-            let addresses = edits.set.iter().filter(|(_, value)| value == "{client}");
+            let addresses =
+                edits.set.iter().filter(|(_, value)| ADDRESS_VALUES.contains(&value.as_str()));
             names.extend(identities.map(|(name, _)| name));
             address_names.extend(addresses.map(|(name, _)| name));
             names.extend(options.jwt().into_iter().flat_map(|jwt| &jwt.backend_headers));
@@ -129,12 +134,6 @@ fn reservable_names(mut names: Vec<&String>) -> Vec<String> {
     names.sort();
     names.dedup();
     names.into_iter().filter(|name| can_be_reserved(name)).cloned().collect()
-}
-
-/// Whether a header template contains `placeholder`, which includes its braces.
-pub(in crate::http) fn has_placeholder(template: &str, placeholder: &str) -> bool {
-    // `{{` is an escaped brace, which starts no placeholder.
-    template.replace("{{", "").contains(placeholder)
 }
 
 /// Whether the header name contains one of the [`IDENTITY_WORDS`].

@@ -44,6 +44,7 @@ use tidegate_http::route::Condition;
 use tidegate_limits::NetworkSet;
 use tidegate_limits::auto_ban::AutoBanPlan;
 use tidegate_limits::fair_order::Priority;
+use tidegate_limits::geoip::GeoIp;
 use tidegate_limits::request_limits::RequestLimitPlan;
 use tidegate_limits::{Access, AuthorizationPlan, BandwidthPlan, CapQueuePlan, CapsPlan};
 
@@ -250,6 +251,8 @@ pub struct HttpOptions {
     pub request_buffer: usize,
     /// `http.response_buffer` in bytes. With 0, a response is read at the pace of its client.
     pub response_buffer: usize,
+    /// The databases for `{asn}` and `{country}`.
+    pub geoip: GeoIp,
     /// `require.headers`, which is the same for all routes of a rule.
     pub required_headers: Arc<Vec<RequiredHeader>>,
     /// `client_ip_header`, which is the same for all routes of a rule.
@@ -303,6 +306,7 @@ impl Default for HttpOptions {
             rewrites_responses: false,
             request_buffer: 0,
             response_buffer: 0,
+            geoip: GeoIp::default(),
             required_headers: Arc::default(),
             client_ip_header: None,
             header_rewrites: None,

@@ -52,6 +52,7 @@ pub(super) fn limit_first_route(proxy: &Proxy, header: Option<&str>) {
         header,
         per_user: false,
         claim: None,
+        clients: Default::default(),
         plans: None,
         charge: None,
         advertise_quota: false,

@@ -228,6 +228,7 @@ impl Harness {
                 header: None,
                 per_user: false,
                 claim: None,
+                clients: Default::default(),
                 plans: self.plans.clone(),
                 charge: self.charge.clone(),
                 advertise_quota: false,

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::RequestLimit;
+use crate::geoip::GeoAttribute;
 use crate::limiter::calendar::max_length;
 use crate::limiter::table::TableKey;
 use crate::limiter::tiers::{TierIndex, tier_name};
@@ -48,12 +49,25 @@ pub struct OverrideSyntax {
     pub is_fixed_window: bool,
     /// The window of an override that has none.
     pub window: Duration,
-    /// For each part of the limit's key, whether it is an IP address.
-    pub is_address: Vec<bool>,
+    /// The form of each part of the limit's key.
+    pub parts: Vec<KeySyntax>,
+    /// The number of leading bits that identify an IPv4 client, if not all of them.
+    pub ipv4_prefix: Option<u8>,
     /// The number of leading bits that identify an IPv6 client.
     pub ipv6_prefix: u8,
     /// The tokens of `charge.reserve`, which every quota must hold, or 0 without `charge`.
     pub reserve: u32,
+}
+
+/// The form of one value in the key of an override.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeySyntax {
+    /// An IP address.
+    Address,
+    /// An autonomous system or a country.
+    Geo(GeoAttribute),
+    /// Any text.
+    Text,
 }
 
 /// The override of one key.
@@ -215,7 +229,11 @@ impl Overrides {
             let (id, algorithm) = (base.plan().id.part(&quota.tier_name()), quota.algorithm);
             let plan = LimitPlan { id, algorithm, max_keys, ..base.plan().clone() };
             let limiter = match previous.get(&id) {
-                Some(old) if *old.plan() == plan && old.accounting() == base.accounting() => {
+                Some(old)
+                    if *old.plan() == plan
+                        && old.accounting() == base.accounting()
+                        && old.clients() == base.clients() =>
+                {
                     Arc::clone(old)
                 }
                 Some(old) => Arc::new(old.succeed(plan, origin).with_parent(base)),
@@ -282,7 +300,8 @@ mod tests {
         let syntax = OverrideSyntax {
             is_fixed_window: false,
             window: Duration::ZERO,
-            is_address: vec![true],
+            parts: vec![KeySyntax::Address],
+            ipv4_prefix: None,
             ipv6_prefix: 64,
             reserve: 0,
         };
@@ -294,6 +313,7 @@ mod tests {
             header: None,
             per_user: false,
             claim: None,
+            clients: Default::default(),
             plans: None,
             charge: None,
             advertise_quota: false,
