@@ -28,6 +28,20 @@ pub struct TailRequest {
     pub after: Option<Cursor>,
     /// Ends the tail without waiting for it to expire.
     pub close: bool,
+    /// Looks up the client of each entry in a GeoIP database of the node that receives this request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lookup: Option<TailLookup>,
+}
+
+/// A GeoIP database.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum TailLookup {
+    /// `geoip.asn`.
+    Asn,
+    /// `geoip.country`.
+    Country,
 }
 
 /// A position in a tail. Both numbers are small enough for JavaScript.
@@ -104,6 +118,9 @@ pub struct TailBatch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "String"))]
     pub filter_warning: Option<String>,
+    /// The results of `lookup` by client IP address. Addresses without a record are omitted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub lookups: BTreeMap<String, String>,
 }
 
 impl TailRequest {

@@ -26,6 +26,7 @@ mod rules;
 mod shared_config;
 mod splits;
 mod status;
+mod tail_ranking;
 
 pub use backends::render_backends;
 pub use bans::render_bans;
@@ -46,3 +47,4 @@ pub use rules::{render_rules, render_rules_all_nodes};
 pub use shared_config::{render_apply_report, render_config_history};
 pub use splits::render_splits;
 pub use status::render_status;
+pub use tail_ranking::{TailGroup, TailRanking, render_tail_ranking};

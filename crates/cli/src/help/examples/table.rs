@@ -158,6 +158,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ("Follow the server errors of one rule", "tidegate tail --rule api --status 5xx"),
         ("Follow the slow requests of one client, as JSON",
             "tidegate tail --client 203.0.113.7 --slower-than 500ms --format json"),
+        ("Find the subnets that send the most requests", "tidegate tail --group-by subnet"),
     ]),
     ("tidegate ban", &[
         ("Block an address for ten minutes", "tidegate ban 203.0.113.7 --for 10m"),

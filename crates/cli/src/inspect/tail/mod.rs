@@ -1,5 +1,6 @@
 //! `tidegate tail`: prints the requests and connections of all nodes as they complete.
 
+mod groups;
 mod line;
 mod notices;
 
@@ -10,6 +11,7 @@ use clap::{Args, ValueEnum};
 use tidegate_admin::Client;
 use tidegate_admin::api::tail::{TailBatch, TailFilter, TailRequest};
 use tidegate_admin::operations::Tail;
+use tidegate_admin::tables::render_tail_ranking;
 use tidegate_base::common::text::escape_controls;
 use tidegate_base::common::time;
 use tidegate_net::reader_gone;
@@ -17,15 +19,20 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use self::groups::{GroupBy, Groups};
 use self::notices::Notices;
 use super::events::is_transient;
 use super::names::NameValidator;
 use crate::admin_api::{JsonArgs, NodeArgs, admin_client};
-use crate::console::{CliError, block_on, failed, print, print_note, shutdown_signal};
+use crate::console::{
+    CliError, block_on, failed, print, print_note, shutdown_signal, terminal_width,
+};
 
 /// Time limit for one poll, which the node holds for up to 2 s.
 const POLL_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Minimum time between two rankings.
+const RANKING_INTERVAL: Duration = Duration::from_secs(2);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time between a signal and the exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,6 +41,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct TailArgs {
     #[command(flatten)]
     filter: TailFilter,
+    /// Rank the traffic by this attribute instead of printing each entry
+    #[arg(long, value_enum, value_name = "ATTRIBUTE")]
+    group_by: Option<GroupBy>,
     /// Exit after this many entries
     #[arg(long, short = 'n', value_name = "NUMBER")]
     count: Option<NonZeroUsize>,
@@ -57,15 +67,20 @@ enum LineFormat {
 pub(crate) fn run(args: &TailArgs) -> Result<(), CliError> {
     args.filter.validate().map_err(|error| CliError::Usage(error.message().into_owned()))?;
     let client = admin_client(&args.admin)?.with_timeout(POLL_TIMEOUT);
-    let mut request = TailRequest { filter: args.filter.clone(), ..TailRequest::default() };
+    let mut request = TailRequest {
+        filter: args.filter.clone(),
+        lookup: args.group_by.and_then(GroupBy::lookup),
+        ..TailRequest::default()
+    };
     block_on(async {
         if let Some(rule) = &args.filter.rule {
             NameValidator { client: &client, local: false }.check_rule(rule, false).await?;
         }
         let mut notices = Notices::default();
+        let mut groups = args.group_by.map(|by| Groups::new(by, time::now()));
         let stop = watch_signals()?;
         let result = tokio::select! {
-            result = print_entries(args, &client, &mut request, &mut notices) => result,
+            result = print_entries(args, &client, &mut request, &mut notices, groups.as_mut()) => result,
             () = reader_gone() => Ok(()),
             Ok(()) = stop => Ok(()),
         };
@@ -77,7 +92,8 @@ pub(crate) fn run(args: &TailArgs) -> Result<(), CliError> {
             // If this fails, the session expires.
             let _ = timeout(CLOSE_TIMEOUT, client.call_with::<Tail>("", &request)).await;
         }
-        result
+        result?;
+        groups.map_or(Ok(()), |groups| print_ranking(&groups, args.format))
     })?
 }
 
@@ -98,16 +114,19 @@ fn watch_signals() -> Result<oneshot::Receiver<()>, CliError> {
 }
 
 /// Polls the node and prints its entries until `--count` is reached. The cursor in `request`
-/// advances with each batch, so that the caller can close the session afterward.
+/// advances with each batch, so that the caller can close the session afterward. With `groups`, it
+/// prints rankings instead, and leaves the last one to the caller.
 async fn print_entries(
     args: &TailArgs,
     client: &Client,
     request: &mut TailRequest,
     notices: &mut Notices,
+    mut groups: Option<&mut Groups>,
 ) -> Result<(), CliError> {
     let mut remaining = args.count.map_or(usize::MAX, NonZeroUsize::get);
+    let mut next_ranking = time::now() + RANKING_INTERVAL;
     while remaining > 0 {
-        let batch = next_batch(client, request).await?;
+        let mut batch = next_batch(client, request).await?;
         let is_first = request.after.replace(batch.next).is_none();
         if is_first
             && batch.nodes.is_empty()
@@ -115,13 +134,23 @@ async fn print_entries(
         {
             return Err(failed(format_args!("cannot follow {}: it {}", missing.node, missing.why)));
         }
-        let entries = &batch.entries[..batch.entries.len().min(remaining)];
-        remaining -= entries.len();
+        batch.entries.truncate(remaining);
+        remaining -= batch.entries.len();
+        if let Some(groups) = &mut groups {
+            groups.add(&batch).map_err(failed)?;
+            // The ranking covers both, so they need no lines of their own.
+            batch.entries.clear();
+            batch.dropped.clear();
+            if args.count.is_none() && time::now() >= next_ranking {
+                print_ranking(groups, args.format)?;
+                next_ranking = time::now() + RANKING_INTERVAL;
+            }
+        }
         for notice in notices.update(&batch, time::now()) {
             print_note(format_args!("{notice}"));
         }
         let mut text = String::new();
-        for entry in entries {
+        for entry in &batch.entries {
             match args.format {
                 LineFormat::Text => text += &line::render(entry.get()).map_err(failed)?,
                 LineFormat::Json => text += &escape_controls(entry.get()),
@@ -131,6 +160,17 @@ async fn print_entries(
         print(&text)?;
     }
     Ok(())
+}
+
+fn print_ranking(groups: &Groups, format: LineFormat) -> Result<(), CliError> {
+    let ranking = groups.ranking(time::now());
+    let text = match format {
+        LineFormat::Text => render_tail_ranking(&ranking, terminal_width()),
+        LineFormat::Json => {
+            escape_controls(&serde_json::to_string(&ranking).map_err(failed)?).into_owned()
+        }
+    };
+    print(&(text + "\n"))
 }
 
 /// Polls the node. Once the tail has started, retries while the node restarts.

@@ -9,6 +9,7 @@
 //! sources. Each source is polled independently, so a dead node does not delay the others.
 
 mod filter_check;
+mod lookup;
 mod outbox;
 mod peer_error;
 mod session;
@@ -24,6 +25,7 @@ use tidegate_base::common::metrics::Sink;
 use tidegate_cluster::Cluster;
 use tidegate_proxy::Workers;
 
+use self::lookup::ClientLookup;
 use self::session::Session;
 pub(crate) use self::session::{TailScope, Tails};
 use self::sources::Followers;
@@ -61,7 +63,7 @@ impl TailService {
     /// reports the interruption.
     pub(crate) async fn poll_tail(
         self: Arc<Self>,
-        TailRequest { filter, after, close }: TailRequest,
+        TailRequest { filter, after, close, lookup }: TailRequest,
         scope: TailScope,
     ) -> Result<TailBatch, CommandError> {
         let tails = &self.tails;
@@ -71,6 +73,9 @@ impl TailService {
             }
             return Ok(TailBatch::default());
         }
+        let lookup = lookup
+            .map(|lookup| ClientLookup::new(lookup, &self.config.plan().geoip))
+            .transpose()?;
         let known = after.and_then(|cursor| tails.sessions.lock().get(&cursor.session).cloned());
         let known = known.filter(|session| session.filter == filter && session.scope == scope);
         let is_interrupted = after.is_some() && known.is_none();
@@ -83,6 +88,9 @@ impl TailService {
         let mut batch = session.next_batch(Cursor { session: session.id, batch }).await;
         if is_interrupted {
             batch.interrupted.extend(batch.nodes.iter().cloned());
+        }
+        if let Some(lookup) = lookup {
+            lookup.add_to(&mut batch);
         }
         Ok(batch)
     }

@@ -110,6 +110,7 @@ impl Outbox {
             nodes,
             missing,
             filter_warning: self.filter_warning(),
+            lookups: BTreeMap::new(),
         };
         Some(self.sent.clone())
     }
