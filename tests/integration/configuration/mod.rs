@@ -74,6 +74,7 @@ fn load_text(text: &str) -> Result<Loaded, String> {
     fs::write(dir.path().join("token"), "secret\n").unwrap();
     fs::write(dir.path().join("read-token"), "reader\n").unwrap();
     let hash = "$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq";
+    tidegate_test_support::geoip::write_examples(dir.path());
     fs::write(dir.path().join("cdn-ranges.txt"), "198.51.100.0/24").unwrap();
     fs::write(dir.path().join("htpasswd"), format!("alice:{hash}\n")).unwrap();
     fs::write(dir.path().join("keys.csv"), format!("user,sha256,plan\nacme,{:064},pro\n", 1))

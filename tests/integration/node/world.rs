@@ -70,6 +70,32 @@ impl TestNode {
         TestNode { host, node, file, _dir: dir }
     }
 
+    /// Starts `size` nodes with the configuration that `config_body` returns for each host. Several
+    /// nodes form an encrypted cluster, whose key file is created in `dir`.
+    pub(crate) async fn start_group(
+        size: usize,
+        dir: &std::path::Path,
+        config_body: impl Fn(Ipv4Addr) -> String,
+    ) -> Vec<TestNode> {
+        let (hosts, keys) = (Vec::from_iter((0..size).map(|_| unique_host())), dir.join("keys"));
+        if size == 1 {
+            return vec![TestNode::start(hosts[0], &config_body(hosts[0])).await];
+        }
+        tidegate::cli::setup::keys::generate(&keys).unwrap();
+        let mut nodes = Vec::new();
+        for (index, host) in hosts.iter().enumerate() {
+            let addresses = format!("bind_addr: '{host}:9090', peers: ['{}:9090']", hosts[0]);
+            let cluster =
+                format!("cluster: {{ node_name: n{index}, keys_file: {keys:?}, {addresses} }}\n");
+            nodes.push(TestNode::start(*host, &(cluster + &config_body(*host))).await);
+        }
+        let alive = format!("tidegate_members{{state=\"alive\"}} {size}\n");
+        for node in &nodes {
+            wait_until("the cluster forms", async || node.metrics().await.contains(&alive)).await;
+        }
+        nodes
+    }
+
     fn full_config(host: Ipv4Addr, config_body: &str) -> String {
         format!("workers: 2\nadmin: {{ listen: \"{host}:9900\" }}\n{config_body}")
     }

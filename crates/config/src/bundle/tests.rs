@@ -62,6 +62,21 @@ fn build(text: &str, page: &str, variables: &[(&str, &str)]) -> Result<Bundle, S
     built.map(|(bundle, _)| bundle).map_err(|errors| errors.to_string())
 }
 
+#[test]
+fn shared_rules_use_the_geoip_database_that_the_node_has_loaded() {
+    let rules =
+        format!("{PAGE_RULES}    access: {{ deny: a }}\nnetworks: {{ a: {{ asn: 64500 }} }}");
+    let (bundle, mut node) = (build(&rules, "busy", &[]).unwrap(), TestNode::new());
+    assert!(node.load(&bundle).unwrap_err().contains("`geoip.asn` is not set"));
+
+    tidegate_test_support::geoip::write_examples(node.dir.path());
+    let text = "geoip: { asn: asn.mmdb }
+cluster: { keys_file: cluster.keys, state_dir: state, shared_config: true }";
+    node.plan = crate::parse(text, "lb.yaml", node.dir.path()).unwrap().plan;
+    fs::write(node.dir.path().join("asn.mmdb"), "").unwrap();
+    assert!(!node.load(&bundle).unwrap().rules[0].access.allows([192, 0, 2, 1].into()));
+}
+
 /// A bundle as an API client could write it, without the checks of the command.
 fn unchecked(text: &str) -> Bundle {
     let json = json!({ "version": 1, "name": "rules.yaml", "texts": [["", text]] });

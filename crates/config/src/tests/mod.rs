@@ -91,6 +91,7 @@ fn write_referenced_files(text: &str, dir: &Path) {
     let keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
     std::fs::write(dir.join("cluster.keys"), keys).unwrap();
     std::fs::write(dir.join("keys.csv"), format!("user,sha256\nacme,{:064}\n", 0)).unwrap();
+    tidegate_test_support::geoip::write_examples(dir);
     std::fs::write(dir.join("cdn-ranges.txt"), "198.51.100.0/24").unwrap();
     std::fs::write(dir.join("htpasswd"), http::USERS).unwrap();
     certs::write_referenced_files(text, dir);

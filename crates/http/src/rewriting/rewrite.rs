@@ -1,6 +1,7 @@
 //! `rewrite`: builds the path and query for the backend from a template.
 
 use std::net::Ipv4Addr;
+
 use tidegate_limits::geoip::GeoIp;
 
 use crate::template::captures::Captures;

@@ -150,7 +150,7 @@ enum PortPolicy {
 }
 
 const PLACEHOLDERS: [&str; 9] =
-    ["scheme", "host", "path", "query", "client", "identity", "request_id", "asn", "country"];
+    ["scheme", "host", "path", "query", "asn", "country", "client", "identity", "request_id"];
 
 /// Placeholder names from other load balancers, and their equivalents here.
 const ALIASES: &[(&str, &str)] = &[

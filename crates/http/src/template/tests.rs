@@ -160,7 +160,7 @@ fn unknown_placeholder_error_suggests_replacement() {
     assert_eq!(error_text("{Request-ID}"), "`{Request-ID}` is unknown: write `{request_id}`");
     assert_eq!(error_text("{request_uri}"), "`{request_uri}` is unknown: write `{path}{query}`");
     assert_eq!(error_text("{remote_addr}"), "`{remote_addr}` is unknown: write `{client}`");
-    assert!(error_text("{colour}").ends_with("`{client}`, `{identity}`, `{request_id}`"));
+    assert!(error_text("{weather}").ends_with("`{client}`, `{identity}`, `{request_id}`"));
     assert!(error_text("{}").contains("use one of"));
 }
 

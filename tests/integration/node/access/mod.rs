@@ -4,5 +4,6 @@ mod access_control;
 mod api_keys;
 mod auto_bans;
 mod credential_store;
+mod geoip;
 pub(super) mod jwt;
 mod sign_in;

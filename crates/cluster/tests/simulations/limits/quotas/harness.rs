@@ -13,7 +13,7 @@ use tidegate_cluster::machine::Input;
 use tidegate_limits::cluster_api::NoCluster;
 use tidegate_limits::request_limits::charge::ChargePlan;
 use tidegate_limits::request_limits::{
-    AdmissionStep, KeyOverride, OverridePlan, OverrideQuota, OverrideSyntax, OwnerQuery,
+    AdmissionStep, KeyOverride, KeySyntax, OverridePlan, OverrideQuota, OverrideSyntax, OwnerQuery,
     PendingAdmission, Plans, RequestKeys, RequestLimit, RequestLimitPlan, RequestLimits,
     Reservation, load_limits,
 };
@@ -286,7 +286,8 @@ impl Harness {
         let syntax = OverrideSyntax {
             is_fixed_window: false,
             window: STEP,
-            is_address: vec![true],
+            parts: vec![KeySyntax::Address],
+            ipv4_prefix: None,
             ipv6_prefix: 64,
             reserve: 0,
         };

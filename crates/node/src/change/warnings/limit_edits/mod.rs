@@ -132,7 +132,7 @@ fn restart_cause(old: &CountedLimit, new: &CountedLimit, succession: Succession)
             Some(format!("it does not inherit the usage of the removed limit `{}`", old.name))
         }
         Succession::Rekeyed => {
-            Some("its `key` or `ipv4_prefix` changes, or `charge` is added or removed".to_owned())
+            Some("its `ipv4_prefix` or `key` changes, or `charge` is added or removed".to_owned())
         }
         Succession::Continued if old.ipv6_prefix != new.ipv6_prefix => {
             Some("its `ipv6_prefix` changes".to_owned())
