@@ -3,6 +3,7 @@
 pub(super) mod backend_down;
 mod discovery;
 mod failover;
+mod hot_keys;
 mod pool_settings;
 mod unix_sockets;
 mod upstreams;

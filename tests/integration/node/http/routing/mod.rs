@@ -7,6 +7,7 @@ mod mirror;
 mod nested;
 mod nested_equivalence;
 mod request_buffer;
+mod response_buffer;
 mod rewrites;
 mod site;
 mod trace_context;
