@@ -126,6 +126,9 @@ fn add_rules(text: &mut String, options: &InitOptions) {
             let _ = writeln!(text, "      - {}", yaml_quote(&backend.to_string()));
         }
     }
+    if is_http {
+        *text += "    balance: least_connections\n";
+    }
     *text += if is_http { HTTP_EXAMPLES } else { TCP_EXAMPLES };
     if is_https {
         add_redirect(text, options.listen);
