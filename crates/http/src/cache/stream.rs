@@ -39,6 +39,8 @@ struct State {
     detached: HashMap<u64, Checkpoint>,
     /// Covers the bytes that all readers have read, if a body that was retained is now relayed.
     consumed: Option<Checkpoint>,
+    /// See [`StreamWriter::set_read_ahead`].
+    read_ahead: Option<u64>,
     next_reader: u64,
     writer: Option<Waker>,
     trailers: Option<HeaderList>,
@@ -166,6 +168,7 @@ impl StreamWriter {
             readers: HashMap::new(),
             detached: HashMap::new(),
             consumed: None,
+            read_ahead: None,
             next_reader: 0,
             writer: None,
             trailers: None,
@@ -234,6 +237,12 @@ impl StreamWriter {
         self.0.state.lock().consumed.get_or_insert_default();
     }
 
+    /// Lets a relayed body run `bytes` ahead of its only reader. That data must be charged to the
+    /// client, because it does not count as a backlog that burdens the store.
+    pub fn set_read_ahead(&self, bytes: u64) {
+        self.0.state.lock().read_ahead = Some(bytes);
+    }
+
     /// Ready with `true` when more data may be appended, or with `false` when the data is no longer
     /// needed. A relayed body also wakes the task when its last reader leaves.
     pub fn poll_demand(&self, cx: &mut Context<'_>) -> Poll<bool> {
@@ -247,7 +256,8 @@ impl StreamWriter {
         };
         state.writer = Some(cx.waker().clone());
         // The fastest reader sets the pace, so that a slow client cannot delay the others.
-        if fastest >= state.blocks.end() { Poll::Ready(true) } else { Poll::Pending }
+        let wanted = fastest + state.read_ahead.unwrap_or(0);
+        if wanted >= state.blocks.end() { Poll::Ready(true) } else { Poll::Pending }
     }
 
     /// The number of bytes that the slowest reader has yet to read.
@@ -348,6 +358,7 @@ impl StreamReader {
     pub fn has_backlog(&self) -> bool {
         let state = self.stream.state.lock();
         !matches!(state.phase, Phase::Retaining | Phase::Retained(_))
+            && state.read_ahead.is_none()
             && state
                 .readers
                 .get(&self.id)

@@ -3,6 +3,12 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
 
+use tidegate_base::common::memory::MemoryAccount;
+
+/// The memory that a connection may hold in addition to one full response buffer. Without this
+/// limit, an HTTP/2 client could fill a buffer for each of its streams.
+const MAX_EXTRA_CONNECTION_BYTES: usize = 32 << 20;
+
 /// The steps that keep the node within its memory limit. Each step includes the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemoryPressure {
@@ -68,6 +74,13 @@ impl WorkerMemory {
     #[inline]
     pub(crate) fn is_under_pressure(&self) -> bool {
         self.pressure.load(Relaxed) != MemoryPressure::Normal as u8
+    }
+
+    /// How far a response may now be read ahead of `client`, given an `http.response_buffer` of `size`.
+    pub(crate) fn read_ahead_limit(&self, size: usize, client: &MemoryAccount) -> usize {
+        let is_short =
+            self.is_under_pressure() || client.used() >= size + MAX_EXTRA_CONNECTION_BYTES;
+        if is_short { 0 } else { size }
     }
 
     /// Whether a new response may be compressed. A denial is counted.

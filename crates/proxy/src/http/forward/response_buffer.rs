@@ -21,9 +21,6 @@ use crate::http::stream::{Backlog, BodyError, FILTER_COST, Pump, YIELD_BUDGET_BY
 use crate::outcome::Reason;
 use crate::survey::live_connection::Activity;
 
-/// The memory that a connection may hold in addition to one full buffer. Without this limit, an
-/// HTTP/2 client could fill a buffer for each of its streams.
-const MAX_EXTRA_CONNECTION_BYTES: usize = 32 << 20;
 /// The size of a read for a client that has caught up, even if the buffer has no room.
 const STREAMING_READ_LEN: usize = 32 * 1024;
 
@@ -148,12 +145,8 @@ impl BufferedResponse {
 
     /// The number of bytes that may be read ahead now.
     fn room(&self, cx: &RequestContext<'_>) -> usize {
-        let limit = cx.options().response_buffer;
-        if cx.session.listener.worker.memory.is_under_pressure()
-            || cx.session.memory().used() >= limit + MAX_EXTRA_CONNECTION_BYTES
-        {
-            return 0;
-        }
+        let memory = &cx.session.listener.worker.memory;
+        let limit = memory.read_ahead_limit(cx.options().response_buffer, cx.session.memory());
         limit.saturating_sub(self.backlog.len())
     }
 

@@ -133,6 +133,16 @@ impl IncomingBody {
         cx: &mut Context<'_>,
         request: &FillRequest,
     ) -> Poll<bool> {
+        let size = request.route.options.response_buffer;
+        let is_private = self.entry.is_none() && self.unstored_entry.is_none();
+        if size > 0
+            && is_private
+            && let Some(client) = &request.connection
+        {
+            let limit = request.worker.memory.read_ahead_limit(size, &client.memory);
+            self.writer.set_read_ahead(limit as u64);
+            return self.writer.poll_demand(cx);
+        }
         while ready!(self.writer.poll_demand(cx)) {
             let backlog = if self.entry.is_some() { 0 } else { self.writer.backlog() };
             // The timer is cancelled only well below the limit, so a brief dip does not restart it.
