@@ -39,7 +39,8 @@ impl ClientName {
     }
 
     /// Creates the name for an autonomous system or a country. This released enum cannot gain a variant.
-    pub(crate) fn geo(value: GeoValue) -> Self {
+    #[doc(hidden)]
+    pub fn geo(value: GeoValue) -> Self {
         ClientName::Header {
             name: value.attribute().name().into(),
             value: value.to_string().into(),

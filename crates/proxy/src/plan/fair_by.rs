@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tidegate_limits::geoip::GeoAttribute;
+
 /// A key, or a combination of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FairBy {
@@ -18,6 +20,8 @@ pub enum FairKey {
     Client,
     /// An IPv4 /24 or an IPv6 /48.
     Subnet,
+    /// The client's autonomous system or country.
+    Geo(GeoAttribute),
     /// The rule that received the request.
     Rule,
     /// The identity in the client certificate.

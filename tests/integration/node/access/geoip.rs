@@ -102,6 +102,28 @@ async fn tcp_rule_counts_connections_by_autonomous_system() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn fair_queue_identifies_clients_by_autonomous_system() {
+    for size in [1, 3] {
+        let stuck = Backend::sink().await;
+        let keys = format!(
+            "protocol: http, routes: [{{ match: {{ path: /a }}, {}, fair_by: asn, \
+             backend_connection_limit: 1, backend_queue: {{ size: 1, timeout: 50ms, order: fair }} }}]",
+            backends_yaml(&[&stuck])
+        );
+        let site = Site::start(size, &keys).await;
+        let node = &site.nodes[size - 1];
+        // One request takes the slot, and the other one is shed.
+        let shed = tokio::select! {
+            response = send(node, 16, "GET /a", &[]) => response,
+            response = send(node, 48, "GET /a", &[]) => response,
+        };
+        assert_eq!(status(&shed), 503);
+        let listed: Value = node.get_json("/api/v1/limits/clients").await;
+        assert_eq!(listed["clients"][0]["client"], "64500", "{listed}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lists_follow_valid_updates_of_the_database() {
     let keys = "protocol: http, routes: [{ match: { client: cloud }, access: { allow: home }, respond: 202 }]";
     for size in [1, 3] {

@@ -112,6 +112,7 @@ fn key_part(word: &str) -> FairKey {
     }
     match LimitKey::parse(word) {
         LimitKey::Rule => FairKey::Rule,
+        LimitKey::Geo(attribute) => FairKey::Geo(attribute),
         LimitKey::Identity => FairKey::Identity,
         LimitKey::User => FairKey::User,
         LimitKey::Claim(path) => FairKey::Claim(path),

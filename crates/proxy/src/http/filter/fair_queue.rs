@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use tidegate_http::key_values::KeyValues;
 use tidegate_limits::request_limits::Principal as _;
-use tidegate_limits::{IPV6_PREFIX, client_network};
+use tidegate_limits::{IPV6_PREFIX, client_network, client_subnet};
 
 use super::auth::principal::Authenticated;
 use super::context::RequestContext;
@@ -40,6 +40,9 @@ fn identify(cx: &RequestContext<'_>, fair_by: &FairBy) -> Option<QueueClient> {
     match &*fair_by.parts {
         [FairKey::Client] => None,
         [FairKey::Subnet] => Some(QueueClient::Network(subnet(cx.request.client.ip()))),
+        [FairKey::Geo(attribute)] => {
+            cx.options().geoip.lookup(*attribute, cx.request.client.ip()).map(QueueClient::Geo)
+        }
         parts => {
             let values: Option<Vec<_>> = parts.iter().map(|part| value_of(cx, part)).collect();
             let key_name = Arc::clone(&fair_by.name);
@@ -56,6 +59,7 @@ fn value_of(cx: &RequestContext<'_>, part: &FairKey) -> Option<Vec<u8>> {
     let text = match part {
         FairKey::Client => client_network(address, IPV6_PREFIX).to_string(),
         FairKey::Subnet => subnet(address).to_string(),
+        FairKey::Geo(attribute) => cx.options().geoip.lookup(*attribute, address)?.to_string(),
         FairKey::Rule => cx.rule.plan.name.to_string(),
         FairKey::Identity => cx.info.identity()?.to_owned(),
         FairKey::User => principal.key(None)?.into_owned(),
@@ -75,8 +79,5 @@ fn request_value(cx: &RequestContext<'_>, name: &str) -> Option<Vec<u8>> {
 }
 
 fn subnet(address: IpAddr) -> IpNet {
-    match client_network(address, IPV6_SUBNET_PREFIX) {
-        IpNet::V4(host) => IpNet::new_assert(host.addr().into(), IPV4_SUBNET_PREFIX).trunc(),
-        network @ IpNet::V6(_) => network,
-    }
+    client_subnet(address, Some(IPV4_SUBNET_PREFIX), IPV6_SUBNET_PREFIX)
 }

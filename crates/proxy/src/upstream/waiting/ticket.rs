@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tidegate_base::common::id::{address_hash, stable_hash};
 use tidegate_base::common::time;
 use tidegate_limits::fair_order::{Class, Priority};
+use tidegate_limits::geoip::GeoValue;
 use tidegate_limits::refusals::{ClientName, Refusals};
 use tidegate_limits::{PermitQueue, SharedCap};
 
@@ -27,6 +28,7 @@ static SALT: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
 #[derive(Debug)]
 pub(crate) enum QueueClient {
     Network(IpNet),
+    Geo(GeoValue),
     Value { key_name: Arc<str>, value: Vec<u8> },
 }
 
@@ -70,6 +72,7 @@ impl Ticket {
     pub(crate) fn new(client: QueueClient, priority: Priority) -> Arc<Self> {
         let key = match &client {
             QueueClient::Network(network) => address_hash(*SALT, network.addr()),
+            QueueClient::Geo(value) => value.key_hash(*SALT),
             QueueClient::Value { value, .. } => stable_hash(*SALT, value),
         };
         Arc::new(Ticket { client, key, priority, claim: Mutex::new(None) })
@@ -97,6 +100,7 @@ impl Ticket {
     fn client_name(&self) -> ClientName {
         match &self.client {
             QueueClient::Network(network) => ClientName::Address(*network),
+            QueueClient::Geo(value) => ClientName::geo(*value),
             QueueClient::Value { key_name, value } => {
                 ClientName::header(key_name, Some(value), self.key)
             }
