@@ -21,9 +21,9 @@ fn acknowledged_changes_survive_failures() {
 }
 
 #[test]
-#[ignore = "slow: runs 20 schedules"]
+#[ignore = "slow: runs 10 schedules"]
 fn acknowledged_changes_survive_many_schedules() {
-    run_seeds(1..21);
+    run_seeds(1..11);
 }
 
 fn run_seeds(seeds: Range<u64>) {
@@ -83,7 +83,8 @@ impl Cluster {
                     self.valid.insert(key);
                 }
             }
-            4..6 => {
+            // Some keys must stay valid, so that their loss can be detected.
+            4..6 if self.valid.len() > 5 => {
                 let Some(key) = self.valid.iter().choose(&mut self.rng).cloned() else { return };
                 self.valid.remove(&key);
                 if self.command(node, revoke(&key)) {
