@@ -104,6 +104,17 @@ impl PlanSource {
         (path, hash)
     }
 
+    /// Whether the rules come from a bundle.
+    pub fn has_shared_rules(&self) -> bool {
+        self.source.shared_rules().is_some()
+    }
+
+    /// The path that the shared rules use for each extracted file, without a leading `./`.
+    pub fn original_paths(&self) -> BTreeMap<&Path, &Path> {
+        let files = self.source.shared_rules().into_iter().flat_map(|rules| &rules.files);
+        files.map(|(path, copy)| (&**copy, path.strip_prefix(".").unwrap_or(path))).collect()
+    }
+
     /// The source text.
     pub fn source(&self) -> &Source {
         &self.source

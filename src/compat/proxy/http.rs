@@ -181,6 +181,7 @@ impl Authenticator {
             threads,
             // The library has no JWT auth.
             (&Arc::default(), &Arc::default()),
+            &Arc::default(),
             previous_authenticators.into_iter().map(|auth| &auth.inner),
             |_| Arc::clone(&pool.as_ref().expect("only forward auth needs a pool").inner),
         );

@@ -44,7 +44,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 #[derive(Clone, PartialEq, Eq)]
 pub struct PasswordHash {
     kind: Kind,
-    text: Box<str>,
+    pub(super) text: Box<str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

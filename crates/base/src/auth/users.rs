@@ -5,6 +5,7 @@ use std::fmt;
 
 use base64ct::{Base64, Encoding as _};
 
+use super::api_keys::{KeyHash, ListedCredential};
 use super::password_hash::PasswordHash;
 
 const BOM: char = '\u{feff}';
@@ -115,6 +116,14 @@ impl Users {
     /// users exist. The same `seed` selects the same hash. Returns `None` if there are no users.
     pub fn decoy_hash(&self, seed: usize) -> Option<&PasswordHash> {
         Some(&self.users[seed.checked_rem(self.users.len())?].1)
+    }
+
+    /// Lists the users for a comparison with another file.
+    #[doc(hidden)]
+    pub fn listed(&self) -> impl Iterator<Item = ListedCredential<'_>> {
+        self.users.iter().map(|(name, hash)| {
+            ListedCredential::new(KeyHash::of(name.as_bytes()), name, [("password", &*hash.text)])
+        })
     }
 
     /// Returns the number of users.

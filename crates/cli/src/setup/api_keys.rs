@@ -13,7 +13,7 @@ use tidegate_base::auth::api_keys::{
     is_misleading_claim,
 };
 use tidegate_base::common::whole_file::{self, Access};
-use tidegate_base::common::{file, text};
+use tidegate_base::common::{file, text, time};
 
 use crate::admin_api::NodeArgs;
 use crate::console::{CliError, failed, print, print_note};
@@ -98,6 +98,17 @@ pub(crate) enum ApiKeysCommand {
         #[command(flatten)]
         change: StoreChangeArgs,
     },
+    /// Undo a revocation in a keys file
+    Reinstate {
+        /// Undo the latest revocation of this user's keys
+        #[arg(required_unless_present = "id")]
+        user: Option<String>,
+        /// Reinstate only the key with this ID, which is the first 12 digits of its hash
+        #[arg(long)]
+        id: Option<String>,
+        #[command(flatten)]
+        keys: ApiKeyFileArgs,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -126,6 +137,9 @@ pub(crate) fn run(command: &ApiKeysCommand) -> Result<(), CliError> {
             Some(store) => stored::revoke(store, user.clone(), id.clone(), change),
             None => revoke(&keys.file, user.as_deref(), id.as_deref()),
         },
+        ApiKeysCommand::Reinstate { user, id, keys } => {
+            reinstate(&keys.file, user.as_deref(), id.as_deref())
+        }
     }
 }
 
@@ -180,11 +194,11 @@ fn list(path: &Path, user: Option<&str>) -> Result<(), CliError> {
 /// has invalid rows, but saves the removals first.
 fn revoke(path: &Path, user: Option<&str>, id: Option<&str>) -> Result<(), CliError> {
     let file = LockedFile::open(path).map_err(|error| io_failure("read", path, error))?;
-    let (edited, count) =
-        edit::revoke(&file.text, user, id).map_err(|error| invalid(path, error))?;
+    let (edited, count) = edit::revoke(&file.text, user, id, time::unix_ms())
+        .map_err(|error| invalid(path, error))?;
     if count > 0 {
         file.save(&edited)?;
-        print(&format!("revoked {count} {}\n", if count == 1 { "key" } else { "keys" }))?;
+        report_edit("revoked", count)?;
     }
     // An invalid row can hide a matching key, which would work again after the row is fixed.
     if let Err(errors) = ApiKeys::parse(&edited) {
@@ -195,6 +209,29 @@ fn revoke(path: &Path, user: Option<&str>, id: Option<&str>) -> Result<(), CliEr
         let hint = "pass a user, or `--id` with an ID from `tidegate api-keys list`";
         return Err(failed(format!("no key in {} matches; {hint}", path.display())));
     }
+    Ok(())
+}
+
+/// Restores the revoked keys that `user` or `id` selects. Fails if no key matches.
+fn reinstate(path: &Path, user: Option<&str>, id: Option<&str>) -> Result<(), CliError> {
+    let file = LockedFile::open(path).map_err(|error| io_failure("read", path, error))?;
+    let (edited, count) = edit::reinstate(&file.text, user, id, time::unix_ms())
+        .map_err(|error| invalid(path, error))?;
+    if count == 0 {
+        let hint = "if the file is older than the revocation, pass `--id` with an ID from \
+                    `tidegate api-keys list`";
+        return Err(failed(format!("no revoked key in {} matches; {hint}", path.display())));
+    }
+    file.save(&edited)?;
+    report_edit("reinstated", count)
+}
+
+fn report_edit(action: &str, count: usize) -> Result<(), CliError> {
+    print(&format!("{action} {count} {}\n", if count == 1 { "key" } else { "keys" }))?;
+    print_note(format_args!(
+        "a node that reads this file reloads it automatically; with shared configuration, the \
+         change takes effect only after `tidegate apply`"
+    ));
     Ok(())
 }
 

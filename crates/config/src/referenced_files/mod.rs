@@ -4,6 +4,7 @@
 //! all use the visitors in `material`.
 
 mod api_keys;
+pub mod credential_files;
 pub mod discovery_token;
 mod jwt_keys;
 mod lockouts;

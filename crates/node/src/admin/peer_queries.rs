@@ -21,6 +21,7 @@ use crate::change::moved_pools::PoolLayout;
 use crate::change::obsolete_splits::ObsoleteSplits;
 use crate::change::shared_config::SharedConfig;
 use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
+use crate::services::credential_files::CredentialSync;
 use crate::services::floating_ips::FloatingIpService;
 use crate::services::maintenance::{Maintenance, MaintenanceControl};
 use crate::services::purges::PurgeService;
@@ -32,6 +33,7 @@ pub(crate) struct QueryServer {
     pub(crate) config: Arc<ActiveConfig>,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) purge_service: Arc<PurgeService>,
@@ -96,6 +98,8 @@ impl QueryServer {
             PeerQuery::StaysReady => {
                 to_json(&(!self.maintenance.is_switching() && self.readiness.check_ready().is_ok()))
             }
+            PeerQuery::CredentialFiles => to_json(&self.credential_files.report()),
+            PeerQuery::KeyMarks { start } => to_json(&self.credential_files.marks_for_peer(start)),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => {
                 to_json(&self.limited.limited_clients(rule.as_deref()))

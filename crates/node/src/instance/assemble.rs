@@ -170,6 +170,7 @@ fn standalone_deps(
         cookie_keys: Arc::new(CookieKeys::new(salt)),
         caches: Arc::default(),
         jwt_keys: Arc::default(),
+        revocations: Arc::default(),
         discovery: None,
         passwords: Arc::default(),
         tokens: Arc::default(),

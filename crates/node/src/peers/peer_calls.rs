@@ -38,6 +38,10 @@ pub(crate) enum PeerQuery {
     Events { after: String },
     /// A connectivity test with the querying node, which has this ID and name.
     Hearing { id: String, name: String },
+    /// The checksums of the node's keys files, htpasswd files and remembered revocations.
+    CredentialFiles,
+    /// A page of the node's remembered revocations, which is empty after the last one.
+    KeyMarks { start: usize },
     /// The node's clock, in Unix milliseconds.
     Time,
     /// The clients that the node's limits reject, for one rule or all rules.

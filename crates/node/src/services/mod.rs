@@ -5,6 +5,7 @@ pub(crate) mod attendance;
 pub(crate) mod auto_bans;
 pub(crate) mod cache;
 pub(crate) mod certificate_fallbacks;
+pub(crate) mod credential_files;
 pub(crate) mod credentials;
 pub mod discovery;
 pub(crate) mod expiry;
@@ -25,6 +26,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use tidegate_base::auth::api_keys::Mark;
 use tidegate_cluster::cache::purges::PurgeSnapshot;
 use tidegate_discovery::SavedList;
 
@@ -71,6 +73,8 @@ pub(crate) struct InheritedState {
     pub(crate) purges: Option<PurgeSnapshot>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) maintenance: Vec<MaintenanceRecord>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) key_marks: Vec<Mark>,
     /// The traffic rate of each pool with `prefer_zone`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) zone_rates: BTreeMap<String, u32>,

@@ -7,6 +7,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 
 use super::error::{InvalidLine, LineError};
 use super::hash::KeyHash;
+use super::marks::{Mark, between_rows};
 use crate::common::text::decode;
 use crate::common::text::table::{Position, Row, RowError, Rows};
 
@@ -41,6 +42,7 @@ impl Version {
 /// The properties of a file that are known after its last row.
 pub(super) struct Summary {
     pub(super) version: Version,
+    pub(super) marks: Vec<Mark>,
     /// The first line that is not UTF-8.
     pub(super) encoding_error: Option<InvalidLine>,
 }
@@ -54,6 +56,7 @@ pub(super) fn read_rows(
     let mut block = blocks.read_first()?;
     let (mut text, mut encoding_error) = (String::new(), None::<InvalidLine>);
     let mut position: Option<Position> = None;
+    let mut marks = Vec::new();
     loop {
         let is_complete = block.is_empty();
         if let Some(offset) = append_lossy(&mut text, &block) {
@@ -72,10 +75,12 @@ pub(super) fn read_rows(
                 break;
             }
             visit(&row, &text);
+            marks.extend(between_rows(&text, consumed..row.span.start).map(|line| line.mark));
             (consumed, position) = (row.span.end, Some(rows.next_position()));
         }
         if is_complete {
-            return Ok(Summary { version: blocks.version(), encoding_error });
+            marks.extend(between_rows(&text, consumed..text.len()).map(|line| line.mark));
+            return Ok(Summary { version: blocks.version(), marks, encoding_error });
         }
         text.drain(..consumed);
         // The remaining text is parsed again. Doubling it keeps the total work linear.

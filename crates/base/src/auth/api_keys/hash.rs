@@ -56,6 +56,11 @@ impl KeyHash {
         KeyId::from(*self).to_string()
     }
 
+    /// The first 64 bits, for checksums.
+    pub(super) fn first_word(&self) -> u64 {
+        self.0[0]
+    }
+
     /// Divides all hashes into `count` equal ranges, and returns the index of this hash's range.
     pub(super) fn bucket(&self, count: usize) -> usize {
         (((self.0[0] >> 32) * count as u64) >> 32) as usize

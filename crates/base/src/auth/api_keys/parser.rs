@@ -8,6 +8,7 @@ use super::error::{InvalidLine, LineError};
 use super::expiry;
 use super::hash::{HASH_DIGITS, KeyHash};
 use super::index::Entry;
+use super::revocations::MarkSet;
 use crate::common::text::table::Row;
 
 /// Maximum number of invalid lines reported.
@@ -20,6 +21,7 @@ pub struct InvalidFile {
     pub errors: Vec<InvalidLine>,
     /// The keys that it lists, or `None` if it has neither a header nor a hash.
     pub(super) listed: Option<Vec<Entry>>,
+    pub(super) marks: MarkSet,
     pub(super) version: Version,
 }
 
@@ -36,6 +38,7 @@ pub(super) struct ValidFile {
     pub(super) entries: Vec<Entry>,
     pub(super) values: String,
     pub(super) claim_names: String,
+    pub(super) marks: MarkSet,
     pub(super) version: Version,
 }
 
@@ -91,7 +94,7 @@ impl Parser {
         }
     }
 
-    pub(super) fn finish(self, version: Version) -> Result<ValidFile, InvalidFile> {
+    pub(super) fn finish(self, version: Version, marks: MarkSet) -> Result<ValidFile, InvalidFile> {
         let Parser { header, mut entries, values, mut errors } = self;
         let claim_names: String = match header {
             Some(Ok(Columns { claims, names, .. })) => {
@@ -100,10 +103,12 @@ impl Parser {
             Some(Err(error)) => {
                 errors.push(error);
                 let listed = (!entries.is_empty()).then_some(entries);
-                return Err(InvalidFile { errors, listed, version });
+                return Err(InvalidFile { errors, listed, marks, version });
             }
             None => String::new(),
         };
+        // Merging two versions of a file can leave both a row and its revocation.
+        entries.retain(|entry| !marks.is_revoked(entry.hash));
         entries.sort_unstable_by_key(|entry| (entry.hash, entry.line));
         let repeated = entries.windows(2).filter(|pair| pair[0].hash == pair[1].hash);
         for pair in repeated.take(MAX_REPORTED - errors.len()) {
@@ -111,10 +116,10 @@ impl Parser {
             errors.push(InvalidLine { line: pair[1].line as usize, cause });
         }
         if errors.is_empty() {
-            return Ok(ValidFile { entries, values, claim_names, version });
+            return Ok(ValidFile { entries, values, claim_names, marks, version });
         }
         errors.sort_by_key(|error| error.line);
-        Err(InvalidFile { errors, listed: Some(entries), version })
+        Err(InvalidFile { errors, listed: Some(entries), marks, version })
     }
 
     /// Adds every hash in a row whose columns are unknown, so that these keys are not revoked.

@@ -9,7 +9,10 @@ use super::error::InvalidLine;
 use super::expiry;
 use super::hash::KeyHash;
 use super::index::{Entry, KeyIndex};
+use super::listed::ListedCredential;
+use super::marks;
 use super::parser::{InvalidFile, Parser, ValidFile};
+use super::revocations::{MarkSet, Revocations};
 use crate::auth::jwt::{Claims, KeyRow};
 use crate::common::text::table::{Rows, format_row};
 
@@ -21,6 +24,7 @@ pub struct ApiKeys {
     /// In lowercase. A NUL ends each name.
     claim_names: String,
     claim_count: usize,
+    marks: MarkSet,
     /// Identifies the content, so that a comparison of two plans need not read every key.
     version: Version,
 }
@@ -35,7 +39,11 @@ impl ApiKeys {
         for row in Rows::new(text) {
             parser.add_row(&row, text);
         }
-        parser.finish(Version::of(text.as_bytes())).map(Self::new).map_err(|file| file.errors)
+        let marks = marks::in_file(text).iter().map(|line| line.mark).collect();
+        parser
+            .finish(Version::of(text.as_bytes()), marks)
+            .map(Self::new)
+            .map_err(|file| file.errors)
     }
 
     /// Reads a UTF-8 or UTF-16 keys file of about `len` bytes, in one pass.
@@ -48,7 +56,7 @@ impl ApiKeys {
         if let Some(error) = summary.encoding_error {
             parser.report(error);
         }
-        Ok(parser.finish(summary.version).map(Self::new))
+        Ok(parser.finish(summary.version, MarkSet::from_iter(summary.marks)).map(Self::new))
     }
 
     /// Whether these keys are the result of reading `source`, which has `len` bytes.
@@ -62,9 +70,45 @@ impl ApiKeys {
     /// Looks up `key`. The caller must check whether it has expired. The timing of the search
     /// reveals at most a part of a hash, from which no key can be derived.
     pub fn verify(&self, key: &[u8]) -> Option<Claims> {
-        let entry = self.index.get(KeyHash::of(key))?;
-        let row = KeyRow::new(self.values_of(entry), &self.claim_names);
-        Some(Claims::of_api_key(entry.hash, row, entry.expires_ms))
+        self.claims_of(KeyHash::of(key))
+    }
+
+    /// Like [`Self::verify`], but also rejects a key that another version of the file has revoked.
+    pub fn verify_unless_revoked(&self, key: &[u8], revocations: &Revocations) -> Option<Claims> {
+        let hash = KeyHash::of(key);
+        if revocations.is_revoked(hash) { None } else { self.claims_of(hash) }
+    }
+
+    /// The revocations and reinstatements in the file's comments.
+    pub fn marks(&self) -> &MarkSet {
+        &self.marks
+    }
+
+    /// The user of each key that the file lists although `marks` revoke it.
+    pub fn revoked_by(&self, marks: &MarkSet) -> Vec<&str> {
+        let revoked = marks.as_slice().iter().filter(|mark| mark.is_revoked);
+        revoked.filter_map(|mark| Some(self.user_of(self.index.get(mark.hash)?))).collect()
+    }
+
+    /// Lists the keys for a comparison with another file.
+    pub fn listed(&self) -> impl Iterator<Item = ListedCredential<'_>> {
+        self.index.entries().iter().map(|entry| {
+            let expires = expiry::format(entry.expires_ms);
+            let values = self.values_of(entry).split_terminator('\0').chain([expires.as_str()]);
+            ListedCredential::new(entry.hash, self.user_of(entry), self.value_names().zip(values))
+        })
+    }
+
+    /// The line number of each key with its value of `claim`, or `None` if no column has that name.
+    pub fn claim_values<'a>(
+        &'a self,
+        claim: &str,
+    ) -> Option<impl Iterator<Item = (u32, &'a str)> + use<'a>> {
+        let claim = claim.to_lowercase();
+        let index = self.claim_names().position(|name| name == claim)?;
+        Some(self.index.entries().iter().filter_map(move |entry| {
+            Some((entry.line, self.values_of(entry).split('\0').nth(1 + index)?))
+        }))
     }
 
     /// Applies the revocations in an `invalid` new version of the file. Returns `None` if there are none.
@@ -81,7 +125,10 @@ impl ApiKeys {
             *entry = Entry { expires_ms: entry.expires_ms.min(current.expires_ms), ..*current };
             true
         });
-        if entries == self.index.entries() {
+        let mut revoked = invalid.marks.as_slice().to_vec();
+        revoked.retain(|mark| mark.is_revoked);
+        let marks = self.marks.with(&revoked);
+        if entries == self.index.entries() && marks == self.marks {
             return None;
         }
         // The result differs from both files, so it needs a version of its own.
@@ -91,6 +138,7 @@ impl ApiKeys {
             values: Arc::clone(&self.values),
             claim_names: self.claim_names.clone(),
             claim_count: self.claim_count,
+            marks,
             version: Version::of(history.as_bytes()),
         })
     }
@@ -120,11 +168,14 @@ impl ApiKeys {
         iter::once("user").chain(self.claim_names()).chain(["expires"])
     }
 
-    /// Formats a keys file with exactly these keys.
+    /// Formats a keys file with exactly these keys and marks.
     pub fn to_text(&self) -> String {
         let mut text = format!("sha256,{}\n", format_row(self.value_names(), ','));
         for (hash, values) in self.rows() {
             text += &format!("{hash},{}\n", format_row(values.iter().map(String::as_str), ','));
+        }
+        for mark in self.marks.as_slice() {
+            text += &format!("# {mark}\n");
         }
         text
     }
@@ -135,8 +186,19 @@ impl ApiKeys {
             index: KeyIndex::new(file.entries),
             claim_count: file.claim_names.matches('\0').count(),
             claim_names: file.claim_names,
+            marks: file.marks,
             version: file.version,
         }
+    }
+
+    fn claims_of(&self, hash: KeyHash) -> Option<Claims> {
+        let entry = self.index.get(hash)?;
+        let row = KeyRow::new(self.values_of(entry), &self.claim_names);
+        Some(Claims::of_api_key(entry.hash, row, entry.expires_ms))
+    }
+
+    fn user_of(&self, entry: &Entry) -> &str {
+        self.values_of(entry).split('\0').next().unwrap_or_default()
     }
 
     /// The user of `entry`, followed by its claims. A NUL ends each value.

@@ -107,9 +107,64 @@ fn invalid_file_revokes_keys_but_adds_none() {
 fn rotation_keeps_the_claims_and_the_format() {
     let old = file("# Keys\r\nUser;sha256;plan;expires\r\nx;<a>;pro;2030-01-01");
     let both = edit::add(&old, "x", KeyHash::of(b"b"), &[("org".into(), "1;2".into())]).unwrap();
-    let new = file("# Keys\r\nUser;sha256;plan;expires;org\r\nx;<b>;pro;;\"1;2\"\r\n");
-    assert_eq!(edit::revoke(&both, None, Some(&KeyHash::of(b"a").id())), Ok((new, 1)));
-    assert_eq!(edit::revoke(&format!("{both}invalid"), Some("x"), None).unwrap().1, 2);
+    let new = file(
+        "# Keys\r\nUser;sha256;plan;expires;org\r\n\
+         # revoked <a> 1970-01-01T00:00:00.007Z user=x plan=pro expires=2030-01-01\r\n\
+         x;<b>;pro;;\"1;2\"\r\n",
+    );
+    assert_eq!(edit::revoke(&both, None, Some(&KeyHash::of(b"a").id()), 7), Ok((new, 1)));
+    assert_eq!(edit::revoke(&format!("{both}invalid"), Some("x"), None, 7).unwrap().1, 2);
+}
+
+#[test]
+fn reinstatement_undoes_only_the_latest_revocation() {
+    let original = file("user,sha256,note\nx y,<a>\nx y,<b>,\"ü, \"\"50%\"\"\n=\"\nx y,<c>\n");
+    let (rotated, _) = edit::revoke(&original, None, Some(&KeyHash::of(b"a").id()), 9).unwrap();
+    let (suspended, _) = edit::revoke(&rotated, Some("x y"), None, 5).unwrap();
+    // A spreadsheet reorders the columns and pads the lines.
+    let saved = suspended.replace("user,sha256,note", "sha256,user").replace('\n', ",,\r\n");
+    let (restored, count) = edit::reinstate(&saved, Some("x y"), None, 1).unwrap();
+    assert_eq!(count, 2);
+    assert!(parse(&restored).listed().eq(parse(&rotated).listed()), "{restored}");
+}
+
+#[test]
+fn latest_mark_applies_in_any_order_and_with_a_wrong_clock() {
+    let original = file("user,sha256\nx,<a>\n");
+    let (revoked, _) = edit::revoke(&original, Some("x"), None, 9000).unwrap();
+    let (reinstated, _) = edit::reinstate(&revoked, Some("x"), None, 20).unwrap();
+    let (again, _) = edit::revoke(&reinstated, Some("x"), None, 10).unwrap();
+    let id = KeyHash::of(b"a").id();
+    let (old_checkout, _) = edit::reinstate(&original, None, Some(&id), 9500).unwrap();
+    for (first, second, is_valid) in [
+        (&original, &revoked, false),
+        (&revoked, &reinstated, true),
+        (&reinstated, &again, false),
+        (&again, &old_checkout, true),
+    ] {
+        for versions in [[first, second], [second, first]] {
+            let seen = Revocations::default();
+            for text in versions {
+                seen.merge(parse(text).marks().as_slice());
+            }
+            assert_eq!(parse(&original).verify_unless_revoked(b"a", &seen).is_some(), is_valid);
+        }
+    }
+}
+
+#[test]
+fn only_a_comment_line_revokes_a_listed_key() {
+    let text = "user,sha256,note\nx,<a>\ny,<b>,\"\n# revoked <b>\n\"\n#revoked,<b>\n# revoked <a>";
+    assert_eq!(accepted(&parse(text)), "b");
+    let (edited, _) = edit::reinstate(&file(text), None, Some(&KeyHash::of(b"a").id()), 1).unwrap();
+    assert_eq!(accepted(&parse(&edited)), "ab");
+}
+
+#[test]
+fn invalid_file_contributes_revocations_but_no_reinstatements() {
+    let edited = invalid("user,sha256\n?\n# revoked <a>\n# reinstated <b>");
+    let remaining = parse("user,sha256").without_revoked(edited).unwrap();
+    assert_eq!(remaining.marks(), parse("# revoked <a>").marks());
 }
 
 #[test]
@@ -164,7 +219,7 @@ proptest! {
     #[test]
     fn block_boundaries_do_not_change_the_result(
         start in "(sep=;\n)?(# a, comment\n){0,2}",
-        rows in "((x;<[abc]>;(\"[ä;\n]{0,20}\")?|[\"#;]{0,3})\r?\n){0,4}",
+        rows in "((x;<[abc]>;(\"[ä;\n]{0,20}\")?|# revoked <[abc]>|[\"#;]{0,3})\r?\n){0,4}",
     ) {
         let text = file(&format!("{start}user;sha256;note\n{rows}"));
         let in_blocks = read(text.as_bytes()).map_err(|invalid| invalid.errors);

@@ -255,6 +255,9 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate api-keys list", &[
         ("Show the IDs of a user's keys", "tidegate api-keys list acme --file keys.csv"),
     ]),
+    ("tidegate api-keys reinstate", &[
+        ("Undo the last revocation of a user's keys", "tidegate api-keys reinstate acme"),
+    ]),
     ("tidegate api-keys revoke", &[
         ("Revoke the old key after a rotation", "tidegate api-keys revoke --id 9f86d081884c"),
         ("Revoke all keys of a user", "tidegate api-keys revoke acme --file keys.csv"),

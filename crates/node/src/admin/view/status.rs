@@ -29,6 +29,7 @@ use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
 use crate::services::acme::Acme;
 use crate::services::attendance::Attendance;
+use crate::services::credential_files::CredentialSync;
 use crate::services::floating_ips::FloatingIpService;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
@@ -58,6 +59,7 @@ pub(crate) struct StatusView {
     pub(crate) state_owner: Option<Arc<StateOwner>>,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
     pub(crate) acme: Arc<Acme>,
     pub(crate) readiness: Arc<Readiness>,
@@ -107,6 +109,10 @@ impl StatusView {
         problems
             .extend(self.problem_times.lock().update_acme(acme.as_ref(), time::unix_ms() / 1000));
         problems.sort_by_key(|problem| problem.kind);
+        let mut differs_from = self.credential_files.drifting_peers();
+        differs_from.extend(members.drifting_peers().map(|peer| peer.name.clone()));
+        differs_from.sort_by(|a, b| tidegate_admin::humanize::natural_order(a, b));
+        differs_from.dedup();
         api_types::Status {
             node: self.name.to_string(),
             version: tidegate_base::common::version::version().to_owned(),
@@ -120,7 +126,7 @@ impl StatusView {
                     &self.config.boot_plan,
                     &self.config.plan(),
                 ),
-                differs_from: members.drifting_peers().map(|peer| peer.name.clone()).collect(),
+                differs_from,
                 ..self.reload_status.status()
             },
             shared_config: self.shared_config.as_deref().map(|shared| shared.status()),

@@ -60,7 +60,14 @@ impl<'a> Authenticators<'a> {
             }
         };
         let jwt = (&self.deps.jwt_keys, &self.deps.tokens);
-        let auth = Authenticator::new(Arc::clone(plan), &self.deps.passwords, jwt, related(), pool);
+        let auth = Authenticator::new(
+            Arc::clone(plan),
+            &self.deps.passwords,
+            jwt,
+            &self.deps.revocations,
+            related(),
+            pool,
+        );
         self.insert(&auth);
         Some(auth)
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
+use tidegate_base::auth::api_keys::Revocations;
 use tidegate_base::auth::jwt::TokenCache;
 use tidegate_base::balance::LoadTable;
 use tidegate_base::common::events::EventSink;
@@ -67,6 +68,8 @@ pub(crate) struct RuleDeps {
     pub(crate) discovery: Option<Arc<dyn Discovery>>,
     /// The keys of JWT issuers.
     pub(crate) jwt_keys: Arc<KeyRegistry>,
+    /// The keys that keys files have revoked.
+    pub(crate) revocations: Arc<Revocations>,
     /// The threads that verify password hashes.
     pub(crate) passwords: Arc<PasswordThreads>,
     /// The verified JWTs of all rules.

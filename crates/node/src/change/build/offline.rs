@@ -59,6 +59,7 @@ pub(super) fn rule_deps() -> RuleDeps {
         cookie_keys: Arc::default(),
         caches: Arc::default(),
         jwt_keys: Arc::default(),
+        revocations: Arc::default(),
         discovery: None,
         passwords: Arc::default(),
         tokens: Arc::default(),

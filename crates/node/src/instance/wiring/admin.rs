@@ -60,6 +60,7 @@ impl Admin {
             services: services.clone(),
         });
         let status = Arc::new(StatusView {
+            credential_files: features.credential_files.clone(),
             name: core.name.clone(),
             phase: core.phase.clone(),
             config: core.config.clone(),
@@ -243,6 +244,7 @@ impl Admin {
             commands: commands.clone(),
         });
         let query_server = Arc::new(QueryServer {
+            credential_files: features.credential_files.clone(),
             config: core.config.clone(),
             shared_config: stores.shared_config.clone(),
             maintenance: stores.maintenance.clone(),

@@ -161,6 +161,7 @@ fn reloadables(stores: &Stores, features: &Features) -> Reloadables {
         Box::new(features.credentials.clone()),
         Box::new(stores.jwt_keys.clone()),
         Box::new(features.discovery_service.clone()),
+        Box::new(features.credential_files.clone()),
         Box::new(stores.lockouts.clone()),
     ])
 }

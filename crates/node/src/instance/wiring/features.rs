@@ -8,6 +8,7 @@ use super::stores::Stores;
 use crate::admin::tail::TailService;
 use crate::services::acme::AcmeService;
 use crate::services::attendance::Attendance;
+use crate::services::credential_files::CredentialSync;
 use crate::services::credentials::CredentialService;
 use crate::services::discovery::{DiscoveryService, ObsoleteDrains, Preflight};
 use crate::services::expiry::ExpiryMonitor;
@@ -24,6 +25,7 @@ pub(crate) struct Features {
     pub(crate) floating_ip_monitor: Arc<FloatingIpMonitor>,
     pub(crate) acme_service: Arc<AcmeService>,
     pub(crate) credentials: Arc<CredentialService>,
+    pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) discovery_service: Arc<DiscoveryService>,
     pub(crate) tail_service: Arc<TailService>,
@@ -82,6 +84,13 @@ impl Features {
             core.rule_deps.events.clone(),
             attendance.clone(),
             stores.credentials.clone(),
+        ));
+        let credential_files = Arc::new(CredentialSync::new(
+            core.phase.clone(),
+            core.config.clone(),
+            core.cluster.clone(),
+            core.peers.clone(),
+            stores.revocations.clone(),
         ));
         let preflight = Arc::new(Preflight::new(
             core.config.clone(),
@@ -143,6 +152,7 @@ impl Features {
             floating_ip_monitor,
             acme_service,
             credentials,
+            credential_files,
             preflight,
             discovery_service,
             tail_service,

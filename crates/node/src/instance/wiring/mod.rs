@@ -100,6 +100,7 @@ pub(super) fn services(
         Box::new(features.credentials.clone()),
         Box::new(stores.jwt_keys.clone()),
         Box::new(features.discovery_service.clone()),
+        Box::new(features.credential_files.clone()),
         Box::new(stores.usage.clone()),
         Box::new(changes.moved_pools.clone()),
         Box::new(features.tail_service.clone()),

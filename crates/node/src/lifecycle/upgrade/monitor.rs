@@ -23,6 +23,7 @@ use super::old_processes::OldProcesses;
 use super::protocol::{Report, Request};
 use super::state;
 use crate::admin::tail::Tails;
+use crate::services::credential_files::RevocationLog;
 use crate::services::jwt_keys::JwtKeys;
 use crate::state::{ActiveConfig, Phase, Tasks};
 
@@ -44,6 +45,7 @@ pub(crate) struct ProcessMonitor {
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
+    pub(crate) revocations: Arc<RevocationLog>,
     pub(crate) discovery: Arc<Watches>,
     pub(crate) tails: Arc<Tails>,
     pub(crate) processes: Arc<ProcessGroup>,
@@ -231,6 +233,7 @@ impl ProcessMonitor {
                 () = process.serve(&monitor, requests, &committed) => {}
                 () = process.poll_reports(&monitor) => {}
                 () = process.send_rules(&monitor) => {}
+                () = process.send_key_marks(&monitor) => {}
                 () = process.send_jwt_keys(&monitor) => {}
                 () = process.send_services(&monitor) => {}
                 () = process.enforce_deadline(&monitor) => {}

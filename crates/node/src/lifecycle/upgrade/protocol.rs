@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tidegate_admin::api::connections::ConnectionOperation;
 use tidegate_admin::api::tail::TailRequest;
+use tidegate_base::auth::api_keys::Mark;
 use tidegate_base::common::{KeyHash, LimitId, NodeId};
 use tidegate_cluster::permits::RelativeRank;
 use tidegate_config::ExportedSource;
@@ -68,6 +69,8 @@ pub(super) enum Request {
     Switch,
     /// To an old process: apply the rules of this configuration. The reply is empty.
     Configure(Box<ExportedSource>),
+    /// To an old process: add these revocations and reinstatements of API keys. The reply is empty.
+    KeyMarks(Vec<Mark>),
     /// To an old process: use these fetched keys, unless it has newer ones. The reply is empty.
     JwtKeys(Vec<SavedKeySet>),
     /// To an old process: use these changed services instead of watching the discovery APIs. The

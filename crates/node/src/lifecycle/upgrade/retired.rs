@@ -24,6 +24,7 @@ use crate::change::activator::PlanActivator;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::lifecycle::drain::close_remaining_connections;
 use crate::overrides::bans::BanEnforcer;
+use crate::services::credential_files::RevocationLog;
 use crate::services::jwt_keys::JwtKeys;
 use crate::services::span_export::SpanExport;
 use crate::state::ActiveConfig;
@@ -45,6 +46,7 @@ pub(crate) struct RetiredDeps {
     pub(crate) admin_servers: Arc<AdminServers>,
     pub(crate) delegate: Arc<TokenDelegate>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
+    pub(crate) revocations: Arc<RevocationLog>,
     pub(crate) discovery: Arc<Watches>,
     pub(crate) tails: Arc<Tails>,
     pub(crate) spans: Arc<SpanExport>,
@@ -199,6 +201,10 @@ impl Retired {
                     deps.activator.follow_rules(*source).await;
                     responder.reply(()).await;
                 });
+            }
+            Request::KeyMarks(marks) => {
+                deps.revocations.merge(&marks);
+                tokio::spawn(responder.reply(()));
             }
             Request::JwtKeys(sets) => {
                 deps.jwt_keys.import(&sets);

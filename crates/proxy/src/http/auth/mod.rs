@@ -12,6 +12,7 @@ pub(super) use forward::{AuthRequest, Decision};
 use jwt::JwtCounters;
 pub(super) use jwt::{AcceptedToken, JwtAuth};
 pub use threads::PasswordThreads;
+use tidegate_base::auth::api_keys::Revocations;
 use tidegate_base::auth::jwt::TokenCache;
 
 use crate::jwt_keys::KeyRegistry;
@@ -33,11 +34,13 @@ pub(super) enum Method {
 impl Authenticator {
     /// Builds the authenticator for `plan`. Passwords are verified on `threads`, and `start_pool`
     /// creates the pool of an auth service. The credential cache is inherited from a previous
-    /// authenticator with the same password file. JWTs use the node's `jwt_keys` and `tokens`.
+    /// authenticator with the same password file. JWTs use the node's `jwt_keys` and `tokens`, and
+    /// keys files use its `revocations`.
     pub fn new<'a>(
         plan: Arc<AuthPlan>,
         threads: &Arc<PasswordThreads>,
         (jwt_keys, tokens): (&Arc<KeyRegistry>, &Arc<TokenCache>),
+        revocations: &Arc<Revocations>,
         previous_authenticators: impl IntoIterator<Item = &'a Arc<Authenticator>>,
         start_pool: impl FnOnce(&PoolPlan) -> Arc<Pool>,
     ) -> Arc<Authenticator> {
@@ -51,7 +54,7 @@ impl Authenticator {
             AuthMethod::Forward(forward) => Method::Forward(start_pool(&forward.pool)),
             AuthMethod::Jwt(jwt) => {
                 let sibling = previous_authenticators.into_iter().find_map(|auth| auth.jwt());
-                Method::Jwt(Box::new(JwtAuth::new(jwt, jwt_keys, tokens, sibling)))
+                Method::Jwt(Box::new(JwtAuth::new(jwt, jwt_keys, tokens, revocations, sibling)))
             }
         };
         Arc::new(Authenticator { plan, method })

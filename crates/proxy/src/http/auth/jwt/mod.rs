@@ -15,7 +15,7 @@ pub(super) use counters::JwtCounters;
 use location::find_token;
 use parking_lot::Mutex;
 use throttle::SignatureThrottle;
-use tidegate_base::auth::api_keys::KeyTable;
+use tidegate_base::auth::api_keys::{KeyTable, Revocations};
 use tidegate_base::auth::jwt::{Claims, TokenCache, TokenError, UnverifiedToken, VerifiedToken};
 use tidegate_base::common::time;
 use tidegate_http::message::Field;
@@ -38,6 +38,7 @@ pub(in crate::http) struct JwtAuth {
     /// The distinct token locations of all issuers.
     locations: Vec<TokenLocation>,
     cache: Arc<TokenCache>,
+    revocations: Arc<Revocations>,
     /// Shared by all verifiers of the rule.
     throttle: Arc<Mutex<SignatureThrottle>>,
     pub(in crate::http) counters: Arc<JwtCounters>,
@@ -57,6 +58,7 @@ impl JwtAuth {
         plan: &JwtPlan,
         registry: &Arc<KeyRegistry>,
         cache: &Arc<TokenCache>,
+        revocations: &Arc<Revocations>,
         sibling: Option<&JwtAuth>,
     ) -> Self {
         let mut locations = Vec::new();
@@ -75,6 +77,7 @@ impl JwtAuth {
             keys: plan.issuers.iter().map(|issuer| registry.source(&issuer.keys)).collect(),
             locations,
             cache: Arc::clone(cache),
+            revocations: Arc::clone(revocations),
             throttle: sibling.map(|sibling| Arc::clone(&sibling.throttle)).unwrap_or_default(),
             counters: sibling.map(|sibling| Arc::clone(&sibling.counters)).unwrap_or_default(),
         }
@@ -141,7 +144,7 @@ impl JwtAuth {
             return Ok(None);
         }
         let claims = match &plan.source {
-            ApiKeySource::File(file) => file.keys.verify(text),
+            ApiKeySource::File(file) => file.keys.verify_unless_revoked(text, &self.revocations),
             ApiKeySource::Store(_) => self.stored_keys.as_ref().and_then(|keys| keys.verify(text)),
         };
         let Some(claims) = claims else {
