@@ -63,3 +63,24 @@ async fn leading_slashes_are_merged_if_the_default_backends_are_stricter() {
         assert!(response.contains(&format!("GET {forwarded} HTTP/1.1")), "{response}");
     }
 }
+
+#[tokio::test]
+async fn protected_host_changes_only_paths_that_can_name_it_on_a_shared_backend() {
+    let (storage, wiki) = (Backend::echo().await, Backend::echo().await);
+    for (protected_backend, path, forwarded) in [
+        (&wiki, "//report.txt", "//report.txt"),
+        (&wiki, "//my%20files/a", "//my%20files/a"),
+        (&wiki, "//wiki.test/a", "//wiki.test/a"),
+        (&storage, "//report.txt", "//report.txt"),
+        (&storage, "//WIKI.test./a", "/WIKI.test./a"),
+        (&storage, "//u@%77iki.test/a", "/u@%77iki.test/a"),
+    ] {
+        let mut protected = restricted_route("/", protected_backend);
+        protected.matches.hosts = vec!["wiki.test".into()];
+        let mut plan = http_plan(&[storage.address]);
+        plan.http.as_mut().unwrap().routes = vec![protected];
+        let proxy = Proxy::start(plan).await;
+        let response = Client::connect(&proxy).await.request(&get_request(path, "")).await;
+        assert!(response.contains(&format!("GET {forwarded} HTTP/1.1")), "{path}: {response}");
+    }
+}

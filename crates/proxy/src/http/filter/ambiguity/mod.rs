@@ -4,6 +4,7 @@
 //! all of them. Any other protection needs its own route, so the request is rejected.
 
 mod other_hosts;
+mod url_hosts;
 
 use std::sync::Arc;
 
@@ -88,14 +89,13 @@ pub(in crate::http) fn examine(cx: &HeadersContext<'_>, report: &mut dyn FnMut(F
 /// path, as URL parsers do.
 #[cold]
 pub(super) fn is_unsafe_as_url(cx: &HeadersContext<'_>) -> bool {
-    // The auth service evaluates only `/name/rest`. URL parsers accept many spellings of a host, so
-    // assume that the URL can name any route.
-    if cx.route.has_forward_auth() || has_stricter_route(cx) {
+    let url = cx.forwarded_path.trim_start_matches('/');
+    let (name, rest) = url.find('/').map_or((url, "/"), |index| url.split_at(index));
+    // The auth service evaluates only `/name/rest`.
+    if cx.route.has_forward_auth() || url_hosts::reaches_stricter_route(cx, name) {
         return true;
     }
     // Without default backends, `/rest` must also match a route.
-    let url = cx.forwarded_path.trim_start_matches('/');
-    let rest = url.find('/').map_or("/", |index| &url[index..]);
     let (Ok(path), Some(mut paths)) = (normalize(rest), interpretations(rest, None)) else {
         return true;
     };

@@ -71,7 +71,7 @@ fn is_same_site(cx: &HeadersContext<'_>, reading: &Reading<'_>) -> bool {
     matches_host(reading.head.host) && !matches_host("")
 }
 
-fn host_name(authority: &str) -> &str {
+pub(super) fn host_name(authority: &str) -> &str {
     Authority::parse(authority.as_bytes())
         .map_or(authority, |parsed| parsed.host)
         .trim_end_matches('.')
@@ -95,7 +95,7 @@ fn is_auth_request(cx: &HeadersContext<'_>) -> bool {
 }
 
 /// Whether the routes currently have a pool, a backend name or a backend address in common.
-fn shares_backend(one: &Route, other: &Route) -> bool {
+pub(super) fn shares_backend(one: &Route, other: &Route) -> bool {
     let (pools, others) = (&one.parts.pools, &other.parts.pools);
     if pools.iter().any(|pool| others.iter().any(|other| Arc::ptr_eq(pool, other))) {
         return true;
