@@ -13,7 +13,7 @@ use tidegate_admin::tables;
 use super::all_nodes::{self, NodeScopeArgs};
 use super::names::{NameValidator, check_client};
 use crate::admin_api::{Format, ViewArgs, admin_client, print_view_checked, with_query};
-use crate::console::{CliError, block_on, failed, print, terminal_width};
+use crate::console::{CliError, block_on, failed, print, print_note, terminal_width};
 
 /// A reset queries all nodes twice for each batch of limits, and each query can take 2 s.
 const KEY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -119,6 +119,14 @@ fn run_key_action(args: &KeyArgs, action: KeyAction) -> Result<(), CliError> {
         Format::Json => json,
         Format::Table => tables::render_key_usage(&usage, action, terminal_width()),
     })?;
+    if usage.limits.iter().all(|bucket| bucket.used == 0) {
+        let mut kinds = usage.limits.iter().map(|bucket| bucket.by.as_str());
+        let hint = match kinds.find(|by| *by == "user" || by.starts_with("claim:")) {
+            Some(by) => format!("; for a limit by `{by}`, pass that value instead of an API key"),
+            None => String::new(),
+        };
+        print_note(format_args!("no usage was found for this key{hint}"));
+    }
     if action == KeyAction::Reset && !usage.missing.is_empty() {
         let message = "some nodes did not confirm the reset, and may still apply the old usage; \
                        repeat the command when they respond";
