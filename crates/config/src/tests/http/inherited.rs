@@ -16,8 +16,17 @@ fn item_keys(keys: &'static [Key], name: &str) -> &'static [Key] {
 
 #[test]
 fn rule_accepts_every_route_policy_key() {
-    const ROUTE_ONLY_KEYS: [&str; 8] =
-        ["match", "groups", "redirect", "respond", "rewrite", "use_limits", "cost", "access_log"];
+    const ROUTE_ONLY_KEYS: [&str; 8] = [
+        "match",
+        "groups",
+        "redirect",
+        "respond",
+        "rewrite",
+        "use_limits",
+        "skip_user_limits",
+        "cost",
+        "access_log",
+    ];
     let rule = item_keys(File::KEYS, "rules");
     let missing = item_keys(rule, "routes").iter().map(|key| key.name);
     let missing: Vec<_> =

@@ -99,9 +99,10 @@ impl<'f> RouteList<'f> {
 
 /// The settings of a `rule` without routes, as the nested routes of `parent` see them.
 fn combined_settings(rule: &HttpPlan, parent: &RoutePlan) -> HttpPlan {
+    let inherited = rule.rate_limits.iter().filter(|limit| parent.quotas.inherits(limit));
     HttpPlan {
         options: Arc::clone(&parent.options),
-        rate_limits: rule.rate_limits.iter().chain(&parent.rate_limits).cloned().collect(),
+        rate_limits: inherited.chain(&parent.rate_limits).cloned().collect(),
         shared_limits: rule.shared_limits.clone(),
         quotas: parent.quotas.clone(),
         request_headers: parent.request_headers.clone(),

@@ -20,6 +20,8 @@ struct Destination<'a> {
     /// The `request_headers` of the rule and of the route.
     edits: Vec<&'a Headers>,
     rewrite: Option<&'a str>,
+    /// Whether `skip_user_limits` exempts it from the limits of the level that is being checked.
+    skips_user_limits: bool,
 }
 
 impl Destination<'_> {
@@ -74,6 +76,7 @@ pub(super) fn check(
             auth: rule.auth.as_deref().filter(|auth| auth.enabled),
             edits: vec![&rule.request_headers],
             rewrite: None,
+            skips_user_limits: false,
         });
         check_sticky(rule.sticky.as_ref(), &destinations[0], diagnostics);
         check_hash_by(rule.hash_by.as_deref(), &destinations[0], diagnostics);
@@ -82,12 +85,16 @@ pub(super) fn check(
         let first = destinations.len();
         destinations.push(check_route(parent, context, diagnostics));
         for route in nested {
-            let route_only = [check_route(route, context, diagnostics)];
+            let mut route_only = [check_route(route, context, diagnostics)];
             check_route_limits(route, &route_only, context, diagnostics);
+            route_only[0].skips_user_limits = route.config.skip_user_limits;
             destinations.extend(route_only);
         }
         // The parent's limits also cover its nested routes.
         check_route_limits(parent, &destinations[first..], context, diagnostics);
+        for destination in &mut destinations[first..] {
+            destination.skips_user_limits |= parent.config.skip_user_limits;
+        }
     }
     check_limits(&rule.rate_limit, context.path, &destinations, context, diagnostics);
 }
@@ -111,6 +118,7 @@ fn check_route<'a>(
             .chain([&rule.request_headers])
             .collect(),
         rewrite: route.config.rewrite.as_deref(),
+        skips_user_limits: false,
     };
     let sticky = levels.iter().find_map(|level| level.sticky.as_ref());
     check_sticky(sticky.or(rule.sticky.as_ref()), &destination, diagnostics);
@@ -207,7 +215,7 @@ fn check_user_key(
     if diagnostics.positions.is_rejected(&context.field("auth")) {
         return;
     }
-    for destination in destinations {
+    for destination in destinations.iter().filter(|destination| !destination.skips_user_limits) {
         if diagnostics.positions.is_rejected(&format!("{}.auth", destination.path)) {
             continue;
         }
@@ -246,6 +254,7 @@ fn check_source(
     };
     let lacking = destinations.iter().find(|destination| {
         !destination.auth.is_some_and(is_supplied)
+            && !destination.skips_user_limits
             && !is_invalid(&destination.path)
             && !is_invalid(context.path)
     });
@@ -255,7 +264,7 @@ fn check_source(
         diagnostics.error(
             field,
             message,
-            "add it there, or move the limit to the routes that have it",
+            "add it or `skip_user_limits: true` there, or move the limit to the routes that have it",
         );
     }
 }
@@ -318,7 +327,7 @@ fn missing_user(destination: &Destination<'_>, inherited: bool) -> Option<(Strin
         None => Some((
             format!("`user` requires authentication, but {name} has none"),
             if inherited {
-                "add `auth:` there, or move the limit to the routes that have `auth`"
+                "add `auth:` or `skip_user_limits: true` there, or move the limit to the routes that have `auth`"
             } else {
                 "add `auth:`, or write `key: client`"
             },

@@ -38,11 +38,23 @@ pub(in crate::validate) fn for_route(
     let shared = &inherited.http.shared_limits;
     // Only a parent route passes on shared limits or a cost.
     let base = &inherited.http.quotas;
+    let settings =
+        QuotaSettings { skips_user_limits: route.skip_user_limits, ..QuotaSettings::default() };
+    let mut of_parent = base.shared_limits.clone();
+    of_parent.retain(|index| settings.inherits(&shared[*index].plan));
+    let mut limits = Vec::from_iter(&inherited.http.rate_limits);
+    limits.retain(|limit| settings.inherits(limit));
+    if route.skip_user_limits
+        && of_parent == base.shared_limits
+        && limits.len() == inherited.http.rate_limits.len()
+    {
+        let message = "has no effect, because the route inherits no limit by user, claim or plan";
+        diagnostics.warn(&context.field("skip_user_limits"), message, "remove it");
+    }
     let mut shared_limits = used_limits(route, shared, context, diagnostics);
-    shared_limits.retain(|index| !base.shared_limits.contains(index));
-    shared_limits.extend(&base.shared_limits);
-    let used = shared_limits.iter().map(|index| &shared[*index].plan);
-    let limits: Vec<_> = inherited.http.rate_limits.iter().chain(own_limits).chain(used).collect();
+    shared_limits.retain(|index| !of_parent.contains(index));
+    shared_limits.extend(of_parent);
+    limits.extend(own_limits.iter().chain(shared_limits.iter().map(|index| &shared[*index].plan)));
     if !shared_limits.is_empty() && limits.len() > MAX_REQUEST_LIMITS {
         let message =
             format!("{} rate limits apply to one request, including the rule's", limits.len());
@@ -56,12 +68,7 @@ pub(in crate::validate) fn for_route(
         check_cost(base.cost, &limits, &context.field("cost"), diagnostics);
     }
     let overrides = list_overrides(&route.rate_limit, context, diagnostics);
-    QuotaSettings {
-        cost: route.cost.unwrap_or(base.cost),
-        overrides,
-        shared_limits,
-        ..QuotaSettings::default()
-    }
+    QuotaSettings { cost: route.cost.unwrap_or(base.cost), overrides, shared_limits, ..settings }
 }
 
 /// Builds the enabled limits under `shared_limits`.

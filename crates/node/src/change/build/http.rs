@@ -161,8 +161,10 @@ impl<'a> PreviousRule<'a> {
             let quotas = &route.quotas;
             let mut limits = rule_limits.clone();
             if let Some(parent) = route.parent {
+                limits.retain(|limit| http.routes[parent.index].quotas.inherits(limit.plan()));
                 limits.extend_from_slice(&own_limits[parent.index]);
             }
+            limits.retain(|limit| quotas.inherits(limit.plan()));
             limits.extend_from_slice(own);
             limits.extend(quotas.shared_limits.iter().map(|index| Arc::clone(&shared[*index])));
             route_limits.push(limits);

@@ -13,8 +13,10 @@ pub(in crate::http) struct InheritedLimits {
 
 impl InheritedLimits {
     pub(in crate::http) fn new(plan: &HttpPlan) -> Self {
+        let mut limits = Vec::from_iter(&plan.rate_limits);
+        limits.retain(|limit| plan.routes.iter().all(|route| route.quotas.inherits(limit)));
         InheritedLimits {
-            limit_ids: plan.rate_limits.iter().map(|plan| plan.limit.id).collect(),
+            limit_ids: limits.iter().map(|plan| plan.limit.id).collect(),
             auto_ban_count: plan.options.auto_bans.len(),
         }
     }

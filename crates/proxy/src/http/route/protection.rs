@@ -39,12 +39,8 @@ impl Protections {
     pub fn of_routes(plan: &HttpPlan) -> Vec<Self> {
         let inherited = InheritedLimits::new(plan);
         let of_route = |route: &RoutePlan| {
-            let shared =
-                route.quotas.shared_limits.iter().map(|index| &plan.shared_limits[*index].plan);
-            let parent = plan.parent_of(route);
-            let of_routes = parent.into_iter().chain([route]).flat_map(|route| &route.rate_limits);
-            let limits = plan.rate_limits.iter().chain(of_routes).chain(shared);
-            Protections::new(route, parent, limits, &inherited)
+            let limits = plan.limits_of(route).into_iter();
+            Protections::new(route, plan.parent_of(route), limits, &inherited)
         };
         plan.routes.iter().map(of_route).collect()
     }
@@ -88,7 +84,7 @@ impl Protections {
                     }
                 }
                 FilterKind::RateLimit => {
-                    // The rule's limits apply to every route, so they cannot be evaded.
+                    // A limit that applies to every route cannot be evaded.
                     let own = Vec::from_iter(
                         enforced.iter().copied().filter(|id| !rule.limit_ids.contains(id)),
                     );

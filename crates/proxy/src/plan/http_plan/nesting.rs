@@ -4,6 +4,8 @@
 //! settings resolved. It precedes its parent, so it wins if both have the same priority. The link
 //! remains for the parent's limits, `access` and `authorization`, which apply in addition to its own.
 
+use tidegate_limits::request_limits::RequestLimitPlan;
+
 use super::{HttpPlan, RoutePlan};
 
 /// Identifies the parent of a nested route.
@@ -19,6 +21,18 @@ impl HttpPlan {
     /// The parent of `route`, if it is nested.
     pub fn parent_of(&self, route: &RoutePlan) -> Option<&RoutePlan> {
         self.routes.get(route.parent?.index)
+    }
+
+    /// All rate limits that apply to `route`.
+    pub fn limits_of<'a>(&'a self, route: &'a RoutePlan) -> Vec<&'a RequestLimitPlan> {
+        let mut limits = Vec::from_iter(&self.rate_limits);
+        for level in self.parent_of(route).into_iter().chain([route]) {
+            limits.retain(|limit| level.quotas.inherits(limit));
+            limits.extend(&level.rate_limits);
+        }
+        let shared = route.quotas.shared_limits.iter();
+        limits.extend(shared.map(|index| &self.shared_limits[*index].plan));
+        limits
     }
 }
 

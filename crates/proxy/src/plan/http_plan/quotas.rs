@@ -17,6 +17,8 @@ pub struct QuotaSettings {
     pub overrides: Vec<Option<Arc<OverridePlan>>>,
     /// The rule's shared limits that apply, as indexes.
     pub shared_limits: Vec<usize>,
+    /// Whether the route is exempt from the inherited limits that need authentication.
+    pub skips_user_limits: bool,
 }
 
 impl Default for QuotaSettings {
@@ -26,7 +28,15 @@ impl Default for QuotaSettings {
             limit_costs: BTreeMap::new(),
             overrides: Vec::new(),
             shared_limits: Vec::new(),
+            skips_user_limits: false,
         }
+    }
+}
+
+impl QuotaSettings {
+    /// Whether `limit`, which belongs to the rule or to the parent route, applies to this route.
+    pub fn inherits(&self, limit: &RequestLimitPlan) -> bool {
+        !(self.skips_user_limits && limit.needs_auth())
     }
 }
 
