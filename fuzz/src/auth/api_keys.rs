@@ -16,8 +16,10 @@ pub fn fuzz(bytes: &[u8]) {
     let more = ApiKeys::parse(&added).unwrap();
     assert_eq!(more.verify(text.as_bytes()).unwrap().key_user(), Some("#a,\"b"));
     assert!(ApiKeys::parse(&more.to_text()).unwrap().rows().eq(more.rows()));
-    let (revoked, count) = edit::revoke(&added, None, Some(&hash.id())).unwrap();
+    let (revoked, count) = edit::revoke(&added, None, Some(&hash.id()), 0).unwrap();
     assert_eq!((ApiKeys::parse(&revoked).unwrap().count(), count), (keys.count(), 1));
+    let (reinstated, _) = edit::reinstate(&revoked, None, Some(&hash.id()), 0).unwrap();
+    assert!(ApiKeys::parse(&reinstated).unwrap().listed().eq(more.listed()));
 }
 
 /// Valid files with each separator.
