@@ -52,7 +52,7 @@ type Table = &'static [(&'static str, &'static str)];
 
 const NESTED_ROUTE: Table = &[(
     "routes",
-    "routes can be nested only one level deep; move these routes up, and add this route's `match` to them",
+    "routes can be nested only one level deep; move these routes up, and add this route's `match` to them, with its `auth`, `access` and limits",
 )];
 
 const TOP_LEVEL: Table = &[

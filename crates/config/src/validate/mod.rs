@@ -210,7 +210,7 @@ pub(crate) fn plan(
             .retain(|error| !own_files.iter().any(|key| error.field.starts_with(key)));
     }
     secret_values::check(written, &mut diagnostics);
-    likely_mistakes::check(written, &rules, &routes, &mut diagnostics);
+    likely_mistakes::check(file, written, &rules, &routes, &mut diagnostics);
     check_listeners(&rules, &admin, cluster.as_ref(), &mut diagnostics);
     if !trusted.is_unset() {
         check_trusted_proxies_are_used(&rules, &mut diagnostics);

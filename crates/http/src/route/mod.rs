@@ -43,7 +43,7 @@ use name_map::NameMap;
 pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};
 use rank::HostRank;
 use table::{Conditions, PathTable};
-pub use unreachable::{Bypass, Unreachable, bypasses, unreachable};
+pub use unreachable::{Bypass, Unreachable, bypasses, exceptions, unreachable};
 
 use crate::message::RequestHead;
 use crate::uri::path::to_comparable;

@@ -12,6 +12,7 @@ mod matches;
 mod nested;
 mod pages;
 mod rewrites;
+mod silent_settings;
 mod sticky;
 
 use std::sync::Arc;

@@ -7,6 +7,7 @@ mod cache;
 mod cdn;
 mod client_cert;
 mod cors;
+mod exceptions;
 mod fair_queue;
 mod hash_by;
 mod header_rewrites;

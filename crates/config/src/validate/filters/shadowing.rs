@@ -6,7 +6,7 @@ use tidegate_http::route::{Bypass, MatchPlan, PathPattern, bypasses};
 use tidegate_proxy::http::{Protections, match_plans};
 use tidegate_proxy::plan::http_plan::HttpPlan;
 
-use super::{Diagnostics, RouteRecord};
+use super::{Diagnostics, RouteRecord, exceptions};
 use crate::error::quote;
 
 /// Warns, at most once per route, if another route with a specific host or less protection takes its
@@ -22,6 +22,7 @@ pub(super) fn check(
         // A route can have several plans, and each of them gets the route's index.
         route_indexes.resize(plans.len(), index);
     }
+    exceptions::check(http, routes, &plans, &route_indexes, diagnostics);
     let mut found = shadowed_by_host(&plans);
     found.extend(bypassed_protections(http, &plans, &route_indexes));
     let mut warned = HashSet::new();

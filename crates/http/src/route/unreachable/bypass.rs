@@ -1,8 +1,8 @@
 //! Protected routes that lose requests to a route without that protection, for `tidegate check`.
 //!
 //! A route that matches only a part of the protected route's requests, such as `/admin/health` below
-//! `/admin`, is a deliberate exception and is not reported. A condition on a header or the query does
-//! not make an exception, because any client can meet it.
+//! `/admin`, is an exception. Exceptions are often deliberate, so they are listed separately. A condition
+//! on a header or the query does not make an exception, because any client can meet it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -83,6 +83,47 @@ pub fn bypasses(
         // A reported route leaves the index, so that it gets no second report.
         for &Bypass { protected, .. } in &found[reported..] {
             unreported.remove(&plans[protected].host, &stems[protected], protected);
+        }
+    }
+    found
+}
+
+/// Finds the `plans` that are exceptions to a protected route. Returns the index of each exception
+/// with the index of one such route. The arguments are as for [`bypasses`].
+pub fn exceptions(
+    plans: &[MatchPlan],
+    is_protected: impl Fn(usize) -> bool,
+    is_weaker: impl Fn(usize, usize) -> bool,
+) -> Vec<(usize, usize)> {
+    let mut found = Vec::new();
+    if !(0..plans.len()).any(&is_protected) {
+        return found;
+    }
+    let mut search = PathSearch::default();
+    let stems = Vec::from_iter(plans.iter().map(|plan| search.stem(&plan.path)));
+    let all = StemIndex::new(plans, &stems, |_| true);
+    let candidates = StemIndex::new(plans, &stems, is_protected);
+    let mut analysis = Analysis { plans, stems: &stems, all, search, comparisons: 0 };
+    let ports = WildcardPorts::new(plans);
+    for (winner, plan) in plans.iter().enumerate() {
+        let broader = plan.host.as_ref().map(|host| ports.broader_hosts(host)).unwrap_or_default();
+        let hosts = [&plan.host].into_iter().chain(&broader);
+        for protected in hosts.flat_map(|host| candidates.above(host, &stems[winner])) {
+            if analysis.work() > BASE_BUDGET + winner * BUDGET_PER_ROUTE {
+                break;
+            }
+            analysis.comparisons += 1;
+            // A site with its own host is not below the route that serves all remaining hosts.
+            let other = &plans[protected];
+            let is_other_site = plan.host != other.host && matches(&other.path, "/");
+            if !is_other_site
+                && precedes(plans, winner, protected)
+                && is_weaker(winner, protected)
+                && matches!(analysis.is_exception(winner, protected), Ok(true))
+            {
+                found.push((winner, protected));
+                break;
+            }
         }
     }
     found

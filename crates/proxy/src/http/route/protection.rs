@@ -126,14 +126,19 @@ impl Protections {
     /// The quoted key of a protection for which `other` has no counterpart. Each route counts
     /// its own requests, so any limit or `auto_ban` is the counterpart of another.
     pub fn missing_from(&self, other: &Protections) -> Option<&'static str> {
-        let has_counterpart = |required: &Protection| {
+        self.all_missing_from(other).next()
+    }
+
+    /// Like [`Protections::missing_from`], but returns every such key.
+    pub fn all_missing_from(&self, other: &Protections) -> impl Iterator<Item = &'static str> {
+        let has_counterpart = move |required: &Protection| {
             other.0.iter().any(|other| match (other, required) {
                 (Protection::RateLimits(_), Protection::RateLimits(_))
                 | (Protection::AutoBan, Protection::AutoBan) => true,
                 _ => other.implies(required),
             })
         };
-        self.0.iter().find(|required| !has_counterpart(required)).map(Protection::key)
+        self.0.iter().filter(move |required| !has_counterpart(required)).map(Protection::key)
     }
 
     /// Whether `client` would bypass a restriction if the route with the `other` protections served it.
