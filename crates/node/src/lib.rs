@@ -32,7 +32,7 @@ mod storage;
 
 pub use admin::explain::explain_offline;
 pub use change::reload::ReloadOutcome;
-pub use change::shared_config::SharedConfigError;
+pub use change::shared_config::{SharedConfigError, revision_store};
 pub use instance::Node;
 pub use lifecycle::boot_error::BootError;
 pub use lifecycle::drain::DrainOutcome;

@@ -712,6 +712,17 @@ fn check_validates_rules_without_a_node_file() {
 }
 
 #[test]
+fn check_applies_the_restrictions_of_shared_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = "rules: [{ listen: 8080, protocol: http, routes: [{ respond: 200, access_log: a.log }], \
+                 rate_limit: { limit: 9, window: 1d, scope: cluster } }]";
+    std::fs::write(dir.path().join("rules.yaml"), rules).unwrap();
+    let (code, printed, _) = run_in("check rules.yaml", dir.path(), "");
+    assert!(code == Some(0) && printed.contains("the node's log directory"), "{printed}");
+    assert_eq!(printed.matches("warning:").count(), 1, "{printed}");
+}
+
+#[test]
 fn check_warns_about_short_and_reused_tokens() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("t"), "a").unwrap();

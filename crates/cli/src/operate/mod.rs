@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod certificates;
 pub(crate) mod credentials;
+pub(crate) mod export_config;
 pub(crate) mod forget;
 pub(crate) mod ips;
 pub(crate) mod maintenance;
@@ -10,4 +11,5 @@ pub(crate) mod old_processes;
 pub(crate) mod overrides;
 pub(crate) mod purge;
 pub(crate) mod split;
+mod state_dir;
 pub(crate) mod upgrade;

@@ -6,8 +6,8 @@ use std::path::{Path, absolute};
 use std::process::ExitCode;
 
 use tidegate_base::common::redact::redact_path;
-use tidegate_config::bundle::Bundle;
-use tidegate_config::{ConfigError, Plan, is_pipe};
+use tidegate_config::bundle::{Bundle, EXPORT_MANIFEST};
+use tidegate_config::{ConfigError, Plan, base_dir, is_pipe};
 use tidegate_net::is_writable;
 use tidegate_node::print_failure;
 use tidegate_proxy::AccessLogOutput;
@@ -17,6 +17,8 @@ use super::user::switch_to_user;
 
 /// systemd creates this directory before it starts the packaged service.
 const SYSTEMD_LOG_DIR: &str = "/var/log/tidegate";
+
+const RULES_ONLY_NOTE: &str = "note: if this file is for `tidegate apply`, add --rules-only";
 
 /// A shorter token could be guessed.
 const MIN_TOKEN_LENGTH: usize = 16;
@@ -31,7 +33,10 @@ pub(crate) fn check(path: &Path, user: Option<&str>, rules_only: bool) -> ExitCo
     }
     let file = tidegate_config::display_name(path);
     let mut out = std::io::stdout().lock();
-    if rules_only {
+    // Only the name or an export distinguishes shared rules from a node's file that lacks a setting.
+    let is_named_rules = path.file_stem().is_some_and(|stem| stem == "rules") && !is_pipe(path);
+    let is_export = !is_pipe(path) && base_dir(path).join(EXPORT_MANIFEST).exists();
+    if rules_only || (is_named_rules || is_export) && Bundle::has_only_rules(path) {
         return check_rules(path, &mut out);
     }
     // Fails only when stdout is closed; the exit code still shows the result.
@@ -51,18 +56,22 @@ pub(crate) fn check(path: &Path, user: Option<&str>, rules_only: bool) -> ExitCo
                 }
                 return ExitCode::FAILURE;
             }
+            if is_named_rules {
+                let _ = writeln!(
+                    out,
+                    "warning: {file} has node settings, which `tidegate apply` rejects"
+                );
+            } else if has_fewer_warnings_as_rules(path, &loaded.warnings) {
+                let _ = writeln!(out, "{RULES_ONLY_NOTE}");
+            }
             let _ = writeln!(out, "{}", tidegate_config::summary(&loaded, &file));
             ExitCode::SUCCESS
         }
-        // Only the name distinguishes shared rules from a node's file that lacks a setting.
-        Err(_) if path.file_stem().is_some_and(|stem| stem == "rules") && !is_pipe(path) => {
-            check_rules(path, &mut out)
-        }
+        Err(_) if is_named_rules => check_rules(path, &mut out),
         Err(errors) => {
             let _ = writeln!(out, "{errors}");
             if !is_pipe(path) && Bundle::build(path).is_ok() {
-                let _ =
-                    writeln!(out, "note: if this file is for `tidegate apply`, add --rules-only");
+                let _ = writeln!(out, "{RULES_ONLY_NOTE}");
             }
             ExitCode::FAILURE
         }
@@ -73,7 +82,11 @@ pub(crate) fn check(path: &Path, user: Option<&str>, rules_only: bool) -> ExitCo
 fn check_rules(path: &Path, out: &mut impl Write) -> ExitCode {
     let file = tidegate_config::display_name(path);
     match Bundle::build(path) {
-        Ok((_, warnings)) => {
+        Ok((bundle, warnings)) => {
+            if let Err(error) = bundle.encode() {
+                let _ = writeln!(out, "{file}: {error}");
+                return ExitCode::FAILURE;
+            }
             for warning in warnings {
                 let _ = writeln!(out, "warning: {}", warning.format_with_file(&file));
             }
@@ -88,6 +101,13 @@ fn check_rules(path: &Path, out: &mut impl Write) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Whether some of the `warnings` about `path` only concern node settings that shared rules lack.
+fn has_fewer_warnings_as_rules(path: &Path, warnings: &[ConfigError]) -> bool {
+    !warnings.is_empty()
+        && !is_pipe(path)
+        && Bundle::build(path).is_ok_and(|(_, as_rules)| as_rules.len() < warnings.len())
 }
 
 /// Reports short tokens, and a read-only token that is also the admin token.

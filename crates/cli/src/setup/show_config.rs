@@ -12,6 +12,7 @@ use tidegate_config::effective::{ShowOptions, show};
 use crate::admin_api::{JsonArgs, NodeArgs, ViewArgs, admin_client, with_query};
 use crate::console::{CliError, block_on, failed, print};
 use crate::operate::apply::{self, RollbackArgs};
+use crate::operate::export_config::{self, ExportConfigArgs};
 
 /// A large configuration takes seconds to render, and may first wait for a reload.
 const SHOW_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,6 +28,9 @@ pub(crate) enum ConfigCommand {
     History(ViewArgs),
     /// Restore an earlier revision of the shared configuration on every node, as a new revision
     Rollback(RollbackArgs),
+    /// Write the current revision and its files to a directory for `tidegate apply`. Run it on a
+    /// node, because the files can include private keys
+    Export(ExportConfigArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -64,6 +68,7 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
         ConfigCommand::Show(args) => args,
         ConfigCommand::History(args) => return apply::history(args),
         ConfigCommand::Rollback(args) => return apply::rollback(args),
+        ConfigCommand::Export(args) => return export_config::run(args),
         ConfigCommand::Schema => {
             return print(&format!(
                 "{:#}\n",

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use super::compose::node_setting_errors;
+use super::compose::{no_rules_error, node_setting_errors};
+use super::export::Manifest;
+use super::shared_rules::is_shared_field;
 use super::{Bundle, Contents, FORMAT_VERSION};
 use crate::error::{ConfigError, ConfigErrors, file_error};
 use crate::file::{Cluster, File, GeoIpPaths, Scalar};
@@ -25,16 +27,31 @@ impl Bundle {
     /// Returns all errors together, including keys that belong in each node's own file.
     pub fn build(path: &Path) -> Result<(Bundle, Vec<ConfigError>), ConfigErrors> {
         let texts = read_texts(path, open_argument)?;
-        Bundle::from_texts(texts, &display_name(path), base_dir(path), &process_env)
+        let (name, dir) = (display_name(path), base_dir(path));
+        let manifest =
+            Manifest::read(dir).map_err(|error| ConfigErrors::new(&name, vec![error]))?;
+        let environment = |name: &str| process_env(name).or_else(|| manifest.variable(name));
+        let (mut bundle, warnings) =
+            Bundle::from_texts(texts, &name, dir, &environment, &manifest.copies(dir))?;
+        manifest.restore_names(&mut bundle);
+        Ok((bundle, warnings))
+    }
+
+    /// Whether the configuration at `path` is valid YAML without node settings.
+    pub fn has_only_rules(path: &Path) -> bool {
+        let parsed = read_texts(path, open_argument).map(|texts| documents::parse(&texts));
+        matches!(parsed, Ok(Ok((tree, names))) if node_setting_errors(&tree, &names).is_empty())
     }
 
     /// Validates the rules in `texts`, and bundles them with their variables and referenced files.
-    /// `name` identifies the rules in messages, and `dir` is the base for relative paths.
+    /// `name` identifies the rules in messages, and `dir` is the base for relative paths. Files that
+    /// are listed in `copies` are read from their copy.
     pub(super) fn from_texts(
         texts: FileTexts,
         name: &str,
         dir: &Path,
         environment: Environment<'_>,
+        copies: &FileCopies,
     ) -> Result<(Bundle, Vec<ConfigError>), ConfigErrors> {
         let (tree, names) = documents::parse(&texts).map_err(|e| ConfigErrors::new(name, e))?;
         let errors = node_setting_errors(&tree, &names);
@@ -50,7 +67,11 @@ impl Bundle {
                 paths.push(value.text.to_owned());
             }
         });
-        let loaded = draft.into_loaded(name, dir, &FileCopies::new(), None)?;
+        let mut loaded = draft.into_loaded(name, dir, copies, None)?;
+        if loaded.plan.rules.is_empty() {
+            return Err(ConfigErrors::new(name, vec![no_rules_error()]));
+        }
+        loaded.warnings.retain(|warning| is_shared_field(&warning.field));
 
         let failure = |message: String| {
             ConfigErrors::new(name, vec![file_error(message, "run the command again")])
@@ -61,7 +82,8 @@ impl Bundle {
             .ok_or_else(|| failure("a referenced file changed while it was read".to_owned()))?;
         // A path in a disabled section was not read, and is left out.
         let files = paths.into_iter().filter_map(|path| {
-            let bytes = contents.get(&resolve(dir, Path::new(&path)))?;
+            let file = resolve(dir, Path::new(&path));
+            let bytes = contents.get(copies.get(&file).unwrap_or(&file))?;
             Some((path, Contents(bytes.clone())))
         });
         let texts = source.texts().iter().map(|(name, text)| (file_name(name), text.clone()));

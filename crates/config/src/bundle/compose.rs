@@ -34,7 +34,7 @@ impl Plan {
         source.redact(&mut draft);
         let mut loaded = draft?.into_loaded(name, dir, copies, Some(rules))?;
         if loaded.plan.rules.is_empty() {
-            return Err(bundle_errors(vec![file_error("has no rules", "add at least one rule")]));
+            return Err(bundle_errors(vec![no_rules_error()]));
         }
         // Only the shared settings are replaced, so warnings about the others are irrelevant.
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
@@ -59,6 +59,10 @@ impl ExportedSource {
             None => Ok(plan),
         }
     }
+}
+
+pub(super) fn no_rules_error() -> ConfigError {
+    file_error("has no rules", "add at least one rule")
 }
 
 /// Returns an error for each top-level key that a bundle must not set. `names` are the files that

@@ -8,14 +8,17 @@
 
 mod build;
 mod compose;
+mod export;
 mod extract;
 pub(crate) mod shared_rules;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use base64ct::{Base64, Encoding as _};
+pub use export::EXPORT_MANIFEST;
 pub use extract::{Extraction, FileDir};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidegate_cluster::replication::message::MAX_PAYLOAD_BYTES;
@@ -107,6 +110,21 @@ impl Bundle {
         if bytes.len() > MAX_PAYLOAD_BYTES { Err(BundleError::TooLarge) } else { Ok(bytes) }
     }
 
+    /// The referenced files, by their path in the rules without a leading `./`.
+    pub fn files(&self) -> BTreeMap<&Path, &[u8]> {
+        self.files.iter().map(|(path, contents)| (plain_path(path), &*contents.0)).collect()
+    }
+
+    /// Replaces each file with the one that `current` has under the same path, if any.
+    pub fn keep_files_of(&mut self, current: &Bundle) {
+        let kept = current.files();
+        for (path, contents) in &mut self.files {
+            if let Some(bytes) = kept.get(plain_path(path)) {
+                contents.0 = bytes.to_vec();
+            }
+        }
+    }
+
     fn check_limits(&self) -> Result<(), BundleError> {
         if self.files.len() > MAX_FILES {
             return Err(BundleError::TooManyFiles);
@@ -114,6 +132,10 @@ impl Bundle {
         let text_bytes: usize = self.texts.iter().map(|(_, text)| text.len()).sum();
         if text_bytes as u64 > yaml::MAX_BYTES { Err(BundleError::TextTooLarge) } else { Ok(()) }
     }
+}
+
+fn plain_path(path: &str) -> &Path {
+    Path::new(path).strip_prefix(".").unwrap_or(Path::new(path))
 }
 
 /// The bytes of a file, encoded as base64.

@@ -58,7 +58,13 @@ fn build(text: &str, page: &str, variables: &[(&str, &str)]) -> Result<Bundle, S
     let environment =
         |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| value.into());
     let texts = vec![(String::new(), text.to_owned())];
-    let built = Bundle::from_texts(texts, "rules.yaml", dir.path(), &environment);
+    let built = Bundle::from_texts(
+        texts,
+        "rules.yaml",
+        dir.path(),
+        &environment,
+        &crate::FileCopies::new(),
+    );
     built.map(|(bundle, _)| bundle).map_err(|errors| errors.to_string())
 }
 
@@ -334,5 +340,25 @@ fn log_of_a_shared_route_is_shown_as_written() {
         let plan = node.load(&bundle).unwrap();
         let shown = show(&plan, &ShowOptions::default(), &[]).unwrap().to_yaml();
         assert!(shown.contains(output) && !shown.contains("not-in-bundle"), "{shown}");
+    }
+}
+
+#[test]
+fn export_builds_the_same_bundle_without_the_original_files_and_variables() {
+    let outside = tempfile::tempdir().unwrap();
+    let page = outside.path().join("gone.html");
+    fs::write(&page, "gone").unwrap();
+    let pages = format!("404: {}, 502: pages/../pages/busy.html, 503: ./", page.display());
+    let text = PAGE_RULES.replace("503: ", &pages).replace("PORT", "EXPORTED_PORT");
+    let bundle = build(&text, "busy", &[("EXPORTED_PORT", "8002")]).unwrap();
+    drop(outside);
+    let dir = tempfile::tempdir().unwrap();
+    for (path, contents) in bundle.export() {
+        assert!(path.is_relative() && !path.to_str().unwrap().contains(".."), "{path:?}");
+        fs::create_dir_all(dir.path().join(&path).parent().unwrap()).unwrap();
+        fs::write(dir.path().join(path), contents).unwrap();
+    }
+    for path in [dir.path(), &dir.path().join("rules.yaml")] {
+        assert!(Bundle::build(path).unwrap().0 == bundle, "{path:?}");
     }
 }

@@ -80,6 +80,8 @@ pub(crate) struct Diagnostics<'a> {
     lacks_gossip_keys: bool,
     /// The node's `access_log` section.
     node_log: Option<&'a file::AccessLog>,
+    /// Whether rules are validated without a node, so that the node settings are only implied.
+    lacks_node: bool,
     /// The value of `cluster.zone`.
     zone: Option<Arc<str>>,
 }
@@ -165,6 +167,7 @@ pub(crate) fn plan(
         system_roots: None,
         saves_usage: false,
         lacks_gossip_keys: false,
+        lacks_node: file.cluster.is_some() && !positions.has("cluster"),
         node_log: file.access_log.as_ref(),
         zone: file.cluster.as_ref().and_then(|cluster| cluster.zone.as_deref()).map(Arc::from),
     };

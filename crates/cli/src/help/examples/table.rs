@@ -67,6 +67,9 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ("Undo the last apply", "tidegate config rollback"),
         ("Preview a return to revision 3", "tidegate config rollback 3 --dry-run"),
     ]),
+    ("tidegate config export", &[
+        ("Recover the rules and their files from a node", "tidegate config export recovered"),
+    ]),
     ("tidegate demo", &[
         ("Run the demo until you press Ctrl-C", "tidegate demo"),
     ]),

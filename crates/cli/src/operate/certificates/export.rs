@@ -16,7 +16,7 @@ use tidegate_base::common::whole_file::{self, Access};
 use zeroize::Zeroizing;
 
 use crate::console::{CliError, failed, print, print_note};
-use crate::doctor::command::DEFAULT_PATHS;
+use crate::operate::state_dir::StateDirArgs;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ExportArgs {
@@ -25,13 +25,8 @@ pub(super) struct ExportArgs {
     /// Write `fullchain.pem` and `privkey.pem` to this directory
     #[arg(long)]
     dir: PathBuf,
-    /// Read `state_dir` from this file [default: lb.yaml if it exists, otherwise
-    /// /etc/tidegate/lb.yaml]
-    #[arg(short, long, visible_short_alias = 'f', alias = "file", value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Read this state directory instead
-    #[arg(long, value_name = "DIR", conflicts_with = "config")]
-    state_dir: Option<PathBuf>,
+    #[command(flatten)]
+    state: StateDirArgs,
 }
 
 /// Runs `tidegate certificates export`.
@@ -40,25 +35,12 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), CliError> {
         Ok(address) => address.to_canonical().to_string(),
         Err(_) => args.name.trim_end_matches('.').to_ascii_lowercase(),
     };
-    let issued = find(&load_plan(args)?, &name, time::unix_ms())?;
+    let issued = find(&args.state.load()?, &name, time::unix_ms())?;
     let key = rcgen::KeyPair::try_from(issued.key.expose()).map_err(failed)?;
     let key = Zeroizing::new(key.serialize_pem());
     let has_changed = write(&args.dir, &[("privkey.pem", &key), ("fullchain.pem", &issued.chain)])
         .map_err(|error| failed(format!("cannot write to {}: {error}", args.dir.display())))?;
     print(if has_changed { "changed\n" } else { "unchanged\n" })
-}
-
-/// Loads the ACME settings that locate the stored certificates. With `--state-dir`, no
-/// configuration file is read.
-fn load_plan(args: &ExportArgs) -> Result<AcmePlan, CliError> {
-    const HINT: &str = "specify the node's file with `--config`, or use `--state-dir`";
-    if args.state_dir.is_some() {
-        return Ok(AcmePlan { state_dir: args.state_dir.clone(), ..AcmePlan::default() });
-    }
-    let default = || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists());
-    let file = args.config.as_deref().or_else(default);
-    let file = file.ok_or_else(|| failed(format!("no configuration file found; {HINT}")))?;
-    Ok(tidegate_config::load(file).map_err(|errors| failed(format!("{errors}\n{HINT}")))?.plan.acme)
 }
 
 /// Returns the stored certificate and key that a node would serve for `name`. Damaged records are

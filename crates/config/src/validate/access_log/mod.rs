@@ -42,21 +42,30 @@ pub(super) fn for_route(route: RouteContext<'_>, diagnostics: &mut Diagnostics<'
         let message = "only the node's access log can be sent to syslog";
         diagnostics.error(&field, message, "write a path, `stdout`, `stderr` or `off`");
     }
-    if let AccessLogOutput::File(path) = &output
-        && diagnostics.bundle.is_some()
-        && !is_log_file(path, diagnostics)
-    {
-        let message = "shared rules can write only to `*.log` files in the node's log directory";
-        let hint = format!(
-            "use {DEFAULT_LOG_DIR}, or the directory of the node's own `access_log.output`"
-        );
-        diagnostics.error(&field, message, hint);
+    if let AccessLogOutput::File(path) = &output {
+        check_shared_path(path, &field, diagnostics);
     }
     let format = format.or(diagnostics.node_log.map(|log| log.format));
     RouteLog::separate(AccessLogPlan {
         output,
         format: format.map_or(AccessLogFormat::Json, line_format),
     })
+}
+
+/// Reports a log file that shared rules may not write. Without a node, its log directory is unknown.
+fn check_shared_path(path: &Path, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    let is_shared = diagnostics.bundle.is_some() || diagnostics.lacks_node;
+    if !is_shared || is_log_file(path, diagnostics) {
+        return;
+    }
+    let message = "shared rules can write only to `*.log` files in the node's log directory";
+    let hint =
+        format!("use {DEFAULT_LOG_DIR}, or the directory of the node's own `access_log.output`");
+    if diagnostics.lacks_node {
+        diagnostics.warn(field, message, hint);
+    } else {
+        diagnostics.error(field, message, hint);
+    }
 }
 
 /// Whether shared rules may write to `path`. They must not be able to append to a node's other files.

@@ -195,7 +195,7 @@ fn check_prefer_zone<'a>(
         ("no backend has a zone", "add `zone:` to the backends, or remove it")
     } else if zoned.all(|pool| pool.policy == Policy::ConsistentHash) {
         ("hashing selects the same backend in every zone", "remove it")
-    } else if diagnostics.zone.is_none() {
+    } else if diagnostics.zone.is_none() && !diagnostics.lacks_node {
         ("this node has no zone", "set `cluster.zone` on every node")
     } else {
         return;

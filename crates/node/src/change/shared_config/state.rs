@@ -320,9 +320,14 @@ impl SharedConfig {
     }
 }
 
+/// The revisions in `state_dir`. They can be read while a node is using the directory.
+pub fn revision_store(state_dir: &Path) -> Store {
+    Store::new(state_dir.join(DIR_NAME))
+}
+
 /// Like [`SharedConfig::revision_ids`], for a `state_dir` that is not in use yet.
 pub(crate) fn stored_revisions(state_dir: &Path) -> BTreeSet<RevisionId> {
-    let store = Store::new(state_dir.join(DIR_NAME));
+    let store = revision_store(state_dir);
     let committed = store.load().ok().flatten().map(|(history, _)| history);
     let decision = StoredAcceptor::open(store.dir(), 0).current().decision.clone();
     ids([committed, decision.and_then(|decision| decision.history)])
