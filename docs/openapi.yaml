@@ -604,6 +604,7 @@ paths:
         - {name: allow_missing, in: query, description: Proceed without unreachable nodes if a majority takes part., schema: {type: boolean}}
         - {name: force, in: query, description: Proceed without unreachable or older nodes., schema: {type: boolean}}
         - {name: revision, in: query, description: The revision to restore. Defaults to the previous one., schema: {type: integer}}
+        - {name: keep_files, in: query, description: Keep the current contents of the referenced files., schema: {type: boolean}}
       responses:
         '200':
           description: The change was committed, was a valid dry run, or changed nothing.

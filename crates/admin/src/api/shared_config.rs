@@ -35,6 +35,8 @@ pub struct ChangeOptions {
     pub allow_missing: bool,
     /// Proceed without a majority, and without unreachable or older nodes.
     pub force: bool,
+    /// In a rollback, keep the current contents of the referenced files.
+    pub keep_files: bool,
 }
 
 impl ConfigChange {
@@ -44,8 +46,8 @@ impl ConfigChange {
         bundle: Option<&[u8]>,
     ) -> Result<(ConfigChange, ChangeOptions), CommandError> {
         // A misspelled `dry_run` must not turn into a real change.
-        let known = ["revision", "dry_run", "expect", "allow_missing", "force"];
-        query.reject_unknown(if bundle.is_some() { &known[1..] } else { &known })?;
+        let known = ["revision", "keep_files", "dry_run", "expect", "allow_missing", "force"];
+        query.reject_unknown(if bundle.is_some() { &known[2..] } else { &known })?;
         let flag =
             |name| parameter(query, name, "`true` or `false`").map(Option::unwrap_or_default);
         let number = |name| parameter(query, name, "a revision number");
@@ -54,6 +56,7 @@ impl ConfigChange {
             expect: number("expect")?,
             allow_missing: flag("allow_missing")?,
             force: flag("force")?,
+            keep_files: flag("keep_files")?,
         };
         let change = match bundle {
             Some([]) => return Err(CommandError::Invalid("the request has no bundle".to_owned())),
@@ -90,6 +93,9 @@ pub struct ApplyReport {
     pub parent: Option<u64>,
     /// The differences from the running rules.
     pub changes: Vec<Difference>,
+    /// The referenced files that differ.
+    #[serde(default)]
+    pub files: Vec<FileDifference>,
     /// Each known member's verdict, by name.
     pub nodes: Vec<NodeVerdict>,
     /// The duration of each phase.
@@ -126,6 +132,22 @@ pub struct Difference {
     pub old: Option<String>,
     /// The new value, like `old`.
     pub new: Option<String>,
+    /// The change as lines of YAML, each of which starts with `-`, `+` or a space.
+    #[serde(default)]
+    pub lines: Vec<String>,
+}
+
+/// One added, changed or removed file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct FileDifference {
+    /// `added`, `changed` or `removed`.
+    #[cfg_attr(test, schemars(with = "schema_types::ChangeKind"))]
+    pub change: String,
+    /// The path in the rules.
+    pub path: String,
+    /// The contents or their change, such as `1 key removed`.
+    pub summary: String,
 }
 
 /// One node's part in a change.

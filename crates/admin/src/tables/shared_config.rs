@@ -11,9 +11,16 @@ const MAX_DIFFERENCES: usize = 100;
 /// `tidegate apply` and `tidegate config rollback`: the differences, each node's verdict, and the
 /// outcome unless the change failed.
 pub fn render_apply_report(report: &ApplyReport) -> String {
-    let mut lines: Vec<_> = report.changes.iter().take(MAX_DIFFERENCES).map(describe).collect();
+    let mut lines: Vec<_> =
+        report.changes.iter().take(MAX_DIFFERENCES).flat_map(describe).collect();
     if report.changes.len() > MAX_DIFFERENCES {
         lines.push(format!("and {} more differences", report.changes.len() - MAX_DIFFERENCES));
+    }
+    for file in report.files.iter().take(MAX_DIFFERENCES) {
+        lines.push(format!("{} {}: {}", symbol(&file.change), file.path, file.summary));
+    }
+    if report.files.len() > MAX_DIFFERENCES {
+        lines.push(format!("and {} more files", report.files.len() - MAX_DIFFERENCES));
     }
     let warnings: BTreeSet<_> = report.nodes.iter().flat_map(|node| &node.warnings).collect();
     lines.extend(warnings.into_iter().map(|warning| format!("warning: {warning}")));
@@ -73,20 +80,28 @@ pub fn render_config_history(history: &ConfigHistory, width: Width) -> String {
     format!("{table}running rules: {}\n{voters}", history.status)
 }
 
-/// Formats one configuration difference, starting with `+` if the setting was added, `-` if it was
-/// removed, and `~` if it was changed.
-fn describe(difference: &Difference) -> String {
-    let Difference { change, rule, path, old, new } = difference;
+/// Formats one difference as a heading, followed by its lines of YAML.
+fn describe(difference: &Difference) -> Vec<String> {
+    let Difference { change, rule, path, old, new, lines } = difference;
     let rule = rule.as_ref().map(|rule| format!("rule {rule}"));
     let subject: Vec<_> = rule.iter().chain(path).map(String::as_str).collect();
-    let subject = subject.join(": ");
-    let [before, after] = [old, new].map(|value| value.as_deref().unwrap_or("(default)"));
-    match change.as_str() {
-        "added" => format!("+ {subject} {after}"),
-        "removed" => format!("- {subject}"),
-        // Hidden secrets look the same before and after.
-        _ if old == new => format!("~ {subject} changed"),
-        _ => format!("~ {subject}: {before} → {after}"),
+    let mut heading = format!("{} {}", symbol(change), subject.join(": "));
+    if lines.is_empty() && old == new {
+        // Hidden secrets and the paths of edited files look the same before and after.
+        heading += " changed";
+    } else if lines.is_empty() {
+        // An older node reports only the values.
+        let [before, after] = [old, new].map(|value| value.as_deref().unwrap_or("(default)"));
+        heading += &format!(": {before} → {after}");
+    }
+    [heading].into_iter().chain(lines.iter().cloned()).collect()
+}
+
+fn symbol(change: &str) -> char {
+    match change {
+        "added" => '+',
+        "removed" => '-',
+        _ => '~',
     }
 }
 

@@ -36,6 +36,9 @@ pub(crate) struct RollbackArgs {
     /// Restore this revision [default: the one before the current revision]
     #[arg(value_name = "REVISION")]
     revision: Option<u64>,
+    /// Restore only the rules, and keep the current keys, certificates and other files
+    #[arg(long)]
+    keep_files: bool,
     #[command(flatten)]
     options: ChangeArgs,
 }
@@ -74,7 +77,7 @@ pub(crate) fn apply(args: &ApplyArgs) -> Result<(), CliError> {
 
 /// Runs `tidegate config rollback`.
 pub(crate) fn rollback(args: &RollbackArgs) -> Result<(), CliError> {
-    change(RollBackConfig::PATH, args.revision, None, &args.options)
+    change(RollBackConfig::PATH, Some(args), None, &args.options)
 }
 
 /// Runs `tidegate config history`.
@@ -85,14 +88,15 @@ pub(crate) fn history(args: &ViewArgs) -> Result<(), CliError> {
 /// Sends a change, prints its report, and fails unless it succeeded.
 fn change(
     path: &str,
-    revision: Option<u64>,
+    rollback: Option<&RollbackArgs>,
     bundle: Option<&serde_json::Value>,
     args: &ChangeArgs,
 ) -> Result<(), CliError> {
-    let revision = revision.map(|number| number.to_string());
+    let revision = rollback.and_then(|rollback| rollback.revision).map(|number| number.to_string());
     let expect = args.expect.map(|number| number.to_string());
     let query = [
         ("revision", revision.as_deref()),
+        ("keep_files", rollback.is_some_and(|rollback| rollback.keep_files).then_some("true")),
         ("expect", expect.as_deref()),
         ("dry_run", args.dry_run.then_some("true")),
         ("allow_missing", args.allow_missing.then_some("true")),

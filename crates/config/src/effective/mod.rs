@@ -11,6 +11,7 @@ mod secrets;
 mod udp_defaults;
 mod variable_uses;
 mod walk;
+pub mod yaml_diff;
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -5,6 +5,7 @@
 
 mod api_keys;
 pub mod credential_files;
+pub mod descriptions;
 pub mod discovery_token;
 mod jwt_keys;
 mod lockouts;

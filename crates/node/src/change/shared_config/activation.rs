@@ -24,6 +24,7 @@ use crate::change::check::ChangeCheck;
 use crate::change::obsolete_splits::ObsoleteSplits;
 use crate::change::reload_status::ReloadStatus;
 use crate::lifecycle::upgrade::OldProcesses;
+use crate::services::credential_files::CredentialSync;
 use crate::services::expiry::ExpiryMonitor;
 use crate::services::jwt_keys::JwtKeys;
 use crate::services::maintenance::Maintenance;
@@ -56,6 +57,7 @@ pub(crate) struct Replicator {
     pub(crate) state_owner: Option<Arc<StateOwner>>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
+    pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) expiry: Arc<ExpiryMonitor>,
     pub(crate) obsolete_splits: Arc<ObsoleteSplits>,

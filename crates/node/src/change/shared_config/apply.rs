@@ -26,6 +26,8 @@ use super::report::{self, Recorder};
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::apply";
 
+const KEEP_FILES_HINT: &str = "; a rollback with `--keep-files` restores only the rules";
+
 /// The error for a node without `cluster.shared_config`.
 pub(crate) fn not_enabled() -> CommandError {
     let message = "this node does not use shared configuration; set `cluster.shared_config: true` \
@@ -62,7 +64,14 @@ impl Replicator {
             ConfigChange::Apply(bundle) => (normalize(bundle).await?, None),
             ConfigChange::Rollback(number) => {
                 let target = rollback_target(history.as_ref(), number)?;
-                let payload = self.find_payload(target).await.map_err(CommandError::NotFound)?;
+                let mut payload =
+                    self.find_payload(target).await.map_err(CommandError::NotFound)?;
+                if options.keep_files
+                    && let Some(history) = &history
+                {
+                    let combined = Box::pin(self.keep_files(payload, history.head())).await;
+                    payload = combined.map_err(CommandError::Conflict)?;
+                }
                 (payload, Some(target.number))
             }
         };
@@ -82,6 +91,10 @@ impl Replicator {
         let (base, plan) = (Arc::clone(&staged.base), Arc::clone(&staged.plan));
         let changes = run_blocking(move || Ok(report::differences(&base, &plan)));
         let changes = changes.await.map_err(CommandError::Conflict)?;
+        let files = Box::pin(self.compare_files(&staged, history.as_ref(), restores)).await;
+        let files = files.map_err(CommandError::Conflict)?;
+        let hint = if restores.is_some() && !options.keep_files { KEEP_FILES_HINT } else { "" };
+        recorder.add_warnings(local, files.warnings(hint, &self.credential_files.older_peers()));
         // An unconfirmed node may know only a part of the members.
         let is_confirmed = self.shared.replica.lock().is_confirmed();
         // Older nodes do not vote. If they are needed for a majority, the change has no decision.
@@ -132,6 +145,7 @@ impl Replicator {
 
         let mut report = recorder.finish(&coordinator, result, &members, &survey.absent_voters());
         report.changes = changes;
+        report.files = files.differences;
         report.parent = head.map(|head| head.number);
         match result {
             Err(_) => {

@@ -14,6 +14,7 @@
 mod activation;
 mod apply;
 mod availability;
+mod earlier_files;
 mod lifecycle;
 mod overlap_index;
 mod participant;

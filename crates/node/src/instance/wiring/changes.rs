@@ -128,6 +128,7 @@ impl Changes {
                 state_owner: stores.state_owner.clone(),
                 maintenance: stores.maintenance.clone(),
                 jwt_keys: stores.jwt_keys.clone(),
+                credential_files: features.credential_files.clone(),
                 readiness: serving.readiness.clone(),
                 expiry: features.expiry.clone(),
                 obsolete_splits: obsolete_splits.clone(),

@@ -1,5 +1,7 @@
 //! Describes a change for the operator: its differences, each node's verdict, and its timing.
 
+mod credentials;
+pub(super) mod files;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -18,7 +20,8 @@ use tidegate_cluster::replication::{Coordinator, Failure, Objection, Phase, Prog
 use tidegate_config::Plan;
 use tidegate_config::effective::diff::{diff, first_key};
 use tidegate_config::effective::settings_at;
-use values::{abbreviate, value_at};
+use tidegate_config::effective::yaml_diff::changed_lines;
+use values::{abbreviate, last_key, restore_paths, value_at};
 
 use crate::change::summary::ConfigChanges;
 
@@ -114,6 +117,7 @@ impl Recorder {
             revision: None,
             parent: None,
             changes: Vec::new(),
+            files: Vec::new(),
             nodes,
             timings: self.timings,
         }
@@ -242,8 +246,9 @@ pub(super) fn differences(old: &Plan, new: &Plan) -> Vec<Difference> {
     let difference = |change: &str, rule: Option<&String>, path: &str| {
         let values = [before.value(rule, path), after.value(rule, path)];
         let [old, new] = abbreviate(values);
+        let lines = changed_lines(last_key(path), values);
         let path = if path.is_empty() { None } else { Some(path.to_owned()) };
-        Difference { change: change.to_owned(), rule: rule.cloned(), path, old, new }
+        Difference { change: change.to_owned(), rule: rule.cloned(), path, old, new, lines }
     };
     let mut differences = Vec::new();
     for path in diff.global.iter().filter(|path| first_key(path) == "upstreams") {
@@ -282,7 +287,9 @@ impl ChangedSettings {
             let separator = if path.is_empty() { "" } else { "." };
             fields.push(format!("rules[{index}]{separator}{path}"));
         }
-        ChangedSettings { config: settings_at(plan, &fields).unwrap_or_default(), rule_indexes }
+        let mut config = settings_at(plan, &fields).unwrap_or_default();
+        restore_paths(&mut config, &plan.written.original_paths());
+        ChangedSettings { config, rule_indexes }
     }
 
     fn value(&self, rule: Option<&String>, path: &str) -> Option<&Value> {

@@ -67,3 +67,13 @@ fn every_changed_setting_of_a_rule_is_listed() {
     let template = rule(&format!("request_headers: {{ set: {{ {headers} }} }}"));
     assert_eq!(changes(&template, "a", "b").len(), 30);
 }
+
+#[test]
+fn added_list_item_is_shown_as_yaml_with_its_neighbors() {
+    let [old, new] = ["", "d:1,"].map(|item| {
+        let text = format!("rules: [{{ listen: 8080, backends: [a:1, b:1, c:1, {item} e:1] }}]");
+        parse(&text, "lb.yaml", Path::new("/nowhere")).unwrap().plan
+    });
+    let expected = ["    - b:1", "    - c:1", "+   - d:1", "    - e:1"];
+    assert_eq!(differences(&old, &new)[0].lines, expected);
+}

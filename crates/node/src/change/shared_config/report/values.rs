@@ -1,6 +1,7 @@
 //! Finds and abbreviates the old and new value of a changed setting.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -31,6 +32,25 @@ pub(super) fn value_at<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
             let mut ends = path.match_indices(['.', '[']).map(|(end, _)| end).chain([path.len()]);
             ends.find_map(|end| value_at(value.get(&path[..end])?, &path[end..]))
         }
+    }
+}
+
+/// The key at the end of `path`, or `None` if it names a list item or a whole rule.
+pub(super) fn last_key(path: &str) -> Option<&str> {
+    path.rsplit('.').next().filter(|key| !key.is_empty() && !key.ends_with(']'))
+}
+
+/// Replaces the paths of extracted files in `value` with their `originals`.
+pub(super) fn restore_paths(value: &mut Value, originals: &BTreeMap<&Path, &Path>) {
+    match value {
+        Value::String(text) => {
+            if let Some(original) = originals.get(Path::new(text.as_str())) {
+                *text = original.display().to_string();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| restore_paths(item, originals)),
+        Value::Object(map) => map.values_mut().for_each(|item| restore_paths(item, originals)),
+        _ => {}
     }
 }
 

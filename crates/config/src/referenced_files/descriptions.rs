@@ -1,0 +1,78 @@
+//! Describes the contents of referenced files without revealing their secrets.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use tidegate_base::common::time;
+use tidegate_net::tls::{Certificate, Expiring};
+
+use super::material::{Material, read_material};
+use crate::plan::Plan;
+
+/// Maximum number of names that a description lists.
+const MAX_NAMES: usize = 10;
+
+impl Plan {
+    /// A phrase for each referenced file, such as a certificate's names and expiry date.
+    pub fn describe_files(&self) -> HashMap<PathBuf, String> {
+        let mut descriptions = HashMap::new();
+        read_material(self, |material| {
+            let Some(file) = material.files().into_iter().next() else { return };
+            if let Material::Certificate(certificate) = &material {
+                let files = &certificate.files;
+                descriptions.extend(files.ocsp.clone().map(|file| (file, "OCSP response".into())));
+                if files.key != files.cert {
+                    descriptions.insert(files.key.clone(), "private key".to_owned());
+                }
+            }
+            descriptions.entry(file).or_insert_with(|| describe(&material));
+        });
+        descriptions
+    }
+}
+
+/// A number with its noun: `1 key`, `2 keys`.
+pub fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn describe(material: &Material<'_>) -> String {
+    match material {
+        Material::Certificate(certificate) => describe_certificate(certificate),
+        Material::Roots(roots) => describe_dated("CA certificate", roots.dated()),
+        Material::Pinned(roots) => describe_dated("pinned certificate", roots.dated()),
+        Material::Crl(lists) => describe_dated("CRL", lists.dated()),
+        Material::Users(file) => counted(file.users.count(), "user"),
+        Material::ApiKeys(file) => counted(file.keys.count(), "key"),
+        Material::JwtKeys(file) => counted(file.keys.count(), "JWT key"),
+        Material::Overrides(plan) => counted(plan.from_file.len(), "override"),
+        Material::Networks(list) => counted(list.networks().count(), "network"),
+        Material::Page(_) => "error page".to_owned(),
+    }
+}
+
+fn describe_certificate(certificate: &Certificate) -> String {
+    let facts = &certificate.facts;
+    let names = list(facts.identity.names().collect());
+    format!("certificate for {names}, expires {}", date(facts.not_after_ms))
+}
+
+fn describe_dated(noun: &str, items: impl Iterator<Item = Expiring>) -> String {
+    let items = Vec::from_iter(items);
+    let Some(expiry) = items.iter().map(|item| item.until_ms).min() else { return noun.to_owned() };
+    let names = list(items.iter().map(|item| item.name.as_str()).collect());
+    format!("{} of {names}, first expiry {}", counted(items.len(), noun), date(expiry))
+}
+
+fn list(mut names: Vec<&str>) -> String {
+    names.sort_unstable();
+    names.dedup();
+    match names.len().saturating_sub(MAX_NAMES) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names[..MAX_NAMES].join(", ")),
+    }
+}
+
+fn date(unix_ms: u64) -> String {
+    time::rfc3339(unix_ms)[.."2030-01-31".len()].to_owned()
+}

@@ -1,0 +1,74 @@
+//! Reads the files of earlier revisions, to keep them in a rollback or to find restored credentials.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidegate_cluster::replication::{History, Revision};
+use tidegate_config::bundle::{Bundle, BundleError};
+use tokio::time::timeout;
+
+use super::activation::{Replicator, run_blocking};
+use super::report::files::FileChanges;
+use super::state::Staged;
+
+/// The search for restored credentials ends after bundles of this total size.
+const MAX_SEARCHED_BYTES: usize = 64 << 20;
+/// It also ends if a bundle takes this long to fetch, because it only produces warnings.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Replicator {
+    /// Returns the bundle in `payload` with the files of the `current` revision.
+    pub(super) async fn keep_files(
+        &self,
+        payload: Bytes,
+        current: &Revision,
+    ) -> Result<Bytes, String> {
+        let current = self.find_payload(current).await?;
+        let combine = move || -> Result<Bytes, BundleError> {
+            let mut bundle = Bundle::parse(&payload)?;
+            bundle.keep_files_of(&Bundle::parse(&current)?);
+            Ok(bundle.encode()?.into())
+        };
+        run_blocking(move || combine().map_err(|error| error.to_string())).await
+    }
+
+    /// Compares the files of `staged` with the running files and with the `history`. `restores` is
+    /// the target of a rollback.
+    pub(super) async fn compare_files(
+        &self,
+        staged: &Arc<Staged>,
+        history: Option<&History>,
+        restores: Option<u64>,
+    ) -> Result<FileChanges, String> {
+        let (staged, marks) = (Arc::clone(staged), self.credential_files.log.current());
+        let mut changes =
+            run_blocking(move || Ok(FileChanges::new(&staged.base, &staged.plan, &marks))).await?;
+        let Some(history) = history else { return Ok(changes) };
+        let mut revisions = Vec::from_iter(history.revisions());
+        revisions.sort_by_key(|revision| (Some(revision.number) == restores, revision.number));
+        let (mut seen, mut searched_bytes) = (HashSet::from([history.head().digest.as_str()]), 0);
+        while let Some(revision) = revisions.pop()
+            && changes.needs_history()
+            && searched_bytes < MAX_SEARCHED_BYTES
+        {
+            if !seen.insert(revision.digest.as_str()) {
+                continue;
+            }
+            let Ok(found) = timeout(FETCH_TIMEOUT, self.find_payload(revision)).await else {
+                break;
+            };
+            let Ok(payload) = found else { continue };
+            searched_bytes += payload.len();
+            changes = run_blocking(move || {
+                if let Ok(bundle) = Bundle::parse(&payload) {
+                    changes.compare_with(&bundle);
+                }
+                Ok(changes)
+            })
+            .await?;
+        }
+        Ok(changes)
+    }
+}
