@@ -1,17 +1,21 @@
 //! API keys in a bundle.
 
-use super::site::{REQUIREMENTS, Site, rules};
+use tidegate::auth::api_keys::KeyHash;
+
+use super::site::{REQUIREMENTS, Site, rules, runs};
 use crate::harness::acquire_permit;
 use crate::protocols::jwt::status;
+
+const AUTH: &str = "    auth: { api_keys: { file: keys.csv } }\n";
 
 #[test]
 #[ignore = "needs root"]
 fn apply_distributes_new_keys_and_revocations() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let (site, web) = (Site::start(3), "127.0.0.1:8080".parse().unwrap());
-    site.write("api.yaml", &rules(81, "    auth: { api_keys: { file: keys.csv } }\n"));
+    site.write("api.yaml", &rules(81, AUTH));
     for (key, expected) in [("old", [200, 401]), ("new", [401, 200])] {
-        let hash = tidegate::auth::api_keys::KeyHash::of(key.as_bytes());
+        let hash = KeyHash::of(key.as_bytes());
         site.write("keys.csv", &format!("user,sha256\nacme,{hash}\n"));
         site.nodes[0].run("apply api.yaml").expect(true, &["active on 3 of 3 nodes"]);
         for node in &site.nodes {
@@ -20,5 +24,78 @@ fn apply_distributes_new_keys_and_revocations() {
                 expected
             );
         }
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn revoked_key_stays_revoked_until_it_is_reinstated() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(3);
+    site.write("api.yaml", &rules(81, AUTH));
+    write_keys(&site, &["acme", "globex"]);
+    site.nodes[0].run("apply api.yaml").expect(true, &["+ keys.csv: 2 keys"]);
+    site.nodes[0].run("api-keys revoke acme").expect(true, &["`tidegate apply`"]);
+    site.nodes[0].run("apply api.yaml --dry-run").expect(true, &["keys.csv: 1 key removed"]);
+    assert_statuses(&site, [200, 200]);
+    site.nodes[0].run("apply api.yaml").expect(true, &[]);
+    site.nodes[1].run("config rollback").expect(true, &["1 revoked key (acme)"]);
+    assert_statuses(&site, [401, 200]);
+
+    site.nodes.iter_mut().for_each(|node| node.kill());
+    site.nodes.iter_mut().for_each(|node| node.start());
+    site.wait_for_cluster();
+    site.nodes[2].upgrade();
+    // The new node never sees the revision with the revocation.
+    site.add_configured_host().start();
+    site.wait_for_cluster();
+    site.nodes[3].wait_for(|status| runs(status, 3));
+    assert_statuses(&site, [401, 200]);
+
+    site.nodes[0].run("api-keys reinstate acme").expect(true, &["reinstated 1 key"]);
+    site.nodes[0].run("apply api.yaml").expect(true, &["restores 1 key (acme)"]);
+    assert_statuses(&site, [200, 200]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn rollback_restores_deleted_rows_unless_it_keeps_the_files() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(3);
+    let node = &site.nodes[0];
+    for (port, user) in [(81, "acme"), (82, "globex")] {
+        site.write("api.yaml", &rules(port, AUTH));
+        write_keys(&site, &[user]);
+        let output = node.run("apply api.yaml").expect(true, &[]);
+        assert!(!output.contains("restores") && !output.contains("shared-config/"), "{output}");
+    }
+    let warnings = ["restores 1 key (acme)", "removes 1 key (globex)"];
+    write_keys(&site, &["acme"]);
+    node.run("apply api.yaml --dry-run").expect(true, &warnings);
+    node.run("config rollback --keep-files").expect(true, &["+   address: 10.0.0.254:81"]);
+    assert_statuses(&site, [401, 200]);
+
+    let export = format!("config export saved --state-dir {}", node.state_path("").display());
+    node.run(&export).expect(true, &["exported revision 3"]);
+    node.run(&export).expect(false, &["is not empty"]);
+    node.run("apply saved").expect(true, &["nothing has changed"]);
+
+    node.run("config rollback 1").expect(true, &warnings);
+    assert_statuses(&site, [200, 401]);
+}
+
+/// Writes a keys file in which each user's key equals the user's name.
+fn write_keys(site: &Site, users: &[&str]) {
+    let rows = users.iter().map(|user| format!("{user},{}", KeyHash::of(user.as_bytes())));
+    site.write("keys.csv", &format!("user,sha256\n{}\n", Vec::from_iter(rows).join("\n")));
+}
+
+/// Checks the responses of every node to the keys of `acme` and `globex`.
+#[track_caller]
+fn assert_statuses(site: &Site, expected: [u16; 2]) {
+    let web = "127.0.0.1:8080".parse().unwrap();
+    for node in &site.nodes {
+        let statuses = node.host().run_inside(|| ["acme", "globex"].map(|key| status(web, key)));
+        assert_eq!(statuses, expected);
     }
 }

@@ -6,4 +6,5 @@ mod auto_bans;
 mod credential_store;
 mod geoip;
 pub(super) mod jwt;
+mod key_files;
 mod sign_in;
