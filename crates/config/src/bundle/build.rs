@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use tidegate_base::common::redact::redact_path;
+use tidegate_proxy::AccessLogOutput;
+
 use super::compose::{no_rules_error, node_setting_errors};
 use super::export::Manifest;
 use super::shared_rules::is_shared_field;
@@ -11,6 +14,7 @@ use super::{Bundle, Contents, FORMAT_VERSION};
 use crate::error::{ConfigError, ConfigErrors, file_error};
 use crate::file::{Cluster, File, GeoIpPaths, Scalar};
 use crate::load::{Draft, base_dir, display_name, open_argument, process_env, read_texts};
+use crate::plan::Plan;
 use crate::schema::Kind;
 use crate::schema::walk::for_each_text;
 use crate::source::FileCopies;
@@ -68,9 +72,7 @@ impl Bundle {
             }
         });
         let mut loaded = draft.into_loaded(name, dir, copies, None)?;
-        if loaded.plan.rules.is_empty() {
-            return Err(ConfigErrors::new(name, vec![no_rules_error()]));
-        }
+        check_for_any_node(&loaded.plan).map_err(|error| ConfigErrors::new(name, vec![error]))?;
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
 
         let failure = |message: String| {
@@ -114,6 +116,22 @@ impl File {
         discovery.kubernetes.get_or_insert_default();
         discovery.consul.get_or_insert_default();
     }
+}
+
+/// Rejects the rules that every node would reject, whatever its settings are.
+fn check_for_any_node(plan: &Plan) -> Result<(), ConfigError> {
+    for log in plan.rules.route_logs().into_values() {
+        if let AccessLogOutput::File(path) = &log.output
+            && path.extension().is_none_or(|extension| extension != "log")
+        {
+            let message = format!(
+                "a route's `access_log` is {}, but shared rules can write only to `*.log` files",
+                redact_path(path)
+            );
+            return Err(file_error(message, "use a path such as /var/log/tidegate/shop.log"));
+        }
+    }
+    if plan.rules.is_empty() { Err(no_rules_error()) } else { Ok(()) }
 }
 
 /// Returns `path` without its directory, so that the same files give the same bundle wherever they

@@ -96,7 +96,14 @@ fn strict_sni_is_applied_with_its_rule() {
     let text = "rules: [{ listen: \"127.0.0.1:8001\", backends: [\"127.0.0.1:1\"], \
                 tls: { cert: cert.pem, key: key.pem, strict_sni: true } }]";
     let texts = vec![(String::new(), text.to_owned())];
-    let (bundle, _) = Bundle::from_texts(texts, "rules.yaml", dir.path(), &|_: &str| None).unwrap();
+    let (bundle, _) = Bundle::from_texts(
+        texts,
+        "rules.yaml",
+        dir.path(),
+        &|_: &str| None,
+        &crate::FileCopies::new(),
+    )
+    .unwrap();
     let plan = TestNode::new().load(&bundle).unwrap();
     assert!(plan.rules[0].strict_sni);
 }

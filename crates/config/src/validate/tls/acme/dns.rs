@@ -44,7 +44,7 @@ pub(super) fn plan(
         diagnostics.error(&field, message, "remove either the hook or these keys");
     }
     // A bundle on its own has an implied `cluster` section. Each node looks up the name later.
-    let is_bundle = diagnostics.lacks_node;
+    let is_bundle = file.cluster.is_some() && !diagnostics.positions.has("cluster");
     if !is_bundle && !hooks.contains_key(name) {
         let hint = format!("add `dns_hooks: {{ {name}: PATH }}` to each node's own file");
         diagnostics.error(&field, format!("{} is not declared in `dns_hooks`", quote(name)), hint);
