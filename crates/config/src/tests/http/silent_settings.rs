@@ -33,7 +33,7 @@ fn route_below_a_protected_path_must_state_its_protection() {
         (AUTH, "/administration", "", ""),
         (OFFICE, "/admin/upload", "", "inherit the `access`"),
         (OFFICE, "/admin/upload", "access: { allow: [0.0.0.0/0, '::/0'] }", ""),
-        (&both, "/admin/upload", OFFICE, "inherit the `auth`"),
+        (both.as_str(), "/admin/upload", OFFICE, "inherit the `auth`"),
     ] {
         let routes = format!("routes: [{}, {}]", route("/admin", protection), route(prefix, keys));
         assert_warning(&routes, expected);

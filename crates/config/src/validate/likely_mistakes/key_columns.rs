@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidegate_limits::request_limits::PlanSource;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::{HttpPlan, RoutePlan};
-use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
+use tidegate_proxy::plan::jwt_plan::{ApiKeyFile, ApiKeySource};
 
 use crate::error::quote;
 use crate::validate::Diagnostics;
@@ -84,7 +84,7 @@ impl Reader {
 fn collect(http: &HttpPlan, route: &RoutePlan, path: &str, uses: &mut ColumnUses) {
     let Some(auth) = route.options.auth.as_ref().and_then(|auth| auth.jwt()) else { return };
     let Some(keys) = &auth.api_keys else { return };
-    let file = &keys.file;
+    let ApiKeySource::File(file) = &keys.source else { return };
     let mut add = |column: &str, reader, plans: Vec<String>| {
         let new =
             || ColumnUse { file: Arc::clone(file), path: path.to_owned(), plans: BTreeSet::new() };

@@ -29,9 +29,9 @@ impl FileChanges {
         let marks = key_files.flat_map(|keys| keys.marks().as_slice()).copied();
         let marks = known.with(&Vec::from_iter(marks));
         // A file under a new path is compared with the one that it replaces in its rule.
-        let mut replaced = HashMap::new();
+        let mut replaced: HashMap<_, Vec<&CredentialFile>> = HashMap::new();
         for (_, (rule, file)) in before.iter().filter(|(path, _)| !after.contains_key(*path)) {
-            replaced.entry((rule, file.keys().is_some())).or_insert_with(Vec::new).push(file);
+            replaced.entry((rule, file.keys().is_some())).or_default().push(file);
         }
         let (mut credentials, mut still_revoked) = (BTreeMap::new(), Vec::new());
         for (path, (rule, file)) in after.iter().rev() {
