@@ -16,7 +16,7 @@ fn item_keys(keys: &'static [Key], name: &str) -> &'static [Key] {
 
 #[test]
 fn rule_accepts_every_route_policy_key() {
-    const ROUTE_ONLY_KEYS: [&str; 8] = [
+    const ROUTE_ONLY_KEYS: [&str; 9] = [
         "match",
         "groups",
         "redirect",
