@@ -35,6 +35,9 @@ pub(super) fn check_proxies(
 ) {
     let access = route.map_or(&rule.access, |route| &route.access);
     let [allow, _] = access.sets();
+    if !allow.geo().is_empty() {
+        return;
+    }
     let Some(first) = allow.iter().next() else { return };
     let mut proxies = Vec::from_iter(&rule.proxy_from);
     if let Some(http) = &rule.http {
