@@ -69,7 +69,8 @@ mod tests {
         let config = fixtures::config("");
         let maintenance = Arc::new(Maintenance::new(&config.plan(), &"local".into()));
         let watches = Arc::new(Watches::new(&config.plan(), fixtures::resolver(), || {}));
-        let credentials = CredentialStore::open(&config.plan(), &Arc::default(), false).unwrap();
+        let credentials =
+            CredentialStore::open(&config.plan(), &Arc::default(), Arc::default(), false).unwrap();
         let readiness = Readiness {
             phase: phase.clone(),
             config,

@@ -24,7 +24,7 @@ pub(crate) fn import(store: &str, file: &ApiKeys, args: &StoreChangeArgs) -> Res
     }
     let skipped = match file.count() - added {
         0 => String::new(),
-        count => format!(", and skipped {count} that the store already has or has revoked"),
+        count => format!(", and skipped {count} as known or revoked"),
     };
     print(&format!("imported {}{skipped}\n", key_count(added)))
 }

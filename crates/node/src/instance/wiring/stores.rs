@@ -60,7 +60,12 @@ impl Stores {
         let purges = Purges::new(rand::random(), LogLimits::default());
         let shared_config = SharedConfig::open(plan)?;
         let acme = Acme::new(plan, name, deps).map_err(BootError::ReplicationKeys)?;
-        let credentials = CredentialStore::open(plan, &deps.jwt_keys.stores, is_successor)?;
+        let credentials = CredentialStore::open(
+            plan,
+            &deps.jwt_keys.stores,
+            deps.revocations.clone(),
+            is_successor,
+        )?;
         let tails = Tails::new(plan).map_err(BootError::ReplicationKeys)?;
         let (discovery, discovery_file) = open_watches(plan, deps.resolver.clone());
         let channels = [

@@ -37,7 +37,12 @@ impl CredentialService {
     /// Makes a change, and returns once it is on the disk of every member that responds.
     pub(crate) async fn change(&self, change: StoreChange) -> Result<StoreReceipt, CommandError> {
         self.check_settings()?;
-        let StoreChange { command, min_copies } = change;
+        let StoreChange { mut command, min_copies } = change;
+        // The imported file may be older than a revocation in another version of it.
+        if let Command::Keys(_, KeyCommand::Import(keys)) = &mut command {
+            let marks = self.store.file_revocations.current();
+            keys.retain(|key| !marks.is_revoked(key.hash));
+        }
         let min_copies = min_copies.unwrap_or(if self.expects_peers() { 2 } else { 1 });
         let peers = self.live_peers();
         let mut missing = self.absent_nodes(&peers);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidegate_base::auth::api_keys::{KeyHash, KeyTables};
+use tidegate_base::auth::api_keys::{KeyHash, KeyTables, Revocations};
 use tidegate_cluster::replication::channel::Channel;
 use tidegate_config::Plan;
 use tidegate_credentials::{DiskError, FILE_NAME, Heads, Replica, Token, Tokens};
@@ -22,6 +22,8 @@ pub(crate) struct CredentialStore {
     /// The error names the setting that the node lacks.
     replica: Result<Arc<tokio::sync::Mutex<Replica>>, &'static str>,
     pub(super) tokens: Arc<Tokens>,
+    /// The revocations that the node has seen in keys files.
+    pub(super) file_revocations: Arc<Revocations>,
     pub(super) summary: Arc<Mutex<Summary>>,
     pub(super) freshness: watch::Sender<Freshness>,
     /// Why the file was set aside at startup, if it was.
@@ -52,6 +54,7 @@ impl CredentialStore {
     pub(crate) fn open(
         plan: &Plan,
         tables: &Arc<KeyTables>,
+        file_revocations: Arc<Revocations>,
         is_successor: bool,
     ) -> Result<Self, BootError> {
         let channel = peer_channels::open(PROTOCOL, plan).map_err(BootError::ReplicationKeys)?;
@@ -82,6 +85,7 @@ impl CredentialStore {
             replica: replica.map(|replica| Arc::new(tokio::sync::Mutex::new(replica))),
             freshness: watch::Sender::new(freshness),
             damage,
+            file_revocations,
         })
     }
 

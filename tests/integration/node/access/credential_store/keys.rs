@@ -62,6 +62,21 @@ async fn export_returns_an_imported_file_of_several_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn import_skips_a_key_that_a_newer_file_has_revoked() {
+    let mut site = Site::start(1, KEY_RULE).await;
+    site.stop_node(0).await;
+    site.cli("api-keys add acme").unwrap();
+    site.cli("api-keys add leaked").unwrap();
+    fs::copy(site.path("keys.csv"), site.path("old.csv")).unwrap();
+    site.cli("api-keys revoke leaked").unwrap();
+    let config = fs::read_to_string(site.path("n0.yaml")).unwrap();
+    fs::write(site.path("n0.yaml"), config.replace("store: customers", "file: keys.csv")).unwrap();
+    site.start_node(0).await;
+    assert!(run(&site, "import --file old.csv").starts_with("imported 1 key, and skipped 1"));
+    assert!(!run(&site, "list").contains("leaked"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn mistakes_are_rejected_or_reported() {
     let site = Site::start(1, KEY_RULE).await;
     for (operation, body, expected) in [
