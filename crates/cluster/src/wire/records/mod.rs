@@ -138,7 +138,7 @@ table! {
         /// Records of keys, for their new owner.
         25 = KeyRecords(KeyRecords);
         /// A request or response about the usage of rate limits.
-        26 = Usage(UsageMessage);
+        26 = Usage(UsageMessage, checked);
         /// Request to prove that a boot is running.
         30 = SessionChallenge(SessionChallenge);
         /// Notice that two running boots have the same node ID.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use tidegate_base::common::Actor;
 
 pub use self::row::UsageRow;
+use super::encoding::Undecodable;
 use super::limits::WireAlgorithm;
 
 /// Maximum rows in one [`Request::Claims`]. A row takes at most 39 bytes, including its entry in
@@ -51,7 +52,7 @@ pub struct UsageMessage {
     pub extension: Option<Extension>,
     /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions.
     /// A message with entries here must have an `extension`, because fields are encoded by position.
-    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "require_items")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recent: Vec<u32>,
     /// [`ClaimRow::terms`] of each row in a [`Request::Claims`]. Empty if all rows have the default.
     /// A message with entries here must have entries in `recent`.
@@ -60,6 +61,11 @@ pub struct UsageMessage {
 }
 
 impl UsageMessage {
+    /// Rejects `terms` without `recent`, which a relay could not encode again.
+    pub(super) fn checked(self) -> Result<Self, Undecodable> {
+        if self.recent.is_empty() && !self.terms.is_empty() { Err(Undecodable) } else { Ok(self) }
+    }
+
     /// Copies each claim's `recent` count and `terms` to the end of the message, where older nodes
     /// ignore them. Call this before encoding. Fields that no claim needs are omitted.
     pub fn pack_claims(&mut self) {
@@ -323,12 +329,6 @@ impl RecordsBuilder {
     }
 }
 
-/// Rejects an encoded empty list, for the same reason as [`require_some`].
-fn require_items<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<u32>, D::Error> {
-    let items = Vec::deserialize(input)?;
-    if items.is_empty() { Err(D::Error::custom("empty list")) } else { Ok(items) }
-}
-
 /// Rejects an encoded `None`. Encoding it again would omit it, and shift the fields that follow.
 fn require_some<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Extension>, D::Error> {
     Option::deserialize(input)?.map(Some).ok_or_else(|| D::Error::custom("empty extension"))
@@ -407,5 +407,15 @@ mod tests {
         assert!(decodes(&[]));
         assert!(decodes(&[1, 0, 0, 0, 0, 1, 7]));
         assert!(!decodes(&[0, 1, 7]));
+    }
+
+    #[test]
+    fn later_version_can_append_a_field_after_empty_lists() {
+        let decodes = |lists: &[u8]| {
+            let bytes = [&[0; 10][..], &[1, 0, 0, 0, 0], lists].concat();
+            decode::<UsageMessage>(&bytes).is_ok_and(|message| message.checked().is_ok())
+        };
+        assert!(decodes(&[0, 0, 99]));
+        assert!(!decodes(&[0, 1, 5, 5]));
     }
 }
