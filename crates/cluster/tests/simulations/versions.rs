@@ -49,9 +49,12 @@ pub(crate) fn with_mixed_versions(test: impl FnOnce()) {
 }
 
 /// Omits the first release from the clusters that `run` creates, for a guarantee that needs later
-/// records or fields. A mixed-version run still includes the future version.
+/// records or fields. A mixed-version run still includes the future version. `SIM_VERSIONS=all`
+/// omits nothing, and thus shows which tests can use [`keep_first_release`].
 pub(crate) fn without_first_release<T>(run: impl FnOnce() -> T) -> T {
-    if KEEPS_FIRST_RELEASE.get() {
+    if KEEPS_FIRST_RELEASE.get()
+        || std::env::var_os("SIM_VERSIONS").is_some_and(|value| value == "all")
+    {
         return run();
     }
     let versions = default_versions();
