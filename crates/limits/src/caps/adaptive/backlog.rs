@@ -21,6 +21,7 @@ pub(super) struct Backlog {
     /// Requests that hold a slot without waiting for a response, such as streams and tunnels.
     streaming: u32,
     sent_since_sample: u32,
+    last_end_at: Instant,
     sampled_at: Instant,
     /// The shared clock at `sampled_at`.
     sample_clock: f64,
@@ -50,13 +51,14 @@ impl Backlog {
             overtaken: 0,
             streaming: 0,
             sent_since_sample: 0,
+            last_end_at: now,
             sampled_at: now,
             sample_clock: phase.as_secs_f64() % CLOCK_PERIOD,
         }
     }
 
-    pub(super) fn sampled_at(&self) -> Instant {
-        self.sampled_at
+    pub(super) fn last_end_at(&self) -> Instant {
+        self.last_end_at
     }
 
     /// Converts `now` to the clock of [`Sample::at`].
@@ -80,6 +82,7 @@ impl Backlog {
 
     /// Removes a request, which `in_flight` still includes.
     pub(super) fn end(&mut self, now: Instant, ending: Ending, in_flight: u32) -> Option<Sample> {
+        self.last_end_at = now;
         let position = self.count_until(now.checked_sub(ending.took).unwrap_or(now));
         let is_sample = position > 0 && ending.tells == Tells::Latency;
         if is_sample {

@@ -14,6 +14,8 @@ const MIN_SURPLUS: f64 = 4.0;
 const MIN_BACKLOG: f64 = 5.0;
 /// The backlog must exceed this multiple of the increase in overtaken requests.
 const BACKLOG_PER_OVERTAKEN: f64 = 4.0;
+/// During a surge, a slow latency that grows by this factor shows overload in any kind of backend.
+const RUNAWAY_FACTOR: f64 = 2.5;
 /// A shorter slowdown may be a pause of the backend or of this node.
 const MIN_SLOWDOWN: f64 = 0.25;
 /// Without a surge, a lower latency is not worth the risk of limiting a slow dependency.
@@ -136,10 +138,12 @@ impl Detector {
     }
 
     fn evaluate(&self, slowdown: &Slowdown, sample: &Sample) -> Option<Overload> {
-        if sample.at - slowdown.started_at < MIN_SLOWDOWN || !slowdown.is_conclusive() {
+        let is_runaway = self.is_runaway(slowdown, sample);
+        let is_conclusive = is_runaway || slowdown.is_conclusive();
+        if sample.at - slowdown.started_at < MIN_SLOWDOWN || !is_conclusive {
             return None;
         }
-        let follows_surge = self.follows_surge(slowdown, sample);
+        let follows_surge = is_runaway || self.follows_surge(slowdown, sample);
         let calm_latency = if follows_surge {
             self.calm.latency
         } else if self.keeps_rising(slowdown, sample) {
@@ -151,7 +155,7 @@ impl Detector {
         let throughput = slowdown.cleared / slowdown.interval;
         let is_queuing = sample.backlog >= MIN_BACKLOG
             && sample.backlog >= 1.25 * throughput * slow_latency(calm_latency)
-            && (self.lacks_workers(sample) || self.lacks_cpu(slowdown, sample));
+            && (is_runaway || self.lacks_workers(sample) || self.lacks_cpu(slowdown, sample));
         is_queuing.then(|| Overload {
             calm_latency,
             is_calm_measured: follows_surge && self.was_calm_before(slowdown),
@@ -165,8 +169,6 @@ impl Detector {
     fn follows_surge(&self, slowdown: &Slowdown, sample: &Sample) -> bool {
         let has_enough_samples = self.sample_count >= 3.0
             && slowdown.count as f64 >= (sample.backlog / 6.0).clamp(2.0, 8.0);
-        // A queue builds up gradually, so a jump means that the requests or the backend have changed.
-        let is_gradual = slowdown.first[0] < 2.0 * self.slow_latency();
         let is_recent = sample.at - slowdown.started_at < (6.0 * slowdown.initial()).max(2.0);
         let is_climbing = if self.was_calm_before(slowdown) {
             sample.latency >= slowdown.first[0]
@@ -174,7 +176,26 @@ impl Detector {
             // After a start, the fastest responses arrive first, so some increase is normal.
             slowdown.count >= TREND_SAMPLES && min(&slowdown.last[..2]) >= 1.4 * slowdown.first[0]
         };
-        self.is_surging(sample) && has_enough_samples && is_gradual && is_recent && is_climbing
+        self.is_surging(sample)
+            && has_enough_samples
+            && self.is_gradual(slowdown)
+            && is_recent
+            && is_climbing
+    }
+
+    /// Whether a sustained surge has multiplied the latency, which needs no further evidence.
+    fn is_runaway(&self, slowdown: &Slowdown, sample: &Sample) -> bool {
+        self.is_surging(sample)
+            && slowdown.sent >= SURGE_FACTOR * self.calm.rate * slowdown.interval
+            && self.was_calm_before(slowdown)
+            && self.is_gradual(slowdown)
+            && slowdown.count >= TREND_SAMPLES
+            && min(&slowdown.last[..2]) >= RUNAWAY_FACTOR * slowdown.first[0]
+    }
+
+    /// A queue builds up gradually, so a jump means that the requests or the backend have changed.
+    fn is_gradual(&self, slowdown: &Slowdown) -> bool {
+        slowdown.first[0] < 2.0 * self.slow_latency()
     }
 
     /// Whether the latency has doubled again since it became slow.
@@ -192,7 +213,7 @@ impl Detector {
     /// A backend that starts every request and divides its CPUs among them resembles a backend with
     /// a slow dependency. Only a much larger increase in latency tells them apart.
     fn lacks_cpu(&self, slowdown: &Slowdown, sample: &Sample) -> bool {
-        let factor = if self.is_surging(sample) { 2.5 } else { 8.0 };
+        let factor = if self.is_surging(sample) { RUNAWAY_FACTOR } else { 8.0 };
         min(&slowdown.last) >= factor * slowdown.initial()
     }
 

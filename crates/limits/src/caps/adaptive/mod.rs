@@ -88,7 +88,7 @@ impl AdaptiveCap {
     /// Records that a request has been sent completely. Follow it with [`AdaptiveCap::end`].
     pub fn begin(&self) {
         let backlog = &mut self.state.lock().backlog;
-        backlog.begin(backlog.sampled_at());
+        backlog.begin(backlog.last_end_at());
     }
 
     /// Like [`AdaptiveCap::begin`], with the exact time from which [`Ending::took`] will count.
