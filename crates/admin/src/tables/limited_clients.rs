@@ -78,6 +78,7 @@ fn is_throttled(client: &LimitedClient) -> bool {
 fn format_quota(client: &LimitedClient) -> String {
     let quota = match &*client.counts {
         "upload" | "download" => format!("{}/s", humanize::bytes(client.allowed as u64)),
+        "queued requests" => humanize::rate(client.allowed),
         counts if counts.ends_with(" at once") => humanize::rate(client.allowed),
         _ => humanize::limit(&client.allowed_text, client.allowed),
     };

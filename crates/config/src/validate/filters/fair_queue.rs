@@ -118,7 +118,7 @@ fn key_part(word: &str) -> FairKey {
         LimitKey::Claim(path) => FairKey::Claim(path),
         LimitKey::Header(name) => FairKey::Value(name),
         key @ (LimitKey::Cookie(_) | LimitKey::Query(_)) => FairKey::Value(key.to_string()),
-        _ => FairKey::Client,
+        LimitKey::Client | LimitKey::Combination(_) => FairKey::Client,
     }
 }
 
