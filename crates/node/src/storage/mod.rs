@@ -3,3 +3,6 @@
 pub(crate) mod disk_writes;
 pub(crate) mod state_file;
 pub(crate) mod state_owner;
+
+/// The file in `state_dir` with the revocations from keys files.
+pub(crate) const REVOKED_KEYS_FILE: &str = "revoked-keys.json";

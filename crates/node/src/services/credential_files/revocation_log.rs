@@ -9,9 +9,9 @@ use tidegate_base::auth::api_keys::{Mark, MarkSet, Revocations};
 use tidegate_config::Plan;
 use tokio::sync::watch;
 
+use crate::storage::REVOKED_KEYS_FILE;
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
-const FILE_NAME: &str = "revoked-keys.json";
 /// Keeps a response to a peer at about 200 kB.
 const MARKS_PER_PAGE: usize = 2000;
 const POLICY: SavePolicy = SavePolicy {
@@ -59,7 +59,7 @@ impl RevocationLog {
 
     pub(super) fn load(&self) {
         if let Some(dir) = self.file.dir() {
-            self.file.source().merge(&json::load::<Mark>(dir, FILE_NAME));
+            self.file.source().merge(&json::load::<Mark>(dir, REVOKED_KEYS_FILE));
         }
     }
 }
@@ -68,11 +68,11 @@ impl StateSource for Arc<Revocations> {
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         match self.current().as_slice() {
             [] => Ok(SaveOutcome::NothingToSave),
-            marks => json::save(dir, FILE_NAME, marks).map(|()| SaveOutcome::Written),
+            marks => json::save(dir, REVOKED_KEYS_FILE, marks).map(|()| SaveOutcome::Written),
         }
     }
 
     fn has_unmarked_changes(&self, dir: &Path) -> bool {
-        !dir.join(FILE_NAME).exists()
+        !dir.join(REVOKED_KEYS_FILE).exists()
     }
 }

@@ -9,12 +9,13 @@ use tidegate_credentials::FILE_NAME as CREDENTIALS;
 
 use super::record::OwnerRecord;
 use crate::change::shared_config::REVISION_MARKER;
+use crate::storage::REVOKED_KEYS_FILE;
 
 const LOG_TARGET: &str = "tidegate::node::state_owner::archive";
 
 const OTHER_CLUSTERS_DIR: &str = "other-clusters";
 /// Everything in `state_dir` that a node shares with its peers.
-const CLUSTER_STATE: [&str; 7] = [
+const CLUSTER_STATE: [&str; 8] = [
     "state.json",
     "usage.bin",
     "purges.json",
@@ -22,14 +23,15 @@ const CLUSTER_STATE: [&str; 7] = [
     REVISION_MARKER,
     "acme",
     CREDENTIALS,
+    REVOKED_KEYS_FILE,
 ];
 
 /// Whether a member of a cluster has used `dir`. A standalone node stores only certificates and
 /// credentials.
 pub(super) fn has_state(dir: &Path) -> bool {
-    CLUSTER_STATE
-        .into_iter()
-        .any(|name| !["acme", CREDENTIALS].contains(&name) && dir.join(name).exists())
+    CLUSTER_STATE.into_iter().any(|name| {
+        !["acme", CREDENTIALS, REVOKED_KEYS_FILE].contains(&name) && dir.join(name).exists()
+    })
 }
 
 /// Estimates when a node first used `dir`, in Unix milliseconds. The lock file is never modified.
