@@ -1,15 +1,20 @@
 //! Subnets, autonomous systems and countries, on one node and on three.
 
-use std::fs;
+use std::net::SocketAddr;
+use std::{fs, io};
 
 use serde_json::Value;
 use tempfile::TempDir;
 use tidegate::node::ReloadOutcome;
 use tidegate_test_support::geoip::{Layout, database};
 use tidegate_test_support::tail::TailCommand;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpSocket;
+use tokio::time::timeout;
 
 use crate::node::http::raw_http::{header, http_backend, send, status};
 use crate::node::world::{TestNode, backends_yaml, wait_until, web_rule};
+use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 
 /// Clients are named by the last byte of their address. Those from 64 have no record.
@@ -56,6 +61,15 @@ impl Site {
     }
 }
 
+/// Sends a request through a TCP rule, which keeps the connection open after the response.
+async fn first_byte(node: &TestNode, client: u8) -> io::Result<u8> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(SocketAddr::from(([127, 0, 0, client], 0)))?;
+    let mut stream = socket.connect(node.address(8001)).await?;
+    stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await?;
+    stream.read_u8().await
+}
+
 fn echo_country(request: &str) -> String {
     let country = header(request, "x-country").unwrap_or_default();
     format!("HTTP/1.1 200 OK\r\nX-Got: [{country}]\r\nContent-Length: 0\r\n\r\n")
@@ -85,7 +99,10 @@ async fn clients_of_one_group_share_a_limit() {
                 "{keys} on {size} nodes"
             );
         }
-        let rejected = site.nodes[0].get_json::<Value>("/api/v1/limits/clients").await.to_string();
+        let rejected = site.nodes[0]
+            .get_json::<Value>("/api/v1/limits/clients?nodes=all&limit=100")
+            .await
+            .to_string();
         for name in ["\"64500\"", "\"DE\"", "\"127.0.0.32/27\""] {
             assert!(rejected.contains(name), "{name} in {rejected}");
         }
@@ -95,9 +112,13 @@ async fn clients_of_one_group_share_a_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tcp_rule_counts_connections_by_autonomous_system() {
     for size in [1, 3] {
-        let keys = format!("idle_timeout: 1s, rate_limit: {{ key: asn, {ONCE} }}");
+        let keys = format!("rate_limit: {{ key: asn, {ONCE} }}");
         let site = Site::start(size, &keys).await;
-        assert_eq!(site.statuses("/", &[16, 48, 17, 32]).await, [200, 0, 0, 200]);
+        let clients = [(16, true), (48, false), (17, false), (32, true)];
+        for ((client, expected), node) in clients.into_iter().zip(site.nodes.iter().cycle()) {
+            let result = timeout(TEST_TIMEOUT, first_byte(node, client)).await.unwrap();
+            assert_eq!(result.is_ok(), expected, "client {client} on {size} nodes");
+        }
     }
 }
 
