@@ -1811,12 +1811,13 @@ components:
 
     ApplyReport:
       type: "object"
-      required: ["activated", "changes", "error", "nodes", "outcome", "parent", "revision", "timings"]
+      required: ["activated", "changes", "error", "files", "nodes", "outcome", "parent", "revision", "timings"]
       description: "The result of an apply or a rollback."
       properties:
         activated: {type: "array", items: {type: "string"}, description: "The nodes on which the new rules have served traffic, even if the change then failed."}
         changes: {type: "array", items: {$ref: "#/components/schemas/Difference"}, description: "The differences from the running rules."}
         error: {type: ["string", "null"], description: "Why the change failed."}
+        files: {type: "array", items: {$ref: "#/components/schemas/FileDifference"}, description: "The referenced files that differ."}
         nodes: {type: "array", items: {$ref: "#/components/schemas/NodeVerdict"}, description: "Each known member's verdict, by name."}
         outcome: {$ref: "#/components/schemas/ApplyOutcome", description: "The overall result."}
         parent: {type: ["integer", "null"], description: "The revision that was current before."}
@@ -2160,10 +2161,11 @@ components:
 
     Difference:
       type: "object"
-      required: ["change", "new", "old", "path", "rule"]
+      required: ["change", "lines", "new", "old", "path", "rule"]
       description: "One changed setting, or one added or removed rule."
       properties:
         change: {$ref: "#/components/schemas/ChangeKind", description: "`added`, `changed` or `removed`."}
+        lines: {type: "array", items: {type: "string"}, description: "The change as lines of YAML, each of which starts with `-`, `+` or a space."}
         new: {type: ["string", "null"], description: "The new value, like `old`."}
         old: {type: ["string", "null"], description: "The previous value as abbreviated JSON without secrets; `null` for a default."}
         path: {type: ["string", "null"], description: "The setting; `null` for a whole rule."}
@@ -2266,6 +2268,15 @@ components:
         ratio: {type: "number", description: "The share of requests or connections that fail, from 0 to 1."}
         route: {type: ["string", "null"], description: "`null` for the whole rule; empty for the rule's own backends."}
         rule: {type: "string", description: "The rule."}
+
+    FileDifference:
+      type: "object"
+      required: ["change", "path", "summary"]
+      description: "One added, changed or removed file."
+      properties:
+        change: {$ref: "#/components/schemas/ChangeKind", description: "`added`, `changed` or `removed`."}
+        path: {type: "string", description: "The path in the rules."}
+        summary: {type: "string", description: "The contents or their change, such as `1 key removed`."}
 
     FloatingIp:
       type: "object"
@@ -3342,6 +3353,7 @@ components:
         entries: {type: "array", items: {type: "object", additionalProperties: true}, description: "Objects with the fields of the JSON access log, and `node`."}
         filter_warning: {type: "string", description: "Set while the filter fits the rules of no followed node. It describes one of the nodes."}
         interrupted: {type: "array", items: {type: "string"}, uniqueItems: true, description: "The nodes that have lost an unknown number of entries, for example in a restart."}
+        lookups: {type: "object", additionalProperties: {type: "string"}, description: "The results of `lookup` by client IP address. Addresses without a record are omitted."}
         missing: {type: "array", items: {$ref: "#/components/schemas/MissingNode"}, description: "The nodes whose traffic is missing, completely or in part."}
         next: {$ref: "#/components/schemas/TailCursor", description: "The `after` of the next request."}
         nodes: {type: "array", items: {type: "string"}, uniqueItems: true, description: "The nodes whose traffic is included."}
@@ -3371,6 +3383,11 @@ components:
         slower_than: {type: ["string", "null"], description: "Select entries that took longer than this, for example 500ms"}
         status: {type: ["string", "null"], description: "Select requests with these status codes or classes, for example `429,5xx`"}
 
+    TailLookup:
+      type: "string"
+      enum: ["asn", "country"]
+      description: "A GeoIP database. `asn`: `geoip.asn`. `country`: `geoip.country`."
+
     TailRequest:
       type: "object"
       additionalProperties: false
@@ -3379,6 +3396,7 @@ components:
         after: {anyOf: [{$ref: "#/components/schemas/TailCursor"}, {type: "null"}], description: "The `next` of the previous batch, which acknowledges that batch."}
         close: {type: "boolean", description: "Ends the tail without waiting for it to expire."}
         filter: {$ref: "#/components/schemas/TailFilter", description: "Every request repeats the filter, so that a restarted node can resume the tail."}
+        lookup: {anyOf: [{$ref: "#/components/schemas/TailLookup"}, {type: "null"}], description: "Looks up the client of each entry in a GeoIP database of the node that receives this request."}
 
     TicketStatus:
       type: "object"
