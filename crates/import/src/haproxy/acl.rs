@@ -252,12 +252,19 @@ fn parse_test(words: &[&str]) -> Option<Condition> {
         ("path", "str") if !ignore_case => {
             return any_of(patterns, |text| path_test(text, Pattern::Exact(text.to_owned())));
         }
-        ("path", _) if !patterns.concat().contains('%') => {
+        ("path", _) if patterns.iter().all(|text| survives_normalization(text, method)) => {
             matcher.path = Pattern::regex(&expression(method, patterns, "^", "$")?, ignore_case)?
         }
         _ => return None,
     }
     Some(Condition::Request(matcher))
+}
+
+/// Whether a pattern has no part that normalization removes from a path or spells differently.
+fn survives_normalization(pattern: &str, method: &str) -> bool {
+    let dots = if method == "reg" { [r"\.\.", r"/\./"] } else { ["..", "/./"] };
+    let pattern = pattern.replace(r"\/", "/");
+    !["%", "//", "/{2"].iter().chain(&dots).any(|part| pattern.contains(part))
 }
 
 fn any_of(patterns: &[&str], parse: impl Fn(&str) -> Option<Condition>) -> Option<Condition> {

@@ -51,6 +51,8 @@ pub(super) struct Rules<'a> {
     pub(super) response: Vec<Rule<'a>>,
     /// Whether HAProxy adds `X-Forwarded-For` after all rules have run.
     pub(super) forwards_client: bool,
+    /// Whether the client's address may come from a header.
+    pub(super) sets_source: bool,
 }
 
 /// Collects the request and response rules of a section in HAProxy's order of evaluation, and
@@ -132,7 +134,7 @@ pub(super) fn rules<'a>(
             output.report(finding.clone());
         }
     }
-    Rules { request, response, forwards_client }
+    Rules { request, response, forwards_client, sets_source: section.get(SET_SRC).is_some() }
 }
 
 /// Whether a line affects routing or access. Other lines are reported if they have any effect.

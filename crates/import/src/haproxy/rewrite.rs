@@ -112,13 +112,18 @@ fn replace_start(regex: &str, to: &str) -> Option<Vec<Rewrite>> {
     } else if !from.ends_with('/') && !to.ends_with('/') {
         pairs.push((format!("{from}/"), format!("{to}/")));
     }
-    // HAProxy would send a path without its leading slash, which backends reject.
-    if !from.is_empty() {
-        pairs.push((from, if to.is_empty() { "/" } else { to }.to_owned()));
+    // HAProxy turns `/appx` into the invalid path `x`. Sending `/x` could bypass a denial of `/app/x`.
+    let mut bare = None;
+    if !from.is_empty() && to.is_empty() {
+        bare = Some(Rewrite::Whole(Pattern::Exact(from), "/".to_owned()));
+    } else if !from.is_empty() {
+        pairs.push((from, to.to_owned()));
     }
     let is_valid = !pairs.is_empty()
         && pairs.iter().all(|(from, to)| is_plain_path(from) && is_plain_path(to));
-    is_valid.then(|| pairs.into_iter().map(|(from, to)| Rewrite::Prefix { from, to }).collect())
+    is_valid.then(|| {
+        pairs.into_iter().map(|(from, to)| Rewrite::Prefix { from, to }).chain(bare).collect()
+    })
 }
 
 fn whole(regex: &str, to: &str) -> Option<Vec<Rewrite>> {

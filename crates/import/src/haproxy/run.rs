@@ -144,6 +144,14 @@ impl<'a, 'r> Run<'a, 'r> {
         // A backend without an upstream is a fixed response, which takes no edits.
         if !settings["upstream"].is_null() {
             let forwards_client = frontend.rules.forwards_client || backend.rules.forwards_client;
+            // HAProxy's entry is the new address, whereas tidegate would append the proxy's address.
+            if forwards_client
+                && frontend.rules.sets_source
+                && !self.headers.has_changed("x-forwarded-for")
+            {
+                self.headers
+                    .edit_request("X-Forwarded-For", HeaderEdit::Set("{client}".to_owned()));
+            }
             yaml::merge(&mut settings, &self.headers.settings(forwards_client));
             yaml::merge(&mut settings, &self.rewrite);
         }

@@ -35,6 +35,8 @@ pub(super) struct Kept {
     first_port: Option<u16>,
     /// The ports that listeners and backends already use.
     taken: HashSet<u16>,
+    /// The forwarded headers that directives outside the servers read.
+    shared_headers: BTreeSet<String>,
     pub(super) ports: BTreeMap<Origin, u16>,
     /// The listeners of each kept server, by the server's index.
     pub(super) servers: BTreeMap<usize, BTreeSet<Origin>>,
@@ -51,7 +53,12 @@ impl Kept {
             .flat_map(|text| text.split([':', '/', '$']))
             .filter_map(|part| part.parse().ok())
             .collect();
-        Kept { first_port, taken, ports: BTreeMap::new(), servers: BTreeMap::new() }
+        let shared = main
+            .children("http")
+            .flat_map(|http| &http.block)
+            .filter(|inner| inner.name != "server");
+        let shared_headers = shared.flat_map(forwarded_headers_in).collect();
+        Kept { first_port, taken, shared_headers, ports: BTreeMap::new(), servers: BTreeMap::new() }
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -74,7 +81,7 @@ impl Kept {
         Some(json!({
             "upstream": output.upstream(&format!("nginx-{port}"), pool, &server.block.position),
             "http": { "max_body": 0, "first_byte_timeout": 0, "idle_timeout": idle_timeout(server), "forwarded_headers": [] },
-            "request_headers": { "set": { CLIENT_HEADER: "{client}" } },
+            "request_headers": { "set": self.request_headers(origin, server.block) },
             "response_headers": { "remove": headers::HIDDEN },
         }))
     }
@@ -85,6 +92,21 @@ impl Kept {
         self.taken.insert(port);
         self.ports.insert(origin.canonical(), port);
         self.servers.entry(server).or_default().insert(origin.canonical());
+    }
+
+    /// Returns the headers that nginx needs. tidegate removes the forwarded headers of an untrusted
+    /// peer, so they are copied if nginx reads them, or if only a local proxy can be the peer.
+    fn request_headers(&self, origin: Origin, server: &Directive) -> Value {
+        let mut names = self.shared_headers.clone();
+        names.extend(forwarded_headers_in(server));
+        if origin.address.ip().is_loopback() {
+            names.extend(["for", "host", "port", "proto"].map(|end| format!("x-forwarded-{end}")));
+        }
+        let mut headers = json!({ CLIENT_HEADER: "{client}" });
+        for name in &names {
+            headers[name] = format!("{{header:{name}}}").into();
+        }
+        headers
     }
 
     /// Returns the loopback port that `origin` has, or would get.
@@ -104,7 +126,7 @@ impl Origin {
     }
 }
 
-/// Returns a route to nginx for paths with encoded separators, if one of `routes` bypasses nginx.
+/// Returns a route to nginx for paths with encoded ASCII characters, if one of `routes` bypasses nginx.
 /// nginx decodes `/admin%2Fa` before it selects a location, and may then enforce a restriction that
 /// tidegate does not know.
 pub(super) fn encoded_paths_route(routes: &[Route], nginx: &Value) -> Option<Route> {
@@ -112,10 +134,10 @@ pub(super) fn encoded_paths_route(routes: &[Route], nginx: &Value) -> Option<Rou
     if upstreams.all(|upstream| upstream.is_null() || *upstream == nginx["upstream"]) {
         return None;
     }
-    let matcher = Matcher::path(Pattern::regex("%(?:0a|2[146-9abcf]|3[abd]|40)", true)?);
+    let matcher = Matcher::path(Pattern::regex("%[0-7]", true)?);
     let mut settings = nginx.clone();
     settings[yaml::COMMENT] =
-        "nginx selects the location for paths with encoded separators.".into();
+        "nginx selects the location for paths with encoded ASCII characters.".into();
     Some(Route { matcher, settings })
 }
 
@@ -142,6 +164,18 @@ pub(super) fn obstacle(tree: &Directive) -> Option<Finding> {
         };
         Some(directive.finding(format_args!("{cause}, so nginx cannot keep the affected servers")))
     })
+}
+
+/// Lists the forwarded headers whose variables `tree` uses outside log formats.
+fn forwarded_headers_in(tree: &Directive) -> Vec<String> {
+    let directives = tree.tree().into_iter().filter(|directive| directive.name != "log_format");
+    let words = directives
+        .flat_map(Directive::peek)
+        .flat_map(|arg| arg.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+    let names = words
+        .filter_map(|word| word.strip_prefix("http_"))
+        .map(|name| name.to_ascii_lowercase().replace('_', "-"));
+    names.filter(|name| is_listed("x-forwarded-* forwarded", name)).collect()
 }
 
 /// Returns an idle timeout that is no shorter than any read timeout of the server.

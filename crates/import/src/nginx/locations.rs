@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use super::catalog::{Context, is_page};
+use super::encoding::for_encoded_paths;
 use super::proxy::pass_directive;
 use super::scope::Scope;
 
@@ -148,7 +149,10 @@ fn add_locations<'a>(
             "~" | "~*" if is_nested => continue,
             // nginx matches the decoded path, in which spaces and `%` are spelled differently.
             "~" | "~*" if text.contains([' ', '%']) || text.contains("\\s") => (Stage::Regex, None),
-            "~" | "~*" => (Stage::Regex, Pattern::regex(text, modifier == "~*")),
+            "~" | "~*" => {
+                let regex = for_encoded_paths(text, may_restrict(&scope));
+                (Stage::Regex, Pattern::regex(&regex, modifier == "~*"))
+            }
             _ if !is_plain_path(text) => (Stage::Exact, None),
             "=" => (Stage::Exact, Some(Pattern::Exact(text.to_owned()))),
             "^~" => (Stage::BeforeRegexes, Some(Pattern::path_prefix(text, false))),
@@ -173,6 +177,14 @@ fn add_locations<'a>(
             stage,
         });
     }
+}
+
+/// Whether a location may reject requests that another location would serve.
+fn may_restrict(scope: &Scope<'_>) -> bool {
+    const GUARDS: [&str; 7] =
+        ["allow", "deny", "auth_basic", "limit_req", "internal", "return", "if"];
+    scope.blocker.is_some()
+        || scope.block.block.iter().any(|inner| GUARDS.contains(&inner.name.as_str()))
 }
 
 /// Returns a pattern that matches at least the paths of a location that cannot be translated.

@@ -3,6 +3,7 @@
 mod cache;
 mod catalog;
 mod certbot;
+mod encoding;
 mod error_pages;
 mod failover;
 mod guards;

@@ -87,13 +87,13 @@ fn rewrite_pattern(regex: &str, replacement: &str, path: &Pattern) -> Option<(Pa
             _ => {}
         }
     }
-    // Below `location /app`, the slash is optional. nginx would send `/appx` as the invalid path `x`.
+    // nginx turns `/appx` into the invalid path `x`. Sending `/x` could bypass a denial of `/app/x`.
     if let Pattern::Prefix { text, .. } = path
         && !text.ends_with('/')
         && core == format!("{text}(.*)")
         && replacement == "$1"
     {
-        (regex, replacement) = (format!("^{}/?(.*)", escape(text)), "/$1".to_owned());
+        (regex, replacement) = (format!("^{}/(.*)", escape(text)), "/$1".to_owned());
     }
     // tidegate needs a literal slash before the first capture.
     if regex.matches('(').count() == 1 && core.ends_with("(/.*)") {

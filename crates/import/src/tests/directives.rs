@@ -111,6 +111,7 @@ fn a_redis_dialog_expects_the_role() {
 fn haproxy_lines_that_would_change_their_meaning_are_reported() {
     for (lines, advice) in [
         ("server b 10.0.0.1:443 ssl verify required ca-file a", "verifyhost"),
+        ("http-request deny if { path_sub // }", "blocked"),
         ("bind :443 ssl crt /certs", "directory"),
         ("http-request set-src hdr(a)", "lists your proxies"),
         (
@@ -122,4 +123,14 @@ fn haproxy_lines_that_would_change_their_meaning_are_reported() {
         let findings = run(haproxy::import, &format!("{HAPROXY} {lines}")).unwrap().findings;
         assert!(findings.concat().contains(advice), "{findings:?}");
     }
+}
+
+#[test]
+fn removing_a_prefix_adds_no_slash() {
+    let yaml =
+        complete(nginx::import, "location /a { rewrite ^/a(.*) $1 break; proxy_pass http://a; }");
+    assert!(yaml.contains("^/a/(.*)"), "{yaml}");
+    let yaml =
+        complete(haproxy::import, &format!(r"{HAPROXY} http-request replace-path ^/a(.*) \1"));
+    assert!(yaml.contains("strip_prefix: /a") && !yaml.contains("{1}"), "{yaml}");
 }

@@ -54,3 +54,15 @@ fn a_server_that_depends_on_the_connection_stays_closed() {
         assert!(nginx.is_none() && yaml.contains("respond: 503"), "{yaml}");
     }
 }
+
+#[test]
+fn nginx_receives_only_the_forwarded_headers_that_it_needs() {
+    for (line, is_copied) in [
+        ("", false),
+        ("if ($http_x_forwarded_for) { return 403; }", true),
+        ("listen 127.0.0.1:81;", true),
+    ] {
+        let yaml = keep(&format!("{line} location / {{ root /srv; }}")).yaml;
+        assert_eq!(yaml.contains("{header:x-forwarded-for}"), is_copied, "{yaml}");
+    }
+}
