@@ -183,7 +183,7 @@ fn rule_errors_include_hints() {
         ),
         (
             "backends: [\"b:1\"]\nrate_limit: { requests_per_second: 1, key: header }",
-            "rate_limit.key: `header` is not a valid value; write client or rule or identity or user or \"header:NAME\"",
+            "rate_limit.key: `header` is not a valid value; write client or rule or identity or user or asn or country or \"header:NAME\"",
         ),
         (
             "backends: [\"b:1\"]\nrate_limit: { requests_per_second: 1, key: \"header:\" }",
