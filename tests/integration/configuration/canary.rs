@@ -5,6 +5,7 @@ use super::load_text;
 #[test]
 fn unprotected_route_that_only_adds_client_conditions_is_reported() {
     let access = "access: { allow: [10.0.0.0/8] }";
+    let public = "access: { allow: [0.0.0.0/0] }";
     for condition in [
         "headers: { x-canary: '1' }",
         "headers: { x-stable: { present: false } }",
@@ -18,8 +19,9 @@ fn unprotected_route_that_only_adds_client_conditions_is_reported() {
             ("path_regex: '/keys$'", "path_regex: '/keys$'", "", 1),
             ("host: a.example", "host: a.example", "", 1),
             ("path_prefix: /admin", "path_prefix: /admin", access, 0),
-            ("path_prefix: /admin", "path_prefix: /admin/health", "", 0),
-            ("path_prefix: /admin", "path_prefix: /admin, method: OPTIONS", "", 0),
+            ("path_prefix: /admin", "path_prefix: /admin/health", "", 1),
+            ("path_prefix: /admin", "path_prefix: /admin/health", public, 0),
+            ("path_prefix: /admin", "path_prefix: /admin, method: OPTIONS", public, 0),
         ] {
             let text = format!(
                 "rules: [{{ listen: \"127.0.0.1:80\", protocol: http, routes: [\

@@ -65,7 +65,7 @@ rule_and_route! {
         omit_if "SharedLimits::is_empty";
     route use_limits: Items<String>
         => guard(OneOrMore(&Text(shared_limit_name)), "no shared limit applies to the route");
-    route skip_user_limits: bool => optional(Bool);
+    route skip_user_limits: Option<bool> => optional(Bool);
     route cost: Option<u32> => optional(Int(1, MAX_COST as u64));
     shared connection_limit: ConnectionLimit
         => guard(AnyOf(&["per_client", "total"], ConnectionLimit::KEYS), NO_CONNECTION_LIMIT);

@@ -42,7 +42,7 @@ rule.rate_limit.exempt rule.rate_limit.shadow rule.rate_limit.max_keys rule.rate
 rule.rate_limit.charge.json rule.rate_limit.charge.header rule.rate_limit.charge.drain_timeout
 rule.rate_limit.plan rule.rate_limit.plans
 rule.rate_limit.overrides rule.rate_limit.overrides_file rule.rate_limit.overrides.limit rule.rate_limit.overrides.window
-rule.rate_limit.overrides.requests_per_second rule.rate_limit.overrides.burst rule.rate_limit.overrides.exempt rule.cost
+rule.rate_limit.overrides.requests_per_second rule.rate_limit.overrides.burst rule.rate_limit.overrides.exempt rule.cost rule.skip_user_limits
 rule.tls.enabled rule.tls.mode rule.tls.cert rule.tls.key rule.tls.ocsp rule.tls.certificates
 rule.tls.certificates.server_name rule.tls.certificates.key rule.tls.certificates.ocsp rule.tls.alpn rule.tls.forward_client_cert rule.tls.handshake_timeout
 rule.tls.routes

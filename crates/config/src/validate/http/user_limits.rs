@@ -87,13 +87,13 @@ pub(super) fn check(
         for route in nested {
             let mut route_only = [check_route(route, context, diagnostics)];
             check_route_limits(route, &route_only, context, diagnostics);
-            route_only[0].skips_user_limits = route.config.skip_user_limits;
+            route_only[0].skips_user_limits = route.config.skip_user_limits == Some(true);
             destinations.extend(route_only);
         }
         // The parent's limits also cover its nested routes.
         check_route_limits(parent, &destinations[first..], context, diagnostics);
         for destination in &mut destinations[first..] {
-            destination.skips_user_limits |= parent.config.skip_user_limits;
+            destination.skips_user_limits |= parent.config.skip_user_limits == Some(true);
         }
     }
     check_limits(&rule.rate_limit, context.path, &destinations, context, diagnostics);

@@ -38,13 +38,13 @@ pub(in crate::validate) fn for_route(
     let shared = &inherited.http.shared_limits;
     // Only a parent route passes on shared limits or a cost.
     let base = &inherited.http.quotas;
-    let settings =
-        QuotaSettings { skips_user_limits: route.skip_user_limits, ..QuotaSettings::default() };
+    let skips_user_limits = route.skip_user_limits == Some(true);
+    let settings = QuotaSettings { skips_user_limits, ..QuotaSettings::default() };
     let mut of_parent = base.shared_limits.clone();
     of_parent.retain(|index| settings.inherits(&shared[*index].plan));
     let mut limits = Vec::from_iter(&inherited.http.rate_limits);
     limits.retain(|limit| settings.inherits(limit));
-    if route.skip_user_limits
+    if skips_user_limits
         && of_parent == base.shared_limits
         && limits.len() == inherited.http.rate_limits.len()
     {

@@ -74,6 +74,7 @@ fn added_list_item_is_shown_as_yaml_with_its_neighbors() {
         let text = format!("rules: [{{ listen: 8080, backends: [a:1, b:1, c:1, {item} e:1] }}]");
         parse(&text, "lb.yaml", Path::new("/nowhere")).unwrap().plan
     });
-    let expected = ["    - b:1", "    - c:1", "+   - d:1", "    - e:1"];
+    let expected =
+        ["    - address: b:1", "    - address: c:1", "+   - address: d:1", "    - address: e:1"];
     assert_eq!(differences(&old, &new)[0].lines, expected);
 }
