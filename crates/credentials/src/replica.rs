@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tidegate_base::auth::api_keys::KeyTables;
+use tidegate_base::auth::api_keys::{KeyTables, Revocations};
 
 use crate::command::{Command, Rejection};
 use crate::database::DiskError;
@@ -23,9 +23,19 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Creates an empty replica that publishes its keys in `tables`. `origin` must be random.
-    pub fn new(state_dir: &Path, origin: u64, tables: Arc<KeyTables>) -> Self {
-        Replica { origin, log: Log::new(state_dir), state: State::new(tables), disk_error: None }
+    /// Creates an empty replica that updates `tables` and `revocations`. `origin` must be random.
+    pub fn new(
+        state_dir: &Path,
+        origin: u64,
+        tables: Arc<KeyTables>,
+        revocations: Arc<Revocations>,
+    ) -> Self {
+        Replica {
+            origin,
+            log: Log::new(state_dir),
+            state: State::new(tables, revocations),
+            disk_error: None,
+        }
     }
 
     /// The current keys and tokens.

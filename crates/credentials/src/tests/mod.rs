@@ -27,7 +27,7 @@ impl Node {
 
     fn start(dir: Arc<TempDir>, origin: u64) -> Node {
         let tables = Arc::<KeyTables>::default();
-        let mut replica = Replica::new(dir.path(), origin, tables.clone());
+        let mut replica = Replica::new(dir.path(), origin, tables.clone(), Arc::default());
         replica.verify().unwrap();
         replica.load().unwrap();
         Node { replica, tables, dir }
@@ -59,7 +59,7 @@ impl Node {
 
     /// The claim that a request with `key` gets, or `None` if the key is rejected.
     fn claim(&self, key: &str, name: &str) -> Option<String> {
-        let claims = self.tables.table(STORE).verify(key.as_bytes())?;
+        let claims = self.tables.table(STORE).verify(key.as_bytes(), &Default::default())?;
         Some(claims.text(name).unwrap_or_default().into_owned())
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::{
-    KEY_PREFIX, KeyHash, KeyId, TableKey, expiry, generate_secret, is_reserved_column,
+    KEY_PREFIX, KeyHash, KeyId, Revocations, TableKey, expiry, generate_secret, is_reserved_column,
 };
 use tidegate_base::common::text::steers;
 use tidegate_credentials::{ClaimValues, Command, KeyCommand, NewKey, State};
@@ -193,9 +193,10 @@ impl ApiKeyQuery {
     }
 
     /// Returns the requested page, without usage.
-    pub fn select(&self, state: &State) -> ApiKeyList {
+    pub fn select(&self, state: &State, revocations: &Revocations) -> ApiKeyList {
         let Some(store) = state.stores.get(&self.store) else { return ApiKeyList::default() };
         let keys = store.keys(self.user.as_deref(), self.page.after());
+        let keys = keys.filter(|(hash, _)| !revocations.is_marked(*hash));
         let (keys, next) = self.page.take(keys, |key| key.row.user());
         let keys = keys.iter().map(|(hash, key)| ApiKey::new(*hash, key)).collect();
         ApiKeyList { keys, next, ..ApiKeyList::default() }

@@ -1,11 +1,13 @@
 //! Sets of marks: the marks of one keys file, and all marks that a node has seen.
 
 use std::cmp::Reverse;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use parking_lot::RwLock;
 
 use super::hash::KeyHash;
 use super::marks::Mark;
@@ -22,9 +24,11 @@ pub struct MarkSet {
 /// The marks that a node has seen. Workers read them without a lock.
 #[derive(Debug, Default)]
 pub struct Revocations {
-    /// Saves the lookup on a node that has never seen a mark.
-    has_marks: AtomicBool,
+    /// Saves the lookup on a node that has never seen a revocation.
+    is_in_use: AtomicBool,
     marks: ArcSwap<MarkSet>,
+    /// The keys that a credential store has revoked. A rollback may return to a file that lists them.
+    from_stores: OnceLock<RwLock<BTreeSet<KeyHash>>>,
 }
 
 impl MarkSet {
@@ -79,12 +83,26 @@ impl Revocations {
         if marks.iter().all(|mark| current.get(mark.hash) >= Some(*mark)) {
             return false;
         }
-        self.has_marks.store(true, Release);
+        self.is_in_use.store(true, Release);
         self.marks.rcu(|current| current.with(marks));
         true
     }
 
+    /// Makes all keys files reject a key that a credential store has revoked.
+    pub fn add_from_store(&self, hash: KeyHash) {
+        self.from_stores.get_or_init(RwLock::default).write().insert(hash);
+        self.is_in_use.store(true, Release);
+    }
+
+    /// Whether a mark or a credential store has revoked the key.
     pub(super) fn is_revoked(&self, hash: KeyHash) -> bool {
-        self.has_marks.load(Acquire) && self.marks.load().is_revoked(hash)
+        self.is_in_use.load(Acquire)
+            && (self.is_marked(hash)
+                || self.from_stores.get().is_some_and(|keys| keys.read().contains(&hash)))
+    }
+
+    /// Whether a mark has revoked the key.
+    pub fn is_marked(&self, hash: KeyHash) -> bool {
+        self.is_in_use.load(Acquire) && self.marks.load().is_revoked(hash)
     }
 }

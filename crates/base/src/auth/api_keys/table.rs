@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 
 use super::hash::{KeyHash, KeyId};
+use super::revocations::Revocations;
 use crate::auth::jwt::{Claims, KeyRow};
 
 /// Enough that workers rarely share a lock, and that the trees stay shallow with a million keys.
@@ -49,8 +50,12 @@ impl Default for KeyTable {
 
 impl KeyTable {
     /// Looks up `key`. The caller must check whether it has expired.
-    pub fn verify(&self, key: &[u8]) -> Option<Claims> {
+    pub fn verify(&self, key: &[u8], revocations: &Revocations) -> Option<Claims> {
         let hash = KeyHash::of(key);
+        // A keys file may have revoked the key after it was imported.
+        if revocations.is_marked(hash) {
+            return None;
+        }
         let shard = self.shard(hash).read();
         let key = shard.get(&hash)?;
         Some(Claims::of_api_key(hash, KeyRow::clone(&key.row), key.expires_ms))

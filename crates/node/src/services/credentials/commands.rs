@@ -25,7 +25,9 @@ const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 impl CredentialService {
     pub(crate) async fn list_keys(&self, query: ApiKeyQuery) -> Result<ApiKeyList, CommandError> {
         self.check_settings()?;
-        let list = self.store.with_replica(move |replica| Ok(query.select(replica.state())));
+        let revocations = Arc::clone(&self.store.file_revocations);
+        let list =
+            self.store.with_replica(move |replica| Ok(query.select(replica.state(), &revocations)));
         list.await.map_err(unavailable)
     }
 
@@ -40,8 +42,7 @@ impl CredentialService {
         let StoreChange { mut command, min_copies } = change;
         // The imported file may be older than a revocation in another version of it.
         if let Command::Keys(_, KeyCommand::Import(keys)) = &mut command {
-            let marks = self.store.file_revocations.current();
-            keys.retain(|key| !marks.is_revoked(key.hash));
+            keys.retain(|key| !self.store.file_revocations.is_marked(key.hash));
         }
         let min_copies = min_copies.unwrap_or(if self.expects_peers() { 2 } else { 1 });
         let peers = self.live_peers();

@@ -64,7 +64,8 @@ impl CredentialStore {
             Some(_) if plan.cluster.is_some() && channel.is_none() => Err("`cluster.keys_file`"),
             Some(dir) => {
                 let failed = |error| BootError::CredentialFile(dir.join(FILE_NAME), error);
-                let mut replica = Replica::new(dir, rand::random(), Arc::clone(tables));
+                let mut replica =
+                    Replica::new(dir, rand::random(), Arc::clone(tables), file_revocations.clone());
                 // In an upgrade, the running process has verified the file and still writes to it.
                 if !is_successor {
                     damage = set_aside_if_damaged(&mut replica, dir).map_err(failed)?;

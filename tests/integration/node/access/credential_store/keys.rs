@@ -62,18 +62,26 @@ async fn export_returns_an_imported_file_of_several_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_skips_a_key_that_a_newer_file_has_revoked() {
-    let mut site = Site::start(1, KEY_RULE).await;
-    site.stop_node(0).await;
-    site.cli("api-keys add acme").unwrap();
-    site.cli("api-keys add leaked").unwrap();
+async fn moving_between_a_file_and_a_store_revives_no_key() {
+    let site = Site::start(1, KEY_RULE).await;
+    let [valid, in_file, in_store] = ["valid", "in-file", "in-store"]
+        .map(|user| site.cli(&format!("api-keys add {user}")).unwrap());
+    run(&site, "import");
     fs::copy(site.path("keys.csv"), site.path("old.csv")).unwrap();
-    site.cli("api-keys revoke leaked").unwrap();
-    let config = fs::read_to_string(site.path("n0.yaml")).unwrap();
-    fs::write(site.path("n0.yaml"), config.replace("store: customers", "file: keys.csv")).unwrap();
-    site.start_node(0).await;
-    assert!(run(&site, "import --file old.csv").starts_with("imported 1 key, and skipped 1"));
-    assert!(!run(&site, "list").contains("leaked"));
+    site.cli("api-keys revoke in-file").unwrap();
+    run(&site, "revoke in-store");
+    for (from, to) in
+        [("store: customers", "file: keys.csv"), ("file: keys.csv", "store: customers")]
+    {
+        site.edit(from, to).await;
+        for (key, expected) in [(&valid, 200), (&in_file, 401), (&in_store, 401)] {
+            assert_eq!(site.statuses(key).await, [expected], "{to}");
+        }
+    }
+    assert!(!run(&site, "export").contains("in-"));
+    assert!(
+        site.cli("api-keys import --file old.csv --store other").unwrap().contains("skipped 1")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

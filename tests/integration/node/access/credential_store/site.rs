@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tidegate::config;
-use tidegate::node::Node;
+use tidegate::node::{Node, ReloadOutcome};
 use tidegate_test_support::response::Response;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -86,6 +86,13 @@ impl Site {
                 && !fs::File::open(&lock).is_ok_and(|lock| lock.try_lock().is_err())
         })
         .await;
+    }
+
+    /// Replaces text in the configuration of the first node, and reloads it.
+    pub(super) async fn edit(&self, from: &str, to: &str) {
+        let file = self.path("n0.yaml");
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(from, to)).unwrap();
+        assert_eq!(self.nodes[0].as_ref().unwrap().reload(&file).await, ReloadOutcome::Applied);
     }
 
     /// Calls an operation such as `GET status`, and returns the status and the body.

@@ -145,7 +145,9 @@ impl JwtAuth {
         }
         let claims = match &plan.source {
             ApiKeySource::File(file) => file.keys.verify_unless_revoked(text, &self.revocations),
-            ApiKeySource::Store(_) => self.stored_keys.as_ref().and_then(|keys| keys.verify(text)),
+            ApiKeySource::Store(_) => {
+                self.stored_keys.as_ref().and_then(|keys| keys.verify(text, &self.revocations))
+            }
         };
         let Some(claims) = claims else {
             // The parts of a JWT are separated by dots.
