@@ -65,6 +65,23 @@ fn both_processes_of_an_upgrade_follow_the_store() {
     });
 }
 
+#[test]
+#[ignore = "needs root"]
+fn apply_warns_about_stored_keys_that_lose_access_or_their_plan() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = start_site();
+    site.nodes[0].run("api-keys add acme --store customers --set plan=pro").expect(true, &[]);
+    let limit = "key: user, limit: 1, window: 1d, plan: 'claim:plan', plans: { business: 9 }";
+    for (settings, warning) in [
+        (AUTH.replace("customers", "customer"), "`customer` has no keys"),
+        (String::new(), "no longer accept the keys"),
+        (format!("{AUTH}    rate_limit: {{ {limit} }}\n"), "no limit defines their plan: \"pro\""),
+    ] {
+        site.write("next.yaml", &rules(81, &settings));
+        site.nodes[0].run("apply next.yaml --dry-run").expect(true, &[warning]);
+    }
+}
+
 fn web() -> SocketAddr {
     ([127, 0, 0, 1], 8080).into()
 }

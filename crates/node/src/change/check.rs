@@ -14,6 +14,7 @@ use super::warnings::{Activation, LimitSummary, limit_warnings, running_limits};
 use crate::change::warnings::ChangeWarnings;
 use crate::overrides::pools::PoolOverrides;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
+use crate::services::credentials::CredentialStore;
 use crate::services::discovery::Preflight;
 use crate::state::ActiveConfig;
 
@@ -34,36 +35,17 @@ pub(crate) enum Change<'a> {
 
 /// Rejects unsafe changes, and collects the warnings about the others.
 pub(crate) struct ChangeCheck {
-    config: Arc<ActiveConfig>,
-    resolver: Resolver,
-    pool_overrides: Arc<PoolOverrides>,
-    preflight: Arc<Preflight>,
-    fallbacks: Arc<CertificateFallbacks>,
-    moved_pools: Arc<MovedPools>,
-    obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) resolver: Resolver,
+    pub(crate) pool_overrides: Arc<PoolOverrides>,
+    pub(crate) preflight: Arc<Preflight>,
+    pub(crate) fallbacks: Arc<CertificateFallbacks>,
+    pub(crate) moved_pools: Arc<MovedPools>,
+    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) credentials: Arc<CredentialStore>,
 }
 
 impl ChangeCheck {
-    pub(crate) fn new(
-        config: Arc<ActiveConfig>,
-        resolver: Resolver,
-        pool_overrides: Arc<PoolOverrides>,
-        preflight: Arc<Preflight>,
-        fallbacks: Arc<CertificateFallbacks>,
-        moved_pools: Arc<MovedPools>,
-        obsolete_splits: Arc<ObsoleteSplits>,
-    ) -> Self {
-        ChangeCheck {
-            config,
-            resolver,
-            pool_overrides,
-            preflight,
-            fallbacks,
-            moved_pools,
-            obsolete_splits,
-        }
-    }
-
     /// Checks that `change` does not shift traffic by accident, and returns its warnings.
     ///
     /// # Errors
@@ -124,6 +106,7 @@ impl ChangeCheck {
             self.moved_pools.drain_warnings(next).into_iter().chain(services).chain(server),
         );
         routing.extend(self.fallbacks.change_warnings(next));
+        routing.extend(self.credentials.change_warnings(&current, next).await);
         let limits = LimitSummary::new(&next.rules, next.cluster.as_ref());
         routing.extend(limit_warnings(&running_limits(&self.config), &limits, Activation::Reload));
         ChangeWarnings { routing, unresolved_names }

@@ -53,15 +53,16 @@ impl Changes {
             stores.shared_config.clone(),
             serving.pool_overrides.clone(),
         ));
-        let check = Arc::new(ChangeCheck::new(
-            core.config.clone(),
-            core.rule_deps.resolver.clone(),
-            serving.pool_overrides.clone(),
-            features.preflight.clone(),
-            serving.fallbacks.clone(),
-            moved_pools.clone(),
-            obsolete_splits.clone(),
-        ));
+        let check = Arc::new(ChangeCheck {
+            config: core.config.clone(),
+            resolver: core.rule_deps.resolver.clone(),
+            pool_overrides: serving.pool_overrides.clone(),
+            preflight: features.preflight.clone(),
+            fallbacks: serving.fallbacks.clone(),
+            moved_pools: moved_pools.clone(),
+            obsolete_splits: obsolete_splits.clone(),
+            credentials: stores.credentials.clone(),
+        });
         let activator = Arc::new(PlanActivator {
             reloadables: reloadables(stores, features),
             config: core.config.clone(),

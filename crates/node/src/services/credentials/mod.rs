@@ -4,6 +4,7 @@ mod catch_up;
 mod commands;
 mod lifecycle;
 mod peers;
+mod rule_warnings;
 mod service;
 mod store;
 mod uses;

@@ -78,7 +78,7 @@ fn plans_selected_by<'a>(claim: &str, limits: &[StoreLimit<'a>]) -> Vec<&'a str>
 }
 
 /// The name of each store that a rule uses, with its `user_prefix`.
-fn stores_of(http: &HttpPlan) -> BTreeSet<(&str, &str)> {
+pub(super) fn stores_of(http: &HttpPlan) -> BTreeSet<(&str, &str)> {
     let mut stores = BTreeSet::new();
     for auth in http.all_options().flat_map(|options| &options.auth) {
         if let AuthMethod::Jwt(plan) = &auth.by
