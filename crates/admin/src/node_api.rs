@@ -80,6 +80,10 @@ pub trait NodeApi: Handlers {
     fn stored_token(&self, _hash: KeyHash) -> Option<Token> {
         None
     }
+    /// Whether the node is starting, and cannot verify the tokens of the credential store yet.
+    fn is_fetching_tokens(&self) -> bool {
+        false
+    }
     /// Records that a request failed authentication.
     fn record_auth_failure(&self, _client: IpAddr, _has_token: bool) {}
     /// Whether the node keeps its previous token, because it cannot use the token file.

@@ -12,7 +12,8 @@ use tidegate_base::common::time;
 use tokio::time::sleep;
 
 use super::{ConnectionInfo, ServerPlan};
-use crate::guard::{RotatingGuard, StoredGuards};
+use crate::api::credentials::TOKEN_PREFIX;
+use crate::guard::{RotatingGuard, StoredGuards, bearer_token};
 use crate::node_api::NodeApi;
 use crate::routes::{self, AuthorizedRequest, Body, HttpResponse};
 use crate::server::response;
@@ -48,8 +49,17 @@ impl Credentials {
         let now = time::unix_ms() / 1000;
         let reader = self.guard.select_reader(now, head);
         let guard = reader.unwrap_or_else(|| self.guard.select(time::now(), &head.headers));
+        let is_fetching = self.api.is_fetching_tokens();
         let stored = self.stored.select(now, head, &guard, |hash| self.api.stored_token(hash));
         let mut result = routes::authorize(head, conn, &stored.unwrap_or(guard));
+        // Applications retry a 503, but not a 401.
+        if is_fetching
+            && result.as_ref().is_err_and(|error| error.status() == StatusCode::UNAUTHORIZED)
+            && bearer_token(&head.headers).is_some_and(|token| token.starts_with(TOKEN_PREFIX))
+        {
+            let message = "this node is still fetching tokens from its peers; retry shortly";
+            return Err(Box::new(response::error(StatusCode::SERVICE_UNAVAILABLE, message)));
+        }
         // An operator who has replaced the token cannot query the status to find the cause. The
         // request may have no token at all, because the client may be unable to read the file too.
         if let Err(rejection) = &mut result

@@ -130,6 +130,10 @@ impl NodeApi for AdminView {
         self.with_api(|api| api.credentials.store.token(hash))
     }
 
+    fn is_fetching_tokens(&self) -> bool {
+        self.with_api(|api| api.credentials.store.is_catching_up())
+    }
+
     fn record_auth_failure(&self, client: IpAddr, has_token: bool) {
         let now = tidegate_base::common::time::now();
         self.with_api(|api| api.auth_failures.lock().record(now, client, has_token));

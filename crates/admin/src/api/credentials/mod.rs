@@ -13,6 +13,7 @@ pub use self::keys::{
     ApiKey, ApiKeyList, ApiKeyQuery, ApiKeyRequest, ImportKeysRequest, ImportedKey, NewApiKey,
     RevokeKeysRequest,
 };
+pub(crate) use self::tokens::TOKEN_PREFIX;
 pub use self::tokens::{
     AdminToken, NewToken, RevokeTokenRequest, TokenList, TokenRequest, TokenRole,
 };

@@ -9,7 +9,7 @@ use super::{Issuance, Page, StoreChange, StoreReceipt, invalid, parse_name};
 use crate::api::commands::{CommandError, parse_body};
 use crate::query::Query;
 
-const TOKEN_PREFIX: &str = "tga_";
+pub(crate) const TOKEN_PREFIX: &str = "tga_";
 
 /// What a token grants.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -51,16 +51,23 @@ impl CredentialService {
         // The command must see the earlier changes, to revoke all keys of a user or replace a claim.
         let pulls = join_all(peers.iter().map(|peer| within(PULL_TIMEOUT, peer.pull()))).await;
         let responding = succeeded(&peers, pulls, &mut missing);
+        let has_too_few = responding.len() + 1 < min_copies;
         if !command.is_revocation() {
             check_versions(&peers)?;
-            if responding.len() + 1 < min_copies {
+            if has_too_few {
                 return Err(too_few_copies("the change was not made", min_copies, &missing));
             }
         }
 
         let (warnings, withdrawal) =
             (warnings(&command, &self.config.snapshot()), command.withdrawal());
-        let count = self.execute(command).await?;
+        let count = match self.execute(command).await {
+            // An unreachable node may have the credential, so the caller must try again.
+            Err(CommandError::NotFound(_)) if has_too_few => {
+                return Err(too_few_copies("the change was not made", min_copies, &missing));
+            }
+            result => result?,
+        };
         let pushes = join_all(responding.iter().map(|peer| within(PUSH_TIMEOUT, peer.push())));
         // The pushes start first, so that all nodes wait for their disks at the same time.
         let (pushes, saved) = join(pushes, self.store.with_replica(Replica::save)).await;

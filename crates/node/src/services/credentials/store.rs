@@ -106,7 +106,7 @@ impl CredentialStore {
         self.replica.as_ref().err().copied()
     }
 
-    pub(super) fn is_catching_up(&self) -> bool {
+    pub(crate) fn is_catching_up(&self) -> bool {
         *self.freshness.borrow() == Freshness::CatchingUp
     }
 

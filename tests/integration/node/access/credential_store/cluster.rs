@@ -68,6 +68,7 @@ async fn isolated_node_reports_its_state_and_still_revokes() {
     let user = || json!({ "user": "acme" });
     assert_eq!(site.call(2, ADMIN_TOKEN, ADD, user()).await.0, 503);
     assert_eq!(site.call(2, ADMIN_TOKEN, REVOKE, user()).await.0, 503);
+    assert_eq!(site.call(2, ADMIN_TOKEN, REVOKE, json!({ "user": "unknown" })).await.0, 503);
     assert_eq!(site.statuses(&key).await, [401]);
     let added = site.ok(2, &format!("{ADD}&min_copies=1"), user()).await;
 

@@ -4,6 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 use tidegate::admin::operations::OperationId;
+use tidegate::config;
+use tidegate::node::Node;
 
 use super::site::{ADD, ADMIN_TOKEN, KEY_RULE, Site, bearer};
 use crate::node::world::wait_until;
@@ -76,4 +78,20 @@ async fn node_without_a_token_file_issues_no_tokens() {
     site.start_node(0).await;
     let request = json!({ "name": "ci", "role": "admin" });
     assert_eq!(site.call(0, ADMIN_TOKEN, "POST tokens", request).await.0, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a node searches for its peers"]
+async fn starting_node_never_reports_a_valid_token_as_wrong() {
+    let mut site = Site::start(2, "").await;
+    let token = site.cli("tokens create ci --role read").unwrap();
+    site.stop_node(0).await;
+    site.stop_node(1).await;
+    let _node = Node::start(config::load(&site.path("n1.yaml")).unwrap().plan).await.unwrap();
+    wait_until("the token is accepted", async || {
+        let (status, response) = site.call(1, &token, "GET status", Value::Null).await;
+        assert!(matches!(status, 200 | 503), "{response}");
+        status == 200
+    })
+    .await;
 }
