@@ -4,11 +4,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rand::seq::SliceRandom as _;
 use tidegate_base::common::time;
 use tidegate_cluster::StartupSync;
 use tidegate_credentials::Replica;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::LOG_TARGET;
 use super::peers::Peer;
@@ -18,6 +19,8 @@ use super::store::Freshness;
 const TICK: Duration = Duration::from_millis(100);
 /// Ticks between two comparisons with a random peer, and between two attempts to save.
 const TICKS_PER_ROUND: u64 = 20;
+/// How long a silent peer delays the pull from the next peer.
+const NEXT_PEER_DELAY: Duration = Duration::from_millis(250);
 /// How long a starting node looks for a peer that has the store.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -59,18 +62,33 @@ pub(super) async fn follow_file(weak: Weak<CredentialService>) {
 /// Pulls from one peer at a time, so that a new node receives each entry only once. Returns whether
 /// a pull has succeeded, and no interrupted pull has left entries behind.
 async fn pull_all(peers: &[Arc<Peer>]) -> bool {
-    let mut failed = Vec::new();
+    let (mut pulls, mut failed) = (FuturesUnordered::new(), Vec::<Arc<Peer>>::new());
     for peer in peers {
-        let mut result = peer.pull().await;
-        if result.is_err() && peer.is_ahead() {
-            result = peer.pull().await;
-        }
-        if let Err(error) = result {
-            tracing::debug!(target: LOG_TARGET, peer = %peer.member.name, error, "cannot fetch credentials");
-            failed.push(peer);
+        pulls.push(pull_from(Arc::clone(peer)));
+        loop {
+            match timeout(NEXT_PEER_DELAY, pulls.next()).await {
+                Ok(Some(result)) => failed.extend(result.err()),
+                // The peer is sending a long backlog.
+                Err(_) if peer.is_ahead() => {}
+                Ok(None) | Err(_) => break,
+            }
         }
     }
+    while let Some(result) = pulls.next().await {
+        failed.extend(result.err());
+    }
     failed.len() < peers.len() && !failed.iter().any(|peer| peer.is_ahead())
+}
+
+/// Resumes an interrupted pull once. Returns the peer if that fails too.
+async fn pull_from(peer: Arc<Peer>) -> Result<(), Arc<Peer>> {
+    let mut result = peer.pull().await;
+    if result.is_err() && peer.is_ahead() {
+        result = peer.pull().await;
+    }
+    let Err(error) = result else { return Ok(()) };
+    tracing::debug!(target: LOG_TARGET, peer = %peer.member.name, error, "cannot fetch credentials");
+    Err(peer)
 }
 
 impl CredentialService {

@@ -10,13 +10,18 @@ use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::replication::channel;
 use tidegate_cluster::{Cluster, MemberView};
 use tidegate_credentials::{Heads, Request, Response, Transfer};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::store::{CredentialStore, disk_failure};
 use crate::peers::peer_calls::{PeerQuery, is_unsupported};
 
 /// Time limit for one request, including its connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A peer rejects requests during the handover of an upgrade, so they are repeated.
+const MAX_ATTEMPTS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The response of a replaced process. Peers compare it, so it must not change.
+pub(super) const BEING_UPGRADED: &str = "is being upgraded";
 
 /// The state of the transfers with one process of another node. Errors are worded to follow its name.
 pub(super) struct Peer {
@@ -112,16 +117,29 @@ impl Peer {
         let channel = self.store.channel.as_ref().ok_or("cannot be reached without gossip keys")?;
         let payload = serde_json::to_vec(request).unwrap_or_default();
         let (node, address) = (Some(self.member.node_id), self.member.sync_address);
-        let sending = channel.request_node(node, address, &self.local, &payload, REQUEST_TIMEOUT);
-        match Box::pin(sending).await {
-            Ok(((), payload)) => serde_json::from_slice(&payload)
-                .unwrap_or_else(|error| Err(format!("sent an invalid response: {error}"))),
-            Err(error) => {
-                if matches!(error, channel::Error::Handshake(_)) {
-                    self.check_version().await;
+        let mut attempts = 1;
+        loop {
+            let sending =
+                channel.request_node(node, address, &self.local, &payload, REQUEST_TIMEOUT);
+            let error = match Box::pin(sending).await {
+                Ok(((), payload)) => {
+                    match serde_json::from_slice::<Result<Response, String>>(&payload) {
+                        Ok(Err(error)) if error == BEING_UPGRADED => error,
+                        Ok(result) => return result,
+                        Err(error) => return Err(format!("sent an invalid response: {error}")),
+                    }
                 }
-                Err(self.too_old.get().cloned().unwrap_or_else(|| error.to_string()))
+                Err(error @ channel::Error::Handshake(_)) => {
+                    self.check_version().await;
+                    self.too_old.get().cloned().unwrap_or_else(|| error.to_string())
+                }
+                Err(error) => return Err(error.to_string()),
+            };
+            if attempts == MAX_ATTEMPTS || self.is_too_old() {
+                return Err(error);
             }
+            attempts += 1;
+            sleep(RETRY_DELAY).await;
         }
     }
 

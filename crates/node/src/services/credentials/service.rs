@@ -12,7 +12,7 @@ use tidegate_base::common::{Actor, NodeId, NodeName};
 use tidegate_cluster::{Cluster, MemberState};
 use tidegate_credentials::{Request, Response};
 
-use super::peers::Peer;
+use super::peers::{BEING_UPGRADED, Peer};
 use super::store::CredentialStore;
 use crate::services::attendance::Attendance;
 use crate::state::{ActiveConfig, Phase};
@@ -132,7 +132,7 @@ impl CredentialService {
         let response = self.store.with_replica(|replica| request.respond(replica)).await?;
         // The new process may have read the file before this write.
         if self.phase.is_superseded() {
-            return Err("is being upgraded".to_owned());
+            return Err(BEING_UPGRADED.to_owned());
         }
         Ok(response)
     }
