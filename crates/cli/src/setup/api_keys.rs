@@ -159,7 +159,8 @@ fn add(path: &Path, user: &str, settings: &[(String, String)]) -> Result<(), Cli
     let file = LockedFile::open(path).map_err(|error| io_failure("read", path, error))?;
     file.save(&edit::add(&file.text, user, hash, settings).map_err(|error| invalid(path, error))?)?;
     print(&format!("{key}\n"))?;
-    print_note(format_args!("added the key with ID {}; it cannot be shown again", hash.id()));
+    let (id, path) = (hash.id(), path.display());
+    print_note(format_args!("added the key with ID {id} to {path}; it cannot be shown again"));
     for (name, _) in settings {
         if is_misleading_claim(name) {
             print_note(format_args!(
