@@ -112,6 +112,12 @@ impl Request {
             line.starts_with("x-test")
                 || (is_proxied && !UNCOMPARED.iter().any(|start| line.starts_with(start)))
         });
+        // Sticky cookies differ in their format, and in how they prevent caching.
+        if response.header("set-cookie").is_some() {
+            headers.retain(|line| {
+                !line.starts_with("set-cookie:") && !line.starts_with("cache-control:")
+            });
+        }
         headers.sort();
         let body = if is_proxied || response.status == 200 { &response.body[..] } else { &[] };
         format!("{} {location} {headers:?} {}", response.status, String::from_utf8_lossy(body))
