@@ -54,7 +54,7 @@ fn uneven_requests_keep_their_throughput() {
 #[test]
 fn backends_that_share_their_cpus_keep_most_of_their_throughput() {
     let threaded = |rate, period| Flow { time_slice: 0.02, ..flow(rate, 0.1, period) };
-    assert_on_time(4, &[(threaded(50, 0..5), 99.0), (threaded(160, 5..25), 35.0)]);
+    assert_on_time(4, &[(threaded(50, 0..5), 99.0), (threaded(160, 5..25), 40.0)]);
 }
 
 #[test]
