@@ -11,9 +11,9 @@ use crate::file::{
 use crate::validate::Diagnostics;
 use crate::validate::route_context::{RouteRecord, RoutesByRule};
 
-/// The keys of a rule that apply only to forwarded requests.
+/// The keys of a rule that apply only to forwarded requests. `balance` is exempt, because `init`
+/// writes it before the rule has backends.
 const BACKEND_KEYS: &[&str] = &[
-    "balance",
     "backend_tls",
     "backend_connection_limit",
     "health_check",
