@@ -33,6 +33,13 @@ pub enum Request {
     Claim(RecordId),
     /// Returns [`Response::Uses`].
     Uses,
+    /// Returns [`Response::IsDirect`]. Older versions do not know this request.
+    Validation {
+        /// An on-demand name.
+        name: String,
+        /// The token of its http-01 challenge.
+        token: String,
+    },
 }
 
 /// Summarizes the versions of a node's on-demand records.
@@ -86,6 +93,8 @@ pub enum Response {
     },
     /// The last uses of on-demand names that are later than those in their records.
     Uses(Vec<(RecordId, u64)>),
+    /// Whether the CA has fetched the token from the peer without a waiting handshake.
+    IsDirect(bool),
     /// The peer has not loaded its records yet, or does not know the request.
     Unavailable,
 }

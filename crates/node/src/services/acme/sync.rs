@@ -151,6 +151,9 @@ impl Context {
                     on_demand.map(|peer| replica.on_demand_index(&peer)).unwrap_or_default();
                 Response::Summary { is_candidate, index, spares, directories, on_demand }
             }
+            Request::Validation { name, token } => {
+                Response::IsDirect(self.acme.waiting.validations.is_direct(&name, &token))
+            }
             Request::Uses => {
                 let mut uses = Vec::new();
                 for (id, entry) in state.replica.on_demand_entries() {

@@ -3,12 +3,15 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use tidegate_acme::message::{Request, Response};
 use tidegate_acme::{Attempt, DemandOutcome, Permission, Record, RecordKey};
 use tidegate_base::common::time;
+use tidegate_cluster::MemberView;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use crate::services::acme::context::Context;
+use crate::services::acme::context::{Context, Reply};
 use crate::services::acme::state::{Acme, State};
 use crate::services::acme::waiting::MAX_WAIT;
 
@@ -17,6 +20,9 @@ const LOG_TARGET: &str = "tidegate::node::acme::on_demand";
 /// A request keeps its permit for at least this long, so permits bound both rate and concurrency.
 const MIN_PERMIT_TIME: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// The interval and the timeout of the queries to peers about a validation.
+const QUERY_INTERVAL: Duration = Duration::from_millis(400);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum interval between warnings about `max_orders_per_hour`.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -51,7 +57,10 @@ impl Context {
             let outcome = match permission {
                 Permission::Approved => {
                     let obtaining = timeout(MAX_WAIT, Box::pin(self.obtain(&name)));
-                    obtaining.await.unwrap_or(DemandOutcome::NotReady)
+                    tokio::select! {
+                        outcome = obtaining => outcome.unwrap_or(DemandOutcome::NotReady),
+                        () = Box::pin(self.follow_validation(&name)) => DemandOutcome::NotReady,
+                    }
                 }
                 Permission::Denied => DemandOutcome::Denied,
                 Permission::Unknown => DemandOutcome::AskFailed,
@@ -87,6 +96,25 @@ impl Context {
             if self.is_superseded() && !self.acme.merge_stored(&key).await {
                 return DemandOutcome::NotReady;
             }
+        }
+    }
+
+    /// Finds out whether the CA validates `name` directly through a peer, until it is cancelled.
+    async fn follow_validation(&self, name: &str) {
+        loop {
+            sleep(QUERY_INTERVAL).await;
+            let Some(token) = self.acme.waiting.validations.undecided_token(name) else { continue };
+            let (_, peers) = self.members();
+            let queries =
+                join_all(peers.iter().map(|peer| self.query_validation(peer, name, &token)));
+            let _ = timeout(QUERY_TIMEOUT, queries).await;
+        }
+    }
+
+    async fn query_validation(&self, peer: &MemberView, name: &str, token: &str) {
+        let request = Request::Validation { name: name.to_owned(), token: token.to_owned() };
+        if let Reply::Response(Response::IsDirect(true)) = self.send(peer, &request).await {
+            self.acme.waiting.validations.set_direct_on_peer(name, token);
         }
     }
 
