@@ -81,3 +81,21 @@ fn queued_name_waits_for_its_budget_until_a_visitor_arrives() {
         assert_eq!(site.nodes[2].metric("tidegate_acme_on_demand_recent_orders", &[]), Some(1.0));
     });
 }
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn renew_and_a_raised_limit_release_queued_names() {
+    scenario(&[], || {
+        let (mut site, ca, ask) = start(&CaOptions::default(), ", max_background_orders: 1");
+        let names = ["a.shop.test", "b.shop.test", "c.shop.test", "d.shop.test"];
+        site.run(0, &format!("certificates order {}", names.join(" ")));
+        wait_for("the first order", || (orders(&ca, ".shop.test") > 0).then_some(()));
+        site.run(0, "certificates order urgent.shop.test");
+        site.run(0, "certificates renew urgent.shop.test");
+        site.wait_for_entry(0, "urgent.shop.test", |entry| entry["state"] == "valid");
+        site.reload(&ask.rules(&ca, ""));
+        for name in names {
+            site.wait_for_entry(0, name, |entry| entry["state"] == "valid");
+        }
+    });
+}

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_acme::{Attempt, CertificateStatus, is_orderable, is_placeholder};
+use tidegate_acme::{Attempt, CertificateStatus, RecordKey, is_orderable, is_placeholder};
 use tidegate_admin::api::certificates::acme_certificate;
 use tidegate_admin::api::certificates::names::{NameReport, NameState};
 use tidegate_base::common::time;
@@ -82,9 +82,23 @@ impl Acme {
         let finding = match (self.ask_finding(name).await, order) {
             (Some(rejection), _) => Some(rejection),
             (None, Some(failure @ (NameState::OrderFailed, _))) => Some(failure),
+            (None, None) if !is_known => {
+                let stored = self.stored_finding(name).await;
+                stored.or_else(|| self.state.lock().limit_finding(name))
+            }
             (None, order) => self.state.lock().limit_finding(name).or(order),
         };
         (status, finding)
+    }
+
+    /// Describes the valid certificate of a name that was removed from `domains`.
+    async fn stored_finding(&self, name: &str) -> Option<Finding> {
+        let key = RecordKey::certificate(self.state.lock().replica.on_demand_directory()?, name);
+        self.merge_stored(&key).await;
+        let expiry_ms = self.state.lock().replica.get(key.id())?.validity()?.not_after_ms;
+        let text =
+            format!("stored for the next visitor, and valid until {}", time::rfc3339(expiry_ms));
+        (time::unix_ms() < expiry_ms).then_some((NameState::Valid, text))
     }
 
     /// Returns `None` if the endpoint approves `name`.
@@ -187,6 +201,7 @@ fn describe_missing(invalid: Option<&CertInfo>, acme: Option<Finding>, now_ms: u
         None => "no certificate".to_owned(),
     };
     match acme {
+        Some(stored @ (NameState::Valid, _)) => stored,
         Some((state, cause)) => (state, format!("{problem}; {cause}")),
         None => (NameState::NotCovered, problem),
     }

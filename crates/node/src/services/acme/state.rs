@@ -250,6 +250,9 @@ impl Acme {
             if let Some(demand) = &mut record.on_demand {
                 demand.postponed_until_ms = 0;
             }
+            if record.is_background() {
+                record.expedite(now_ms);
+            }
             // A creation time of 0 marks the order for replacement.
             if let Some(order) = &mut record.order {
                 order.created_ms = 0;

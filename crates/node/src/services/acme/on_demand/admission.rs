@@ -153,7 +153,7 @@ impl Acme {
     }
 
     /// Merges the stored record of `key`. Returns false if there is no readable record.
-    pub(super) async fn merge_stored(&self, key: &RecordKey) -> bool {
+    pub(in crate::services::acme) async fn merge_stored(&self, key: &RecordKey) -> bool {
         let (store, key) = (self.store.get().cloned(), key.clone());
         let stored = spawn_blocking(move || store?.load(&key).ok()?).await;
         let Ok(Some(record)) = stored else { return false };

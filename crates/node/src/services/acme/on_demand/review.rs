@@ -79,7 +79,14 @@ impl Job<'_> {
     async fn reserve_order(&self) -> Result<bool, Failure> {
         let now_ms = time::unix_ms();
         if !self.fits_order_limit(1) {
-            self.commit(|record| record.postpone(now_ms + LIMIT_DELAY_MS, false)).await?;
+            // The agenda holds back a background first attempt exactly until its budget has room.
+            let record = &self.entry.record;
+            let is_held_back = record.is_background()
+                && record.backoff.is_none()
+                && !record.has_first_order_in_flight();
+            if !is_held_back {
+                self.commit(|record| record.postpone(now_ms + LIMIT_DELAY_MS, false)).await?;
+            }
             return Ok(false);
         }
         self.has_reserved_order.store(true, Relaxed);
