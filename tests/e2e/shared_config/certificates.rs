@@ -43,7 +43,11 @@ fn unusable_certificates_get_warnings_and_an_expired_one_is_not_served() {
     site.write("site.pem", &chain("a.test", 3000));
     site.write("tls.yaml", &rules(81, TLS_RULE));
     site.nodes[0].run("apply tls.yaml").expect(true, &[]);
+    let mut expired = ca_params("Issuing CA");
+    expired.not_after = date_time_ymd(2020, 1, 1);
+    let expired = CertifiedIssuer::signed_by(expired, new_key(), &root).unwrap();
     for (pem, warning) in [
+        (leaf("a.test", 3000) + &expired.pem(), "the previous certificate stays in use"),
         (leaf("a.test", 3000), "append the certificate of `Issuing CA`"),
         (chain("b.test", 3000), "no certificate covers a.test any more"),
     ] {

@@ -143,7 +143,7 @@ impl CertificateStore {
             return false;
         }
         let mut matching = files.matching(name).chain(fallbacks.matching(name));
-        !matching.any(|file| file.facts.is_valid_at(now_ms))
+        !matching.any(|file| file.is_valid_at(now_ms))
     }
 
     fn on_demand_certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
@@ -165,7 +165,7 @@ fn select_file<'c>(
         |cert: &Arc<Certificate>| cert.certified_key().key.choose_scheme(schemes).is_some();
     let ignores_schemes = !candidates.iter().any(is_supported);
     candidates.iter().find(|cert| {
-        let is_valid = at_ms == IGNORE_DATES || cert.facts.is_valid_at(at_ms);
+        let is_valid = at_ms == IGNORE_DATES || cert.is_valid_at(at_ms);
         is_valid && (ignores_schemes || is_supported(cert))
     })
 }

@@ -50,6 +50,9 @@ pub(crate) struct LoadedState {
     pub(crate) state_dir: Option<PathBuf>,
     /// The names for which it has found no automatic certificate.
     pub(crate) missing_certificates: Vec<String>,
+    /// The rules with a certificate file that has expired or is not valid yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rules_needing_fallbacks: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) empty_services: Option<EmptyServices>,
     /// The number of entries in its credential store, unless that is empty.

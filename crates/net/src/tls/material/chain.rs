@@ -15,6 +15,21 @@ use crate::tls::provider;
 const CA_ISSUERS: &str = "1.3.6.1.5.5.7.48.2";
 
 impl Certificate {
+    /// When the leaf or its issuing intermediate expires. Higher certificates are ignored, because
+    /// clients often have another path than an expired cross-signature.
+    #[doc(hidden)]
+    pub fn expiry_ms(&self) -> u64 {
+        let Some(first) = self.intermediates.first() else { return self.facts.not_after_ms };
+        let copies = self.intermediates.iter().filter(|info| info.subject == first.subject);
+        copies.map(|info| info.not_after_ms).fold(0, u64::max).min(self.facts.not_after_ms)
+    }
+
+    /// Whether clients accept the dates of the chain at `at_ms`.
+    #[doc(hidden)]
+    pub fn is_valid_at(&self, at_ms: u64) -> bool {
+        (self.facts.not_before_ms..=self.expiry_ms()).contains(&at_ms)
+    }
+
     /// Whether the chain contains a certificate between the leaf and the root.
     #[doc(hidden)]
     pub fn has_intermediates(&self) -> bool {

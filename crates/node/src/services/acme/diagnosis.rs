@@ -173,7 +173,12 @@ pub(crate) fn has_valid_certificate(rule: &Rule, name: &str) -> bool {
 /// The certificate that `rule` presents for `name`, unless it is a placeholder or for other names.
 fn matching_certificate(rule: &Rule, name: &str) -> Option<CertInfo> {
     let address = name.parse().ok();
-    let info = rule.terminator()?.certificate_for(address.is_none().then_some(name), address)?;
+    let mut info =
+        rule.terminator()?.certificate_for(address.is_none().then_some(name), address)?;
+    let mut files = rule.certificate_files().iter().map(|served| &served.certificate);
+    if let Some(file) = files.find(|file| file.facts == info) {
+        info.not_after_ms = file.expiry_ms();
+    }
     let names = if address.is_some() { &rule.plan.acme_names } else { &info.identity.dns };
     let wildcard = wildcard_for(name);
     let is_covered = names.iter().any(|listed| listed == name || *listed == wildcard);
@@ -196,7 +201,9 @@ fn describe_missing(invalid: Option<&CertInfo>, acme: Option<Finding>, now_ms: u
         Some(info) if now_ms < info.not_before_ms => {
             format!("the certificate is not valid before {}", time::rfc3339(info.not_before_ms))
         }
-        Some(info) => format!("the certificate expired at {}", time::rfc3339(info.not_after_ms)),
+        Some(info) => {
+            format!("the certificate chain expired at {}", time::rfc3339(info.not_after_ms))
+        }
         None if acme.is_none() => "no certificate covers the name".to_owned(),
         None => "no certificate".to_owned(),
     };

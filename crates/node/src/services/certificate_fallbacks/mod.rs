@@ -10,6 +10,7 @@ mod warnings;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::time;
 use tidegate_config::Plan;
@@ -19,7 +20,7 @@ use tidegate_proxy::{Rule, RuleSpec, Snapshot};
 use self::selection::select;
 use self::store::FallbackStore;
 pub(crate) use self::store::SavedCertificate;
-use super::{Drain, Hook, InheritedState, Service, Upgrade, done};
+use super::{Drain, Hook, InheritedState, LoadedState, Service, Upgrade, UpgradeCheck, done};
 use crate::admin::problems::ProblemCause;
 use crate::change::build::{install_certificates, rules_by_name};
 use crate::state::ActiveConfig;
@@ -29,12 +30,14 @@ use crate::storage::state_file::StateFile;
 pub(crate) struct CertificateFallbacks {
     config: Arc<ActiveConfig>,
     file: Arc<StateFile<FallbackStore>>,
+    /// The rules whose running certificates the new process of an upgrade needs.
+    requested_rules: Mutex<Vec<String>>,
 }
 
 impl CertificateFallbacks {
     pub(crate) fn new(config: Arc<ActiveConfig>) -> Self {
         let file = FallbackStore::open(config.boot_plan.acme.state_dir.clone());
-        CertificateFallbacks { config, file }
+        CertificateFallbacks { config, file, requested_rules: Mutex::default() }
     }
 
     /// Installs the certificates and fallbacks of `next`, which replaces the running snapshot.
@@ -88,6 +91,23 @@ impl Service for Arc<CertificateFallbacks> {
         done()
     }
 
+    fn report_loaded(&self, state: &mut LoadedState) {
+        let (loaded, now_ms) = (self.config.snapshot(), time::unix_ms());
+        for rule in &loaded.rules {
+            let files = rule.plan.certificate_files();
+            if files.iter().any(|served| !served.certificate.is_valid_at(now_ms)) {
+                state.rules_needing_fallbacks.push(rule.plan.name.to_string());
+            }
+        }
+    }
+
+    fn check_upgrade<'a>(&'a self, step: UpgradeCheck<'a>) -> Hook<'a, Result<(), String>> {
+        if let UpgradeCheck::Successor(next) = step {
+            self.requested_rules.lock().clone_from(&next.services.rules_needing_fallbacks);
+        }
+        Box::pin(async { Ok(()) })
+    }
+
     fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
         if let Upgrade::Import(state) = step
             && !state.fallback_certificates.is_empty()
@@ -100,6 +120,13 @@ impl Service for Arc<CertificateFallbacks> {
 
     fn export(&self, state: &mut InheritedState) {
         state.fallback_certificates = self.file.source().export();
+        let running = self.config.snapshot();
+        for name in self.requested_rules.lock().iter() {
+            let Some(rule) = running.rule(&name.as_str().into()) else { continue };
+            for served in rule.plan.certificate_files() {
+                state.fallback_certificates.push(SavedCertificate::new(&rule.plan.name, served));
+            }
+        }
     }
 
     fn state_file(&self) -> Option<Arc<StateFile>> {

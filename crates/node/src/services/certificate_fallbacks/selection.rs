@@ -12,7 +12,7 @@ pub(super) fn select<'a>(
     configured: &[ServedPlan],
     now_ms: u64,
 ) -> Vec<ServedPlan> {
-    let is_valid = |served: &&ServedPlan| served.certificate.facts.is_valid_at(now_ms);
+    let is_valid = |served: &&ServedPlan| served.certificate.is_valid_at(now_ms);
     let (valid, invalid): (Vec<_>, Vec<_>) = configured.iter().partition(is_valid);
     if invalid.is_empty() {
         return Vec::new();

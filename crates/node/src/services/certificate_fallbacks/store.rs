@@ -77,7 +77,7 @@ impl StateSource for FallbackStore {
 }
 
 impl SavedCertificate {
-    fn new(rule: &RuleName, served: &ServedPlan) -> SavedCertificate {
+    pub(super) fn new(rule: &RuleName, served: &ServedPlan) -> SavedCertificate {
         let (chain, key) = served.certificate.to_der();
         SavedCertificate {
             rule: rule.to_string(),

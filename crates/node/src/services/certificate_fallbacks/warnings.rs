@@ -14,9 +14,9 @@ const MAX_CHARS: usize = 800;
 
 /// Reports that `rule` serves `fallbacks`, if there are any.
 pub(super) fn kept(rule: &RuleSpec, fallbacks: &[ServedPlan]) -> Option<String> {
-    let expiry_ms = fallbacks.iter().map(|served| served.certificate.facts.not_after_ms).min()?;
+    let expiry_ms = fallbacks.iter().map(|served| served.certificate.expiry_ms()).min()?;
     Some(format!(
-        "rule {}: the configured certificate for {} has expired or is not valid yet, so the \
+        "rule {}: the certificate chain for {} has expired or is not valid yet, so the \
          previous certificate stays in use; it expires at {}",
         rule.name,
         list(&fallbacks.iter().flat_map(ServedPlan::server_names).collect()),
@@ -39,7 +39,7 @@ pub(super) fn lost_names(
         return None;
     }
     let previous = old.plan.certificate_files().iter();
-    let valid = previous.filter(|served| served.certificate.facts.is_valid_at(now_ms));
+    let valid = previous.filter(|served| served.certificate.is_valid_at(now_ms));
     let mut lost: BTreeSet<_> = valid.flat_map(ServedPlan::server_names).collect();
     lost.retain(|name| !covered.contains(name) && !covered.contains(&wildcard_for(name)));
     let mut consequence = "clients will get a certificate error";
