@@ -25,6 +25,7 @@ const TEXTS: &[[&str; 2]] = &[
     ["507", "508"],
     ["GET", "PUT"],
     ["1.2", "1.3"],
+    ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384"],
     ["warn", "debug"],
     ["text/a", "text/b"],
     ["Via", "Forwarded"],
