@@ -11,7 +11,8 @@ use super::pick::mix;
 /// Extra connections allowed above the bound. Without them, affinity would break at low load: with
 /// two connections in total, an even split allows one per backend.
 const SLACK: u64 = 64;
-/// The slack with a [`HashBalanceFactor`], which must protect backends that have only a few workers.
+/// With a [`HashBalanceFactor`], a backend may always exceed its share by this much. The slack is not
+/// added to the multiple, because the sum would overload a backend that has only a few workers.
 const FACTOR_SLACK: u64 = 2;
 
 /// The multiple of its share of the load above which a backend passes keys on to other backends.
@@ -52,16 +53,23 @@ pub fn belongs_to(
 }
 
 /// The connection bound for a backend of `weight` when a pool with `load` connections gets one
-/// more: `factor` times its share, or 5/4 by default, plus slack.
+/// more: `factor` times its share, or by default 5/4 of its share plus slack.
 pub(super) fn load_bound(
     load: u64,
     weight: u32,
     total_weight: u64,
     factor: Option<HashBalanceFactor>,
 ) -> u64 {
-    let (percent, slack) = factor.map_or((125, SLACK), |factor| (factor.percent, FACTOR_SLACK));
-    let share = u128::from(load + 1) * u128::from(weight) * u128::from(percent);
-    (share.div_ceil(u128::from(total_weight.max(1)) * 100) as u64).saturating_add(slack)
+    let percent_of_share = |percent: u16| {
+        let scaled = u128::from(load + 1) * u128::from(weight) * u128::from(percent);
+        scaled.div_ceil(u128::from(total_weight.max(1)) * 100) as u64
+    };
+    match factor {
+        None => percent_of_share(125).saturating_add(SLACK),
+        Some(factor) => {
+            percent_of_share(factor.percent).max(percent_of_share(100).saturating_add(FACTOR_SLACK))
+        }
+    }
 }
 
 #[cfg(test)]
@@ -78,8 +86,8 @@ mod tests {
     #[test]
     fn factor_replaces_the_multiple_and_the_slack() {
         let factor = HashBalanceFactor::new(1.5);
-        assert_eq!(load_bound(7, 1, 4, factor), 3 + 2);
-        assert_eq!(load_bound(999, 2, 4, factor), 750 + 2);
+        assert_eq!(load_bound(7, 1, 4, factor), 2 + FACTOR_SLACK);
+        assert_eq!(load_bound(999, 2, 4, factor), 750);
         assert_eq!([0.9, 150.0, f64::NAN].map(HashBalanceFactor::new), [None; 3]);
     }
 

@@ -39,7 +39,7 @@ async fn peak_load(size: usize, path: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hot_key_overflows_to_other_backends() {
-    assert_eq!(peak_load(1, "/hot").await, REQUESTS / 4 * 3 / 2 + 2);
+    assert_eq!(peak_load(1, "/hot").await, REQUESTS / 4 * 3 / 2);
     // The loads of the peers are slightly outdated.
     let peak = peak_load(3, "/hot").await;
     assert!(peak <= REQUESTS * 3 / 4, "{peak}");
