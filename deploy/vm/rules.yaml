@@ -7,6 +7,7 @@ rules:
     tls:
       acme:
         domains: [example.com]
+    balance: least_connections
     backends: ["10.0.0.11:8080", "10.0.0.12:8080"]
     # health_check: { type: http, path: /healthz }    # default is a TCP connect check
 

@@ -35,6 +35,7 @@ const PLACEHOLDER_ROUTE: &str = "    protocol: http
       - match: { path_prefix: / }
         respond: { status: 200, body: \"tidegate runs\\n\", content_type: text/plain }
     # backends: [\"10.0.1.1:8081\", \"10.0.1.2:8081\"]
+    # balance: least_connections
 ";
 
 const TCP_EXAMPLES: &str = "    # health_check: { type: http, path: /healthz, interval: 3s }          # default is a TCP connect check
@@ -120,15 +121,12 @@ fn add_rules(text: &mut String, options: &InitOptions) {
         *text += PLACEHOLDER_ROUTE;
     } else {
         if is_http {
-            *text += "    protocol: http\n";
+            *text += "    protocol: http\n    balance: least_connections\n";
         }
         *text += "    backends:\n";
         for backend in &options.backends {
             let _ = writeln!(text, "      - {}", yaml_quote(&backend.to_string()));
         }
-    }
-    if is_http {
-        *text += "    balance: least_connections\n";
     }
     *text += if is_http { HTTP_EXAMPLES } else { TCP_EXAMPLES };
     if is_https {
