@@ -25,7 +25,9 @@ fn every_file_of_the_reference_example_is_watched_and_reloaded() {
     let loaded = parse(&text, "lb.yaml", dir.path()).unwrap();
     let mut unwatched = loaded.fingerprints.contents().unwrap().unwrap();
     for file in loaded.plan.material_files() {
-        assert!(unwatched.remove(&file).is_some(), "{file:?} would not be bundled");
+        // GeoIP databases stay on their node.
+        let is_database = loaded.plan.geoip_files.iter().any(|database| database.path == file);
+        assert!(is_database || unwatched.remove(&file).is_some(), "{file:?} would not be bundled");
     }
     // `watch_files` adds these two, which are not part of a bundle.
     let expected = ["cluster.keys", "token"].map(|name| dir.path().join(name));
