@@ -110,7 +110,7 @@ impl Selection<'_> {
                         entry.set_subset(subset);
                     }
                 }
-                () = sleep(RECHECK_INTERVAL), if needs_recheck => pool.queue().dispatch_slots(),
+                () = sleep(RECHECK_INTERVAL), if needs_recheck => pool.queue().recheck(),
             }
         };
         let waited_ms = time::now().saturating_duration_since(entry.enqueued_at).as_millis() as u32;

@@ -25,7 +25,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::balance::PickSeed;
@@ -42,6 +42,9 @@ use crate::upstream::backend::{Lease, PoolBackend, SlotObserver};
 use crate::upstream::backend_set::BackendSet;
 use crate::upstream::selection::order::SlotResult;
 use crate::upstream::selection::subset::Subset;
+
+/// Minimum time between two rechecks, each of which visits all waiters.
+const RECHECK_SPACING: Duration = Duration::from_millis(100);
 
 /// A rule's queue. All its backends share it, and it persists across reloads.
 pub(in crate::upstream) type SharedQueue = Arc<Queue>;
@@ -77,6 +80,7 @@ struct QueueState {
     /// Set once a connection has waited under a cluster-wide limit.
     demand: Option<PermitDemand>,
     poll: PollState,
+    rechecked_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -225,6 +229,17 @@ impl Queue {
     /// Hands out the free slots in queue order.
     pub(in crate::upstream) fn dispatch_slots(&self) {
         self.dispatch_with(&PoolBackend::try_acquire_slot);
+    }
+
+    /// Like [`Queue::dispatch_slots`], unless another waiter has just done a recheck.
+    pub(in crate::upstream) fn recheck(&self) {
+        let now = time::now();
+        let mut state = self.state.lock();
+        if state.rechecked_at.is_none_or(|at| now >= at + RECHECK_SPACING) {
+            state.rechecked_at = Some(now);
+            drop(state);
+            self.dispatch_slots();
+        }
     }
 
     /// Hands out the slots that `acquire` obtains, in queue order.
