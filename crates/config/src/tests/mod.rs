@@ -261,7 +261,7 @@ fn reference_example_loads_and_covers_every_schema_key() {
     let dir = tempfile::tempdir().unwrap();
     write_referenced_files(&reference, dir.path());
     let loaded = parse(&reference, "lb.yaml", dir.path()).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(loaded.plan.rules.len(), 13);
+    assert_eq!(loaded.plan.rules.len(), 14);
     for key in robust::schema_keys(File::KEYS, &mut Vec::new()) {
         // Unsupported keys must not appear in the reference.
         let is_documented =

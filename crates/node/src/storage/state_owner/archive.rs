@@ -146,6 +146,6 @@ mod tests {
         switch(dir, &b, &a).unwrap();
         assert_eq!(contents(), state_of_a);
         switch(dir, &a, &b).unwrap();
-        assert_eq!(contents(), [None, Some("b".to_owned()), None, None, None, None, None]);
+        assert_eq!(contents(), [None, Some("b".to_owned()), None, None, None, None, None, None]);
     }
 }
