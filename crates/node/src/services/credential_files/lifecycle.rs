@@ -9,6 +9,7 @@ use tidegate_config::Plan;
 
 use super::sync::CredentialSync;
 use crate::admin::problems::ProblemCause;
+use crate::services::credentials::uses_store;
 use crate::services::{
     Drain, Hook, InheritedState, Reload, Reloadable, Service, Startup, Upgrade, done,
 };
@@ -23,9 +24,9 @@ impl Reloadable for Arc<CredentialSync> {
         let is_running = self.phase.is_serving();
         match step {
             Reload::Switch => self.record_marks(plan),
-            _ if !is_running || !has_keys_file(plan) => {}
-            Reload::Load if has_keys_file(&self.config.plan()) => {}
-            // The node may not have polled its peers while it had no keys file.
+            _ if !is_running || !has_api_keys(plan) => {}
+            Reload::Load if has_api_keys(&self.config.plan()) => {}
+            // The node may not have polled its peers while it had no API keys.
             Reload::Load => return Box::pin(self.catch_up()),
             Reload::Release => return Box::pin(self.log.file.flush()),
         }
@@ -37,7 +38,7 @@ impl Service for Arc<CredentialSync> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         match step {
             Startup::Created => self.log.load(),
-            Startup::Joined if has_keys_file(&self.config.plan()) => {
+            Startup::Joined if has_api_keys(&self.config.plan()) => {
                 return Box::pin(self.catch_up());
             }
             Startup::Complete if self.cluster.is_some() => {
@@ -105,6 +106,7 @@ impl CredentialSync {
     }
 }
 
-fn has_keys_file(plan: &Plan) -> bool {
-    plan.credential_files().iter().any(|(_, file)| file.keys().is_some())
+/// A store needs the revocations too, because it may have imported a revoked key.
+fn has_api_keys(plan: &Plan) -> bool {
+    uses_store(plan) || plan.credential_files().iter().any(|(_, file)| file.keys().is_some())
 }

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use super::drift::{DriftTable, FileChecksums};
 use super::revocation_log::RevocationLog;
 use crate::peers::peer_calls::{PeerClient, PeerQuery, is_unsupported, parse_envelope};
+use crate::services::credentials::uses_store;
 use crate::state::{ActiveConfig, Phase};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -91,14 +92,15 @@ impl CredentialSync {
 
     /// Polls the peers until the node is dropped.
     pub(super) async fn run(sync: Weak<Self>) {
-        let (mut inspected, mut has_files) = (Weak::new(), false);
+        let (mut inspected, mut has_credentials) = (Weak::new(), false);
         for round in 0.. {
             sleep(INTERVAL).await;
             let Some(sync) = sync.upgrade() else { return };
             let plan = sync.config.plan();
             if !inspected.ptr_eq(&Arc::downgrade(&plan)) {
                 inspected = Arc::downgrade(&plan);
-                has_files = !plan.credential_files().is_empty();
+                let has_files = !plan.credential_files().is_empty();
+                has_credentials = has_files || uses_store(&plan);
                 let mut files = FileChecksums::default();
                 if has_files {
                     files = spawn_blocking(move || FileChecksums::of(&plan)).await.unwrap_or(files);
@@ -107,7 +109,7 @@ impl CredentialSync {
             }
             // A node with outdated marks must catch up, or its peers would fetch them in every round.
             let has_marks = !sync.log.current().as_slice().is_empty();
-            if (has_files || has_marks) && !sync.phase.is_superseded() {
+            if (has_credentials || has_marks) && !sync.phase.is_superseded() {
                 sync.poll(round).await;
             }
         }

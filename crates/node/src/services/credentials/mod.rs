@@ -11,6 +11,6 @@ mod uses;
 
 pub(crate) use service::CredentialService;
 pub(crate) use store::CredentialStore;
-pub(crate) use uses::{StoreLimit, limits_of_store};
+pub(crate) use uses::{StoreLimit, limits_of_store, uses_store};
 
 const LOG_TARGET: &str = "tidegate::node::credentials";

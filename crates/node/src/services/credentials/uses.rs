@@ -32,7 +32,7 @@ pub(crate) fn limits_of_store<'a>(snapshot: &'a Snapshot, store: &str) -> Vec<St
     limits
 }
 
-pub(super) fn uses_store(plan: &Plan) -> bool {
+pub(crate) fn uses_store(plan: &Plan) -> bool {
     plan.rules.iter().flat_map(|rule| &rule.http).any(|http| !stores_of(http).is_empty())
 }
 
