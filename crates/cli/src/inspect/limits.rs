@@ -119,7 +119,7 @@ fn run_key_action(args: &KeyArgs, action: KeyAction) -> Result<(), CliError> {
         Format::Json => json,
         Format::Table => tables::render_key_usage(&usage, action, terminal_width()),
     })?;
-    if usage.limits.iter().all(|bucket| bucket.used == 0) {
+    if args.view.format == Format::Table && usage.limits.iter().all(|bucket| bucket.used == 0) {
         let mut kinds = usage.limits.iter().map(|bucket| bucket.by.as_str());
         let hint = match kinds.find(|by| *by == "user" || by.starts_with("claim:")) {
             Some(by) => format!("; for a limit by `{by}`, pass that value instead of an API key"),
