@@ -175,7 +175,7 @@ fn matching_certificate(rule: &Rule, name: &str) -> Option<CertInfo> {
     let address = name.parse().ok();
     let mut info =
         rule.terminator()?.certificate_for(address.is_none().then_some(name), address)?;
-    let mut files = rule.certificate_files().iter().map(|served| &served.certificate);
+    let mut files = rule.plan.certificate_files().iter().map(|served| &served.certificate);
     if let Some(file) = files.find(|file| file.facts == info) {
         info.not_after_ms = file.expiry_ms();
     }
