@@ -15,7 +15,10 @@ use crate::pages::fenced_blocks;
 const TOOLS: [Requirement; 3] = [
     NGINX[0],
     Requirement::Tool("certbot", "certbot"),
-    Requirement::Tool("/usr/lib/python3/dist-packages/certbot_nginx", "python3-certbot-nginx"),
+    Requirement::Tool(
+        "/usr/lib/python3/dist-packages/certbot_nginx/__init__.py",
+        "python3-certbot-nginx",
+    ),
 ];
 
 #[test]
