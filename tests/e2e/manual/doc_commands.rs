@@ -38,9 +38,11 @@ const REQUIREMENTS: [Requirement; 4] = [
 const NAMESPACE: &str = "tge2e-pages";
 const NODES: [&str; 3] = ["lb1", "lb2", "lb3"];
 /// Requirements of a block that this test cannot meet.
-const SKIPPED_REQUIREMENTS: [&str; 4] = [
+const SKIPPED_REQUIREMENTS: [&str; 5] = [
     // The node of billing.md. billing.rs runs these blocks.
     "billing",
+    // A certificate from certbot. acme/certbot.rs runs this block.
+    "certbot",
     // The installed package, with its unit and user. service.rs runs these blocks.
     "installed",
     // A clone of the repository, and minutes to build it.
