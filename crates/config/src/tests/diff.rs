@@ -60,12 +60,14 @@ fn two_values(site: &KeySite) -> Option<[String; 2]> {
     Some(pair.map(str::to_owned))
 }
 
-/// Adds a key to the sections that are rejected if they would have no effect.
+/// Adds a key to the sections that would have no effect without it, or that would derive its default.
 fn with_required_keys(mut text: String) -> String {
     for (section, key, value) in [
         (" connection_limit: { ", "total: ", "9"),
         (" bandwidth_limit: { ", "client: ", "{ upload_per_sec: 9 }"),
         (" auth: { ", "basic: ", "users"),
+        (" api_keys: { ", "file: ", "keys"),
+        (" backend_queue: { ", "size: ", "9"),
     ] {
         if !text.contains(&format!("{section}{key}")) {
             text = text.replace(section, &format!("{section}{key}{value}, "));
