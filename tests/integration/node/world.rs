@@ -113,7 +113,7 @@ impl TestNode {
     /// The admin API's response for `path`.
     pub(crate) async fn get_json<T: DeserializeOwned>(&self, path: &str) -> T {
         let target: Target = format!("http://{}:9900", self.host).parse().unwrap();
-        Client::new(target, None).get_json::<T>(path).await.unwrap().1
+        Client::new(target, None).with_timeout(TEST_TIMEOUT).get_json::<T>(path).await.unwrap().1
     }
 
     /// The full text of `/metrics`.
