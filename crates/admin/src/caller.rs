@@ -7,7 +7,7 @@ use std::net::IpAddr;
 /// An admin client.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// Its address.
+    /// The client's IP address.
     pub address: IpAddr,
     /// The name of its token, if that token is from the credential store.
     pub token: Option<String>,

@@ -37,7 +37,7 @@ pub struct Guard {
     sessions: Option<Sessions>,
     /// The origins of trusted reverse proxies, in lowercase.
     trusted_origins: Vec<String>,
-    /// What the token and its sessions grant.
+    /// The role of the token and its sessions.
     pub(crate) role: TokenRole,
     /// The name of a token from the credential store.
     pub(crate) token_name: Option<String>,

@@ -72,7 +72,7 @@ impl Route {
         }
     }
 
-    /// What the route changes, if that change gives control of the whole cluster.
+    /// The resource that the route changes, if the change gives control of the whole cluster.
     pub(super) fn privileged_subject(self) -> Option<&'static str> {
         match self {
             Route::Operation(OperationId::CreateToken | OperationId::RevokeToken) => Some("tokens"),

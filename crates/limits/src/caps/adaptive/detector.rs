@@ -211,7 +211,7 @@ impl Detector {
     }
 
     /// A backend that starts every request and divides its CPUs among them resembles a backend with
-    /// a slow dependency. Only a much larger increase in latency tells them apart.
+    /// a slow dependency. Only a much larger increase in latency distinguishes them.
     fn lacks_cpu(&self, slowdown: &Slowdown, sample: &Sample) -> bool {
         let factor = if self.is_surging(sample) { RUNAWAY_FACTOR } else { 8.0 };
         min(&slowdown.last) >= factor * slowdown.initial()

@@ -15,7 +15,7 @@ use super::state::Staged;
 
 /// The search for restored credentials ends after bundles of this total size.
 const MAX_SEARCHED_BYTES: usize = 64 << 20;
-/// It also ends if a bundle takes this long to fetch, because it only produces warnings.
+/// The search also ends if a bundle takes this long to fetch, because it only produces warnings.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replicator {

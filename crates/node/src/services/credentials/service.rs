@@ -84,7 +84,7 @@ impl CredentialService {
         let Some(cluster) = &self.cluster else { return Vec::new() };
         let mut absent = BTreeMap::new();
         for configured in self.attendance.absent_members() {
-            // That list is up to a second old.
+            // The list of absent members is up to a second old.
             if !live.iter().any(|peer| peer.member.address.0.to_string() == configured.address) {
                 absent.insert(configured.name, "is absent");
             }
