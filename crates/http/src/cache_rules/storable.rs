@@ -49,7 +49,7 @@ macro_rules! uncacheable {
 uncacheable! {
     Status = "status": "responses with this status are not stored",
     Range = "range": "the request has a `Range` header, so the response may be partial",
-    NoStore = "no_store": "the response has the `no-store` directive",
+    NoStore = "no_store": "the response has the `no-store` directive or `X-Accel-Expires: 0`",
     Private = "private": "the response has the `private` directive",
     SetCookie = "set_cookie": "the response sets a cookie",
     VaryAll = "vary_all":
@@ -101,6 +101,12 @@ pub fn evaluate(
     let mut directives = targeted.unwrap_or_else(|| Directives::from_cache_control(fields()));
     directives.add_cdn_restrictions(fields(), targeted.is_some());
     let allows_credentials = check_shareable(head, &directives, exchange.requester)?;
+    // `CDN-Cache-Control` addresses this cache, so it outranks a header that is meant for nginx.
+    let accel_limit =
+        if targeted.is_none() { accel_lifetime(head, exchange.unix_now) } else { None };
+    if accel_limit == Some(Duration::ZERO) {
+        return Err(Uncacheable::NoStore);
+    }
 
     let mut stated_lifetime = directives.s_maxage.or(directives.max_age);
     // `CDN-Cache-Control` replaces `Expires` as well as `Cache-Control` (RFC 9213).
@@ -115,7 +121,8 @@ pub fn evaluate(
         Some(lifetime) => lifetime,
         None => default_lifetime(head, exchange.status_ttl.unwrap_or(defaults.ttl))?,
     };
-    let lifetime = directives.max_lifetime.map_or(lifetime, |max| max.min(lifetime));
+    let lifetime =
+        directives.max_lifetime.into_iter().chain(accel_limit).fold(lifetime, Duration::min);
     // Applications often send personal pages without a lifetime of their own. A validation does not
     // make these safe to share, because a validator need not differ between users.
     let has_own_lifetime = stated_lifetime.is_some() && !lifetime.is_zero();
@@ -201,6 +208,16 @@ fn expires_lifetime(head: &StoredHead, unix_now: u64) -> Option<Duration> {
     }
     let sent_at = head.fields.get("date").and_then(date::parse).unwrap_or(unix_now);
     Some(delta_seconds(expires.saturating_sub(sent_at)))
+}
+
+/// The lifetime from nginx's `X-Accel-Expires`, which is a number of seconds, or `@` and a Unix time.
+/// It only limits a lifetime, because a longer one may rely on nginx's cache key or on its purges.
+fn accel_lifetime(head: &StoredHead, unix_now: u64) -> Option<Duration> {
+    let seconds = match head.fields.get("x-accel-expires")? {
+        [b'@', time @ ..] => parse_digits(time)?.saturating_sub(unix_now),
+        seconds => parse_digits(seconds)?,
+    };
+    Some(delta_seconds(seconds))
 }
 
 /// The route's lifetime for a response that states none.

@@ -32,7 +32,7 @@ pub(super) fn add(route: &mut Value, scope: &Scope<'_>, output: &mut Output) {
         return;
     }
     output.note(zone.finding(PRIVACY));
-    output.note(zone.finding("`X-Accel-Expires` is ignored; a backend that uses it to prevent caching must send `Cache-Control: no-store`"));
+    output.note(zone.finding("`X-Accel-Expires` can only prevent or shorten caching; to extend it, the backend must send `CDN-Cache-Control`"));
     route["cache"] = json!({ "enabled": true, "default_ttl": lifetimes(scope, output) });
     if let Some(stale) = scope.get("proxy_cache_use_stale")
         && !stale.has("off")

@@ -51,6 +51,25 @@ fn lifetime_comes_from_the_most_specific_header() {
 }
 
 #[test]
+fn x_accel_expires_only_shortens_a_lifetime() {
+    let defaults = Defaults { ttl: seconds(30), ..Defaults::default() };
+    let case = Case { defaults, ..Case::default() };
+    for (headers, expected) in [
+        ("X-Accel-Expires: 0", Err(Uncacheable::NoStore)),
+        ("X-Accel-Expires: 0|Cache-Control: max-age=5|ETag: \"a\"", Err(Uncacheable::NoStore)),
+        ("X-Accel-Expires: @1", Err(Uncacheable::NoStore)),
+        ("X-Accel-Expires: 60|Cache-Control: private", Err(Uncacheable::Private)),
+        ("X-Accel-Expires: 0|CDN-Cache-Control: max-age=7", Ok(7)),
+        ("X-Accel-Expires: 2", Ok(2)),
+        ("X-Accel-Expires: @946684803", Ok(3)),
+        ("X-Accel-Expires: 60", Ok(30)),
+        ("X-Accel-Expires: soon", Ok(30)),
+    ] {
+        assert_eq!(case.lifetime(headers), expected, "{headers}");
+    }
+}
+
+#[test]
 fn private_and_useless_responses_are_not_stored() {
     use Uncacheable::*;
     for (headers, expected) in [

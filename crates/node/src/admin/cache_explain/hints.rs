@@ -16,7 +16,8 @@ pub(super) fn hint(response: &UncacheableResponse) -> &'static str {
         }
         Uncacheable::Range => "request the URL without `Range`",
         Uncacheable::NoStore => {
-            "if the response may be shared, make the backend send `max-age` instead of `no-store`"
+            "if the response may be shared, make the backend send `max-age` instead of `no-store` \
+             or `X-Accel-Expires: 0`"
         }
         Uncacheable::Private => {
             "if all users get the same response, make the backend send `public` instead of `private`"

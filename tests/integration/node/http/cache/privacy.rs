@@ -291,3 +291,13 @@ crate::support::http3_gateway::also_over_http3!(
     header_edits_follow_the_status_that_the_client_gets,
     response_that_varies_by_a_hidden_password_is_not_stored,
 );
+
+#[tokio::test(flavor = "multi_thread")]
+async fn x_accel_expires_prevents_storing_even_if_it_is_hidden_from_clients() {
+    let keys = "cache: { default_ttl: 10m }, response_headers: { remove: [X-Accel-Expires] }";
+    let site = Site::start(keys).await;
+    for body in ["Ann", "Bob"] {
+        let response = site.miss("GET /me", "", ("X-Accel-Expires: 0", body)).await;
+        assert!(response.cache_status().contains("detail=no_store"), "{response:?}");
+    }
+}
