@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use parking_lot::{Mutex, RwLock};
 
@@ -15,11 +17,15 @@ const SHARDS: usize = 1024;
 
 /// The tables of a node, by store name. Rules keep their table across reloads and rollbacks.
 #[derive(Default)]
-pub struct KeyTables(Mutex<HashMap<String, Arc<KeyTable>>>);
+pub struct KeyTables {
+    by_store: Mutex<HashMap<String, Arc<KeyTable>>>,
+    is_incomplete: Arc<AtomicBool>,
+}
 
 /// The keys of one store that have not been revoked.
 pub struct KeyTable {
     shards: Box<[Shard]>,
+    is_incomplete: Arc<AtomicBool>,
 }
 
 type Shard = RwLock<BTreeMap<KeyHash, TableKey>>;
@@ -38,17 +44,32 @@ pub struct TableKey {
 impl KeyTables {
     /// Returns the table of `store`, which is empty if the store has no keys yet.
     pub fn table(&self, store: &str) -> Arc<KeyTable> {
-        Arc::clone(self.0.lock().entry(store.to_owned()).or_default())
+        let create = || {
+            let is_incomplete = Arc::clone(&self.is_incomplete);
+            Arc::new(KeyTable { is_incomplete, ..KeyTable::default() })
+        };
+        Arc::clone(self.by_store.lock().entry(store.to_owned()).or_insert_with(create))
+    }
+
+    /// Sets [`KeyTable::is_incomplete`] for all current and future tables.
+    pub fn set_incomplete(&self, is_incomplete: bool) {
+        self.is_incomplete.store(is_incomplete, SeqCst);
     }
 }
 
 impl Default for KeyTable {
     fn default() -> Self {
-        KeyTable { shards: (0..SHARDS).map(|_| Shard::default()).collect() }
+        let shards = (0..SHARDS).map(|_| Shard::default()).collect();
+        KeyTable { shards, is_incomplete: Arc::default() }
     }
 }
 
 impl KeyTable {
+    /// Whether the node still waits for the cluster's keys, so that an unknown key may be valid.
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete.load(SeqCst)
+    }
+
     /// Looks up `key`. The caller must check whether it has expired.
     pub fn verify(&self, key: &[u8], revocations: &Revocations) -> Option<Claims> {
         let hash = KeyHash::of(key);

@@ -118,8 +118,11 @@ impl CredentialService {
             } else if is_search_over {
                 Freshness::Unconfirmed
             } else {
-                return;
+                *self.store.freshness.borrow()
             };
+        // An empty node cannot tell a new cluster from a lost disk until it reaches a peer.
+        let has_no_copy = !is_confirmed && self.store.entry_count() == 0 && self.expects_peers();
+        self.store.tables.set_incomplete(has_no_copy || freshness == Freshness::CatchingUp);
         let previous = self.store.freshness.send_replace(freshness);
         if freshness == Freshness::Unconfirmed && previous != freshness {
             tracing::warn!(target: LOG_TARGET, "serving credentials that no peer has confirmed");

@@ -22,6 +22,7 @@ pub(crate) struct CredentialStore {
     /// The error names the setting that the node lacks.
     replica: Result<Arc<tokio::sync::Mutex<Replica>>, &'static str>,
     pub(super) tokens: Arc<Tokens>,
+    pub(super) tables: Arc<KeyTables>,
     /// The revocations that the node has seen in keys files.
     pub(super) file_revocations: Arc<Revocations>,
     pub(super) summary: Arc<Mutex<Summary>>,
@@ -76,8 +77,10 @@ impl CredentialStore {
         };
         let may_be_behind = plan.cluster.is_some() && replica.is_ok() && !is_successor;
         let freshness = if may_be_behind { Freshness::CatchingUp } else { Freshness::Current };
+        tables.set_incomplete(may_be_behind);
         Ok(CredentialStore {
             channel,
+            tables: Arc::clone(tables),
             tokens: replica
                 .as_ref()
                 .map(|replica| replica.state().tokens.clone())

@@ -82,6 +82,27 @@ async fn isolated_node_reports_its_state_and_still_revokes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a node searches for its peers"]
+async fn empty_node_responds_to_keys_with_503_until_it_reaches_a_peer() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    wait_until("a new cluster needs no keys", async || site.statuses("unknown").await == [401; 3])
+        .await;
+    let key = site.sign_up(0, "acme").await;
+    for node in 0..3 {
+        site.stop_node(node).await;
+    }
+    fs::remove_dir_all(site.path("state2")).unwrap();
+    site.start_node(2).await;
+    assert_eq!(site.statuses(&key).await, [503]);
+
+    site.start_node(0).await;
+    wait_until("both nodes have the keys", async || {
+        site.statuses("unknown").await == [401; 2] && site.statuses(&key).await == [200; 2]
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn node_that_cannot_save_is_not_a_copy() {
     let site = Site::start(2, KEY_RULE).await;
     let obstacle = site.path("state1/credentials.redb");

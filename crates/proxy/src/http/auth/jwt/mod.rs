@@ -152,7 +152,11 @@ impl JwtAuth {
         let Some(claims) = claims else {
             // The parts of a JWT are separated by dots.
             let may_be_jwt = !self.plan.issuers.is_empty() && text.contains(&b'.');
-            return if may_be_jwt { Ok(None) } else { Err(TokenError::UnknownApiKey) };
+            return match &self.stored_keys {
+                _ if may_be_jwt => Ok(None),
+                Some(keys) if keys.is_incomplete() => Err(TokenError::ApiKeysUnavailable),
+                _ => Err(TokenError::UnknownApiKey),
+            };
         };
         if claims.is_expired(now_ms) {
             return Err(TokenError::ExpiredApiKey);

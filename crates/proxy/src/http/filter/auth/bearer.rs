@@ -37,7 +37,7 @@ pub(super) fn add_challenge(realm: &str, response: &mut Response<'_>) {
     let details = match response.error().map(|error| error.reason) {
         Some(RequestReason::AuthRequired) => None,
         Some(RequestReason::Token(error)) => match error {
-            TokenError::KeysUnavailable => return,
+            TokenError::KeysUnavailable | TokenError::ApiKeysUnavailable => return,
             TokenError::InsufficientClaims => Some(("insufficient_scope", error.description())),
             _ => Some(("invalid_token", error.description())),
         },
@@ -95,7 +95,9 @@ pub(in crate::http) fn token_error(error: TokenError) -> ProxyError {
     match error {
         TokenError::Missing => ProxyError::client(401, RequestReason::AuthRequired),
         TokenError::InsufficientClaims => ProxyError::client(403, reason),
-        TokenError::KeysUnavailable => ProxyError::upstream(503, reason),
+        TokenError::KeysUnavailable | TokenError::ApiKeysUnavailable => {
+            ProxyError::upstream(503, reason)
+        }
         _ => ProxyError::client(401, reason),
     }
 }
