@@ -60,8 +60,11 @@ fn unusable_certificates_get_warnings_and_an_expired_one_is_not_served() {
     site.nodes[0].run("apply tls.yaml").expect(true, &["the previous certificate stays in use"]);
     site.wait_for_revision(2, "green");
     let saved = |node: &Member| node.state_path("fallback-certificates.json");
+    let saved_keys = |node: &Member| {
+        fs::read_to_string(saved(node)).unwrap_or_default().matches("\"key\"").count()
+    };
     for node in &site.nodes {
-        node.wait_for(|_| saved(node).exists());
+        node.wait_for(|_| saved_keys(node) == 2);
     }
     site.nodes[1].stop();
     site.nodes[1].start();
@@ -77,7 +80,7 @@ fn unusable_certificates_get_warnings_and_an_expired_one_is_not_served() {
     site.write("site.pem", &chain("a.test", 3000));
     site.nodes[0].wait_for_output("apply tls.yaml", "revision 3 is active");
     for node in &site.nodes {
-        node.wait_for(|_| !saved(node).exists());
+        node.wait_for(|_| saved_keys(node) == 1);
         assert!(is_trusted(node));
     }
 }

@@ -9,7 +9,7 @@ use rcgen::date_time_ymd;
 use tidegate::node::ReloadOutcome;
 use tokio::time::{sleep, timeout};
 
-use crate::node::world::{TestNode, unique_host, web_rule};
+use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 use crate::support::TEST_TIMEOUT;
 use crate::support::tls::{TLS13, TestCa, TestCert, connect};
 
@@ -62,4 +62,28 @@ async fn future_certificate_takes_over_without_a_failed_handshake() {
     };
     timeout(TEST_TIMEOUT, switch).await.unwrap();
     assert!(serves(&server, &ca, "a.test", &future).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_certificate_does_not_replace_a_valid_one_at_startup() {
+    let (ca, state) = (TestCa::new(), tempfile::tempdir().unwrap());
+    let valid = ca.issue(&["a.test"]);
+    let expired = ca.issue_with(&["a.test"], |params| params.not_after = date_time_ymd(2020, 1, 1));
+    let saved = state.path().join("fallback-certificates.json");
+    for (configured, saved_keys) in [(&valid, 1), (&expired, 2), (&expired, 2)] {
+        let host = unique_host();
+        let config = format!("state_dir: {:?}\n{}", state.path(), rule(host, &[configured]));
+        let server = TestNode::start(host, &config).await;
+        assert!(serves(&server, &ca, "a.test", &valid).await);
+        wait_until("the certificates are saved", async || {
+            fs::read_to_string(&saved)
+                .is_ok_and(|text| text.matches("\"key\"").count() == saved_keys)
+        })
+        .await;
+        drop(server);
+        wait_until("the state directory is free", async || {
+            !fs::File::open(state.path().join("lock")).is_ok_and(|lock| lock.try_lock().is_err())
+        })
+        .await;
+    }
 }

@@ -47,17 +47,18 @@ impl CertificateFallbacks {
             return;
         }
         let running = self.config.snapshot();
-        let mut by_rule = BTreeMap::new();
+        let (mut configured, mut by_rule) = (BTreeMap::new(), BTreeMap::new());
         for (old, new) in pair_rules(&running, next.rules.iter().map(|rule| &*rule.plan)) {
             let fallbacks = self.fallbacks_for(old, new);
             if !fallbacks.is_empty() {
                 by_rule.insert(new.name.clone(), fallbacks);
             }
+            if !new.certificate_files().is_empty() {
+                configured.insert(new.name.clone(), new.certificate_files().to_vec());
+            }
         }
         install_certificates(next, &by_rule);
-        let mut stored = self.file.source().0.lock();
-        if *stored != by_rule {
-            *stored = by_rule;
+        if self.file.source().replace(configured, by_rule) {
             self.file.mark_changed();
         }
     }
@@ -76,7 +77,8 @@ impl CertificateFallbacks {
     }
 
     fn fallbacks_for(&self, old: Option<&Rule>, new: &RuleSpec) -> Vec<ServedPlan> {
-        let (old, stored) = (old.map_or(new, |old| &*old.plan), self.file.source().0.lock());
+        let (old, stored) =
+            (old.map_or(new, |old| &*old.plan), self.file.source().fallbacks.lock());
         let earlier =
             old.certificate_files().iter().chain(stored.get(&old.name).into_iter().flatten());
         select(earlier, new.certificate_files(), time::unix_ms())
@@ -85,7 +87,7 @@ impl CertificateFallbacks {
 
 impl Service for Arc<CertificateFallbacks> {
     fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
-        if step == Drain::Closed && !self.file.source().0.lock().is_empty() {
+        if step == Drain::Closed {
             return Box::pin(self.file.flush());
         }
         done()
@@ -135,7 +137,7 @@ impl Service for Arc<CertificateFallbacks> {
 
     fn problems(&self) -> Vec<ProblemCause> {
         let running = self.config.snapshot();
-        let first = self.file.source().0.lock().iter().find_map(|(name, fallbacks)| {
+        let first = self.file.source().fallbacks.lock().iter().find_map(|(name, fallbacks)| {
             let rule = &running.rule(name)?.plan;
             // A future certificate may have become valid since it was installed.
             warnings::kept(rule, &select(fallbacks, rule.certificate_files(), time::unix_ms()))

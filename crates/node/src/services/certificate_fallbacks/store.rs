@@ -1,4 +1,4 @@
-//! The fallback certificates in `state_dir` and in the handover of an upgrade.
+//! Saves the certificates that the next process may need as fallbacks.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,48 +23,72 @@ const POLICY: SavePolicy = SavePolicy {
     wait_timeout: Duration::from_secs(2),
 };
 
-/// The fallbacks of each rule that has any.
-#[derive(Default)]
-pub(super) struct FallbackStore(pub(super) Mutex<BTreeMap<RuleName, Vec<ServedPlan>>>);
+/// The certificates of each rule that has any.
+pub(crate) type CertificatesByRule = BTreeMap<RuleName, Vec<ServedPlan>>;
 
-/// One fallback certificate. The field names are a storage and wire format.
+#[derive(Default)]
+pub(super) struct FallbackStore {
+    /// Until the first rules are installed, these are all certificates of the previous process.
+    pub(super) fallbacks: Mutex<CertificatesByRule>,
+    /// The configured certificates, whose files may be replaced while the node is stopped.
+    configured: Mutex<CertificatesByRule>,
+}
+
+/// One certificate with its key. The field names are a storage and wire format.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedCertificate {
     rule: String,
     server_name: Option<String>,
     path: String,
-    chain: Vec<Vec<u8>>,
+    /// The chain is public, but `Secret` gives it a compact encoding.
+    chain: Vec<Secret>,
     key: Secret,
+}
+
+/// Reads the certificates that the node last served from the state directory `dir`.
+pub(crate) fn load_saved(dir: &Path) -> CertificatesByRule {
+    let store = FallbackStore::default();
+    store.import(&json::load(dir, FILE_NAME));
+    store.fallbacks.into_inner()
 }
 
 impl FallbackStore {
     pub(super) fn open(dir: Option<PathBuf>) -> Arc<StateFile<FallbackStore>> {
-        let store = FallbackStore::default();
-        if let Some(dir) = &dir {
-            store.import(&json::load(dir, FILE_NAME));
-        }
-        StateFile::new(dir, POLICY, store)
+        let fallbacks = Mutex::new(dir.as_deref().map(load_saved).unwrap_or_default());
+        StateFile::new(dir, POLICY, FallbackStore { fallbacks, configured: Mutex::default() })
     }
 
-    /// Adds the certificates in `saved`, apart from damaged ones.
+    /// Replaces all certificates, and returns whether any have changed.
+    pub(super) fn replace(
+        &self,
+        configured: CertificatesByRule,
+        fallbacks: CertificatesByRule,
+    ) -> bool {
+        let (mut old_configured, mut old_fallbacks) =
+            (self.configured.lock(), self.fallbacks.lock());
+        let has_changed = *old_configured != configured || *old_fallbacks != fallbacks;
+        (*old_configured, *old_fallbacks) = (configured, fallbacks);
+        has_changed
+    }
+
+    /// Adds the certificates in `saved` to the fallbacks, apart from damaged ones.
     pub(super) fn import(&self, saved: &[SavedCertificate]) {
+        let mut fallbacks = self.fallbacks.lock();
         for item in saved {
-            self.0.lock().entry(item.rule.as_str().into()).or_default().extend(item.restore());
+            fallbacks.entry(item.rule.as_str().into()).or_default().extend(item.restore());
         }
     }
 
     pub(super) fn export(&self) -> Vec<SavedCertificate> {
-        let mut saved = Vec::new();
-        for (rule, fallbacks) in self.0.lock().iter() {
-            saved.extend(fallbacks.iter().map(|served| SavedCertificate::new(rule, served)));
-        }
-        saved
+        to_saved(&self.fallbacks.lock())
     }
 }
 
 impl StateSource for FallbackStore {
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        let (saved, path) = (self.export(), dir.join(FILE_NAME));
+        let mut saved = to_saved(&self.configured.lock());
+        saved.extend(self.export());
+        let path = dir.join(FILE_NAME);
         if !saved.is_empty() {
             return json::save(dir, FILE_NAME, &saved).map(|()| SaveOutcome::Written);
         }
@@ -73,6 +97,10 @@ impl StateSource for FallbackStore {
             fs::remove_file(path)?;
         }
         Ok(SaveOutcome::NothingToSave)
+    }
+
+    fn has_unmarked_changes(&self, _dir: &Path) -> bool {
+        false
     }
 }
 
@@ -83,7 +111,7 @@ impl SavedCertificate {
             rule: rule.to_string(),
             server_name: served.server_name.clone(),
             path: served.certificate.files.cert.display().to_string(),
-            chain: chain.iter().map(|certificate| certificate.to_vec()).collect(),
+            chain: chain.iter().map(|certificate| Secret::new(certificate.to_vec())).collect(),
             key: Secret::new(key.to_vec()),
         }
     }
@@ -91,8 +119,16 @@ impl SavedCertificate {
     fn restore(&self) -> Option<ServedPlan> {
         let path = PathBuf::from(&self.path);
         let files = CertificateFiles { cert: path.clone(), key: path, ocsp: None };
-        let chain = self.chain.iter().cloned().map(Into::into).collect();
+        let chain = self.chain.iter().map(|der| der.expose().to_vec().into()).collect();
         let certificate = Arc::new(Certificate::from_der(files, chain, self.key.expose())?);
         Some(ServedPlan { server_name: self.server_name.clone(), certificate })
     }
+}
+
+fn to_saved(by_rule: &CertificatesByRule) -> Vec<SavedCertificate> {
+    let mut saved = Vec::new();
+    for (rule, certificates) in by_rule {
+        saved.extend(certificates.iter().map(|served| SavedCertificate::new(rule, served)));
+    }
+    saved
 }
