@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{CertificateParams, KeyPair};
 
 use super::fixture::{Ask, is_stored, orders, show, start};
-use crate::acme::site::wait_for;
+use crate::acme::site::{TIMEOUT, wait_for};
 use crate::acme::{Ca, CaOptions, Site, scenario, served};
 
 /// A certificate and its key, with `days_left` of 90 days.
@@ -44,6 +44,28 @@ fn approved_exact_names_of_a_due_file_are_ordered_once_without_visitors() {
             assert_eq!(orders(&ca, ".shop.test"), 5);
         });
     }
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
+fn name_whose_file_was_removed_during_a_restart_is_ordered_without_visitors() {
+    scenario(&[], || {
+        let (mut site, ca, ask) = (Site::new(1), Ca::start(&CaOptions::default()), Ask::start());
+        let [kept, removed] = ["kept.shop.test", "removed.shop.test"]
+            .map(|name| format!("{{ cert: {:?} }}", site.write(name, &certificate(&[name], 80))));
+        let rules = |files: &str| {
+            ask.rules(&ca, "").replace("acme:", &format!("certificates: [{files}], acme:"))
+        };
+        site.start(&rules(&format!("{kept}, {removed}")));
+        let config = site.config(0, &rules(&kept));
+        let node = &mut site.nodes[0];
+        node.signal(libc::SIGTERM);
+        node.wait_exit(TIMEOUT);
+        node.replace_config(&config);
+        node.relaunch();
+        wait_for("the takeover", || is_stored(&site, 0, "removed.shop.test").then_some(()));
+        assert_eq!(orders(&ca, ".shop.test"), 1);
+    });
 }
 
 #[test]

@@ -44,6 +44,7 @@ impl Acme {
             self.load(added).await;
         }
         if has_new_directory {
+            self.load_removed_files(plan).await;
             self.load_on_demand().await;
         }
         self.state.lock().is_loaded = true;

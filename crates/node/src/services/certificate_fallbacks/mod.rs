@@ -19,7 +19,7 @@ use tidegate_proxy::{Rule, RuleSpec, Snapshot};
 
 use self::selection::select;
 use self::store::FallbackStore;
-pub(crate) use self::store::SavedCertificate;
+pub(crate) use self::store::{SavedCertificate, load_saved};
 use super::{Drain, Hook, InheritedState, LoadedState, Service, Upgrade, UpgradeCheck, done};
 use crate::admin::problems::ProblemCause;
 use crate::change::build::{install_certificates, rules_by_name};

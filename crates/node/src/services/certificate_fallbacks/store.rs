@@ -24,7 +24,7 @@ const POLICY: SavePolicy = SavePolicy {
 };
 
 /// The certificates of each rule that has any.
-pub(crate) type CertificatesByRule = BTreeMap<RuleName, Vec<ServedPlan>>;
+pub(super) type CertificatesByRule = BTreeMap<RuleName, Vec<ServedPlan>>;
 
 #[derive(Default)]
 pub(super) struct FallbackStore {

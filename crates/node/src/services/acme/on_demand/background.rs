@@ -10,11 +10,14 @@ use tidegate_acme::{
 use tidegate_admin::api::certificates::names::OrderResult;
 use tidegate_base::common::time;
 use tidegate_config::Plan;
+use tidegate_net::tls::ServedPlan;
 use tidegate_net::tls::plan::wildcard_for;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::services::acme::context::{Context, Role};
 use crate::services::acme::state::{Acme, State};
+use crate::services::certificate_fallbacks::load_saved;
 
 const LOG_TARGET: &str = "tidegate::node::acme::on_demand";
 
@@ -42,6 +45,19 @@ impl Context {
 }
 
 impl Acme {
+    /// Finds the names whose files were removed during a restart, or by the change that enables
+    /// `on_demand`.
+    pub(in crate::services::acme) async fn load_removed_files(&self, plan: &Plan) {
+        let Some(dir) = plan.acme.state_dir.clone() else { return };
+        let saved = spawn_blocking(move || load_saved(&dir)).await.unwrap_or_default();
+        let rules = plan.rules.iter().filter(|rule| rule.acme_on_demand);
+        let earlier = rules.filter_map(|rule| saved.get(&rule.name)).flatten();
+        // Replay the change from the earlier files to the current ones.
+        let mut state = self.state.lock();
+        state.takeovers.set_files(earlier.flat_map(names_with_validity), time::unix_ms());
+        state.configure_takeovers(plan);
+    }
+
     /// Queues an order for each approved name. Returns `None` if background orders are disabled.
     pub(crate) async fn order_ahead(&self, names: &[String]) -> Option<Vec<OrderResult>> {
         let batch_size = self.state.lock().background_batch_size()?;
@@ -106,12 +122,8 @@ impl State {
             self.takeovers = Takeovers::default();
             return;
         }
-        let mut names = Vec::new();
         let rules = plan.rules.iter().filter(|rule| rule.acme_on_demand);
-        for served in rules.flat_map(|rule| rule.certificate_files()) {
-            let validity = Validity::of(&served.certificate.facts);
-            names.extend(served.server_names().into_iter().map(|name| (name, validity)));
-        }
+        let names = rules.flat_map(|rule| rule.certificate_files()).flat_map(names_with_validity);
         self.takeovers.set_files(names, time::unix_ms());
         for (_, entry) in self.replica.all().filter(|(_, entry)| entry.managed.is_none()) {
             if let (Some(name), Some(validity)) = (&entry.record.key.name, entry.validity()) {
@@ -156,4 +168,9 @@ fn is_managed_or_deleted(replica: &Replica, name: &str) -> bool {
     replica.get(key.id()).is_some_and(|entry| entry.is_on_demand)
         || is_configured(name)
         || is_configured(&wildcard_for(name))
+}
+
+fn names_with_validity(served: &ServedPlan) -> Vec<(String, Validity)> {
+    let validity = Validity::of(&served.certificate.facts);
+    served.server_names().into_iter().map(|name| (name, validity)).collect()
 }
