@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod ciphers;
 mod closed;
 mod directive;
 pub mod haproxy;

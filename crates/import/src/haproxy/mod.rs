@@ -31,7 +31,7 @@ use serde_json::Value;
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::{Output, Translation};
 use crate::source::Source;
-use crate::{route, yaml};
+use crate::{ciphers, route, yaml};
 
 /// Global settings that are translated, or that concern only the HAProxy process.
 const KNOWN_GLOBALS: &str = "log* chroot user group uid gid daemon debug quiet pidfile stats* maxconn maxpipes nbproc \
@@ -73,6 +73,7 @@ pub fn import(source: &Source) -> Result<Translation, Finding> {
     for section in sections.iter().filter(|section| section.header.name != "backend") {
         frontend::translate(section, &sections, &backends, &tables, &globals, &mut output);
     }
+    ciphers::note_lists(&headers, &mut output);
     output.report_leftovers(&headers);
     output.finish(&source.name)
 }

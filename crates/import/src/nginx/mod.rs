@@ -31,6 +31,7 @@ pub use kept_file::KEPT_HEADER;
 use parse::Parsed;
 use scope::Scope;
 
+use crate::ciphers;
 use crate::directive::{Directive, Finding, Position, is_listed};
 use crate::output::{Output, Translation};
 use crate::source::Source;
@@ -80,6 +81,7 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
     for block in main.children("stream") {
         stream::translate(&root.enter(block, Context::Stream, &mut output), &mut output);
     }
+    ciphers::note_lists(&main.block, &mut output);
     output.report_leftovers(&main.block);
     let nginx = kept_file::render(&main, &kept, &directory, source, &mut output);
     if nginx.is_none() && first_port.is_some() {

@@ -134,3 +134,20 @@ fn removing_a_prefix_adds_no_slash() {
         complete(haproxy::import, &format!(r"{HAPROXY} http-request replace-path ^/a(.*) \1"));
     assert!(yaml.contains("strip_prefix: /a") && !yaml.contains("{1}"), "{yaml}");
 }
+
+#[test]
+fn every_cipher_list_gets_a_note() {
+    let global = |setting: &str| format!("global\n {setting} HIGH\n{HAPROXY}");
+    let (clients, backends) = ("`tls.cipher_suites`", "offers backends");
+    for (import, text, advice) in [
+        (nginx::import as Importer, format!("ssl_ciphers HIGH; {NGINX}"), clients),
+        (nginx::import, format!("proxy_ssl_ciphers HIGH; {NGINX}"), backends),
+        (haproxy::import, global("ssl-default-bind-ciphersuites"), clients),
+        (haproxy::import, global("ssl-default-server-ciphers"), backends),
+        (haproxy::import, HAPROXY.replace(":81", ":81 ssl crt a.pem ciphers HIGH"), clients),
+        (haproxy::import, HAPROXY.replace(":80", ":80 ssl verify none ciphers HIGH"), backends),
+    ] {
+        let Translation { findings, notes, .. } = run(import, &text).unwrap();
+        assert!(findings.is_empty() && notes.concat().contains(advice), "{text}: {notes:?}");
+    }
+}
