@@ -22,6 +22,7 @@ const REPLACED: &str =
 const VARIABLES: [&str; 3] = ["scheme", "https", "server_port"];
 /// The directives whose files nginx looks for next to its main configuration file.
 const RELATIVE_FILES: &str = "include auth_basic_user_file *_ssl_certificate *_ssl_certificate_key *_ssl_trusted_certificate *_ssl_crl";
+const NO_CLIENT_PORT: &str = "the kept nginx receives only the client's address, so `$remote_port` and `REMOTE_PORT` are empty";
 
 /// Returns the configuration, or `None` if no server is kept. A fragment yields a fragment.
 pub(super) fn render(
@@ -105,6 +106,9 @@ impl Writer<'_> {
 
     fn copy(&mut self, directive: &Directive) {
         let words: Vec<_> = self.words(directive).iter().map(|word| quote(word)).collect();
+        if includes_stock_parameters(directive) || words.iter().any(|word| uses_client_port(word)) {
+            self.output.note(directive.finding(NO_CLIENT_PORT));
+        }
         if !directive.has_block {
             self.line(&format!("{};", words.join(" ")));
             if includes_stock_parameters(directive) {
@@ -170,6 +174,10 @@ impl Writer<'_> {
     fn line(&mut self, line: &str) {
         self.text.extend([&"    ".repeat(self.depth), line, "\n"]);
     }
+}
+
+fn uses_client_port(text: &str) -> bool {
+    text.contains("$remote_port") || text.contains("${remote_port}")
 }
 
 /// Renames each of the [`VARIABLES`] in `text`.

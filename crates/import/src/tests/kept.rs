@@ -66,3 +66,15 @@ fn nginx_receives_only_the_forwarded_headers_that_it_needs() {
         assert_eq!(yaml.contains("{header:x-forwarded-for}"), is_copied, "{yaml}");
     }
 }
+
+#[test]
+fn use_of_the_client_port_gets_a_note() {
+    for (line, is_noted) in [
+        ("include fastcgi_params;", true),
+        ("fastcgi_param PORT $remote_port;", true),
+        ("fastcgi_param ADDRESS $remote_addr;", false),
+    ] {
+        let notes = keep(&format!("location / {{ fastcgi_pass php:9000; {line} }}")).notes;
+        assert_eq!(notes.concat().contains("`REMOTE_PORT` are empty"), is_noted, "{notes:?}");
+    }
+}
