@@ -2129,7 +2129,7 @@ components:
         results: {type: "array", items: {$ref: "#/components/schemas/ReloadResult"}, description: "The results of recent reloads, oldest first."}
         unchanged: {type: "boolean", description: "Whether the last reload found no changes. The lists above then describe an earlier reload."}
         waits_for_restart: {type: "array", items: {type: "string"}, description: "Changed keys that take effect only after a restart."}
-        warnings: {type: "array", items: {type: "string"}, description: "Side effects of the last reload that changed anything; omitted if there are none."}
+        warnings: {type: "array", items: {type: "string"}, description: "Warnings about the last reload that changed anything; omitted if there are none."}
 
     Connections:
       type: "object"

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use tidegate::admin::api_types::{Backends, Members, Rules, Status};
 use tidegate::node::ReloadOutcome;
 
-use crate::node::world::{EchoClient, TestNode, is_served, unique_host};
+use crate::node::world::{EchoClient, TestNode, is_served, unique_host, web_rule};
 use crate::support::backend::Backend;
 use crate::support::ports::free_port;
 
@@ -216,4 +216,21 @@ async fn standalone_node_reports_its_name() {
     let members: Members = node.get_json("/api/v1/members").await;
     let status: Status = node.get_json("/api/v1/status").await;
     assert_eq!(members.own, status.node);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_reports_validation_warnings() {
+    let host = unique_host();
+    let config = |more: &str| {
+        let admin =
+            "{ match: { path_prefix: /admin }, access: { allow: [10.0.0.0/8] }, respond: 200 }";
+        web_rule(host, &format!("protocol: http, routes: [{admin}{more}]"))
+    };
+    let server = TestNode::start(host, &config("")).await;
+    for (more, is_warned) in [(", { match: { path: /admin/up }, respond: 200 }", true), ("", false)]
+    {
+        assert_eq!(server.reload(&config(more)).await, ReloadOutcome::Applied);
+        let warnings = server.get_json::<Status>("/api/v1/status").await.config.warnings.concat();
+        assert_eq!(warnings.contains("does not inherit the `access`"), is_warned, "{warnings}");
+    }
 }

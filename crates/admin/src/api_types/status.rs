@@ -237,7 +237,7 @@ pub struct ConfigStatus {
     /// Changed keys that take effect only after a restart.
     #[serde(default)]
     pub waits_for_restart: Vec<String>,
-    /// Side effects of the last reload that changed anything; omitted if there are none.
+    /// Warnings about the last reload that changed anything; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Names of the active peers that run a different configuration; omitted if there are none.

@@ -22,7 +22,7 @@ use crate::change::obsolete_splits::ObsoleteSplits;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::shared_config::SharedConfig;
 use crate::change::summary::{ConfigChanges, keys_requiring_restart};
-use crate::change::warnings::ChangeWarnings;
+use crate::change::warnings::{ChangeWarnings, validation_warnings};
 use crate::lifecycle::logging::log_warnings;
 use crate::services::discovery::Preflight;
 use crate::services::expiry::ExpiryMonitor;
@@ -163,6 +163,10 @@ impl Reloader {
                     .warnings
                     .extend(unresolved_names.or_else(|| dns_failure(&self.config.snapshot())));
                 log_changes(&changes);
+                // These follow `log_changes`, because they have been logged already.
+                changes
+                    .warnings
+                    .extend(validation_warnings(warnings, &tidegate_config::display_name(path)));
                 Box::pin(self.obsolete_splits.end_obsolete_splits()).await;
                 let summary = match changes.rules.len() {
                     0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),

@@ -23,6 +23,7 @@ use crate::change::activator::PlanActivator;
 use crate::change::check::ChangeCheck;
 use crate::change::obsolete_splits::ObsoleteSplits;
 use crate::change::reload_status::ReloadStatus;
+use crate::change::warnings::validation_warnings;
 use crate::lifecycle::upgrade::OldProcesses;
 use crate::services::credential_files::CredentialSync;
 use crate::services::expiry::ExpiryMonitor;
@@ -34,8 +35,6 @@ use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::activation";
 
-/// Maximum number of warnings that a node reports about a bundle.
-const MAX_WARNINGS: usize = 20;
 /// Maximum length of a node's error message, in bytes.
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
@@ -94,8 +93,7 @@ impl Replicator {
                 return Ok(Staged::clone(&staged));
             }
             let (plan, warnings) = base.with_shared_rules(&rules).map_err(|e| e.to_string())?;
-            let warnings = warnings.iter().take(MAX_WARNINGS);
-            let warnings = warnings.map(|warning| warning.format_with_file("")).collect();
+            let warnings = validation_warnings(&warnings, "");
             Ok(Staged { payload, rules, base, plan: Arc::new(plan), warnings })
         });
         staged.await.map_err(|mut error| {

@@ -3,10 +3,15 @@
 mod limit_edits;
 mod limit_summary;
 
+use tidegate_config::ConfigError;
+
 pub(crate) use self::limit_edits::{Activation, limit_warnings};
 pub(crate) use self::limit_summary::LimitSummary;
 use super::reload_status::ReloadStatus;
 use crate::state::ActiveConfig;
+
+/// Maximum number of validation warnings that a node reports about one change.
+const MAX_WARNINGS: usize = 20;
 
 #[derive(Default)]
 pub(crate) struct ChangeWarnings {
@@ -14,6 +19,16 @@ pub(crate) struct ChangeWarnings {
     pub(super) routing: Vec<String>,
     /// A summary of the new backend names that do not resolve.
     pub(super) unresolved_names: Option<String>,
+}
+
+/// Formats the warnings that `tidegate check` would print for `file`.
+pub(super) fn validation_warnings(warnings: &[ConfigError], file: &str) -> Vec<String> {
+    let listed = warnings.iter().take(MAX_WARNINGS);
+    let mut lines: Vec<_> = listed.map(|warning| warning.format_with_file(file)).collect();
+    if warnings.len() > MAX_WARNINGS {
+        lines.push(format!("run `tidegate check` to see all {} warnings", warnings.len()));
+    }
+    lines
 }
 
 /// The running rate limits. The `cluster` section in effect is the one from startup.
