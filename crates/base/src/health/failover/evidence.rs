@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::FailoverPlan;
-use super::streaks::MIN_DISTINCT_REQUESTS;
+use super::streaks::{MIN_DISTINCT_REQUESTS, Origin};
 
 /// A backend keeps its clients while it refuses connections for this long. The margin lets a restart
 /// of one second pass.
@@ -21,6 +21,8 @@ const MIN_FAILURES: u32 = 5;
 const MIN_UNCONFIRMED_FAILURES: u32 = 20;
 /// The number of different requests that are remembered as working.
 const MAX_SERVED_REQUESTS: usize = 16;
+/// If more clients fail than this, the backend loses all of its clients.
+const MAX_FAILING_CLIENTS: usize = 3;
 /// Failures within this time count once, because a single event can fail many requests.
 const MIN_FAILURE_GAP: Duration = Duration::from_millis(500);
 /// Failures that are further apart are unrelated.
@@ -65,13 +67,15 @@ impl RefusalRun {
 }
 
 /// The failed requests of a backend since its last success. Samples, which are identified by their
-/// [`Origin::request`](super::Origin::request), distinguish a broken backend from a broken URL.
+/// [`Origin::request`], distinguish a broken backend from a broken URL.
 #[derive(Clone, Debug, Default)]
 pub struct FailureRun {
     first_and_last: Option<(Instant, Instant)>,
     count: u32,
     /// The first few different samples that were not served during the run.
     unserved: Vec<u32>,
+    /// The first few different clients that were not served. `None` stands for stateless requests.
+    clients: Vec<Option<u32>>,
     /// The latest different samples that were served, oldest first. They persist across runs.
     served: Vec<u32>,
 }
@@ -85,6 +89,7 @@ impl FailureRun {
             Some((first, _)) if self.is_current(now) => (first, self.count.saturating_add(1)),
             _ => {
                 self.unserved.clear();
+                self.clients.clear();
                 (now, 1)
             }
         };
@@ -106,11 +111,22 @@ impl FailureRun {
         self.served.push(request);
     }
 
-    /// Remembers that `request` failed or got no response. This does not lengthen the run.
-    pub fn record_unserved(&mut self, request: u32) {
+    /// Remembers that a sample failed or got no response. This does not lengthen the run.
+    pub fn record_unserved(&mut self, Origin { request, tied_client, .. }: Origin) {
         if self.unserved.len() < MIN_DISTINCT_REQUESTS && !self.unserved.contains(&request) {
             self.unserved.push(request);
         }
+        if self.clients.len() <= MAX_FAILING_CLIENTS && !self.clients.contains(&tied_client) {
+            self.clients.push(tied_client);
+        }
+    }
+
+    /// Returns the clients of the run if they are few, and all of them are tied to the backend.
+    pub fn few_failing_clients(&self) -> Option<Vec<u32>> {
+        if !(1..=MAX_FAILING_CLIENTS).contains(&self.clients.len()) {
+            return None;
+        }
+        self.clients.iter().copied().collect()
     }
 
     /// Whether the run has a recent failure.
@@ -165,7 +181,8 @@ mod tests {
             let (mut run, start) = (FailureRun::default(), time::now());
             served.iter().for_each(|request| run.record_served(*request));
             (0..100).find(|second| {
-                run.record_unserved(failing[second % failing.len()]);
+                let request = failing[second % failing.len()];
+                run.record_unserved(Origin { backend: 0, request, tied_client: None });
                 run.record(start + Duration::from_secs(*second as u64)).is_some()
             })
         };
@@ -173,6 +190,22 @@ mod tests {
         assert_eq!(moves_after(&[1, 2], &[1]), Some(10), "the URL used to work");
         assert_eq!(moves_after(&[1], &[2, 3, 4]), Some(10), "many URLs fail");
         assert_eq!(moves_after(&[], &[1]), Some(19), "nothing has ever worked");
+    }
+
+    #[test]
+    fn each_run_names_its_clients_if_they_are_few_and_tied() {
+        let mut run = FailureRun::default();
+        let mut few_of = |clients: &[Option<u32>]| {
+            run.end();
+            run.record(time::now());
+            for &tied_client in clients {
+                run.record_unserved(Origin { backend: 0, request: 0, tied_client });
+            }
+            run.few_failing_clients()
+        };
+        assert_eq!(few_of(&[1, 2, 3, 4].map(Some)), None);
+        assert_eq!(few_of(&[Some(1), None]), None);
+        assert_eq!(few_of(&[5, 6, 5].map(Some)), Some(vec![5, 6]));
     }
 
     #[test]

@@ -8,30 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::common::BackendSocket;
 
-/// If more clients fail than this, the backend loses all of its clients.
-const MAX_FAILING_CLIENTS: usize = 3;
 /// After this time, a hashed client tries its backend again. A failure then continues the same run.
 const MOVE_DURATION: Duration = Duration::from_secs(10);
-
-/// The first few different clients in a run of failures. `None` stands for stateless requests.
-#[derive(Debug, Default)]
-pub(super) struct FailingClients(Vec<Option<u32>>);
-
-impl FailingClients {
-    pub(super) fn add(&mut self, client: Option<u32>) {
-        if self.0.len() <= MAX_FAILING_CLIENTS && !self.0.contains(&client) {
-            self.0.push(client);
-        }
-    }
-
-    /// Returns the clients if they are few, and all of them are tied to the backend.
-    pub(super) fn if_few(&self) -> Option<Vec<u32>> {
-        if !(1..=MAX_FAILING_CLIENTS).contains(&self.0.len()) {
-            return None;
-        }
-        self.0.iter().copied().collect()
-    }
-}
 
 /// The clients of a pool that currently avoid their backend.
 #[derive(Debug, Default)]

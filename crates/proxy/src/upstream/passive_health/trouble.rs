@@ -7,8 +7,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::health::failover::{FailureRun, Origin, RefusalRun};
 
-use super::moved_clients::FailingClients;
-
 /// The current runs of failures and refusals at one address. While nothing fails, a request that
 /// is not a sample costs one atomic read.
 #[derive(Debug, Default)]
@@ -22,7 +20,6 @@ pub(in crate::upstream) struct Trouble {
 #[derive(Debug, Default)]
 struct Runs {
     failures: FailureRun,
-    clients: FailingClients,
     refusals: RefusalRun,
 }
 
@@ -43,12 +40,9 @@ impl Trouble {
     /// See [`FailureRun::record`].
     pub(in crate::upstream) fn record_failure(&self, now: Instant) -> Option<u32> {
         let mut runs = self.runs.lock();
-        let Runs { failures, clients, .. } = &mut **runs.get_or_insert_default();
+        let failures = &mut runs.get_or_insert_default().failures;
         if self.successes.swap(0, Relaxed) > 0 {
             failures.end();
-        }
-        if !failures.is_current(now) {
-            *clients = FailingClients::default();
         }
         failures.record(now)
     }
@@ -60,15 +54,12 @@ impl Trouble {
 
     /// See [`FailureRun::record_unserved`].
     pub(super) fn record_unserved(&self, origin: Origin) {
-        let mut runs = self.runs.lock();
-        let runs = runs.get_or_insert_default();
-        runs.failures.record_unserved(origin.request);
-        runs.clients.add(origin.tied_client);
+        self.runs.lock().get_or_insert_default().failures.record_unserved(origin);
     }
 
-    /// See [`FailingClients::if_few`].
+    /// See [`FailureRun::few_failing_clients`].
     pub(in crate::upstream) fn few_failing_clients(&self) -> Option<Vec<u32>> {
-        self.runs.lock().as_ref()?.clients.if_few()
+        self.runs.lock().as_ref()?.failures.few_failing_clients()
     }
 
     /// Makes the failure at `now` the first of its run.
