@@ -16,6 +16,10 @@ use super::plan::PoolPlan;
 use super::sources::lookups::Lookups;
 use super::state::PoolState;
 
+// These suffixes of a backend's key mark its other states. A version ignores unknown suffixes.
+const SLOW_CHECK: &str = " slow";
+const FAILED_OVER: &str = " ejected";
+
 /// The addresses and health of the backends of earlier pools.
 #[derive(Clone, Debug, Default)]
 pub struct Carryover {
@@ -32,13 +36,24 @@ pub type SharedCarryover = Arc<Mutex<Carryover>>;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SavedHealth(BTreeMap<String, bool>);
 
+/// The saved health of one backend.
+#[derive(Default)]
+pub(super) struct SavedBackend {
+    /// The verdict of the check that its pool runs.
+    pub(super) was_healthy: Option<bool>,
+    /// The backend was healthy, or was down only because its checks timed out.
+    pub(super) was_positive: bool,
+    /// Lasting errors had moved its sessions, or activated a backup.
+    pub(super) had_failed_over: bool,
+}
+
 impl SavedHealth {
     /// Adds the backends of a pool that have a verdict from its current check.
     pub(super) fn add(&mut self, plan: &PoolPlan, state: &PoolState) {
         for entry in state.backends().filter(|entry| !entry.health.has_new_check) {
             if entry.health.suspension.cause() == Some(Cause::Errors) && !entry.keeps_clients(plan)
             {
-                self.0.insert(failover_key(plan, &entry.backend), true);
+                self.0.insert(key(plan, &entry.backend) + FAILED_OVER, true);
             }
             let is_healthy = match entry.health.tracker.combined() {
                 CombinedVerdict::Good | CombinedVerdict::Doubted => true,
@@ -48,36 +63,24 @@ impl SavedHealth {
             self.0.insert(key(plan, &entry.backend), is_healthy);
             // This backend is down only because its checks time out.
             if !is_healthy && entry.health.checks.was_positive() {
-                self.0.insert(slow_check_key(plan, &entry.backend), true);
+                self.0.insert(key(plan, &entry.backend) + SLOW_CHECK, true);
             }
         }
     }
 
-    /// Whether `backend` was healthy according to the check that its pool runs.
-    pub(super) fn get(&self, plan: &PoolPlan, backend: &PoolBackend) -> Option<bool> {
-        self.0.get(&key(plan, backend)).copied()
+    pub(super) fn get(&self, plan: &PoolPlan, backend: &PoolBackend) -> SavedBackend {
+        if self.0.is_empty() {
+            return SavedBackend::default();
+        }
+        let key = key(plan, backend);
+        let has_mark = |suffix: &str| self.0.contains_key(&format!("{key}{suffix}"));
+        let was_healthy = self.0.get(&key).copied();
+        SavedBackend {
+            was_healthy,
+            was_positive: was_healthy.is_some_and(|is_healthy| is_healthy || has_mark(SLOW_CHECK)),
+            had_failed_over: has_mark(FAILED_OVER),
+        }
     }
-
-    /// Whether lasting errors had moved the sessions of `backend`, or activated a backup.
-    pub(super) fn had_failed_over(&self, plan: &PoolPlan, backend: &PoolBackend) -> bool {
-        !self.0.is_empty() && self.0.contains_key(&failover_key(plan, backend))
-    }
-
-    /// Whether `backend` was healthy, or was down only because its checks timed out.
-    pub(super) fn was_positive(&self, plan: &PoolPlan, backend: &PoolBackend) -> bool {
-        self.get(plan, backend).is_some_and(|is_healthy| {
-            is_healthy || self.0.contains_key(&slow_check_key(plan, backend))
-        })
-    }
-}
-
-/// Marks a backend whose checks time out. Versions that do not know this key never look it up.
-fn slow_check_key(plan: &PoolPlan, backend: &PoolBackend) -> String {
-    key(plan, backend) + " slow"
-}
-
-fn failover_key(plan: &PoolPlan, backend: &PoolBackend) -> String {
-    key(plan, backend) + " ejected"
 }
 
 /// Identifies a backend and its check. If another version describes the check differently, it counts

@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use super::previous_entries::PreviousEntries;
 use super::{LOG_TARGET, PoolInner, dns, service, srv};
 use crate::upstream::backend::{BackendCounters, PoolBackend};
+use crate::upstream::carryover::SavedBackend;
 use crate::upstream::health_checks::checker::{Demand, Subscriber};
 use crate::upstream::health_checks::verdict_entry::VerdictEntry;
 use crate::upstream::passive_health::session_health::CutReason;
@@ -277,9 +278,7 @@ impl PoolInner {
         let checks_disabled = self.plan.check.kind.is_none();
         // Shared verdicts decide whether this node is impaired, and thus whether it is ready.
         let shares_verdict = is_shared && !self.plan.is_mirror;
-        let resumes_failover = previous.is_none()
-            && self.sampler.is_some()
-            && self.carryover.lock().health.had_failed_over(&self.plan, &backend);
+        let mut resumes_failover = false;
         let (mut previous_verdict, health) = match previous {
             // The cluster shares verdicts and circuits by pool, so a moved backend needs new ones.
             Some(previous)
@@ -294,10 +293,12 @@ impl PoolInner {
             }
             Some(previous) => (Some(previous.verdict), previous.health),
             None => {
-                let was_healthy = self.carryover.lock().health.get(&self.plan, &backend);
+                let SavedBackend { was_healthy, was_positive, had_failed_over } =
+                    self.carryover.lock().health.get(&self.plan, &backend);
+                resumes_failover = had_failed_over && self.sampler.is_some();
                 let mut health =
                     BackendHealth { added_at_runtime, was_healthy, ..BackendHealth::default() };
-                if self.carryover.lock().health.was_positive(&self.plan, &backend) {
+                if was_positive {
                     health.checks.adopt_positive();
                 }
                 if added_at_runtime && checks_disabled {
