@@ -104,7 +104,7 @@ fn backend(address: impl Into<Endpoint>) -> BackendPlan {
 }
 
 /// A round-robin plan without health checks or outlier ejection.
-fn plan(addresses: &[SocketAddr]) -> PoolPlan {
+pub(super) fn plan(addresses: &[SocketAddr]) -> PoolPlan {
     PoolPlan {
         backends: addresses.iter().map(|&address| backend(address)).collect(),
         check: CheckPlan { kind: None, ..CheckPlan::default() },
@@ -143,7 +143,7 @@ fn deps() -> PoolDeps {
     }
 }
 
-fn start_pool(plan: PoolPlan) -> Arc<Pool> {
+pub(super) fn start_pool(plan: PoolPlan) -> Arc<Pool> {
     Pool::start(plan, deps(), None, 1)
 }
 

@@ -1,6 +1,6 @@
 //! Identifies a request in a fair queue, and counts the slots of each client and of low priority.
 
-use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, LazyLock, Weak};
@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidegate_base::common::id::{address_hash, stable_hash};
 use tidegate_base::common::time;
-use tidegate_limits::fair_order::{Class, Priority};
+use tidegate_limits::fair_order::Priority;
 use tidegate_limits::geoip::GeoValue;
 use tidegate_limits::refusals::{ClientName, Refusals};
 use tidegate_limits::{PermitQueue, SharedCap};
@@ -18,11 +18,16 @@ use tidegate_limits::{PermitQueue, SharedCap};
 /// Clients are hashed into this many counters, as in stochastic fair queuing. Counting then needs no
 /// lock, and its memory does not depend on the number of clients.
 const BUCKETS: usize = 4096;
+/// Set in a counter whose next change must be reported to the queue.
+const WATCHED: u32 = 1 << 31;
 /// Low priority may use all slots once no other request has arrived for this long.
 const RESERVE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Keeps clients from choosing a key that shares the counter of another client.
-static SALT: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
+static SALT: LazyLock<u128> = LazyLock::new(rand::random);
+
+/// The index of a client's counter.
+pub(super) type Bucket = usize;
 
 /// The value of `fair_by` for one request.
 #[derive(Debug)]
@@ -36,7 +41,7 @@ pub(crate) enum QueueClient {
 #[derive(Debug)]
 pub(crate) struct Ticket {
     client: QueueClient,
-    key: u64,
+    pub(super) bucket: Bucket,
     pub(super) priority: Priority,
     /// Set while the request has a slot or is about to take one.
     claim: Mutex<Option<Claim>>,
@@ -52,6 +57,8 @@ struct Claim {
 #[derive(Debug)]
 pub(super) struct SlotUsage {
     by_client: Box<[AtomicU32]>,
+    /// The watched counters that have changed.
+    changed: Mutex<Vec<Bucket>>,
     low_priority: AtomicU32,
     /// Set by requests above low priority, which saves them from reading the clock.
     has_other_arrival: AtomicBool,
@@ -68,20 +75,48 @@ pub(in crate::upstream) struct LowPriorityLimit {
     pub(super) permits: Option<Arc<SharedCap>>,
 }
 
+impl QueueClient {
+    /// Every request needs this, so an address uses multiply-shift hashing instead of SipHash.
+    fn bucket(&self) -> Bucket {
+        let QueueClient::Network(network) = self else { return self.key() as usize % BUCKETS };
+        let address = match network.addr() {
+            IpAddr::V4(ip) => u128::from(ip.to_bits()),
+            IpAddr::V6(ip) => ip.to_bits(),
+        };
+        (address.wrapping_mul(*SALT | 1) >> (u128::BITS - BUCKETS.ilog2())) as usize
+    }
+
+    fn key(&self) -> u64 {
+        let salt = *SALT as u64;
+        match self {
+            QueueClient::Network(network) => address_hash(salt, network.addr()),
+            QueueClient::Geo(value) => value.key_hash(salt),
+            QueueClient::Value { value, .. } => stable_hash(salt, value),
+        }
+    }
+
+    fn name(&self) -> ClientName {
+        match self {
+            QueueClient::Network(network) => ClientName::Address(*network),
+            QueueClient::Geo(value) => ClientName::geo(*value),
+            QueueClient::Value { key_name, value } => {
+                ClientName::header(key_name, Some(value), self.key())
+            }
+        }
+    }
+}
+
 impl Ticket {
     pub(crate) fn new(client: QueueClient, priority: Priority) -> Arc<Self> {
-        let key = match &client {
-            QueueClient::Network(network) => address_hash(*SALT, network.addr()),
-            QueueClient::Geo(value) => value.key_hash(*SALT),
-            QueueClient::Value { value, .. } => stable_hash(*SALT, value),
-        };
-        Arc::new(Ticket { client, key, priority, claim: Mutex::new(None) })
+        Arc::new(Ticket { bucket: client.bucket(), client, priority, claim: Mutex::new(None) })
     }
 
     /// Stops counting the request. This may serve the queue, so its lock must not be held.
     pub(crate) fn release(&self) {
         let Some(Claim { usage, low_priority_permit }) = self.claim.lock().take() else { return };
-        usage.counter(self).fetch_sub(1, Relaxed);
+        if usage.by_client[self.bucket].fetch_sub(1, Relaxed) & WATCHED != 0 {
+            usage.report_change(self.bucket);
+        }
         if self.priority == Priority::Low {
             usage.low_priority.fetch_sub(1, SeqCst);
             if let Some(permit) = low_priority_permit {
@@ -95,16 +130,6 @@ impl Ticket {
 
     pub(super) fn is_counted_in(&self, usage: &Arc<SlotUsage>) -> bool {
         self.claim.lock().as_ref().is_some_and(|claim| Arc::ptr_eq(&claim.usage, usage))
-    }
-
-    fn client_name(&self) -> ClientName {
-        match &self.client {
-            QueueClient::Network(network) => ClientName::Address(*network),
-            QueueClient::Geo(value) => ClientName::geo(*value),
-            QueueClient::Value { key_name, value } => {
-                ClientName::header(key_name, Some(value), self.key)
-            }
-        }
     }
 }
 
@@ -120,6 +145,7 @@ impl SlotUsage {
     pub(super) fn new(queue: Weak<dyn PermitQueue>) -> Self {
         SlotUsage {
             by_client: (0..BUCKETS).map(|_| AtomicU32::new(0)).collect(),
+            changed: Mutex::default(),
             low_priority: AtomicU32::new(0),
             has_other_arrival: AtomicBool::new(false),
             reserved_until: Mutex::new(None),
@@ -128,8 +154,13 @@ impl SlotUsage {
         }
     }
 
-    pub(super) fn class(&self, ticket: &Ticket) -> Class {
-        Class { priority: ticket.priority, in_flight: self.counter(ticket).load(Relaxed) }
+    /// Returns the number of slots of `client`. Its next change appears in [`SlotUsage::take_changed`].
+    pub(super) fn watch(&self, client: Bucket) -> u32 {
+        self.by_client[client].fetch_or(WATCHED, Relaxed) & !WATCHED
+    }
+
+    pub(super) fn take_changed(&self) -> Vec<Bucket> {
+        std::mem::take(&mut *self.changed.lock())
     }
 
     /// Counts the request of `ticket`. Returns `false` if it is already counted, here or elsewhere.
@@ -142,7 +173,9 @@ impl SlotUsage {
         if claim.is_some() {
             return false;
         }
-        self.counter(ticket).fetch_add(1, Relaxed);
+        if self.by_client[ticket.bucket].fetch_add(1, Relaxed) & WATCHED != 0 {
+            self.report_change(ticket.bucket);
+        }
         if ticket.priority == Priority::Low {
             self.low_priority.fetch_add(1, SeqCst);
         } else if !self.has_other_arrival.load(Relaxed) {
@@ -164,7 +197,7 @@ impl SlotUsage {
     }
 
     pub(super) fn record_shed(&self, ticket: &Ticket) {
-        self.shed.record(ticket.key, &|| ticket.client_name(), time::now());
+        self.shed.record(ticket.client.key(), &|| ticket.client.name(), time::now());
     }
 
     fn has_other_traffic(&self, now: Instant) -> bool {
@@ -175,7 +208,9 @@ impl SlotUsage {
         reserved_until.is_some_and(|until| now < until)
     }
 
-    fn counter(&self, ticket: &Ticket) -> &AtomicU32 {
-        &self.by_client[ticket.key as usize % BUCKETS]
+    #[cold]
+    fn report_change(&self, client: Bucket) {
+        self.by_client[client].fetch_and(!WATCHED, Relaxed);
+        self.changed.lock().push(client);
     }
 }

@@ -1,11 +1,12 @@
 //! Publishes the number and the best rank of the waiters for each backend with a cluster-wide limit.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use tidegate_limits::{PermitQueue, Rank, Waiters};
+use tidegate_limits::{PermitQueue, Waiters};
 
-use super::{Fairness, SlotRequest, Waiter};
+use super::SlotRequest;
+use super::table::WaiterTable;
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::waiting::ticket::LowPriorityLimit;
 
@@ -25,14 +26,14 @@ impl PermitDemand {
     }
 
     /// Replaces the published demand. A waiter counts for every backend that it may use.
-    pub(super) fn publish(&mut self, waiters: &VecDeque<Waiter>, fairness: Option<&Fairness>) {
+    pub(super) fn publish(&mut self, waiters: &WaiterTable) {
         let mut by_key = HashMap::with_capacity(self.backends.len());
         let previous = std::mem::take(&mut self.backends);
-        let groups = group_by_slots(waiters, fairness);
+        let groups = ranked_groups(waiters);
         self.publish_low_priority(&groups);
         for (request, group) in groups {
             // A backend's permit would stay unused while its waiters are held back.
-            if fairness.is_some_and(|fairness| !fairness.allows(request)) {
+            if !waiters.allows(request) {
                 continue;
             }
             let set = request.view.load();
@@ -78,22 +79,12 @@ impl PermitDemand {
     }
 }
 
-/// Groups the waiters that accept the same slots, in the order of each group's first waiter.
-fn group_by_slots<'a>(
-    waiters: &'a VecDeque<Waiter>,
-    fairness: Option<&Fairness>,
-) -> Vec<(&'a SlotRequest, Waiters)> {
-    let mut groups: Vec<(&SlotRequest, Waiters)> = Vec::new();
-    for waiter in waiters {
-        let rank = fairness.map_or(Rank::fifo(waiter.enqueued_at), |fair| fair.rank(waiter));
-        match groups.iter_mut().find(|(first, _)| first.accepts_same_slots(&waiter.request)) {
-            Some((_, group)) => {
-                group.count += 1;
-                group.best = group.best.min(rank);
-            }
-            None => groups.push((&waiter.request, Waiters { count: 1, best: rank })),
-        }
+/// The slots that each group accepts, with its size and best rank, in queue order.
+fn ranked_groups(waiters: &WaiterTable) -> Vec<(&SlotRequest, Waiters)> {
+    let mut groups = Vec::new();
+    for head in waiters.heads() {
+        let best = waiters.rank(head.candidate);
+        groups.push((&head.waiter.request, Waiters { count: head.group_size, best }));
     }
-    groups.sort_by_key(|(_, group)| group.best);
     groups
 }

@@ -19,9 +19,13 @@
 
 mod demand;
 mod fair;
+mod group;
 mod poll;
+mod table;
+#[cfg(test)]
+mod tests;
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -30,20 +34,21 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::balance::PickSeed;
 use tidegate_base::common::{BackendSocket, View, time};
-use tidegate_limits::fair_order::FairOrder;
 use tidegate_limits::{PermitQueue, PermitStore, SharedCap, Turnover};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
 
 use self::demand::PermitDemand;
+use self::group::{Candidate, WaiterKey};
 use self::poll::PollState;
+use self::table::{GroupKey, WaiterTable};
 use super::ticket::{LowPriorityLimit, SlotUsage, Ticket};
 use crate::upstream::backend::{Lease, PoolBackend, SlotObserver};
 use crate::upstream::backend_set::BackendSet;
 use crate::upstream::selection::order::SlotResult;
 use crate::upstream::selection::subset::Subset;
 
-/// Minimum time between two rechecks, each of which visits all waiters.
+/// Minimum time between two rechecks, which all waiters request.
 const RECHECK_SPACING: Duration = Duration::from_millis(100);
 
 /// A rule's queue. All its backends share it, and it persists across reloads.
@@ -70,10 +75,7 @@ pub(in crate::upstream) struct Queue {
 #[derive(Debug, Default)]
 struct QueueState {
     next_id: u64,
-    /// Ordered by arrival time and ID.
-    waiters: VecDeque<Waiter>,
-    /// Set if the newest pool has a fair queue.
-    fairness: Option<Box<Fairness>>,
+    waiters: WaiterTable,
     /// Pools of lower generations have been replaced.
     generation: u64,
     turnover: Turnover,
@@ -84,18 +86,8 @@ struct QueueState {
 }
 
 #[derive(Debug)]
-struct Fairness {
-    order: FairOrder,
-    usage: Arc<SlotUsage>,
-}
-
-#[derive(Debug)]
 struct Waiter {
-    id: u64,
-    enqueued_at: Instant,
     request: SlotRequest,
-    /// The queue size that the waiter exceeds, if it is overflow.
-    exceeded_size: Option<u32>,
     /// `None` while the waiter is moving from a replaced pool to the new one.
     reply: Option<oneshot::Sender<QueueReply>>,
 }
@@ -158,7 +150,7 @@ impl Queue {
     /// The number of queued connections, without the overflow.
     pub(in crate::upstream) fn admitted_count(&self) -> u32 {
         let state = self.state.lock();
-        state.waiters.iter().filter(|waiter| waiter.exceeded_size.is_none()).count() as u32
+        (state.waiters.count() - state.waiters.overflow.len()) as u32
     }
 
     /// The time at which the oldest waiter joined.
@@ -166,7 +158,7 @@ impl Queue {
         if self.waiter_count() == 0 {
             return None;
         }
-        self.state.lock().waiters.iter().map(|waiter| waiter.enqueued_at).min()
+        self.state.lock().waiters.oldest().map(|(key, _)| key.enqueued_at)
     }
 
     /// Joins the queue from `enqueued_at` until `deadline`, if it has fewer than `size` waiters. A
@@ -180,16 +172,14 @@ impl Queue {
         let (sender, reply) = oneshot::channel();
         let id = {
             let mut state = self.state.lock();
-            let is_full = state.waiters.len() as u64 >= u64::from(size);
+            let is_full = state.waiters.count() as u64 >= u64::from(size);
             let is_overflow = is_full && state.accepts_overflow(size, &request);
             if is_full
                 && !is_overflow
                 && (size == 0 || !self.displace_last(&mut state, &request, enqueued_at))
             {
-                let any_has_subset =
-                    || state.waiters.iter().any(|waiter| waiter.request.subset.is_some());
                 return Err(QueueFull {
-                    has_subsets: request.subset.is_some() || any_has_subset(),
+                    has_subsets: request.subset.is_some() || state.waiters.has_subsets(),
                 });
             }
             if is_overflow {
@@ -205,14 +195,12 @@ impl Queue {
     /// The estimated number of seconds until a new client would be served.
     pub(in crate::upstream) fn retry_after(&self) -> u32 {
         let state = self.state.lock();
-        state.turnover.seconds_for(state.waiters.len() as u32 + 1, time::now())
+        state.turnover.seconds_for(state.waiters.count() as u32 + 1, time::now())
     }
 
     /// Notifies the waiters that the pool of `generation` was replaced.
     pub(in crate::upstream) fn pool_replaced(&self, generation: u64) {
-        let mut state = self.state.lock();
-        state.generation = state.generation.max(generation + 1);
-        state.notify_replaced();
+        self.state.lock().replace_pools_before(generation + 1);
     }
 
     /// Serves the queue and wakes filtered waiters after a backend set has changed.
@@ -248,10 +236,12 @@ impl Queue {
         let mut undelivered = Vec::new();
         loop {
             let mut state = self.state.lock();
-            if state.fairness.is_some() {
-                self.dispatch_fairly(&mut state, acquire, &mut undelivered);
-            } else {
-                self.dispatch_in_arrival_order(&mut state, acquire, &mut undelivered);
+            let mut blocked = BTreeSet::new();
+            while let Some((served, lease)) = state.assign_slot(acquire, &mut blocked) {
+                let now = time::now();
+                state.waiters.record_served(served, now);
+                state.turnover.served(now);
+                undelivered.extend(self.reply_to(&mut state, served.key, QueueReply::Lease(lease)));
             }
             state.publish_demand();
             drop(state);
@@ -262,46 +252,14 @@ impl Queue {
         }
     }
 
-    fn dispatch_in_arrival_order(
-        &self,
-        state: &mut QueueState,
-        acquire: AcquireSlot<'_>,
-        undelivered: &mut Vec<QueueReply>,
-    ) {
-        // The groups of backends that were found full in this pass, so that each is tried once.
-        let mut full_orders: Vec<(u64, usize)> = Vec::new();
-        let mut index = 0;
-        while let Some(waiter) = state.waiters.get(index) {
-            // This waiter is moving to a reloaded pool, and later waiters must not overtake it.
-            if waiter.reply.is_none() {
-                break;
-            }
-            let order = waiter.request.order_id();
-            if full_orders.contains(&order) {
-                index += 1;
-                continue;
-            }
-            let Some(lease) = waiter.request.try_acquire_slot(acquire) else {
-                // Later waiters may still get a slot at a backend that this waiter excludes.
-                if waiter.request.excluded.is_empty() {
-                    full_orders.push(order);
-                }
-                index += 1;
-                continue;
-            };
-            state.turnover.served(time::now());
-            undelivered.extend(self.reply_to(state, index, QueueReply::Lease(lease)));
-        }
-    }
-
-    /// Removes the waiter at `index`. Returns `reply` if its dial was just cancelled.
+    /// Removes a waiter. Returns `reply` if its dial was just cancelled.
     fn reply_to(
         &self,
         state: &mut QueueState,
-        index: usize,
+        key: WaiterKey,
         reply: QueueReply,
     ) -> Option<QueueReply> {
-        let Some(waiter) = state.waiters.remove(index) else { return Some(reply) };
+        let Some(waiter) = state.waiters.remove(key) else { return Some(reply) };
         self.waiter_count.fetch_sub(1, Ordering::SeqCst);
         match waiter.reply {
             Some(sender) => sender.send(reply).err(),
@@ -323,24 +281,19 @@ impl Queue {
         state.observe_generation(&request);
         self.select_order(state, &request);
         self.start_polling(state, &request);
-        let index = state.waiters.partition_point(|waiter| waiter.enqueued_at <= enqueued_at);
-        state
-            .waiters
-            .insert(index, Waiter { id, enqueued_at, request, exceeded_size, reply: Some(reply) });
+        let waiter = state.new_waiter(request, reply);
+        state.waiters.insert(WaiterKey { enqueued_at, id }, waiter, exceeded_size);
         self.waiter_count.fetch_add(1, Ordering::SeqCst);
-        // The pool may have been replaced since the dial started.
-        state.notify_replaced();
         id
     }
 
-    /// Removes the waiter `id` from the queue, if it is still there.
-    fn remove(&self, id: u64) {
+    /// Removes a waiter from the queue, if it is still there.
+    fn remove(&self, key: WaiterKey) {
         let removed = {
             let mut state = self.state.lock();
-            let position = state.waiters.iter().position(|waiter| waiter.id == id);
-            let removed = position.and_then(|index| state.waiters.remove(index));
+            let removed = state.waiters.remove(key);
             if removed.is_some() {
-                state.update_order();
+                state.waiters.update_order();
                 state.publish_demand();
                 self.waiter_count.fetch_sub(1, Ordering::SeqCst);
             }
@@ -370,12 +323,42 @@ impl PermitQueue for Queue {
 impl QueueState {
     fn publish_demand(&mut self) {
         if let Some(demand) = &mut self.demand {
-            demand.publish(&self.waiters, self.fairness.as_deref());
+            demand.publish(&self.waiters);
         }
     }
 
-    fn find(&mut self, id: u64) -> Option<&mut Waiter> {
-        self.waiters.iter_mut().find(|waiter| waiter.id == id)
+    /// Takes a slot for the first waiter that can get one. `blocked` collects the groups that cannot,
+    /// so that each is tried only once.
+    fn assign_slot(
+        &mut self,
+        acquire: AcquireSlot<'_>,
+        blocked: &mut BTreeSet<GroupKey>,
+    ) -> Option<(Candidate, Lease)> {
+        self.waiters.update_order();
+        for head in self.waiters.heads() {
+            let Waiter { request, reply } = head.waiter;
+            // This waiter is moving to a reloaded pool, and later waiters must not overtake it.
+            if reply.is_none() {
+                break;
+            }
+            if blocked.contains(head.group) {
+                continue;
+            }
+            if self.waiters.allows(request)
+                && let Some(lease) = request.try_acquire_slot(acquire)
+            {
+                return Some((head.candidate, lease));
+            }
+            blocked.insert(head.group.clone());
+        }
+        None
+    }
+
+    fn new_waiter(&self, request: SlotRequest, reply: oneshot::Sender<QueueReply>) -> Waiter {
+        let mut waiter = Waiter { request, reply: Some(reply) };
+        // The pool may have been replaced since the dial started.
+        waiter.notify_if_replaced(self.generation);
+        waiter
     }
 
     /// Marks older pools as replaced once `request` comes from a newer pool. A reload publishes the
@@ -383,41 +366,31 @@ impl QueueState {
     /// pool's waiters.
     fn observe_generation(&mut self, request: &SlotRequest) {
         if request.follows_reload {
-            self.generation = self.generation.max(request.generation);
+            self.replace_pools_before(request.generation);
         }
     }
 
-    /// Notifies the waiters whose pool was replaced.
-    fn notify_replaced(&mut self) {
-        for waiter in &mut self.waiters {
-            if waiter.request.follows_reload
-                && waiter.request.generation < self.generation
-                && let Some(reply) = waiter.reply.take()
-            {
-                // Sending fails if the waiter is about to leave.
-                let _ = reply.send(QueueReply::PoolReplaced);
-            }
+    fn replace_pools_before(&mut self, generation: u64) {
+        if generation > self.generation {
+            self.generation = generation;
+            self.waiters.notify_replaced(generation);
+        }
+    }
+}
+
+impl Waiter {
+    fn notify_if_replaced(&mut self, current_generation: u64) {
+        if self.request.follows_reload
+            && self.request.generation < current_generation
+            && let Some(reply) = self.reply.take()
+        {
+            // Sending fails if the waiter is about to leave.
+            let _ = reply.send(QueueReply::PoolReplaced);
         }
     }
 }
 
 impl SlotRequest {
-    /// A key that is equal for waiters that choose among the same backends: the pool generation and
-    /// the ID of the allowed subset, which is 0 if all backends are allowed.
-    fn order_id(&self) -> (u64, usize) {
-        (self.generation, self.subset.as_ref().map_or(0, Subset::id))
-    }
-
-    fn has_same_backends(&self, other: &SlotRequest) -> bool {
-        self.order_id() == other.order_id() && self.excluded == other.excluded
-    }
-
-    /// Whether any slot that one of the requests can take is also open to the other.
-    fn accepts_same_slots(&self, other: &SlotRequest) -> bool {
-        self.has_same_backends(other)
-            && self.low_priority_limit.is_some() == other.low_priority_limit.is_some()
-    }
-
     /// Takes a free slot at an allowed backend.
     fn try_acquire_slot(&self, acquire: AcquireSlot<'_>) -> Option<Lease> {
         let set = self.view.load();
@@ -432,6 +405,10 @@ impl SlotRequest {
 }
 
 impl QueueEntry {
+    fn key(&self) -> WaiterKey {
+        WaiterKey { enqueued_at: self.enqueued_at, id: self.id }
+    }
+
     /// Whether this is a position in `queue`.
     fn is_in(&self, queue: &SharedQueue) -> bool {
         Arc::ptr_eq(&self.queue, queue)
@@ -451,12 +428,10 @@ impl QueueEntry {
             state.observe_generation(&request);
             queue.select_order(&mut state, &request);
             queue.start_polling(&mut state, &request);
-            if let Some(waiter) = state.find(self.id) {
-                (waiter.request, waiter.reply) = (request, Some(sender));
-            }
-            state.notify_replaced();
+            let moved = state.new_waiter(request, sender);
+            state.waiters.edit(self.key(), |waiter| *waiter = moved);
         } else {
-            self.queue.remove(self.id);
+            self.queue.remove(self.key());
             self.id =
                 queue.insert(&mut queue.state.lock(), self.enqueued_at, request, sender, None);
             self.queue = Arc::clone(queue);
@@ -467,9 +442,11 @@ impl QueueEntry {
 
     /// Replaces the allowed backends.
     pub(in crate::upstream) fn set_subset(&self, subset: Subset) {
-        if let Some(waiter) = self.queue.state.lock().find(self.id) {
-            waiter.request.subset = Some(subset);
-        }
+        self.queue
+            .state
+            .lock()
+            .waiters
+            .edit(self.key(), |waiter| waiter.request.subset = Some(subset));
         self.queue.dispatch_slots();
     }
 
@@ -482,6 +459,6 @@ impl QueueEntry {
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
-        self.queue.remove(self.id);
+        self.queue.remove(self.key());
     }
 }

@@ -15,7 +15,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::demand::PermitDemand;
-use super::{Queue, QueueReply, QueueState, SlotRequest};
+use super::group::WaiterKey;
+use super::table::GroupKey;
+use super::{Queue, QueueReply, QueueState, SlotRequest, Waiter};
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::waiting::ticket::LowPriorityLimit;
 
@@ -84,23 +86,17 @@ impl Queue {
     fn reject_overflow(&self, next_id: u64) {
         let mut state = self.state.lock();
         state.poll.confirmed_below = next_id;
-        state.reassign_overflow();
-        let is_fifo = state.fairness.is_none();
-        let mut position = 0;
-        state.waiters.retain_mut(|waiter| {
-            waiter.exceeded_size.take_if(|size| is_fifo && position < *size);
-            if waiter.exceeded_size.is_some()
-                && waiter.id < next_id
+        for (key, mut waiter, exceeded_size) in state.take_overflow() {
+            if key.id < next_id
                 && let Some(reply) = waiter.reply.take()
             {
+                self.waiter_count.fetch_sub(1, Ordering::SeqCst);
                 // Sending fails if the waiter is about to leave.
                 let _ = reply.send(QueueReply::Overflow);
-                return false;
+            } else {
+                state.waiters.insert(key, waiter, Some(exceeded_size));
             }
-            position += 1;
-            true
-        });
-        self.waiter_count.store(position, Ordering::SeqCst);
+        }
         state.publish_demand();
     }
 }
@@ -109,17 +105,39 @@ impl QueueState {
     /// Whether a connection may join a full queue, because a slot may still be free in the cluster.
     pub(super) fn accepts_overflow(&self, size: u32, request: &SlotRequest) -> bool {
         // If a waiter for the same backends has outlasted a poll, they have been full ever since.
-        let is_confirmed_full = self.waiters.front().is_some_and(|first| {
-            first.id < self.poll.confirmed_below && first.request.accepts_same_slots(request)
+        let is_confirmed_full = self.waiters.oldest().is_some_and(|(key, oldest)| {
+            key.id < self.poll.confirmed_below
+                && GroupKey::of(&oldest.request) == GroupKey::of(request)
         });
         request.permits.is_some()
             && !is_confirmed_full
-            && self.waiters.len() < size as usize + MAX_OVERFLOW
+            && self.waiters.count() < size as usize + MAX_OVERFLOW
+    }
+
+    /// Removes the waiters that still do not fit, and returns each with the size that it exceeds. In a
+    /// fair queue, they need not be the waiters that joined as overflow.
+    fn take_overflow(&mut self) -> Vec<(WaiterKey, Waiter, u32)> {
+        let (mut taken, mut size, mut max_excess) = (Vec::new(), 0_u32, 0);
+        for (key, exceeded_size) in std::mem::take(&mut self.waiters.overflow) {
+            // A size of 0 marks a waiter that may not queue at all.
+            if exceeded_size == 0 {
+                taken.extend(self.waiters.remove(key).map(|waiter| (key, waiter, 0)));
+            } else {
+                size = size.max(exceeded_size);
+                max_excess += 1;
+            }
+        }
+        // A reload can leave more than `size` admitted waiters, which stay.
+        for _ in 0..self.waiters.count().saturating_sub(size as usize).min(max_excess) {
+            let Some(last) = self.waiters.last() else { break };
+            taken.extend(self.waiters.remove(last.key).map(|waiter| (last.key, waiter, size)));
+        }
+        taken
     }
 
     /// Returns the backends that the queue waits for, or `None` if the polling task must end.
     fn backends_to_poll(&mut self) -> Option<Vec<Arc<PoolBackend>>> {
-        if self.waiters.is_empty() {
+        if self.waiters.count() == 0 {
             self.poll.task = None;
             return None;
         }

@@ -1,0 +1,165 @@
+//! Finds the first and the last of the waiters that accept the same slots, in logarithmic time.
+//!
+//! All waiters of a client change their class whenever it takes or releases a slot. Only its oldest
+//! and its newest waiter can be first or last, so only those two are indexed by class.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use tidegate_limits::fair_order::{Class, FairOrder, Position, Priority};
+
+use crate::upstream::waiting::ticket::Bucket;
+
+/// Identifies a waiter, and sorts by arrival.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WaiterKey {
+    pub(super) enqueued_at: Instant,
+    pub(super) id: u64,
+}
+
+/// A waiter with its current position. The lowest is served first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Candidate {
+    pub(super) position: Position,
+    pub(super) key: WaiterKey,
+    pub(super) class: Class,
+}
+
+/// The client and the priority of a waiter. All waiters of a FIFO queue have the default value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Lane {
+    pub(super) client: Option<Bucket>,
+    pub(super) priority: Priority,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WaiterGroup {
+    pub(super) count: u32,
+    lanes: BTreeMap<Lane, LaneWaiters>,
+    /// The oldest and the newest waiter of each lane. No set is empty.
+    ends_by_class: BTreeMap<Class, BTreeSet<WaiterKey>>,
+}
+
+#[derive(Debug, Default)]
+struct LaneWaiters {
+    class: Class,
+    keys: BTreeSet<WaiterKey>,
+}
+
+impl WaiterGroup {
+    /// Adds a waiter whose client holds `in_flight` slots.
+    pub(super) fn insert(&mut self, lane: Lane, key: WaiterKey, in_flight: u32) {
+        let mut waiters = self.take_lane(lane).unwrap_or_default();
+        waiters.class = Class { priority: lane.priority, in_flight };
+        self.count += u32::from(waiters.keys.insert(key));
+        self.put_lane(lane, waiters);
+    }
+
+    pub(super) fn remove(&mut self, lane: Lane, key: WaiterKey) {
+        if let Some(mut waiters) = self.take_lane(lane) {
+            self.count -= u32::from(waiters.keys.remove(&key));
+            self.put_lane(lane, waiters);
+        }
+    }
+
+    /// Reorders the waiters of `client`. `in_flight` is called only if it has any.
+    pub(super) fn update_client(&mut self, client: Bucket, in_flight: impl Fn() -> u32) {
+        for priority in [Priority::High, Priority::Normal, Priority::Low] {
+            let lane = Lane { client: Some(client), priority };
+            if let Some(mut waiters) = self.take_lane(lane) {
+                waiters.class.in_flight = in_flight();
+                self.put_lane(lane, waiters);
+            }
+        }
+    }
+
+    pub(super) fn classes(&self) -> impl Iterator<Item = Class> {
+        self.ends_by_class.keys().copied()
+    }
+
+    pub(super) fn first(&self, order: &FairOrder) -> Option<Candidate> {
+        let (class, keys) = self.ends_by_class.first_key_value()?;
+        ends(keys).map(|key| Candidate::new(order, *class, key)).min()
+    }
+
+    pub(super) fn last(&self, order: &FairOrder) -> Option<Candidate> {
+        let (class, keys) = self.ends_by_class.last_key_value()?;
+        ends(keys).map(|key| Candidate::new(order, *class, key)).max()
+    }
+
+    fn take_lane(&mut self, lane: Lane) -> Option<LaneWaiters> {
+        let waiters = self.lanes.remove(&lane)?;
+        if let Some(indexed) = self.ends_by_class.get_mut(&waiters.class) {
+            for key in ends(&waiters.keys) {
+                indexed.remove(&key);
+            }
+            if indexed.is_empty() {
+                self.ends_by_class.remove(&waiters.class);
+            }
+        }
+        Some(waiters)
+    }
+
+    fn put_lane(&mut self, lane: Lane, waiters: LaneWaiters) {
+        if !waiters.keys.is_empty() {
+            self.ends_by_class.entry(waiters.class).or_default().extend(ends(&waiters.keys));
+            self.lanes.insert(lane, waiters);
+        }
+    }
+}
+
+impl Candidate {
+    fn new(order: &FairOrder, class: Class, key: WaiterKey) -> Self {
+        Candidate { position: order.position(class, key.enqueued_at), key, class }
+    }
+}
+
+/// The oldest and the newest of `keys`.
+fn ends(keys: &BTreeSet<WaiterKey>) -> impl Iterator<Item = WaiterKey> {
+    keys.first().into_iter().chain(keys.last()).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use proptest::prelude::*;
+    use tidegate_base::common::time;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn first_and_last_agree_with_a_scan(
+            steps in prop::collection::vec((0..4_u8, 0..4_usize, 0..60_usize), 1..60),
+        ) {
+            let (mut group, mut order) = (WaiterGroup::default(), FairOrder::default());
+            let (mut now, mut in_flight) = (time::now(), [0_u32; 4]);
+            let mut waiters: Vec<(Lane, WaiterKey)> = Vec::new();
+            for (id, (action, client, value)) in (0..).zip(steps) {
+                now += Duration::from_millis(100);
+                if action == 0 {
+                    in_flight[client] = value as u32 % 3;
+                    group.update_client(client, || in_flight[client]);
+                } else if action == 1 && !waiters.is_empty() {
+                    let (lane, key) = waiters.remove(value % waiters.len());
+                    group.remove(lane, key);
+                } else {
+                    let priority = [Priority::High, Priority::Normal, Priority::Low][value % 3];
+                    let lane = Lane { client: Some(client), priority };
+                    let key = WaiterKey { enqueued_at: now, id };
+                    group.insert(lane, key, in_flight[client]);
+                    waiters.push((lane, key));
+                }
+                order.update(now, group.classes());
+                let all = waiters.iter().map(|(lane, key)| {
+                    let in_flight = in_flight[lane.client.unwrap()];
+                    Candidate::new(&order, Class { priority: lane.priority, in_flight }, *key)
+                });
+                prop_assert_eq!(group.first(&order), all.clone().min());
+                prop_assert_eq!(group.last(&order), all.max());
+                prop_assert_eq!(group.count as usize, waiters.len());
+            }
+        }
+    }
+}

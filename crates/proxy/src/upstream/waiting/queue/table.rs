@@ -1,0 +1,198 @@
+//! The waiters of a queue, grouped by the slots that they accept. Only a reload visits all of them.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Instant;
+
+use tidegate_base::common::{BackendSocket, time};
+use tidegate_limits::Rank;
+use tidegate_limits::fair_order::{Class, FairOrder, Position};
+
+use super::group::{Candidate, Lane, WaiterGroup, WaiterKey};
+use super::{SlotRequest, Waiter};
+use crate::upstream::selection::subset::Subset;
+use crate::upstream::waiting::ticket::SlotUsage;
+
+#[derive(Debug, Default)]
+pub(super) struct WaiterTable {
+    by_arrival: BTreeMap<WaiterKey, Waiter>,
+    groups: BTreeMap<GroupKey, WaiterGroup>,
+    /// The waiters that are overflow, with the queue size that each of them exceeds.
+    pub(super) overflow: BTreeMap<WaiterKey, u32>,
+    /// Set if the order is fair.
+    usage: Option<Arc<SlotUsage>>,
+    /// A FIFO queue never updates this, so its oldest waiter stays first.
+    order: FairOrder,
+}
+
+/// If one waiter cannot take a slot, neither can the other waiters with this key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct GroupKey {
+    generation: u64,
+    follows_reload: bool,
+    subset: Option<usize>,
+    excluded: Box<[BackendSocket]>,
+    has_low_priority_limit: bool,
+}
+
+/// The first waiter of a group.
+pub(super) struct GroupHead<'a> {
+    pub(super) group: &'a GroupKey,
+    pub(super) group_size: u32,
+    pub(super) candidate: Candidate,
+    pub(super) waiter: &'a Waiter,
+}
+
+impl WaiterTable {
+    pub(super) fn count(&self) -> usize {
+        self.by_arrival.len()
+    }
+
+    pub(super) fn oldest(&self) -> Option<(&WaiterKey, &Waiter)> {
+        self.by_arrival.first_key_value()
+    }
+
+    pub(super) fn has_subsets(&self) -> bool {
+        self.groups.keys().any(|group| group.subset.is_some())
+    }
+
+    pub(super) fn is_fair(&self) -> bool {
+        self.usage.is_some()
+    }
+
+    /// Switches to the fair order with the counts of `usage`, or to FIFO.
+    pub(super) fn set_order(&mut self, usage: Option<Arc<SlotUsage>>) {
+        let previous = std::mem::replace(self, WaiterTable { usage, ..WaiterTable::default() });
+        for (key, waiter) in previous.by_arrival {
+            self.insert(key, waiter, previous.overflow.get(&key).copied());
+        }
+    }
+
+    pub(super) fn insert(&mut self, key: WaiterKey, waiter: Waiter, exceeded_size: Option<u32>) {
+        let lane = self.lane(&waiter.request);
+        let in_flight = self.class(lane).in_flight;
+        self.groups.entry(GroupKey::of(&waiter.request)).or_default().insert(lane, key, in_flight);
+        self.by_arrival.insert(key, waiter);
+        self.overflow.extend(exceeded_size.map(|size| (key, size)));
+    }
+
+    pub(super) fn remove(&mut self, key: WaiterKey) -> Option<Waiter> {
+        let waiter = self.by_arrival.remove(&key)?;
+        self.overflow.remove(&key);
+        let lane = self.lane(&waiter.request);
+        if let Entry::Occupied(mut group) = self.groups.entry(GroupKey::of(&waiter.request)) {
+            group.get_mut().remove(lane, key);
+            if group.get().count == 0 {
+                group.remove();
+            }
+        }
+        Some(waiter)
+    }
+
+    /// Changes a waiter, if it is still queued.
+    pub(super) fn edit(&mut self, key: WaiterKey, change: impl FnOnce(&mut Waiter)) {
+        let exceeded_size = self.overflow.get(&key).copied();
+        if let Some(mut waiter) = self.remove(key) {
+            change(&mut waiter);
+            self.insert(key, waiter, exceeded_size);
+        }
+    }
+
+    /// Notifies the waiters of the pools before `generation`.
+    pub(super) fn notify_replaced(&mut self, generation: u64) {
+        for waiter in self.by_arrival.values_mut() {
+            waiter.notify_if_replaced(generation);
+        }
+    }
+
+    /// Brings a fair order up to date with the clients' slots and with the time.
+    pub(super) fn update_order(&mut self) {
+        let Some(usage) = &self.usage else { return };
+        for client in usage.take_changed() {
+            for group in self.groups.values_mut() {
+                group.update_client(client, || usage.watch(client));
+            }
+        }
+        self.order.update(time::now(), self.groups.values().flat_map(WaiterGroup::classes));
+    }
+
+    /// The first waiter of each group, in queue order.
+    pub(super) fn heads(&self) -> Vec<GroupHead<'_>> {
+        let mut heads = Vec::with_capacity(self.groups.len());
+        for (group, waiters) in &self.groups {
+            if let Some(candidate) = waiters.first(&self.order) {
+                let waiter = &self.by_arrival[&candidate.key];
+                heads.push(GroupHead { group, group_size: waiters.count, candidate, waiter });
+            }
+        }
+        heads.sort_unstable_by_key(|head| head.candidate);
+        heads
+    }
+
+    /// The waiter that would be served last, unless it is moving to a new pool.
+    pub(super) fn last(&self) -> Option<Candidate> {
+        let candidates = self.groups.values().filter_map(|group| group.last(&self.order));
+        candidates.filter(|last| self.by_arrival[&last.key].reply.is_some()).max()
+    }
+
+    /// The position that `request` would have in the queue.
+    pub(super) fn position(&self, request: &SlotRequest, arrived_at: Instant) -> Position {
+        self.order.position(self.class(self.lane(request)), arrived_at)
+    }
+
+    /// The rank of a waiter in the cluster.
+    pub(super) fn rank(&self, Candidate { class, key, .. }: Candidate) -> Rank {
+        if self.is_fair() {
+            self.order.rank(class, key.enqueued_at)
+        } else {
+            Rank::fifo(key.enqueued_at)
+        }
+    }
+
+    /// Whether the priority of `request` lets it take a free slot.
+    pub(super) fn allows(&self, request: &SlotRequest) -> bool {
+        match (&self.usage, &request.low_priority_limit) {
+            (Some(usage), Some(limit)) => usage.allows_low_priority(limit),
+            _ => true,
+        }
+    }
+
+    /// Counts the slot that a waiter is about to receive.
+    pub(super) fn record_served(&mut self, served: Candidate, now: Instant) {
+        let Some(usage) = &self.usage else { return };
+        let request = &self.by_arrival[&served.key].request;
+        if let Some(ticket) = &request.ticket {
+            usage.count(ticket, request.low_priority_limit.as_ref());
+        }
+        self.order.record_served(now, served.position);
+    }
+
+    fn lane(&self, request: &SlotRequest) -> Lane {
+        match &request.ticket {
+            Some(ticket) if self.is_fair() => {
+                Lane { client: Some(ticket.bucket), priority: ticket.priority }
+            }
+            _ => Lane::default(),
+        }
+    }
+
+    fn class(&self, Lane { client, priority }: Lane) -> Class {
+        match (&self.usage, client) {
+            (Some(usage), Some(client)) => Class { priority, in_flight: usage.watch(client) },
+            _ => Class::default(),
+        }
+    }
+}
+
+impl GroupKey {
+    pub(super) fn of(request: &SlotRequest) -> Self {
+        GroupKey {
+            generation: request.generation,
+            follows_reload: request.follows_reload,
+            subset: request.subset.as_ref().map(Subset::id),
+            excluded: request.excluded.clone(),
+            has_low_priority_limit: request.low_priority_limit.is_some(),
+        }
+    }
+}
