@@ -38,7 +38,10 @@ impl Lease {
                 && matches!(timeout(max_time, half_close(&mut backend)).await, Ok(Ok(true)));
             self.counters().abandoned.fetch_sub(1, Relaxed);
             if has_responded {
-                self.report_response_started(time::now(), sent_at);
+                let now = time::now();
+                // A backend that responds only after its clients have left is busy, not frozen.
+                self.counters().activity.record_response(self.counters().age(now));
+                self.report_response_started(now, sent_at);
             } else if let Some(sent_at) = sent_at {
                 self.report_no_response(sent_at, true);
             }

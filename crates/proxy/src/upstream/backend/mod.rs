@@ -412,6 +412,11 @@ impl PoolBackend {
             && self.counters.activity.has_responded_since(self.counters.age(started_at))
     }
 
+    /// Whether the adaptive limit currently restricts the backend.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.adaptive.as_ref().is_some_and(|adaptive| adaptive.limit() < adaptive.most())
+    }
+
     /// Whether the latest published backend set can select this backend.
     pub(super) fn is_in_use(&self) -> bool {
         self.selectable_in.load(Ordering::Relaxed) != 0

@@ -16,6 +16,8 @@ use crate::upstream::status::BackendState;
 
 /// A backend with late requests counts as frozen rather than slow after this time without a response.
 const FROZEN_AFTER: Duration = Duration::from_secs(1);
+/// An overloaded backend can spend several seconds on the queued requests of other nodes.
+const FROZEN_UNDER_OVERLOAD_AFTER: Duration = Duration::from_secs(5);
 
 impl BackendEntry {
     /// Whether, and at what percentage of its weight, the backend may receive traffic according to
@@ -186,8 +188,8 @@ impl PoolState {
     }
 
     /// Whether the backend at `address` stays in the rotation although it is slow. That applies if a
-    /// hash ties clients to it, or if it still responds and has too much weight for its peers to
-    /// replace it.
+    /// hash ties clients to it, or if it still responds and its peers cannot replace it, because it
+    /// has too much weight or they are overloaded.
     pub(in crate::upstream) fn keeps_share_if_slow(
         &mut self,
         address: &BackendSocket,
@@ -203,9 +205,19 @@ impl PoolState {
         let peers = self.eligibility.iter().filter(|peer| peer.backup == backend.is_backup());
         let total_weight: u64 = peers.map(|peer| u64::from(peer.weight)).sum();
         let max_weight = total_weight as f32 * plan.outlier.max_ejected.fraction();
-        let recently = backend.counters.age(now).saturating_sub(FROZEN_AFTER);
-        backend.weight as f32 > max_weight
-            && backend.counters.activity.has_responded_since(recently)
+        // A peer under an adaptive limit is fast only because it passes its excess to this backend.
+        let has_overloaded_peer = self
+            .backends()
+            .any(|peer| peer.backend.id != backend.id && peer.backend.is_overloaded());
+        let max_silence = if has_overloaded_peer {
+            FROZEN_UNDER_OVERLOAD_AFTER
+        } else if backend.weight as f32 > max_weight {
+            FROZEN_AFTER
+        } else {
+            return false;
+        };
+        let recently = backend.counters.age(now).saturating_sub(max_silence);
+        backend.counters.activity.has_responded_since(recently)
     }
 
     /// Whether `max_ejected` keeps the backend at `address` in the rotation.

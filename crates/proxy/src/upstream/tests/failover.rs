@@ -1,6 +1,7 @@
 //! Overloaded backends, and the bounds on waiting for a restart.
 
 use tidegate_base::health::failover::{Anomaly, Cause, FailoverPlan, MAX_WAITERS, RequestResult};
+use tidegate_limits::{AdaptiveCap, Ending, Tells};
 
 use super::*;
 use crate::upstream::backend::FailureObserver as _;
@@ -98,6 +99,44 @@ async fn slow_backend_with_most_of_the_weight_leaves_only_if_it_is_frozen() {
     for (silence, state) in [(0, BackendState::Up), (2, BackendState::Ejected)] {
         pool.inner().anomalies_found(&[anomaly], responded_at + Duration::from_secs(silence));
         assert_eq!(backend_state(&pool, large), state);
+    }
+}
+
+/// Reports 10 s at half the capacity of a backend with one worker, and 3 s at twice its capacity.
+fn report_surge(limit: &AdaptiveCap) {
+    let start = time::now();
+    let mut backlog = std::collections::VecDeque::new();
+    for tick in 0..260_u32 {
+        let now = start + Duration::from_millis(50) * tick;
+        if tick.is_multiple_of(2)
+            && let Some(sent_at) = backlog.pop_front()
+        {
+            let ending = Ending { took: now.duration_since(sent_at), tells: Tells::Latency };
+            limit.end(now, ending, backlog.len() as u32 + 1, 0);
+        }
+        if tick >= 200 || tick.is_multiple_of(4) {
+            limit.begin_at(now);
+            backlog.push_back(now);
+        }
+    }
+}
+
+#[tokio::test]
+async fn slow_backend_beside_an_overloaded_peer_leaves_only_if_it_is_frozen() {
+    let servers = [Server::start().await, Server::start().await];
+    let addresses = servers.each_ref().map(|server| server.address);
+    let pool = start_pool(PoolPlan { adaptive: true, ..node_plan(&addresses) });
+    let [slow, peer] = addresses.map(|wanted| {
+        pool.try_lease(client(), Some(&|_, address| address.tcp() == Some(wanted))).unwrap()
+    });
+    report_surge(peer.backend().adaptive.as_ref().unwrap());
+    let responded_at = time::now() + Duration::from_secs(15);
+    slow.report_to_comparison(None, RequestResult::Served, (responded_at, responded_at));
+    let backend = slow.backend().id;
+    let anomaly = Anomaly { backend, cause: Cause::Delays, samples: 3, is_outlier: true };
+    for (silence, state) in [(2, BackendState::Up), (6, BackendState::Ejected)] {
+        pool.inner().anomalies_found(&[anomaly], responded_at + Duration::from_secs(silence));
+        assert_eq!(backend_state(&pool, addresses[0]), state);
     }
 }
 
