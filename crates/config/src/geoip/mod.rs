@@ -1,4 +1,4 @@
-//! The files of `geoip:`. Indexing one can take a second, so all plans that name a file share its
+//! The files of `geoip:`. Indexing one can take seconds, so all plans that name a file share its
 //! index, and it is read again only after it has changed.
 
 mod mmdb;
@@ -28,16 +28,25 @@ static INDEXES: LazyLock<Mutex<Indexes>> = LazyLock::new(Mutex::default);
 pub struct GeoIpFile {
     pub(crate) path: PathBuf,
     attribute: GeoAttribute,
-    /// The version of the file when this plan last checked it.
+    /// The version that the database contained when this plan last checked the file.
     version: Option<Fingerprint>,
+    /// Why that check could not use the file.
+    pub(crate) problem: Option<Problem>,
     index: Arc<Index>,
 }
 
 #[derive(Debug, Default)]
 struct Index {
     database: Arc<GeoDatabase>,
-    /// The version of the file that `database` contains.
-    version: Mutex<Option<Fingerprint>>,
+    versions: Mutex<Versions>,
+}
+
+#[derive(Debug, Default)]
+struct Versions {
+    /// The version of the file that the database contains.
+    loaded: Option<Fingerprint>,
+    /// The last version with invalid content, which is not indexed again.
+    invalid: Option<(Fingerprint, Problem)>,
 }
 
 impl GeoIpFile {
@@ -47,29 +56,42 @@ impl GeoIpFile {
         let (key, mut indexes) = ((path.clone(), attribute), INDEXES.lock());
         let index = indexes.get(&key).unwrap_or_default();
         indexes.insert(key, &index);
-        GeoIpFile { path, attribute, version: None, index }
+        GeoIpFile { path, attribute, version: None, problem: None, index }
     }
 
     pub(crate) fn database(&self) -> Arc<GeoDatabase> {
         Arc::clone(&self.index.database)
     }
 
-    /// Reads the file if it has changed.
-    ///
-    /// # Errors
-    /// The file is unreadable or invalid. The database keeps its content.
-    pub(crate) fn refresh(&mut self) -> Result<(), Problem> {
-        let mut indexed = self.index.version.lock();
+    /// Whether the database has the content of this or an earlier version of the file.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.version.is_some()
+    }
+
+    /// Reads the file if it has changed. An unusable file sets `problem`, and the database keeps its
+    /// content.
+    pub(crate) fn refresh(&mut self) {
+        let mut versions = self.index.versions.lock();
+        self.problem = self.load(&mut versions).err().map(|Problem { message, hint }| {
+            Problem::new(format!("{} {message}", self.path.display()), hint)
+        });
+        self.version = versions.loaded;
+    }
+
+    fn load(&self, versions: &mut Versions) -> Result<(), Problem> {
         let version = fingerprint(&self.path);
-        if version.is_none() || version != *indexed {
-            let table =
-                read(&self.path, version).and_then(|bytes| mmdb::index(&bytes, self.attribute));
-            self.index.database.replace(table.map_err(|Problem { message, hint }| {
-                Problem::new(format!("{} {message}", self.path.display()), hint)
-            })?);
-            *indexed = version;
+        if version.is_some() && version == versions.loaded {
+            return Ok(());
         }
-        self.version = version;
+        if let Some((invalid, problem)) = &versions.invalid
+            && version == Some(*invalid)
+        {
+            return Err(problem.clone());
+        }
+        let table = mmdb::index(&read(&self.path, version)?, self.attribute);
+        versions.invalid = version.zip(table.as_ref().err().cloned());
+        self.index.database.replace(table?);
+        versions.loaded = version;
         Ok(())
     }
 }

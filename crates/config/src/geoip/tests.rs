@@ -93,6 +93,18 @@ fn only_a_valid_file_replaces_the_database() {
 }
 
 #[test]
+fn broken_file_is_an_error_only_if_no_version_is_loaded() {
+    let dir = Directory::new(Layout::MaxMind);
+    let running = dir.load(GEOIP, "").unwrap();
+    dir.write(b"");
+    let reloaded = dir.load(GEOIP, "").unwrap();
+    assert_eq!(reloaded, running);
+    assert!(reloaded.has_broken_geoip_file());
+    drop((running, reloaded));
+    assert!(dir.load(GEOIP, "").unwrap_err().contains("is not a complete MaxMind DB file"));
+}
+
+#[test]
 fn settings_need_their_database() {
     let dir = Directory::new(Layout::MaxMind);
     for (top_level, keys) in [

@@ -46,10 +46,17 @@ impl Plan {
     /// Reads the referenced files again. An unusable file keeps its previous content and does not
     /// hold back the others, which may contain revocations.
     pub fn refresh_files(&self) -> Refresh {
+        self.refresh(&[
+            FileKind::Credentials,
+            FileKind::Overrides,
+            FileKind::Networks,
+            FileKind::GeoIp,
+        ])
+    }
+
+    fn refresh(&self, kinds: &[FileKind]) -> Refresh {
         let mut refresh = Refresh { plan: self.clone(), changed: Vec::new(), errors: Vec::new() };
-        for kind in
-            [FileKind::Credentials, FileKind::Overrides, FileKind::Networks, FileKind::GeoIp]
-        {
+        for &kind in kinds {
             let mut plan = refresh.plan.clone();
             let errors = reload_kind(&mut plan, kind, &Originals::of(self));
             refresh.errors.extend(errors.into_iter().map(|error| FileError { kind, error }));
@@ -61,9 +68,16 @@ impl Plan {
         refresh
     }
 
-    /// Like [`Plan::refresh_files`], but returns only the plan and the errors.
+    /// Whether this plan uses the previous content of a GeoIP file, because the file was unusable.
+    pub fn has_broken_geoip_file(&self) -> bool {
+        self.geoip_files.iter().any(|file| file.problem.is_some())
+    }
+
+    /// Like [`Plan::refresh_files`], but returns only the plan and the errors. It skips the GeoIP
+    /// databases, which are slow to index and are shared with the running plan.
     pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
-        let Refresh { plan, errors, .. } = self.refresh_files();
+        let Refresh { plan, errors, .. } =
+            self.refresh(&[FileKind::Credentials, FileKind::Overrides, FileKind::Networks]);
         (plan, errors.into_iter().map(|file| file.error).collect())
     }
 }
@@ -92,7 +106,8 @@ fn reload_kind(plan: &mut Plan, kind: FileKind, originals: &Originals<'_>) -> Ve
         FileKind::Networks => update_networks(plan, visit),
         FileKind::GeoIp => {
             for file in &mut plan.node.geoip_files {
-                errors.extend(file.refresh().err().map(file_error));
+                file.refresh();
+                errors.extend(file.problem.clone().map(file_error));
             }
         }
     }

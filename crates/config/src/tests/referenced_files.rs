@@ -36,7 +36,7 @@ fn every_file_of_the_reference_example_is_watched_and_reloaded() {
     for file in loaded.plan.material_files() {
         let moved = dir.path().join("moved");
         std::fs::rename(&file, &moved).unwrap();
-        let (plan, errors) = loaded.plan.reload_material();
+        let crate::Refresh { plan, errors, .. } = loaded.plan.refresh_files();
         assert!(!errors.is_empty() || plan != loaded.plan, "{file:?} is not reloaded");
         std::fs::rename(&moved, &file).unwrap();
     }

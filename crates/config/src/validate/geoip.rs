@@ -31,8 +31,12 @@ pub(super) fn load(file: &File, diagnostics: &mut Diagnostics<'_>) -> Vec<GeoIpF
         }
         let mut file = GeoIpFile::new(&resolve(diagnostics.dir, path), attribute);
         // Shared rules use the content that the node has loaded, whatever the file contains now.
-        if diagnostics.bundle.is_none()
-            && let Err(problem) = file.refresh()
+        if diagnostics.bundle.is_none() {
+            file.refresh();
+        }
+        // A running node keeps its database and reports the file, so other changes can still be applied.
+        if !file.is_loaded()
+            && let Some(problem) = file.problem.clone()
         {
             // A repair of the file triggers another reload. A valid file is not recorded, because it
             // is too large for the saved copy of the configuration.

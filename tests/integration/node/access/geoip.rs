@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::{fs, io};
 
+use futures_util::FutureExt as _;
 use serde_json::Value;
 use tempfile::TempDir;
 use tidegate::node::ReloadOutcome;
@@ -161,6 +162,41 @@ async fn lists_follow_valid_updates_of_the_database() {
             assert_eq!(site.statuses("/", &[16, 32, 48, 64]).await, expected);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broken_database_is_reported_but_does_not_block_a_reload() {
+    let keys = "protocol: http, routes: [{ match: { client: cloud }, respond: 202 }]";
+    for size in [1, 3] {
+        let site = Site::start(size, keys).await;
+        fs::write(site.dir.path().join("geo.mmdb"), "").unwrap();
+        for node in &site.nodes {
+            let text = fs::read_to_string(&node.file).unwrap();
+            fs::write(&node.file, text.replace("respond: 202", "respond: 203")).unwrap();
+            assert_eq!(node.node.reload(&node.file).await, ReloadOutcome::Applied);
+            let status = node.get_json::<Value>("/api/v1/status").await.to_string();
+            assert!(status.contains("is not a complete MaxMind DB file"), "{status}");
+        }
+        assert_eq!(site.statuses("/", &[16, 32, 48]).await, [203, 200, 203]);
+    }
+}
+
+#[test]
+fn database_is_not_read_on_the_control_thread() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.max_blocking_threads(1).enable_all().build().unwrap().block_on(async {
+        let site = Site::start(1, "protocol: http").await;
+        let TestNode { node, file, .. } = &site.nodes[0];
+        fs::write(site.dir.path().join("geo.mmdb"), "").unwrap();
+        for mut operation in [node.refresh_files(), node.reload(file)] {
+            // The operation cannot finish while the only thread for blocking work is occupied.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || released.recv());
+            assert_eq!((&mut operation).now_or_never(), None);
+            drop(release);
+            assert_ne!(operation.await, ReloadOutcome::Applied);
+        }
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

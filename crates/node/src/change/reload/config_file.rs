@@ -10,6 +10,8 @@ use tidegate_base::common::NodeName;
 use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::text::first_fault;
 use tidegate_config::FileFingerprints;
+use tidegate_net::release_free_memory;
+use tokio::task::spawn_blocking;
 
 use super::gossip_keys::GossipKeys;
 use super::referenced_files::FileRefresher;
@@ -61,10 +63,12 @@ impl Reloader {
         self.preflight.cancel_reload_retry();
         let client = self.reload_status.take_caller();
         let outcome = caller::scope(client, Box::pin(self.read_and_apply(path))).await;
-        match outcome {
-            // An error elsewhere in the configuration must not block certificate rotation.
-            ReloadOutcome::Rejected => drop(self.files.refresh_plan().await),
-            ReloadOutcome::Applied | ReloadOutcome::Unchanged => self.files.clear_errors(),
+        // An error elsewhere in the configuration must not block certificate rotation. A successful
+        // reload can have kept a GeoIP database, and the refresh then reports its broken file.
+        if outcome == ReloadOutcome::Rejected || self.config.plan().has_broken_geoip_file() {
+            self.files.refresh_plan().await;
+        } else {
+            self.files.clear_errors();
         }
         outcome
     }
@@ -74,10 +78,18 @@ impl Reloader {
     async fn read_and_apply(&self, path: &Path) -> ReloadOutcome {
         // An error elsewhere in the configuration must not block key rotation.
         let keys_result = self.gossip_keys.reload_keys();
+        let file = path.to_owned();
+        // Loading can take seconds, in which the control thread must serve probes.
+        let load = move || {
+            let loaded = tidegate_config::reload(&file);
+            release_free_memory();
+            loaded
+        };
         let tidegate_config::Loaded { plan, warnings, fingerprints, .. } =
-            match tidegate_config::reload(path) {
-                Ok(loaded) => loaded,
-                Err(errors) => {
+            match spawn_blocking(load).await {
+                Ok(Ok(loaded)) => loaded,
+                Err(error) => return self.reject_reload(&error),
+                Ok(Err(errors)) => {
                     *self.rejected_files.lock() = errors.fingerprints().clone();
                     return self.reject_reload(&errors);
                 }

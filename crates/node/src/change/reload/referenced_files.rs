@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tidegate_base::common::NodeName;
 use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_config::{FileError, FileKind, Refresh};
+use tokio::task::spawn_blocking;
 
 use super::gossip_keys::GossipKeys;
 use super::{LOG_TARGET, ReloadOutcome, log_error_lines};
@@ -77,7 +78,13 @@ impl FileRefresher {
 
     /// Refreshes the files other than the key file. The caller must hold `reload_lock`.
     pub(super) async fn refresh_plan(&self) -> ReloadOutcome {
-        let Refresh { plan, changed, errors } = self.config.plan().refresh_files();
+        let running = self.config.plan();
+        // Indexing a GeoIP database takes seconds, in which the control thread must serve probes.
+        let Ok(Refresh { plan, changed, errors }) =
+            spawn_blocking(move || running.refresh_files()).await
+        else {
+            return ReloadOutcome::Rejected;
+        };
         let mut rejections = Vec::from_iter(errors.into_iter().map(Rejection::from));
         if let Some(&kind) = changed.first() {
             if changed.contains(&FileKind::Credentials) {
