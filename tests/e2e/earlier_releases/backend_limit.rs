@@ -37,11 +37,13 @@ struct Concurrency {
 fn mixed_cluster_stays_within_backend_limit_and_serves_every_queue() {
     let requirements = [Requirement::EarlierReleases, Requirement::IdleHost];
     let Some(_permit) = acquire_permit(&requirements) else { return };
-    check_backend_limit("http");
-    check_backend_limit("tcp");
+    check_backend_limit("http", "fifo");
+    check_backend_limit("http", "fair");
+    check_backend_limit("tcp", "fifo");
 }
 
-fn check_backend_limit(protocol: &str) {
+/// Only the nodes of this build can use another `order` than FIFO.
+fn check_backend_limit(protocol: &str, order: &str) {
     let (runtime, dir, gate) = (Runtime::new().unwrap(), temp_dir(), watch::Sender::new(false));
     let (mut addresses, mut loads) = (Vec::new(), Vec::new());
     for _ in 0..BACKENDS {
@@ -57,8 +59,15 @@ fn check_backend_limit(protocol: &str) {
     );
     let old = release_binary(RELEASE_WITH_LOCAL_QUEUES);
     let programs = [("old1", old.clone()), ("new1", binary()), ("old2", old), ("new2", binary())];
-    let members = start_members(&programs, dir.path(), &open, &limited);
+    let mut members = start_members(&programs, dir.path(), &open, &limited);
     check_membership(&members);
+    for Member { node, .. } in
+        members.iter_mut().filter(|member| member.node.name.starts_with("new"))
+    {
+        let config = node.config_text().replace("size: 100", &format!("size: 100, order: {order}"));
+        node.replace_config(&config);
+        node.cli("reload").unwrap();
+    }
 
     thread::scope(|scope| {
         for member in &members {

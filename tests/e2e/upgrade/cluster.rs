@@ -8,6 +8,8 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use serde_json::Value;
+use tidegate_test_support::origin::ScriptedOrigin;
+use tokio::runtime::Runtime;
 
 use super::traffic::{SetOnDrop, run_client};
 use super::{HttpConnection, TIMEOUT, UpgradableNode, get, wait_for_exit};
@@ -222,6 +224,50 @@ fn connection_queued_in_the_old_process_is_served_while_another_node_is_busy() {
         drop(held);
         queued.read_exact(&mut [0]).expect("the queued connection was not served");
         drop(queued);
+    });
+}
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn fair_queue_keeps_its_waiters_and_their_order_across_an_upgrade() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let runtime = Runtime::new().unwrap();
+    let origin = runtime.block_on(ScriptedOrigin::start());
+    let (mut cluster, _) = start_cluster();
+    let listen = NODE_NAMES.map(|_| free_loopback_addr());
+    for (node, listen) in cluster.nodes.iter_mut().zip(listen) {
+        let rules = format!(
+            "upstreams:
+  - name: app
+    backends: ['{}']
+    backend_connection_limit: {{ limit: 1, scope: cluster }}
+    backend_queue: {{ order: fair, timeout: 5m }}
+rules:
+  - name: fair
+    listen: '{listen}'
+    protocol: http
+    upstream: app
+    routes: [{{ match: {{ path: /low }}, upstream: app, queue_priority: low }}]",
+            origin.address()
+        );
+        let config = node.config_text().replace("rules:", &rules);
+        node.replace_config(&config);
+        node.command("reload").unwrap();
+    }
+    thread::scope(|scope| {
+        scope.spawn(move || assert_eq!(get(listen[1], "/first"), 200));
+        let mut running = runtime.block_on(origin.next());
+        for (path, count) in [("/low", 1.0), ("/normal", 2.0)] {
+            scope.spawn(move || assert_eq!(get(listen[0], path), 200));
+            cluster.nodes[0].wait_for_metric("tidegate_queued_connections", &[], count);
+        }
+        cluster.nodes[0].upgrade();
+        for expected in ["get /normal ", "get /low "] {
+            runtime.block_on(running.respond(200, "", "ok"));
+            running = runtime.block_on(origin.next());
+            assert!(running.head.starts_with(expected), "{}", running.head);
+        }
+        runtime.block_on(running.respond(200, "", "ok"));
     });
 }
 

@@ -271,6 +271,20 @@ async fn small_response_that_flow_control_holds_back_is_not_logged_as_ok() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn response_buffer_frees_the_backend_from_a_stalled_client() {
+    let keys = "http3: true, http: { response_buffer: 2MiB }, backend_connection_limit: 1, \
+                backend_queue: { size: 1, timeout: 5m }";
+    let site = Site::start(keys).await;
+    let mut transport = TransportConfig::default();
+    transport.stream_receive_window(16_000_u32.into());
+    let mut client = H3Client::with_transport(site.address(), site.tls(), transport).await.unwrap();
+    let stalled = site.start_download(&mut client).await;
+    site.resume_backend();
+    assert_eq!(site.connect().await.get(SMALL_URL).await.head.status(), 200);
+    site.finish_download(stalled).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn session_resumes_on_another_node() {
     let dir = tempfile::tempdir().unwrap();
     let keys = dir.path().join("keys");
