@@ -145,6 +145,12 @@ mod tests {
     }
 
     #[test]
+    fn fifo_waiter_ranks_like_a_modest_client() {
+        let now = Instant::now();
+        assert_eq!(Rank::fifo(now), FairOrder::default().rank(MODEST, now));
+    }
+
+    #[test]
     fn only_a_standing_tier_serves_the_newest_first() {
         let (mut order, old) = (FairOrder::default(), Instant::now());
         let new = old + STANDING_AFTER;

@@ -22,16 +22,17 @@ pub(crate) const PRIORITY_SHIFT: u32 = 12;
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    /// The request's class, which the queue's order defines. A FIFO queue has only class 0.
+    /// The request's class, which the queue's order defines.
     pub class: u32,
     /// The arrival time, which orders the requests of one class.
     pub since: Instant,
 }
 
 impl Rank {
-    /// The rank of a request that joined a FIFO queue at `since`.
+    /// The rank of a request that joined a FIFO queue at `since`. It has normal priority, so that it
+    /// does not starve the nodes that already have a fair queue.
     pub fn fifo(since: Instant) -> Rank {
-        Rank { class: 0, since }
+        Rank { class: 1 << PRIORITY_SHIFT, since }
     }
 
     /// The rank that the request would have if it had arrived `delay` later.

@@ -143,11 +143,7 @@ impl WaiterTable {
 
     /// The rank of a waiter in the cluster.
     pub(super) fn rank(&self, Candidate { class, key, .. }: Candidate) -> Rank {
-        if self.is_fair() {
-            self.order.rank(class, key.enqueued_at)
-        } else {
-            Rank::fifo(key.enqueued_at)
-        }
+        self.order.rank(class, key.enqueued_at)
     }
 
     /// Whether the priority of `request` lets it take a free slot.
