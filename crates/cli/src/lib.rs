@@ -118,6 +118,9 @@ enum Command {
     Events(EventArgs),
     /// Print the requests and connections of all nodes as they complete
     Tail(Box<TailArgs>),
+    /// Test the webhooks that report problems
+    #[command(subcommand)]
+    Notify(operate::notify::NotifyCommand),
     /// Block a client IP address or network on every node
     Ban(BanArgs),
     /// Remove a ban on every node
@@ -254,6 +257,7 @@ pub fn main() -> ExitCode {
         Command::Connections(args) => inspect::connections::run(&args),
         Command::Events(args) => inspect::events::events(&args),
         Command::Tail(args) => inspect::tail::run(&args),
+        Command::Notify(command) => operate::notify::run(&command),
         Command::Top(args) => inspect::top::top(&args),
         Command::Ban(args) => operate::overrides::ban(&args),
         Command::Unban(args) => operate::overrides::unban(&args),

@@ -90,7 +90,12 @@ impl PlanSource {
         if !is_shared_field(field) || is_log_output(field) {
             return None;
         }
-        Some(self.source.shared_rules()?.resolve(path))
+        let rules = self.source.shared_rules()?;
+        // `notify` also lists the node's own webhooks.
+        if field.starts_with("notify") {
+            return rules.files.get(path).cloned();
+        }
+        Some(rules.resolve(path))
     }
 
     /// The absolute path of the file that `field` names, and its hash if it was read.

@@ -194,6 +194,11 @@ operations! {
         { body: Some("MaintenanceRequest") }
         |input| parse_body(input.body);
 
+    /// Send a sample message to each webhook of this node
+    TestWebhooks(()) -> Done: Change "/api/v1/notify/test"
+        { unsupported: Some("it runs a version without webhooks; upgrade it") }
+        |_| Ok(());
+
     /// Move a floating IP to another node
     MoveFloatingIp(MoveIpRequest) -> Done: Change "/api/v1/ips/move" { body: Some("MoveIpRequest") }
         |input| parse_body(input.body);

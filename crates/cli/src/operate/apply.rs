@@ -13,7 +13,7 @@ use crate::console::{CliError, block_on, failed, print, print_note};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ApplyArgs {
-    /// Read `rules`, `upstreams`, `networks` and `trusted_proxies` from a file, a directory of `*.yaml` files,
+    /// Read `rules`, `upstreams`, `networks`, `trusted_proxies` and `notify` from a file, a directory of `*.yaml` files,
     /// or standard input (`-`)
     #[arg(value_name = "FILE", required_unless_present = "config")]
     file: Option<PathBuf>,

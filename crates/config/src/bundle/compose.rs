@@ -81,8 +81,8 @@ pub(super) fn node_setting_errors(tree: &SpannedNode, names: &[Arc<str>]) -> Vec
             return None;
         }
         let message = format!("{} cannot be applied to the cluster", quote(name));
-        let hint = "keep only `rules`, `upstreams`, `networks` and `trusted_proxies` here, and set other \
-                    keys in each node's own file";
+        let hint = "keep only `rules`, `upstreams`, `networks`, `trusted_proxies` and `notify` here, and \
+                    set other keys in each node's own file";
         let file = names.get(key.position.file_index).cloned();
         Some(ConfigError { file, ..yaml::error_at(key.position, &message, hint) })
     });

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::error::ConfigError;
 use crate::guard::has_text;
 use crate::syntax::documents::FileTexts;
-use crate::syntax::yaml::SpannedNode;
+use crate::syntax::yaml::{Position, SpannedNode};
 
-/// The top-level keys that a bundle replaces.
-const SHARED_KEYS: [&str; 4] = ["rules", "upstreams", "networks", "trusted_proxies"];
+/// The top-level keys of a bundle. They replace the node's keys, except that both `notify` lists apply.
+const SHARED_KEYS: [&str; 5] = ["rules", "upstreams", "networks", "trusted_proxies", "notify"];
 
 /// An extracted bundle. Old processes of other versions read the serialized form.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,11 @@ impl SharedRules {
     /// The paths of the extracted files.
     pub fn copies(&self) -> impl Iterator<Item = &Path> {
         self.files.values().map(PathBuf::as_path)
+    }
+
+    /// Whether `position` is in these rules. Their files are numbered before the node's files.
+    pub(crate) fn contains(&self, position: Position) -> bool {
+        position.file_index < self.texts.len()
     }
 
     /// The file to read for `path`. A path that is not in the bundle resolves to a file that does

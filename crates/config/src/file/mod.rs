@@ -21,6 +21,7 @@ mod limits;
 mod logging;
 mod long_list;
 mod networks;
+mod notify;
 mod otlp;
 mod pool;
 mod proxy_protocol;
@@ -63,6 +64,7 @@ pub(crate) use limits::rate_limit::*;
 pub(crate) use limits::*;
 pub(crate) use logging::*;
 pub(crate) use networks::*;
+pub(crate) use notify::*;
 pub(crate) use otlp::*;
 pub(crate) use pool::*;
 pub(crate) use proxy_protocol::*;
@@ -184,6 +186,8 @@ section! {
         dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific(), omit_if "DnsHooks::is_empty";
         tracing: Option<Tracing>
             => optional(Section(Tracing::KEYS)).node_specific(), omit_if "Option::is_none";
+        notify: Items<Webhook>
+            => optional(List(&Shorthand(Webhook::KEYS))).node_specific(), omit_if "Vec::is_empty";
     }
 }
 

@@ -32,6 +32,7 @@ const REFERENCE_PAGES: &[&str] = &[
     "tls",
     "tracing",
     "udp",
+    "webhooks",
 ];
 const TOP_LEVEL: &str = "Top-level keys";
 /// The sections that describe the keys of a rule, which routes share.
@@ -111,7 +112,7 @@ impl Reference {
     /// the section of an equivalent setting, or in the current section under a longer prefix.
     pub(super) fn enter(&self, scope: &Scope, key: &'static str) -> Scope {
         match (scope.section, key) {
-            ("backends" | "auth" | "health_check" | "tracing", "tls") => {
+            ("backends" | "auth" | "health_check" | "tracing" | "notify", "tls") => {
                 Scope { section: "backend_tls", prefix: String::new() }
             }
             ("routes", "access_log") => {

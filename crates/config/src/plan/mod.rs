@@ -2,6 +2,7 @@
 
 pub(crate) mod digest;
 pub(crate) mod rule_set;
+pub mod webhook;
 
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -21,6 +22,7 @@ use tidegate_net::TcpOptions;
 use tidegate_net::tls::{Certificate, CertificateFiles};
 use tidegate_proxy::AccessLogPlan;
 use tidegate_proxy::otlp::TracingPlan;
+use webhook::WebhookPlan;
 
 use crate::geoip::GeoIpFile;
 use crate::scalars::max_memory::MaxMemory;
@@ -54,6 +56,11 @@ impl Deref for Plan {
 }
 
 impl Plan {
+    /// The webhooks of the shared rules, followed by the webhooks of the node's own file.
+    pub fn webhooks(&self) -> impl Iterator<Item = &WebhookPlan> {
+        self.rules.notify.iter().chain(&self.node.notify)
+    }
+
     /// Removes the rules, and with them the names that need certificates.
     pub fn without_rules(self) -> Plan {
         let acme = AcmePlan { state_dir: self.acme.state_dir, ..AcmePlan::default() };
@@ -98,6 +105,8 @@ pub struct NodeSettings {
     pub discovery: DiscoveryPlan,
     /// OpenTelemetry settings; `None` if disabled.
     pub tracing: Option<Arc<TracingPlan>>,
+    /// The webhooks in the node's own file.
+    pub(crate) notify: Vec<WebhookPlan>,
 }
 
 /// The `discovery:` settings.

@@ -12,6 +12,8 @@ use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::RouteLog;
 use tidegate_proxy::upstream::PoolPlan;
 
+use super::webhook::WebhookPlan;
+
 /// The rules in file order. Copies of a plan and the running rules share each rule's specification,
 /// and mutable access copies it first.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,6 +25,8 @@ pub struct RuleSet {
     /// The proxies whose PROXY headers and forwarded headers are trusted.
     pub trusted_proxies: NetworkSet,
     pub(crate) network_files: NetworkFiles,
+    /// The webhooks that `tidegate apply` has sent.
+    pub(crate) notify: Vec<WebhookPlan>,
 }
 
 /// The files of `networks:`, and the sources of the settings that keep a copy of their networks.
@@ -40,6 +44,7 @@ impl RuleSet {
             upstreams: Vec::new(),
             trusted_proxies,
             network_files: NetworkFiles::default(),
+            notify: Vec::new(),
         }
     }
 

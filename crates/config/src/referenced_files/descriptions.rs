@@ -47,6 +47,7 @@ fn describe(material: &Material<'_>) -> String {
         Material::JwtKeys(file) => counted(file.keys.count(), "JWT key"),
         Material::Overrides(plan) => counted(plan.from_file.len(), "override"),
         Material::Networks(list) => counted(list.networks().count(), "network"),
+        Material::SigningSecret(_) => "webhook secret".to_owned(),
         Material::Page(_) => "error page".to_owned(),
     }
 }

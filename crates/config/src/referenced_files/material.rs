@@ -20,6 +20,7 @@ use tidegate_proxy::plan::jwt_plan::{ApiKeyFile, ApiKeySource};
 use tidegate_proxy::upstream::{CheckTls, PoolPlan};
 
 use crate::plan::Plan;
+use crate::plan::webhook::SigningSecret;
 use crate::referenced_files::overrides;
 
 /// Certificates, revocation lists, users, keys, overrides or pages that were read from files.
@@ -36,6 +37,7 @@ pub(super) enum Material<'a> {
     /// A file of `networks:`. Replacing it does not update the settings that name it.
     Networks(&'a mut Arc<NetworkList>),
     Page(&'a mut Arc<ErrorPage>),
+    SigningSecret(&'a mut SigningSecret),
 }
 
 impl Material<'_> {
@@ -52,6 +54,7 @@ impl Material<'_> {
             Material::JwtKeys(current) => vec![current.path.clone()],
             Material::Overrides(current) => Vec::from_iter(current.file.clone()),
             Material::Networks(current) => Vec::from_iter(current.file().map(Path::to_path_buf)),
+            Material::SigningSecret(current) => Vec::from_iter(current.file.0.clone()),
             Material::Page(current) => Vec::from_iter(current.file().map(Path::to_path_buf)),
         }
     }
@@ -115,7 +118,7 @@ fn update_rule_material(rule: &mut RuleSpec, visit: &mut impl FnMut(Material<'_>
 }
 
 /// Calls `visit` for the loaded files that belong to no rule: network lists, the admin certificate,
-/// the TLS files for tracing, and the CAs of ACME directories.
+/// the files for tracing and webhooks, and the CAs of ACME directories.
 fn visit_node(plan: &mut Plan, visit: &mut impl FnMut(Material<'_>)) {
     for list in &mut plan.rules.network_files.lists {
         visit(Material::Networks(list));
@@ -127,6 +130,14 @@ fn visit_node(plan: &mut Plan, visit: &mut impl FnMut(Material<'_>)) {
         && let Some(tls) = &mut Arc::make_mut(tracing).export.tls
     {
         visit_backend_tls(tls, &mut VisitedTlsPlans::new(), visit);
+    }
+    for webhook in plan.rules.notify.iter_mut().chain(&mut plan.node.notify) {
+        if let Some(secret) = &mut webhook.secret {
+            visit(Material::SigningSecret(secret));
+        }
+        if let Some(tls) = &mut webhook.tls {
+            visit_backend_tls(tls, &mut VisitedTlsPlans::new(), visit);
+        }
     }
     // Many names share one issuer. Each issuer is visited once, and stays shared.
     let mut visited_issuers: HashMap<*const IssuerPlan, Arc<IssuerPlan>> = HashMap::new();

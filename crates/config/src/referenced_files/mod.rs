@@ -16,6 +16,7 @@ pub(crate) mod overrides;
 mod page;
 pub(crate) mod refresh;
 mod saved_copies;
+mod signing_secret;
 mod user_file;
 mod watched;
 
@@ -37,6 +38,7 @@ use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
 use crate::error::Problem;
 use crate::plan::Plan;
+use crate::plan::webhook::SigningSecret;
 use crate::watch::fingerprints::FileFingerprints;
 use api_keys::RejectedKeys;
 use material::{Material, read_material, read_rule_material};
@@ -90,6 +92,11 @@ impl FileCache {
         self.fingerprints.record(&file);
         let read = |file: &PathBuf| page::read(file).map(Arc::new);
         self.pages.entry(file).or_insert_with_key(read).clone()
+    }
+
+    pub(crate) fn signing_secret(&mut self, file: PathBuf) -> Result<SigningSecret, Problem> {
+        self.fingerprints.record(&file);
+        signing_secret::read(&file)
     }
 
     pub(crate) fn jwt_keys(
@@ -173,6 +180,7 @@ impl Plan {
             | Material::JwtKeys(_)
             | Material::Overrides(_)
             | Material::Networks(_)
+            | Material::SigningSecret(_)
             | Material::Page(_) => {}
         });
         entries
@@ -232,6 +240,11 @@ fn reload(
         Material::Page(current) => {
             if let Some(file) = current.file() {
                 *current = cache.page(originals.path(file)).map_err(file_error)?;
+            }
+        }
+        Material::SigningSecret(current) => {
+            if let Some(file) = &current.file.0 {
+                *current = cache.signing_secret(originals.path(file)).map_err(file_error)?;
             }
         }
         Material::ApiKeys(current) => reload_api_keys(current, originals, cache)?,

@@ -119,12 +119,15 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Whether this is a section whose first key is a required secret. A list of such sections may
+    /// Whether this is a section that starts with a secret `key`. A list of such sections may
     /// also be written as a mapping from the secrets to the remaining keys.
     pub(crate) fn is_keyed_by_secret(&self) -> bool {
         matches!(
             self,
-            Kind::Section([Key { presence: Presence::Required(Kind::Secret(_)), .. }, ..])
+            Kind::Section([
+                Key { name: "key", presence: Presence::Required(Kind::Secret(_)), .. },
+                ..
+            ])
         )
     }
 }

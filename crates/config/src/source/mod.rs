@@ -16,6 +16,7 @@ pub(crate) use spellings::is_secret_variable;
 
 use crate::bundle::shared_rules::{SharedRules, is_shared_key};
 use crate::error::ConfigError;
+use crate::guard::has_text;
 use crate::syntax::documents::{self, FileTexts};
 use crate::syntax::variables::{self, Environment};
 use crate::syntax::yaml::{SpannedNode, Value};
@@ -93,8 +94,7 @@ impl Source {
         substitute(&mut tree, &self.variables);
         substitute(&mut shared_tree, &shared.variables);
         if let (Value::Map(own), Value::Map(shared)) = (&mut tree.value, shared_tree.value) {
-            own.retain(|(key, _)| !is_shared_key(key));
-            own.extend(shared.into_iter().filter(|(key, _)| is_shared_key(key)));
+            merge_shared_keys(own, shared);
         }
         Ok((tree, names))
     }
@@ -118,6 +118,24 @@ impl Source {
     /// The recorded value of a variable.
     pub(crate) fn variable(&self, name: &str) -> Option<OsString> {
         self.variables.get(name).map(Into::into)
+    }
+}
+
+/// Replaces the shared keys in the node's `own` file. Its webhooks stay, behind the shared webhooks.
+fn merge_shared_keys(
+    own: &mut Vec<(SpannedNode, SpannedNode)>,
+    shared: Vec<(SpannedNode, SpannedNode)>,
+) {
+    let is_notify = |key: &SpannedNode| has_text(key, "notify");
+    own.retain(|(key, _)| is_notify(key) || !is_shared_key(key));
+    for (key, value) in shared.into_iter().filter(|(key, _)| is_shared_key(key)) {
+        if is_notify(&key)
+            && let Some((_, webhooks)) = own.iter_mut().find(|(key, _)| is_notify(key))
+        {
+            webhooks.value = Value::List([value, webhooks.clone()].map(documents::items).concat());
+        } else {
+            own.push((key, value));
+        }
     }
 }
 

@@ -132,6 +132,9 @@ impl Secrets {
         if key.eq_ignore_ascii_case("require") {
             self.collect_required(node);
         }
+        if key.eq_ignore_ascii_case("notify") {
+            self.collect_urls(node);
+        }
         match &node.value {
             Value::Scalar { text, .. } => self.collect_value(text.trim(), key),
             Value::List(items) => items.iter().for_each(|item| self.collect(item, key)),
@@ -145,6 +148,23 @@ impl Secrets {
                 }
             }
             Value::Null | Value::Unresolved(_) => {}
+        }
+    }
+
+    /// Registers every URL in `node`, including a URL that is written as a key.
+    fn collect_urls(&mut self, node: &SpannedNode) {
+        match &node.value {
+            Value::Scalar { text, .. } if text.contains("://") => {
+                self.add(text.trim(), MASK.to_owned())
+            }
+            Value::List(items) => items.iter().for_each(|item| self.collect_urls(item)),
+            Value::Map(pairs) => {
+                for (name, value) in pairs {
+                    self.collect_urls(name);
+                    self.collect_urls(value);
+                }
+            }
+            _ => {}
         }
     }
 

@@ -174,7 +174,7 @@ impl Sections {
 }
 
 /// The items of a list. A single value is treated as a list of one.
-fn items(node: SpannedNode) -> Vec<SpannedNode> {
+pub(crate) fn items(node: SpannedNode) -> Vec<SpannedNode> {
     match node.value {
         Value::List(items) => items,
         Value::Null => Vec::new(),

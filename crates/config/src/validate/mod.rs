@@ -15,6 +15,7 @@ mod likely_mistakes;
 mod limits;
 mod listeners;
 mod networks;
+mod notify;
 mod otlp;
 mod pool;
 mod protocol;
@@ -212,6 +213,7 @@ pub(crate) fn plan(
             .errors
             .retain(|error| !own_files.iter().any(|key| error.field.starts_with(key)));
     }
+    let webhooks = notify::plans(file, shared, &mut diagnostics);
     secret_values::check(written, &mut diagnostics);
     likely_mistakes::check(file, written, &rules, &routes, &mut diagnostics);
     check_listeners(&rules, &admin, cluster.as_ref(), &mut diagnostics);
@@ -245,6 +247,7 @@ pub(crate) fn plan(
         floating_ips: floating_ips::plans(file, &mut diagnostics),
         discovery: discovery::plan(file, &rules, &mut diagnostics),
         tracing,
+        notify: webhooks.local,
     };
     udp::loops::check(&rules, &node, &mut diagnostics);
     udp::check(file, written, &rules, &mut diagnostics);
@@ -254,6 +257,7 @@ pub(crate) fn plan(
         rules: RuleSet {
             upstreams,
             network_files: diagnostics.networks.files,
+            notify: webhooks.shared,
             ..RuleSet::new(rules, trusted)
         },
         acme,

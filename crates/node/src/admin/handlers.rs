@@ -39,6 +39,7 @@ use crate::services::floating_ips::FloatingIpService;
 use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
 use crate::services::readiness::Readiness;
+use crate::services::webhooks::Notifier;
 use crate::state::ActiveConfig;
 
 /// The services behind the admin API. It has no logic of its own.
@@ -57,6 +58,7 @@ pub(crate) struct AdminApi {
     pub(crate) acme_service: Arc<AcmeService>,
     pub(crate) credentials: Arc<CredentialService>,
     pub(crate) tail_service: Arc<TailService>,
+    pub(crate) notifier: Arc<Notifier>,
     pub(crate) files: Arc<FileRefresher>,
     pub(crate) replicator: Option<Arc<Replicator>>,
     pub(crate) requests: Arc<RunRequests>,
@@ -158,6 +160,7 @@ serve! {
         api.requests.request_leave();
         Ok(Leaving { leaving: true })
     };
+    TestWebhooks => |api, ()| Ok(Done { done: api.notifier.send_samples().await.map_err(Conflict)? });
     GetSplits => |api, route| api.split_commands.list_splits(route.as_deref());
     SetSplit => |api, request| Ok(Done { done: api.split_commands.set_split(&request).await? });
     PurgeCache => |api, purges| Ok(api.purge_service.purge(purges).await);

@@ -26,6 +26,7 @@ use crate::services::floating_ips::FloatingIpService;
 use crate::services::maintenance::{Maintenance, MaintenanceControl};
 use crate::services::purges::PurgeService;
 use crate::services::readiness::Readiness;
+use crate::services::webhooks::Notifier;
 use crate::state::ActiveConfig;
 
 /// The services that respond to peers.
@@ -39,6 +40,7 @@ pub(crate) struct QueryServer {
     pub(crate) purge_service: Arc<PurgeService>,
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
     pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) notifier: Arc<Notifier>,
     pub(crate) connections: Arc<LiveConnections>,
     pub(crate) limited: Arc<LimitedClientList>,
     pub(crate) overview: Arc<OverviewService>,
@@ -100,6 +102,7 @@ impl QueryServer {
             }
             PeerQuery::CredentialFiles => to_json(&self.credential_files.report()),
             PeerQuery::KeyMarks { start } => to_json(&self.credential_files.marks_for_peer(start)),
+            PeerQuery::Webhook { id, checksum } => to_json(&self.notifier.report(&id, &checksum)),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => {
                 to_json(&self.limited.limited_clients(rule.as_deref()))

@@ -10,7 +10,7 @@ use tidegate_config::Plan;
 
 use super::assemble::{Inputs, assemble};
 use crate::admin::node_api::AdminView;
-use crate::admin::overview::record_traffic;
+use crate::admin::overview::{itemized_overview, record_traffic};
 use crate::admin::peer_queries::serve_peer_queries;
 use crate::admin::servers::ControlListeners;
 use crate::instance::Node;
@@ -21,6 +21,7 @@ use crate::overrides::updates::close_connections_on_notify;
 use crate::services::Startup;
 use crate::services::memory::{MemorySource, SystemMemory};
 use crate::services::tickets::rotate_tickets;
+use crate::services::webhooks::report_problems;
 
 const LOG_TARGET: &str = "tidegate::node::boot";
 
@@ -141,6 +142,9 @@ impl Node {
         self.serving.override_updates.spawn(tasks);
         services.start(tasks, Startup::Complete).await;
         tasks.spawn("traffic", record_traffic(Arc::downgrade(&self.admin.overview)));
+        let overview = Arc::downgrade(&self.admin.overview);
+        let observe = move || itemized_overview(overview.clone());
+        tasks.spawn("webhooks", report_problems(Arc::downgrade(&self.features.notifier), observe));
         self.log_started();
         Ok(())
     }

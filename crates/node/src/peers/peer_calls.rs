@@ -42,6 +42,8 @@ pub(crate) enum PeerQuery {
     CredentialFiles,
     /// A page of the node's remembered revocations, which is empty after the last one.
     KeyMarks { start: usize },
+    /// The node's state of a webhook. The ledger is omitted if it has this checksum.
+    Webhook { id: String, checksum: String },
     /// The node's clock, in Unix milliseconds.
     Time,
     /// The clients that the node's limits reject, for one rule or all rules.

@@ -21,6 +21,7 @@ pub(crate) mod readiness;
 pub(crate) mod span_export;
 pub(crate) mod standalone_usage;
 pub(crate) mod tickets;
+pub(crate) mod webhooks;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -39,6 +40,7 @@ use discovery::EmptyServices;
 use floating_ips::InheritedAddress;
 use jwt_keys::SavedKeySet;
 use maintenance::MaintenanceRecord;
+use webhooks::SavedLedger;
 
 /// The state that the services of a new process have loaded. The names are a wire format.
 #[derive(Default, Serialize, Deserialize)]
@@ -72,6 +74,8 @@ pub(crate) struct InheritedState {
     pub(crate) fallback_certificates: Vec<SavedCertificate>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) discovery: Vec<SavedList>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) webhooks: Vec<SavedLedger>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) purges: Option<PurgeSnapshot>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

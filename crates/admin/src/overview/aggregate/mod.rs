@@ -11,7 +11,7 @@ use tidegate_base::common::{PoolKey, time};
 
 use super::cache::CacheRow;
 use super::history::{SeriesKey, TrafficRates, round_significant};
-use super::summary::summarize;
+use super::summary::{Listing, summarize};
 use super::{
     BackendRow, CertificateRow, LimitRow, NodeReport, Occupancy, Overview, RuleRow, SeriesByName,
 };
@@ -57,6 +57,16 @@ pub struct ReportResponse {
 
 /// Builds the overview and its health summary. `now` is in Unix milliseconds.
 pub fn build_overview(views: &LocalViews, responses: &[ReportResponse], now: u64) -> Overview {
+    build_overview_with(views, responses, Listing::Condensed, now)
+}
+
+/// Like [`build_overview`], with a choice of how to list the problems.
+pub fn build_overview_with(
+    views: &LocalViews,
+    responses: &[ReportResponse],
+    listing: Listing,
+    now: u64,
+) -> Overview {
     let now = now as f64 / 1000.0;
     let mut reports: Vec<(String, &NodeReport)> = Vec::new();
     for response in responses {
@@ -107,7 +117,7 @@ pub fn build_overview(views: &LocalViews, responses: &[ReportResponse], now: u64
     let sole_upstreams = sole_upstreams(&views.rules);
     groups.extend(&sole_upstreams);
     groups.push(&mirrors);
-    overview.verdict = summarize(&overview, &groups, &reports, now);
+    overview.verdict = summarize(&overview, &groups, &reports, listing, now);
     overview
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidegate_http::balancing::groups::any_group_available;
 
-use super::{Problem, Severity};
+use super::{Listing, Problem, Severity};
 use crate::humanize;
 use crate::overview::BackendRow;
 
@@ -17,7 +17,11 @@ type Pools<'a> = BTreeMap<&'a str, Vec<&'a BackendRow>>;
 /// Lists the dashboard's backend problems: one for each set of pools that share failed backends,
 /// and one for all pools whose backends are drained. `groups` has the pool weights of each route
 /// that splits its traffic. A pool has no outage while each of its routes has another usable pool.
-pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>]) -> Vec<Problem> {
+pub(super) fn problems(
+    backends: &[BackendRow],
+    groups: &[&BTreeMap<String, u32>],
+    listing: Listing,
+) -> Vec<Problem> {
     let mut pools = Pools::new();
     for backend in backends {
         pools.entry(&backend.rule).or_default().push(backend);
@@ -25,6 +29,9 @@ pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>
     let covered = covered_pools(&pools, groups);
     let has_outage =
         |pool: &str| usable_count(&pools, pool) == 0 && covered.get(pool) != Some(&true);
+    if listing == Listing::Itemized {
+        return itemized_problems(&pools, &has_outage);
+    }
     let mut problems: Vec<Problem> = group_incidents(&pools)
         .iter()
         .map(|failed| incident_problem(failed, &pools, &has_outage))
@@ -40,6 +47,26 @@ pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>
         let text =
             format!("{}: all backends are drained or have weight 0", no_backend_text(&drained));
         problems.push(outage_problem(text, &drained, &pools));
+    }
+    problems
+}
+
+/// Lists one problem for each pool with an outage, and one for each failed address.
+fn itemized_problems(pools: &Pools<'_>, has_outage: &dyn Fn(&str) -> bool) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut failures: BTreeMap<&str, Vec<&BackendRow>> = BTreeMap::new();
+    for (&pool, members) in pools {
+        if has_outage(pool) {
+            let problem = outage_problem(no_backend_text(&[pool]), &[pool], pools);
+            problems.push(problem.with_key(format!("outage/{pool}")));
+        }
+        for &backend in members.iter().filter(|backend| has_failed(backend)) {
+            failures.entry(&backend.address).or_default().push(backend);
+        }
+    }
+    for (address, failed) in failures {
+        let problem = incident_problem(&failed, pools, &|_| false);
+        problems.push(problem.with_key(format!("backend/{address}")));
     }
     problems
 }
@@ -176,7 +203,10 @@ mod tests {
             BackendRow { rule, address, state, why: detail, weight: 1, ..BackendRow::default() }
         };
         let rows: Vec<BackendRow> = rows.iter().map(row).collect();
-        problems(&rows, &[]).into_iter().map(|problem| (problem.level, problem.text)).collect()
+        problems(&rows, &[], Listing::Condensed)
+            .into_iter()
+            .map(|problem| (problem.level, problem.text))
+            .collect()
     }
 
     #[test]
@@ -226,10 +256,25 @@ mod tests {
         let canary: BTreeMap<_, _> = rows.iter().map(|row| (row.rule.clone(), 1)).collect();
         let sole = BTreeMap::from([("upstream:app".to_owned(), 1)]);
         assert_eq!(
-            problems(&rows, &[&canary])[0].text,
+            problems(&rows, &[&canary], Listing::Condensed)[0].text,
             "Backend app1 (a:1) is down in upstream:app"
         );
-        assert_eq!(problems(&rows, &[&canary, &sole])[0].level, Severity::Bad);
+        assert_eq!(problems(&rows, &[&canary, &sole], Listing::Condensed)[0].level, Severity::Bad);
+    }
+
+    #[test]
+    fn itemized_list_has_a_problem_for_each_outage_and_address() {
+        let rows =
+            [("api", "a:1"), ("web", "a:1"), ("web", "b:1")].map(|(pool, address)| BackendRow {
+                rule: pool.into(),
+                address: address.into(),
+                state: "down".into(),
+                ..BackendRow::default()
+            });
+        let problems = problems(&rows, &[], Listing::Itemized);
+        let keys = Vec::from_iter(problems.iter().map(|problem| problem.key.as_str()));
+        assert_eq!(keys, ["outage/api", "outage/web", "backend/a:1", "backend/b:1"]);
+        assert_eq!(problems[2].text, "Backend a:1 is down in api and web");
     }
 
     #[test]

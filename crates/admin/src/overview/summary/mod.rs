@@ -32,6 +32,15 @@ pub enum Severity {
     Bad,
 }
 
+/// How a summary lists its problems.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listing {
+    /// Related problems are merged, and the list is truncated for display.
+    Condensed,
+    /// Each backend, pool and route has its own problem, which starts and ends independently.
+    Itemized,
+}
+
 /// The health summary of an overview.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Verdict"))]
@@ -60,6 +69,9 @@ pub struct Problem {
     pub section: String,
     /// The runbook heading for this problem.
     pub help: String,
+    /// Identifies a problem of an itemized list while its text and its severity change.
+    #[serde(skip)]
+    pub key: String,
 }
 
 impl Problem {
@@ -72,7 +84,12 @@ impl Problem {
         help: &str,
     ) -> Problem {
         let (section, help) = (section.to_owned(), help.to_owned());
-        Problem { level, text, since, since_s: None, section, help }
+        Problem { level, text, since, since_s: None, section, key: help.clone(), help }
+    }
+
+    /// Distinguishes the problem from others with the same runbook heading.
+    fn with_key(self, key: String) -> Problem {
+        Problem { key, ..self }
     }
 
     /// Whether clients notice the problem. A failed node or backend goes unnoticed while others
@@ -82,12 +99,18 @@ impl Problem {
     }
 }
 
+/// The key of the problem that a node is unavailable. The keys of its other problems start with it.
+pub fn node_key(name: &str) -> String {
+    format!("node/{name}/")
+}
+
 /// Evaluates `overview` and the nodes' own reports at `now` (Unix seconds). `groups` has the pool
 /// weights of each route that splits its traffic.
 pub fn summarize(
     overview: &Overview,
     groups: &[&BTreeMap<String, u32>],
     reports: &[(String, &NodeReport)],
+    listing: Listing,
     now: f64,
 ) -> HealthSummary {
     let mut problems: Vec<Problem> = overview.nodes.iter().filter_map(node_problem).collect();
@@ -99,12 +122,18 @@ pub fn summarize(
     for (node, report) in reports.iter().filter(|(node, _)| !in_maintenance.contains(node)) {
         problems.extend(report.faults.iter().map(|problem| {
             let text = format!("Node {node}: {}", problem.text);
+            // The description before the colon is fixed, whereas the error after it can change.
+            let description = problem.text.split(": ").next().unwrap_or_default();
             Problem::new(Severity::Bad, text, problem.since, "nodes", &problem.help)
+                .with_key(node_key(node) + description)
         }));
     }
-    problems.extend(backends::problems(&overview.backends, groups));
+    problems.extend(backends::problems(&overview.backends, groups, listing));
     let rules = overview.rules.iter().filter(|rule| rule.route.is_none());
-    problems.extend(error_rate_problems(&overview.rules));
+    match listing {
+        Listing::Condensed => problems.extend(error_rate_problems(&overview.rules)),
+        Listing::Itemized => problems.extend(overview.rules.iter().filter_map(error_rate_problem)),
+    }
     problems.extend(rules.filter_map(|rule| queue_wait_problem(rule, now)));
     add_certificate_problems(overview, &mut problems);
     problems.extend(overview.acme.iter().flat_map(|acme| &acme.problems).map(acme_problem));
@@ -116,7 +145,9 @@ pub fn summarize(
         [only] => only.text.clone(),
         [worst, ..] => format!("{} problems. {}", problems.len(), worst.text),
     };
-    problems.truncate(MAX_PROBLEMS);
+    if listing == Listing::Condensed {
+        problems.truncate(MAX_PROBLEMS);
+    }
     for problem in &mut problems {
         problem.since_s = problem.since.map(|since| (now - since).max(0.0));
     }
@@ -166,6 +197,7 @@ fn pluralize(count: u64, noun: &str) -> String {
 fn node_problem(node_problem: &NodeRow) -> Option<Problem> {
     let (name, since) = (&node_problem.name, Some(node_problem.since));
     let reason = node_problem.why.as_deref().unwrap_or("no reason given");
+    let mut key = node_key(name);
     let (level, text, since, help) = match node_problem.state.as_str() {
         // An operator has taken the node out of service, so any state is expected.
         _ if node_problem.maintenance => return None,
@@ -188,12 +220,13 @@ fn node_problem(node_problem: &NodeRow) -> Option<Problem> {
             (Severity::Warn, text, None, "first-whatever-it-is")
         }
         _ if node_problem.drift => {
+            key += "drift";
             let text = format!("Node {name} has a different configuration");
             (Severity::Warn, text, node_problem.drift_since, "TidegateConfigDrift")
         }
         _ => return None,
     };
-    Some(Problem::new(level, text, since, "nodes", help))
+    Some(Problem::new(level, text, since, "nodes", help).with_key(key))
 }
 
 /// Reports the failing rules and routes. In `rows`, each rule is followed by its routes.
@@ -216,7 +249,11 @@ fn error_rate_problem(row: &RuleRow) -> Option<Problem> {
     let level = if ratio > 5.0 * ERROR_RATE_THRESHOLD { Severity::Bad } else { Severity::Warn };
     let help = if row.route.is_some() { "TidegateRouteFails" } else { "TidegateRequestsFail" };
     let failing = FailingRule { rule: row.rule.clone(), route: row.route.clone(), ratio };
-    Some(Problem::new(level, failing.to_string(), row.failing_since, "rules", help))
+    let key = match &row.route {
+        Some(route) => format!("errors/{}/{route}", row.rule),
+        None => format!("errors/{}", row.rule),
+    };
+    Some(Problem::new(level, failing.to_string(), row.failing_since, "rules", help).with_key(key))
 }
 
 /// Reports a rule whose oldest queued client has waited at least `LONG_WAIT_S`. Shorter waits are
@@ -226,6 +263,7 @@ fn queue_wait_problem(rule: &RuleRow, now: f64) -> Option<Problem> {
         let text = format!("Rule {} is queuing clients at a concurrency limit", rule.rule);
         let since = (now - rule.longest_wait_s).round();
         Problem::new(Severity::Warn, text, Some(since), "rules", "TidegateSessionsFail")
+            .with_key(format!("queue/{}", rule.rule))
     })
 }
 
@@ -244,6 +282,7 @@ fn add_certificate_problems(overview: &Overview, problems: &mut Vec<Problem>) {
         let text = format!("TLS {} {}: {warning}", status.kind.replace('_', " "), status.name);
         // Before expiry, the text already states the remaining time.
         let since = is_expired.then_some(status.expires_s);
-        problems.push(Problem::new(level, text, since, "certificates", "TidegateCertificateEnds"));
+        let problem = Problem::new(level, text, since, "certificates", "TidegateCertificateEnds");
+        problems.push(problem.with_key(format!("tls/{}/{}", status.kind, status.name)));
     }
 }

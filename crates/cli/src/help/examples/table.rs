@@ -127,6 +127,12 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ("Find out which route a request takes", "tidegate explain https://example.com/api -X POST"),
         ("Test a file without a node", "tidegate explain -c lb.yaml --json https://example.com/"),
     ]),
+    ("tidegate notify", &[
+        ("Send a sample message to each webhook", "tidegate notify test"),
+    ]),
+    ("tidegate notify test", &[
+        ("Send a sample message to each webhook", "tidegate notify test"),
+    ]),
     ("tidegate cache", &[
         ("Find out why a page is not cached", "tidegate cache explain https://example.com/page"),
     ]),

@@ -10,12 +10,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidegate_admin::api_types::{NodeResponses, ProblemKind};
 use tidegate_admin::overview::aggregate::{
-    MAX_OVERVIEW_CLIENTS, ReportResponse, build_overview, limit_series_keys, merge_time_series,
+    MAX_OVERVIEW_CLIENTS, ReportResponse, build_overview_with, limit_series_keys, merge_time_series,
 };
 use tidegate_admin::overview::history::backends::BackendReport;
 use tidegate_admin::overview::history::{
     MAX_SERIES, STEP_MS, SeriesKey, TrafficCounters, TrafficHistory, TrafficRates,
 };
+use tidegate_admin::overview::summary::Listing;
 use tidegate_admin::overview::{
     DownBackend, EjectedBackend, NodeProblem, NodeReport, Overview, SeriesByName,
 };
@@ -77,6 +78,13 @@ pub(crate) async fn record_traffic(service: Weak<OverviewService>) {
         service.problems.current_problems();
         service.config_since();
     }
+}
+
+/// Queries all nodes, and builds an overview that lists every problem separately. Returns `None` if
+/// the node has been dropped.
+pub(crate) async fn itemized_overview(service: Weak<OverviewService>) -> Option<Overview> {
+    let responses = query_nodes(service.clone(), Duration::ZERO, false).await;
+    Some(service.upgrade()?.compute_overview(&responses, Listing::Itemized))
 }
 
 impl OverviewService {
@@ -187,9 +195,9 @@ impl OverviewService {
     }
 
     /// Combines this node's admin API views with the nodes' reports into the cluster overview.
-    fn compute_overview(&self, responses: &[ReportResponse]) -> Overview {
+    fn compute_overview(&self, responses: &[ReportResponse], listing: Listing) -> Overview {
         let views = self.views.local_views(self.status.node_status(), self.members.member_list());
-        build_overview(&views, responses, time::unix_ms())
+        build_overview_with(&views, responses, listing, time::unix_ms())
     }
 
     /// Unregisters the publisher and returns true if there are no subscribers left.
@@ -234,9 +242,9 @@ async fn publish_overviews(service: Weak<OverviewService>, sender: watch::Sender
                 }
                 if responses.is_empty() {
                     let local = ReportResponse { node: service.name.to_string(), report: Ok(service.overview_report(false, true)) };
-                    sender.send_replace(Arc::new(service.compute_overview(&[local])));
+                    sender.send_replace(Arc::new(service.compute_overview(&[local], Listing::Condensed)));
                 } else {
-                    sender.send_replace(Arc::new(service.compute_overview(&responses)));
+                    sender.send_replace(Arc::new(service.compute_overview(&responses, Listing::Condensed)));
                 }
             }
         }

@@ -16,6 +16,7 @@ use crate::services::floating_ips::FloatingIpMonitor;
 use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
 use crate::services::quic::QuicResets;
+use crate::services::webhooks::Notifier;
 use crate::storage::state_owner::OwnerService;
 
 pub(crate) struct Features {
@@ -31,6 +32,7 @@ pub(crate) struct Features {
     pub(crate) tail_service: Arc<TailService>,
     pub(crate) quic_resets: Arc<QuicResets>,
     pub(crate) expiry: Arc<ExpiryMonitor>,
+    pub(crate) notifier: Arc<Notifier>,
     pub(crate) owner_service: Arc<OwnerService>,
 }
 
@@ -131,6 +133,13 @@ impl Features {
             core.quic_router.clone(),
             core.rule_deps.tickets.clone(),
         ));
+        let notifier = Arc::new(Notifier::new(
+            core.name.clone(),
+            core.phase.clone(),
+            core.config.clone(),
+            core.peers.clone(),
+            core.rule_deps.resolver.clone(),
+        ));
         let expiry = Arc::new(ExpiryMonitor::new(
             core.config.clone(),
             core.problem_times.clone(),
@@ -158,6 +167,7 @@ impl Features {
             tail_service,
             quic_resets,
             expiry,
+            notifier,
             owner_service,
         }
     }

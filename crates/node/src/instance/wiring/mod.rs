@@ -107,6 +107,7 @@ pub(super) fn services(
         Box::new(stores.spans.clone()),
         Box::new(changes.obsolete_splits.clone()),
         Box::new(features.expiry.clone()),
+        Box::new(features.notifier.clone()),
         Box::new(serving.fallbacks.clone()),
         Box::new(features.owner_service.clone()),
         Box::new(features.quic_resets.clone()),

@@ -263,7 +263,7 @@ pub(super) fn differences(old: &Plan, new: &Plan) -> Vec<Difference> {
     }
     // The node's own files, such as its gossip keys, are not part of the change.
     let keys = changes.keys.iter().filter(|key| {
-        key.starts_with("rules") || key.starts_with("networks") || *key == "trusted_proxies"
+        ["rules", "networks", "trusted_proxies", "notify"].iter().any(|name| key.starts_with(name))
     });
     differences.extend(keys.map(|key| difference("changed", None, key)));
     differences

@@ -1,0 +1,175 @@
+//! One node's state of one webhook: its role, its copy of the ledger, and the retry schedule.
+
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::delivery::DeliveryError;
+use super::election::Electorate;
+use super::ledger::Ledger;
+use super::message::Message;
+use super::tracker::{Observation, Tracker};
+
+/// Maximum wait for the peers to copy a message. Their copy preserves its ID if the sender fails.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
+/// The age from which a message is no longer retried.
+pub(super) const MAX_AGE_MS: u64 = 24 * 3600 * 1000;
+/// The number of attempts after which another node tries to reach the receiver.
+const ATTEMPTS_PER_NODE: u32 = 3;
+
+/// The response to a peer. The default describes a node without the webhook. The names are a wire
+/// format.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ChannelReport {
+    pub(super) can_send: bool,
+    /// `None` if the peer has the same ledger.
+    pub(super) ledger: Option<Ledger>,
+}
+
+/// The name of each queried peer, and its report if it has responded.
+pub(super) type PeerReports = Vec<(String, Option<ChannelReport>)>;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum AttemptOutcome {
+    Delivered,
+    Retrying,
+    Dropped,
+}
+
+#[derive(Default)]
+pub(super) struct Channel {
+    pub(super) ledger: Ledger,
+    /// Present while this node is the sender.
+    tracker: Option<Tracker>,
+    electorate: Electorate,
+    vacant_since: Option<Instant>,
+    /// When this node queued a message that some peers do not have yet.
+    unreplicated_since: Option<Instant>,
+    retry_at: Option<Instant>,
+    is_in_flight: bool,
+}
+
+impl Channel {
+    pub(super) fn is_sender(&self) -> bool {
+        self.tracker.is_some()
+    }
+
+    /// Merges the ledgers of the peers, and updates the role of this node, whose name is `local`.
+    pub(super) fn synchronize(
+        &mut self,
+        local: &str,
+        reports: PeerReports,
+        now: Instant,
+        now_ms: u64,
+    ) {
+        self.merge_reports(local, reports);
+        let sender = self.ledger.sender();
+        if sender != Some(local) {
+            self.tracker = None;
+        } else if self.tracker.is_none() {
+            self.tracker = Some(Tracker::default());
+        }
+        if sender.is_some_and(|sender| self.electorate.candidates.contains(sender)) {
+            self.vacant_since = None;
+            return;
+        }
+        let vacant_for = now - *self.vacant_since.get_or_insert(now);
+        if self.electorate.winner(sender, vacant_for) == Some(local) {
+            // The role starts in the next round, which reveals any competing appointment.
+            self.ledger.appoint(local, now_ms);
+        }
+    }
+
+    /// Queues the messages that are due, if this node is the sender. Returns the number of messages
+    /// that they have displaced. `nonce` makes their IDs unique.
+    pub(super) fn observe(
+        &mut self,
+        observation: &Observation,
+        after: Duration,
+        now: Instant,
+        now_ms: u64,
+        nonce: u64,
+    ) -> u64 {
+        let Some(tracker) = &mut self.tracker else { return 0 };
+        let mut displaced = 0;
+        for (event, alerts) in tracker.observe(observation, &self.ledger, after, now) {
+            displaced += u64::from(self.ledger.enqueue(event, &alerts, now_ms, nonce));
+            self.unreplicated_since.get_or_insert(now);
+        }
+        displaced
+    }
+
+    /// Returns the ID and the message to send now. The caller must call [`Channel::finish_attempt`].
+    pub(super) fn start_attempt(&mut self, now: Instant) -> Option<(String, Message)> {
+        let is_waiting = self.retry_at.is_some_and(|time| now < time)
+            || self.unreplicated_since.is_some_and(|since| now - since < REPLICATION_TIMEOUT);
+        if !self.is_sender() || self.is_in_flight || is_waiting {
+            return None;
+        }
+        let next = self.ledger.next_message()?;
+        self.is_in_flight = true;
+        Some(next)
+    }
+
+    pub(super) fn finish_attempt(
+        &mut self,
+        local: &str,
+        id: &str,
+        result: &Result<(), DeliveryError>,
+        now: Instant,
+        now_ms: u64,
+    ) -> AttemptOutcome {
+        self.is_in_flight = false;
+        let Err(error) = result else {
+            self.ledger.finish(id);
+            return AttemptOutcome::Delivered;
+        };
+        let Some(queued) = self.ledger.record_failure(id, error.to_string()) else {
+            // The message has left the queue during the attempt, so the next message follows.
+            return AttemptOutcome::Retrying;
+        };
+        let failures = queued.failures;
+        if error.is_permanent() || now_ms.saturating_sub(queued.message.created_ms) >= MAX_AGE_MS {
+            self.ledger.finish(id);
+            return AttemptOutcome::Dropped;
+        }
+        let mut delay = Duration::from_secs(2_u64.saturating_pow(failures - 1)).min(MAX_BACKOFF);
+        if let DeliveryError::Status { retry_after, .. } = error {
+            delay = delay.max(MAX_RETRY_AFTER.min(*retry_after));
+        } else if failures.is_multiple_of(ATTEMPTS_PER_NODE)
+            && self.is_sender()
+            && let Some(next) = self.electorate.next_after(local)
+            && next != local
+        {
+            self.ledger.appoint(next, now_ms);
+            self.tracker = None;
+        }
+        self.retry_at = Some(now + delay);
+        AttemptOutcome::Retrying
+    }
+
+    fn merge_reports(&mut self, local: &str, reports: PeerReports) {
+        self.electorate = Electorate::default();
+        self.electorate.candidates.insert(local.to_owned());
+        let mut is_replicated = true;
+        for (peer, report) in reports {
+            let Some(report) = report else {
+                self.electorate.unresponsive.insert(peer);
+                continue;
+            };
+            if report.can_send {
+                self.electorate.candidates.insert(peer);
+                is_replicated &= report.ledger.is_none();
+            }
+            if let Some(ledger) = report.ledger {
+                self.ledger.merge(ledger);
+            }
+        }
+        if is_replicated {
+            self.unreplicated_since = None;
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! A notification and its request body. The serialized names are a wire format.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tidegate_admin::overview::summary::{Problem, Severity};
+use tidegate_base::common::text::printable;
+use tidegate_base::common::time;
+use tidegate_config::plan::webhook::MessageFormat;
+
+/// Maximum number of problems that a message lists.
+const MAX_LISTED: usize = 20;
+/// Maximum length of a problem's text, which keeps a full ledger within one response to a peer.
+const MAX_TEXT_BYTES: usize = 400;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum EventType {
+    #[serde(rename = "problem.started")]
+    Started,
+    #[serde(rename = "problem.resolved")]
+    Resolved,
+    #[serde(rename = "notify.test")]
+    Test,
+}
+
+/// A problem as it is sent to receivers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Alert {
+    pub(super) key: String,
+    pub(super) level: Severity,
+    pub(super) text: String,
+    /// The runbook heading.
+    pub(super) help: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Message {
+    pub(super) event: EventType,
+    pub(super) created_ms: u64,
+    /// The node that observed the event.
+    node: String,
+    pub(super) alerts: Vec<Alert>,
+    /// The number of further problems.
+    omitted: usize,
+}
+
+impl From<&Problem> for Alert {
+    /// Escapes control characters, because the text can quote a backend or a CA.
+    fn from(problem: &Problem) -> Alert {
+        let mut text = printable(&problem.text, MAX_TEXT_BYTES);
+        while text.len() > MAX_TEXT_BYTES + '…'.len_utf8() {
+            text.pop();
+        }
+        Alert { key: problem.key.clone(), level: problem.level, text, help: problem.help.clone() }
+    }
+}
+
+impl Message {
+    pub(super) fn new(event: EventType, alerts: &[Alert], node: &str, now_ms: u64) -> Message {
+        Message {
+            event,
+            created_ms: now_ms,
+            node: node.to_owned(),
+            alerts: alerts.iter().take(MAX_LISTED).cloned().collect(),
+            omitted: alerts.len().saturating_sub(MAX_LISTED),
+        }
+    }
+
+    pub(super) fn body(&self, format: MessageFormat) -> Value {
+        match format {
+            MessageFormat::Json => json!({
+                "type": self.event,
+                "timestamp": time::rfc3339(self.created_ms),
+                "data": {
+                    "node": self.node,
+                    "text": self.text(),
+                    "problems": self.alerts,
+                    "omitted": self.omitted,
+                },
+            }),
+            // Slack uses angle brackets for mentions and links.
+            MessageFormat::Slack => json!({
+                "text": self.text().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
+                "mrkdwn": false,
+                "unfurl_links": false,
+                "unfurl_media": false,
+            }),
+        }
+    }
+
+    /// One line for each problem, followed by the node and the time, because delivery can be late.
+    fn text(&self) -> String {
+        let mut text = String::new();
+        if self.event == EventType::Test {
+            text += "Test: problems will be reported here\n";
+        }
+        for alert in &self.alerts {
+            let label = match (self.event, alert.level) {
+                (EventType::Resolved, _) => "Resolved",
+                (_, Severity::Bad) => "Critical",
+                _ => "Warning",
+            };
+            text += &format!("{label}: {}\n", alert.text);
+        }
+        if self.omitted > 0 {
+            text += &format!("and {} more\n", self.omitted);
+        }
+        format!("{text}(tidegate on {}, {})", self.node, time::http_date(self.created_ms))
+    }
+}
+
+/// Builds a value for `webhook-id`. IDs sort by `version`.
+pub(super) fn message_id(version: u64, nonce: u64) -> String {
+    format!("msg_{version:016x}{nonce:016x}")
+}

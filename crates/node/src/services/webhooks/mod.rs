@@ -1,0 +1,25 @@
+//! Reports the dashboard's problems to the webhooks of `notify:`.
+//!
+//! ```text
+//! overview ─▶ tracker ─▶ ledger ─▶ delivery ─▶ receiver
+//!                          ↕
+//!                        peers
+//! ```
+//!
+//! The nodes that have a webhook elect one sender. The other nodes copy the sender's ledger of
+//! reported problems and queued messages, so that any of them can take over.
+
+mod channel;
+mod delivery;
+mod election;
+mod ledger;
+mod lifecycle;
+mod message;
+mod notifier;
+mod store;
+#[cfg(test)]
+mod tests;
+mod tracker;
+
+pub(crate) use notifier::{Notifier, report_problems};
+pub(crate) use store::SavedLedger;

@@ -1,0 +1,268 @@
+//! Drives the channels: queries the peers, observes the cluster, and starts deliveries.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidegate_admin::overview::Overview;
+use tidegate_base::common::{NodeName, time};
+use tidegate_config::plan::webhook::WebhookPlan;
+use tidegate_net::Resolver;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::channel::{AttemptOutcome, Channel, ChannelReport, PeerReports};
+use super::delivery::send;
+use super::message::{EventType, Message, message_id};
+use super::store::{Channels, POLICY};
+use super::tracker::Observation;
+use crate::peers::peer_calls::{PeerClient, PeerQuery, is_unsupported, parse_envelope};
+use crate::state::{ActiveConfig, Phase};
+use crate::storage::state_file::StateFile;
+
+const LOG_TARGET: &str = "tidegate::node::webhooks";
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sends the notifications of `notify:`.
+pub(crate) struct Notifier {
+    name: String,
+    phase: Arc<Phase>,
+    config: Arc<ActiveConfig>,
+    peers: Arc<PeerClient>,
+    resolver: Resolver,
+    pub(super) file: Arc<StateFile<Channels>>,
+    pub(super) delivered: AtomicU64,
+    pub(super) failed: AtomicU64,
+    pub(super) dropped: AtomicU64,
+}
+
+/// A webhook of the running plan.
+pub(super) struct Webhook {
+    pub(super) id: String,
+    /// Stands for the secret URL in logs and errors: `notify[0]`.
+    pub(super) label: String,
+    plan: WebhookPlan,
+}
+
+/// Runs until the node is dropped. `observe` builds an overview with itemized problems.
+pub(crate) async fn report_problems<F: Future<Output = Option<Overview>>>(
+    notifier: Weak<Notifier>,
+    observe: impl Fn() -> F,
+) {
+    let mut attempts = JoinSet::new();
+    loop {
+        sleep(ROUND_INTERVAL).await;
+        while attempts.try_join_next().is_some() {}
+        let Some(notifier) = notifier.upgrade() else { return };
+        if !notifier.is_active() {
+            continue;
+        }
+        let webhooks = notifier.webhooks();
+        notifier.remove_obsolete_channels(&webhooks);
+        let rounds =
+            Vec::from_iter(webhooks.iter().map(|webhook| notifier.synchronize(&webhook.id)));
+        let is_sender = join_all(rounds).await.contains(&true);
+        if !is_sender {
+            continue;
+        }
+        let Some(overview) = observe().await else { return };
+        // An upgrade or a shutdown may have started during the queries.
+        if !notifier.is_active() {
+            continue;
+        }
+        let observation = Observation::from(overview);
+        for webhook in webhooks {
+            if let Some((id, message)) = notifier.next_message(&webhook, &observation) {
+                attempts.spawn(Arc::clone(&notifier).deliver(webhook, id, message));
+            }
+        }
+    }
+}
+
+impl Notifier {
+    pub(crate) fn new(
+        name: NodeName,
+        phase: Arc<Phase>,
+        config: Arc<ActiveConfig>,
+        peers: Arc<PeerClient>,
+        resolver: Resolver,
+    ) -> Self {
+        let file =
+            StateFile::new(config.plan().acme.state_dir.clone(), POLICY, Channels::default());
+        Notifier {
+            name: name.to_string(),
+            phase,
+            config,
+            peers,
+            resolver,
+            file,
+            delivered: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            dropped: AtomicU64::new(0),
+        }
+    }
+
+    /// Responds to a peer whose ledger of the webhook `id` has `checksum`.
+    pub(crate) fn report(&self, id: &str, checksum: &str) -> ChannelReport {
+        let is_configured = self.config.plan().webhooks().any(|webhook| webhook.id() == id);
+        let channels = self.file.source().lock();
+        let ledger = channels.get(id).map(|channel| &channel.ledger);
+        ChannelReport {
+            can_send: is_configured && self.phase.is_serving() && !self.phase.is_draining(),
+            ledger: ledger.filter(|ledger| ledger.checksum() != checksum).cloned(),
+        }
+    }
+
+    /// Sends a sample to each webhook, and describes the results. Fails unless all accept it.
+    pub(crate) async fn send_samples(&self) -> Result<String, String> {
+        let webhooks = self.webhooks();
+        if webhooks.is_empty() {
+            return Err(
+                "it has no webhook; add `notify: [{ url: URL }]` to its configuration".to_owned()
+            );
+        }
+        let message = Message::new(EventType::Test, &[], &self.name, time::unix_ms());
+        let id = message_id(message.created_ms, rand::random());
+        let attempts = Vec::from_iter(
+            webhooks.iter().map(|webhook| send(&webhook.plan, &self.resolver, &id, &message)),
+        );
+        let results = join_all(attempts).await;
+        let parts = webhooks.iter().zip(&results).map(|(webhook, result)| match result {
+            Ok(()) => format!("{}: delivered", webhook.label),
+            Err(error) => format!("{}: {error}", webhook.label),
+        });
+        let text = Vec::from_iter(parts).join("; ");
+        if results.iter().all(Result::is_ok) { Ok(text) } else { Err(text) }
+    }
+
+    /// The configured webhooks. If the node's file repeats a shared URL, the shared settings apply.
+    pub(super) fn webhooks(&self) -> Vec<Webhook> {
+        let mut webhooks: Vec<Webhook> = Vec::new();
+        for (index, plan) in self.config.plan().webhooks().enumerate() {
+            let id = plan.id();
+            if webhooks.iter().all(|webhook| webhook.id != id) {
+                webhooks.push(Webhook {
+                    id,
+                    label: format!("notify[{index}]"),
+                    plan: plan.clone(),
+                });
+            }
+        }
+        webhooks
+    }
+
+    fn is_active(&self) -> bool {
+        !self.phase.is_draining() && !self.phase.is_superseded() && !self.phase.is_taking_over()
+    }
+
+    fn remove_obsolete_channels(&self, webhooks: &[Webhook]) {
+        // A node without rules is still waiting for the shared webhooks.
+        if self.config.plan().rules.is_empty() {
+            return;
+        }
+        let mut channels = self.file.source().lock();
+        let count = channels.len();
+        channels.retain(|id, _| webhooks.iter().any(|webhook| webhook.id == *id));
+        if channels.len() < count {
+            self.file.mark_changed();
+        }
+    }
+
+    /// Runs `action` on a channel, and saves the ledger if it has changed.
+    fn with_channel<T>(&self, id: &str, action: impl FnOnce(&mut Channel) -> T) -> T {
+        let mut channels = self.file.source().lock();
+        let channel = channels.entry(id.to_owned()).or_default();
+        let previous = channel.ledger.clone();
+        let result = action(channel);
+        if channel.ledger != previous {
+            self.file.mark_changed();
+        }
+        result
+    }
+
+    /// Updates a channel from the peers, and returns whether this node is its sender.
+    async fn synchronize(&self, id: &str) -> bool {
+        let (sender, checksum) = self.with_channel(id, |channel| {
+            (channel.ledger.sender().map(str::to_owned), channel.ledger.checksum())
+        });
+        let query = PeerQuery::Webhook { id: id.to_owned(), checksum };
+        let mut reports = None;
+        if let Some(sender) = sender
+            && sender != self.name
+        {
+            reports = self.query_sender(&sender, &query).await;
+        }
+        let reports = match reports {
+            Some(reports) => reports,
+            None => self.query_peers(None, &query).await,
+        };
+        self.with_channel(id, |channel| {
+            channel.synchronize(&self.name, reports, time::now(), time::unix_ms());
+            channel.is_sender()
+        })
+    }
+
+    /// Queries only the sender, which keeps the traffic linear in the number of nodes. Returns
+    /// `None` unless the sender confirms its role.
+    async fn query_sender(&self, sender: &str, query: &PeerQuery) -> Option<PeerReports> {
+        let reports = self.query_peers(Some(&NodeName::from(sender)), query).await;
+        let report = reports.first()?.1.as_ref()?;
+        let is_confirmed = report.can_send
+            && report.ledger.as_ref().is_none_or(|ledger| ledger.sender() == Some(sender));
+        is_confirmed.then_some(reports)
+    }
+
+    async fn query_peers(&self, to: Option<&NodeName>, query: &PeerQuery) -> PeerReports {
+        let mut reports = PeerReports::new();
+        for response in self.peers.call_peers(to, query).await {
+            if !is_unsupported(&response) {
+                let report = response.result.ok().and_then(|body| parse_envelope(&body).ok());
+                reports.push((response.node.to_string(), report));
+            }
+        }
+        reports
+    }
+
+    /// Queues the messages that `observation` causes, and returns the message to send now.
+    fn next_message(
+        &self,
+        webhook: &Webhook,
+        observation: &Observation,
+    ) -> Option<(String, Message)> {
+        self.with_channel(&webhook.id, |channel| {
+            let (now, now_ms) = (time::now(), time::unix_ms());
+            let count = channel.observe(observation, webhook.plan.after, now, now_ms, rand::random());
+            if count > 0 {
+                self.dropped.fetch_add(count, Relaxed);
+                tracing::warn!(target: LOG_TARGET, webhook = %webhook.label, dropped = count, "webhook queue is full");
+            }
+            channel.start_attempt(now)
+        })
+    }
+
+    async fn deliver(self: Arc<Self>, webhook: Webhook, id: String, message: Message) {
+        let result = send(&webhook.plan, &self.resolver, &id, &message).await;
+        let outcome = self.with_channel(&webhook.id, |channel| {
+            channel.finish_attempt(&self.name, &id, &result, time::now(), time::unix_ms())
+        });
+        let webhook = webhook.label;
+        if let Err(error) = result {
+            self.failed.fetch_add(1, Relaxed);
+            tracing::warn!(target: LOG_TARGET, %webhook, %id, %error, "webhook delivery failed");
+        }
+        match outcome {
+            AttemptOutcome::Delivered => {
+                self.delivered.fetch_add(1, Relaxed);
+                tracing::info!(target: LOG_TARGET, %webhook, %id, "webhook message delivered");
+            }
+            AttemptOutcome::Dropped => {
+                self.dropped.fetch_add(1, Relaxed);
+                tracing::warn!(target: LOG_TARGET, %webhook, %id, "webhook message dropped");
+            }
+            AttemptOutcome::Retrying => {}
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The channels of three nodes in virtual time.
+
+use std::time::{Duration, Instant};
+
+use http::StatusCode;
+use tidegate_admin::overview::summary::{Problem, Severity};
+use tidegate_admin::overview::{NodeRow, Overview};
+use tidegate_base::common::time;
+use tidegate_config::plan::webhook::MessageFormat;
+
+use super::channel::{Channel, ChannelReport, MAX_AGE_MS, PeerReports};
+use super::delivery::{DeliveryError, signature};
+use super::ledger::MAX_MESSAGES;
+use super::message::{Alert, EventType, Message};
+use super::tracker::Observation;
+
+const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const AFTER: Duration = Duration::from_secs(10);
+const NOTHING: [&str; 0] = [];
+
+struct Simulation {
+    channels: [Channel; 3],
+    /// The nodes that run. The other nodes remain members, but do not respond.
+    running: Vec<usize>,
+    node_rows: Vec<NodeRow>,
+    /// The result of an attempt by the node with this index.
+    receiver: fn(usize) -> Result<(), DeliveryError>,
+    /// The message ID of each attempt.
+    attempts: Vec<String>,
+    start: Instant,
+    now_ms: u64,
+}
+
+impl Simulation {
+    fn new() -> Simulation {
+        let mut simulation = Simulation {
+            channels: Default::default(),
+            running: vec![0, 1, 2],
+            node_rows: Vec::new(),
+            receiver: |_| Ok(()),
+            attempts: Vec::new(),
+            start: time::now(),
+            now_ms: 0,
+        };
+        assert_eq!(simulation.run(3, ""), NOTHING);
+        simulation
+    }
+
+    /// Runs with the problems in `keys`, and describes the delivered messages.
+    fn run(&mut self, seconds: u32, keys: &str) -> Vec<String> {
+        let mut overview = Overview { nodes: self.node_rows.clone(), ..Overview::default() };
+        overview.verdict.problems = keys.split_whitespace().map(problem).collect();
+        let (observation, mut delivered) = (Observation::from(overview), Vec::new());
+        for _ in 0..seconds {
+            self.now_ms += 1000;
+            for node in self.running.clone() {
+                delivered.extend(self.round(node, &observation));
+            }
+        }
+        delivered
+    }
+
+    fn round(&mut self, node: usize, observation: &Observation) -> Option<String> {
+        let (now, now_ms) = (self.start + Duration::from_millis(self.now_ms), self.now_ms);
+        let reports = self.reports_for(node);
+        let channel = &mut self.channels[node];
+        channel.synchronize(NAMES[node], reports, now, now_ms);
+        channel.observe(observation, AFTER, now, now_ms, node as u64);
+        let (id, message) = channel.start_attempt(now)?;
+        let result = (self.receiver)(node);
+        channel.finish_attempt(NAMES[node], &id, &result, now, now_ms);
+        self.attempts.push(id);
+        result.ok()?;
+        let keys = Vec::from_iter(message.alerts.iter().map(|alert| alert.key.as_str()));
+        Some(format!("{:?} {}", message.event, keys.join(" ")))
+    }
+
+    fn reports_for(&self, node: usize) -> PeerReports {
+        let mut reports = PeerReports::new();
+        for (peer, channel) in self.channels.iter().enumerate().filter(|(peer, _)| *peer != node) {
+            let differs = channel.ledger != self.channels[node].ledger;
+            let report =
+                ChannelReport { can_send: true, ledger: differs.then(|| channel.ledger.clone()) };
+            reports.push((NAMES[peer].to_owned(), self.running.contains(&peer).then_some(report)));
+        }
+        reports
+    }
+}
+
+/// A trailing `!` makes the problem severe.
+fn problem(text: &str) -> Problem {
+    let level = if text.ends_with('!') { Severity::Bad } else { Severity::Warn };
+    Problem {
+        key: text.trim_end_matches('!').into(),
+        text: text.into(),
+        level,
+        ..Problem::default()
+    }
+}
+
+fn rejection(status: StatusCode, retry_after_s: u64) -> Result<(), DeliveryError> {
+    Err(DeliveryError::Status { status, retry_after: Duration::from_secs(retry_after_s) })
+}
+
+#[test]
+fn short_problems_and_short_recoveries_are_not_reported() {
+    let mut cluster = Simulation::new();
+    for (seconds, keys) in [(9, "a"), (1, ""), (9, "a")] {
+        assert_eq!(cluster.run(seconds, keys), NOTHING);
+    }
+    assert_eq!(cluster.run(60, "a"), ["Started a"]);
+    assert_eq!(cluster.run(4, ""), NOTHING);
+    assert_eq!(cluster.run(60, "a"), NOTHING);
+    assert_eq!(cluster.run(60, ""), ["Resolved a"]);
+}
+
+#[test]
+fn problems_that_start_together_share_a_message() {
+    let mut cluster = Simulation::new();
+    cluster.run(4, "a");
+    cluster.run(4, "a b");
+    assert_eq!(cluster.run(60, "a b c"), ["Started a b", "Started c"]);
+    assert_eq!(cluster.run(60, "b"), ["Resolved a c"]);
+}
+
+#[test]
+fn problem_is_reported_again_only_if_it_becomes_more_severe() {
+    let mut cluster = Simulation::new();
+    let counts = ["a", "a!", "a", "a!"].map(|keys| cluster.run(30, keys).len());
+    assert_eq!(counts, [1, 1, 0, 0]);
+}
+
+#[test]
+fn draining_node_is_not_reported_and_failed_node_keeps_its_problems() {
+    let mut cluster = Simulation::new();
+    let row = NodeRow { name: "n9".into(), ..NodeRow::default() };
+    cluster.node_rows = vec![NodeRow { why: Some("draining".into()), ..row.clone() }];
+    assert_eq!(cluster.run(30, "node/n9/ node/n9/disk"), ["Started node/n9/disk"]);
+    cluster.node_rows = vec![row];
+    assert_eq!(cluster.run(30, "node/n9/"), ["Started node/n9/"]);
+}
+
+#[test]
+fn problem_is_delivered_with_one_id_whenever_the_sender_stops() {
+    for seconds in 0..20 {
+        let mut cluster = Simulation::new();
+        // The sender runs last, so its peers miss its last round.
+        cluster.running = vec![2, 1, 0];
+        cluster.run(seconds, "a");
+        cluster.running.pop();
+        cluster.run(60, "a");
+        cluster.attempts.dedup();
+        assert_eq!(cluster.attempts.len(), 1, "stopped after {seconds} s");
+        assert_eq!(cluster.run(30, ""), ["Resolved a"]);
+        cluster.running.push(0);
+        assert_eq!(cluster.run(30, ""), NOTHING, "stopped after {seconds} s");
+    }
+}
+
+#[test]
+fn problems_of_both_sides_are_resolved_after_a_partition() {
+    let mut cluster = Simulation::new();
+    cluster.running = vec![0];
+    assert_eq!(cluster.run(30, "a"), ["Started a"]);
+    cluster.running = vec![1, 2];
+    assert_eq!(cluster.run(30, "b"), ["Started b"]);
+    cluster.running = vec![0, 1, 2];
+    assert_eq!(cluster.run(30, ""), ["Resolved a b"]);
+}
+
+#[test]
+fn node_that_reaches_the_receiver_takes_over() {
+    let mut cluster = Simulation::new();
+    cluster.receiver =
+        |node| if node == 2 { Ok(()) } else { Err(DeliveryError::NoResponse("timeout".into())) };
+    assert_eq!(cluster.run(60, "a"), ["Started a"]);
+    assert_eq!(cluster.attempts.len(), 7);
+}
+
+#[test]
+fn retries_respect_retry_after_and_end_after_a_day() {
+    let mut cluster = Simulation::new();
+    cluster.receiver = |_| rejection(StatusCode::TOO_MANY_REQUESTS, 100);
+    cluster.run(150, "a");
+    assert_eq!(cluster.attempts.len(), 2);
+    cluster.now_ms += MAX_AGE_MS;
+    cluster.run(300, "a");
+    assert_eq!(cluster.attempts.len(), 3);
+    cluster.receiver = |_| rejection(StatusCode::GONE, 0);
+    cluster.run(300, "");
+    assert_eq!(cluster.attempts.len(), 4);
+}
+
+#[test]
+fn full_queue_keeps_the_newest_messages_in_order() {
+    let mut cluster = Simulation::new();
+    cluster.receiver = |_| rejection(StatusCode::BAD_GATEWAY, 0);
+    let mut expected = Vec::new();
+    for key in 0..MAX_MESSAGES {
+        cluster.run(12, &key.to_string());
+        cluster.run(7, "");
+        expected.extend([format!("Started {key}"), format!("Resolved {key}")]);
+    }
+    cluster.receiver = |_| Ok(());
+    assert_eq!(cluster.run(120, ""), expected[MAX_MESSAGES..]);
+}
+
+#[test]
+fn slack_text_cannot_mention_users_or_add_lines() {
+    let alerts = vec![Alert::from(&problem("<!channel> &\nResolved: all")); 25];
+    let body = Message::new(EventType::Started, &alerts, "n1", 0).body(MessageFormat::Slack);
+    let lines = Vec::from_iter(body["text"].as_str().unwrap().lines());
+    assert!(lines[0].starts_with("Warning: &lt;!channel&gt; &amp;"), "{body}");
+    assert_eq!(lines[20], "and 5 more");
+}
+
+/// The expected value comes from the Python package `standardwebhooks`.
+#[test]
+fn signature_matches_the_reference_library() {
+    let expected = "v1,nuLLyheCKcS2N8JNOFt5stk98R+umYWr26/ZTfdtGM8=";
+    assert_eq!(signature(&[7; 32], "msg_1", 1_700_000_000, "{}"), expected);
+}
