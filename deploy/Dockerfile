@@ -40,6 +40,7 @@ RUN for crate in . crates/* tests/*; do mkdir $crate/src && touch $crate/src/lib
 
 # The binary is static because the final stage has no loader and no libc.
 # The sources may be older than the placeholders above, so touch them to force a rebuild.
+COPY deploy/system deploy/system
 COPY crates crates
 COPY src src
 COPY deploy/train-pgo deploy/

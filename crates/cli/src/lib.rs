@@ -75,6 +75,12 @@ enum Command {
     Check(CheckArgs),
     /// Write a starter configuration for a single node or a cluster
     Init(InitArgs),
+    /// Print the command that adds one new host to the cluster. Its token works once, and expires
+    /// after an hour. Requires `cluster.shared_config` and the admin token
+    Invite(setup::join::invite::InviteArgs),
+    /// Add this host to a cluster with a token from `invite`. Writes the keys, tokens and node
+    /// settings, restarts the service, and waits until the node is ready
+    Join(Box<setup::join::JoinArgs>),
     /// Translate an nginx or HAProxy configuration. Prints the result, and exits 1 if some
     /// directives were not translated, or 2 if the input is invalid
     Import(setup::import::ImportArgs),
@@ -230,6 +236,8 @@ pub fn main() -> ExitCode {
             );
         }
         Command::Init(args) => setup::init::command::run(&args),
+        Command::Invite(args) => setup::join::invite::run(&args),
+        Command::Join(args) => setup::join::run(&args),
         Command::Import(args) => setup::import::run(&args),
         Command::Doctor(args) => match doctor::command::run(&args) {
             Ok(code) => return code,

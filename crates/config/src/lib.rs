@@ -22,6 +22,7 @@ mod guard;
 mod hints;
 mod json_schema;
 mod load;
+pub mod node_template;
 mod offline;
 pub mod plan;
 pub mod referenced_files;

@@ -7,6 +7,7 @@ pub mod credentials;
 pub mod event_query;
 pub mod explain;
 pub mod explain_query;
+pub mod invitations;
 pub mod key_usage;
 pub mod limited_clients;
 pub mod purge;

@@ -26,6 +26,7 @@ use crate::api::credentials::{
 use crate::api::event_query::EventQuery;
 use crate::api::explain::{self, ExplainRequest, RequestExplanation};
 use crate::api::explain_query::ExplainQuery;
+use crate::api::invitations::Invitation;
 use crate::api::key_usage::{self, KeyRequest, KeyUsage};
 use crate::api::limited_clients::{ClientFilter, LimitedClients};
 use crate::api::purge::{self, PurgeResult};
@@ -241,6 +242,11 @@ operations! {
     /// Change the group weights of a route on all nodes
     SetSplit(SplitRequest) -> Done: Change "/api/v1/splits" { body: Some("SplitRequest") }
         |input| SplitRequest::from_body(input.body);
+
+    /// Create a token with which one new host can join the cluster
+    CreateInvitation(()) -> Invitation: Change "/api/v1/invitations"
+        { unsupported: Some("it runs a version without `tidegate invite`; upgrade it") }
+        |_| Ok(());
 
     /// Make the cluster stop expecting a node that is gone
     ForgetNode(Command) -> Done: Change "/api/v1/members/forget" { body: Some("ForgetRequest") }

@@ -75,6 +75,7 @@ impl Route {
     /// The resource that the route changes, if the change gives control of the whole cluster.
     pub(super) fn privileged_subject(self) -> Option<&'static str> {
         match self {
+            Route::Operation(OperationId::CreateInvitation) => Some("the cluster's members"),
             Route::Operation(OperationId::CreateToken | OperationId::RevokeToken) => Some("tokens"),
             _ if self.effect() == Effect::Reconfigure => Some("the shared configuration"),
             _ => None,

@@ -55,10 +55,6 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (&["block", "deny"], "use `tidegate ban CLIENT` to block a client on every node"),
     (&["unblock", "allow"], "use `tidegate unban CLIENT` to remove a ban"),
     (
-        &["join"],
-        "use `tidegate init FILE --join HOST` to write a configuration that joins a cluster",
-    ),
-    (
         &["new", "create", "setup", "configure", "reverse-proxy"],
         "use `tidegate init FILE --backend HOST:PORT` to write a starter configuration",
     ),

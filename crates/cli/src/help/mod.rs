@@ -48,6 +48,8 @@ const GROUPS: &[(&str, &[&str])] = &[
             "doctor",
             "health",
             "upgrade",
+            "invite",
+            "join",
             "leave",
             "maintenance",
             "forget",

@@ -6,6 +6,8 @@ pub(crate) mod configuration;
 pub(crate) mod import;
 pub mod init;
 pub(crate) mod ip_problems;
+pub(crate) mod join;
 pub mod keys;
+mod service;
 pub(crate) mod show_config;
 mod user;

@@ -136,6 +136,11 @@ impl Cluster {
         self.status.absent_peers.lock().clone()
     }
 
+    /// The keyring in use, or `None` if gossip is plaintext.
+    pub fn keyring(&self) -> Option<Arc<Keyring>> {
+        self.status.keyring.lock().clone()
+    }
+
     /// Switches gossip encryption to `keyring`, and returns whether the keyring changed.
     ///
     /// # Errors

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
+use super::join::{self, ConnectionIps, Inviter};
 use super::message::{self, Misdirected};
 use crate::transport::keyring::Keyring;
 use crate::transport::streams::connect;
@@ -192,11 +193,12 @@ impl Channel {
 }
 
 /// Authenticates each `incoming` connection, and passes it to the channel that its ALPN name selects.
-/// `local` is this node's ID. Returns when `incoming` closes.
+/// `local` is this node's ID, and `inviter` serves joining hosts. Returns when `incoming` closes.
 pub async fn accept(
     mut incoming: Receiver<std::net::TcpStream>,
     channels: Arc<[Arc<Channel>]>,
     local: NodeId,
+    inviter: Option<Weak<dyn Inviter>>,
 ) {
     let mut handshakes = JoinSet::new();
     let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
@@ -208,7 +210,7 @@ pub async fn accept(
                 if by_age.len() >= MAX_HANDSHAKES {
                     by_age.pop_front().inspect(AbortHandle::abort);
                 }
-                let handshake = Box::pin(authenticate(socket, Arc::clone(&channels), local));
+                let handshake = Box::pin(authenticate(socket, Arc::clone(&channels), local, inviter.clone()));
                 by_age.push_back(handshakes.spawn(within(HANDSHAKE_TIMEOUT, handshake)));
             }
             Some(result) = handshakes.join_next() => {
@@ -229,18 +231,29 @@ fn derive_keys(protocol: &[u8], label: &str, keyring: &Keyring) -> Result<PeerKe
 }
 
 /// Completes the TLS handshake with the keys of the channel that the client selects by ALPN, and
-/// queues the connection for that channel.
+/// queues the connection for that channel. A joining host has no cluster key, and goes to `inviter`.
 async fn authenticate(
     socket: std::net::TcpStream,
     channels: Arc<[Arc<Channel>]>,
     local: NodeId,
+    inviter: Option<Weak<dyn Inviter>>,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let start = LazyConfigAcceptor::new(Acceptor::default(), TcpStream::from_std(socket)?).await?;
-    let is_offered = |channel: &&Arc<Channel>| {
-        start.client_hello().alpn().is_some_and(|mut names| names.any(|n| n == channel.protocol))
+    let ips = ConnectionIps {
+        client: socket.peer_addr()?.ip().to_canonical(),
+        local: socket.local_addr()?.ip().to_canonical(),
     };
-    let channel = channels.iter().find(is_offered).ok_or(io::ErrorKind::Unsupported)?;
+    let start = LazyConfigAcceptor::new(Acceptor::default(), TcpStream::from_std(socket)?).await?;
+    let is_offered = |protocol: &[u8]| {
+        start.client_hello().alpn().is_some_and(|mut names| names.any(|n| n == protocol))
+    };
+    if let Some(inviter) = inviter
+        && is_offered(join::PROTOCOL)
+    {
+        return Box::pin(join::serve(start, ips, inviter)).await;
+    }
+    let channel = channels.iter().find(|channel| is_offered(channel.protocol));
+    let channel = channel.ok_or(io::ErrorKind::Unsupported)?;
     let config = Arc::clone(&channel.keys.load().server);
     let stream = start.into_stream(config).await?;
     // Dropping the stream closes the connection if the queue is full.

@@ -15,6 +15,7 @@
 pub mod channel;
 mod coordinator;
 mod history;
+pub mod join;
 pub mod message;
 pub mod quorum;
 mod replica;

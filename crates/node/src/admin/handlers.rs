@@ -36,6 +36,7 @@ use crate::peers::peer_calls::PeerClient;
 use crate::services::acme::AcmeService;
 use crate::services::credentials::CredentialService;
 use crate::services::floating_ips::FloatingIpService;
+use crate::services::invitations::InvitationService;
 use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
 use crate::services::readiness::Readiness;
@@ -57,6 +58,7 @@ pub(crate) struct AdminApi {
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
     pub(crate) acme_service: Arc<AcmeService>,
     pub(crate) credentials: Arc<CredentialService>,
+    pub(crate) invitations: Arc<InvitationService>,
     pub(crate) tail_service: Arc<TailService>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) files: Arc<FileRefresher>,
@@ -134,6 +136,7 @@ serve! {
         let receipt = api.credentials.change(change).await?;
         Ok(NewApiKey { id: KeyHash::of(key.as_bytes()).id(), key, receipt })
     };
+    CreateInvitation => |api, ()| api.invitations.invite();
     GetTokens => |api, page| api.credentials.list_tokens(&page);
     CreateToken => |api, (change, token)| {
         Ok(NewToken { token, receipt: api.credentials.change(change).await? })

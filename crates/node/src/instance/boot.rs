@@ -99,7 +99,8 @@ impl Node {
         services.start(tasks, Startup::Created).await;
 
         if let Some(cluster) = &self.core.cluster {
-            self.stores.channels.accept(inputs.tls_streams, cluster.node_id(), tasks);
+            let inviter = Arc::downgrade(&self.features.invitations);
+            self.stores.channels.accept(inputs.tls_streams, cluster.node_id(), inviter, tasks);
         }
         services.start(tasks, Startup::Reachable).await;
         tasks.spawn(

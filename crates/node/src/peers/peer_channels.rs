@@ -2,10 +2,11 @@
 //! credentials and tails.
 
 use std::net::TcpStream;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use tidegate_base::common::NodeId;
 use tidegate_cluster::replication::channel::{self, Channel};
+use tidegate_cluster::replication::join::Inviter;
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_cluster::transport::streams::TlsStreamSender;
 use tidegate_config::Plan;
@@ -40,9 +41,18 @@ pub(crate) fn open(
 pub(crate) struct PeerChannels(pub(crate) Arc<[Arc<Channel>]>);
 
 impl PeerChannels {
-    /// Starts passing `incoming` connections to their channels.
-    pub(crate) fn accept(&self, incoming: Receiver<TcpStream>, local: NodeId, tasks: &Tasks) {
-        tasks.spawn("peer channels", channel::accept(incoming, self.0.clone(), local));
+    /// Starts passing `incoming` connections to their channels, or to `inviter`.
+    pub(crate) fn accept(
+        &self,
+        incoming: Receiver<TcpStream>,
+        local: NodeId,
+        inviter: Weak<dyn Inviter>,
+        tasks: &Tasks,
+    ) {
+        tasks.spawn(
+            "peer channels",
+            channel::accept(incoming, self.0.clone(), local, Some(inviter)),
+        );
     }
 
     /// Switches the channels to new cluster keys.

@@ -10,6 +10,7 @@ pub(crate) mod credentials;
 pub mod discovery;
 pub(crate) mod expiry;
 pub mod floating_ips;
+pub(crate) mod invitations;
 pub(crate) mod jwt_keys;
 mod lifecycle;
 pub(crate) mod lockouts;
@@ -29,6 +30,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::Mark;
 use tidegate_cluster::cache::purges::PurgeSnapshot;
+use tidegate_cluster::replication::join::SavedInvitation;
 use tidegate_discovery::SavedList;
 
 pub(crate) use self::lifecycle::{
@@ -70,6 +72,8 @@ pub(crate) struct InheritedState {
     pub(crate) floating_ips: Vec<InheritedAddress>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) jwt_keys: Vec<SavedKeySet>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) invitations: Vec<SavedInvitation>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) fallback_certificates: Vec<SavedCertificate>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -26,10 +26,18 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             "tidegate init --http --backend 10.0.1.1:8081 --backend 10.0.1.2:8081"),
         ("Serve HTTPS with a certificate from Let's Encrypt",
             "tidegate init --domain example.com --backend 10.0.1.1:8081"),
-        ("Configure a cluster node with shared rules and a floating IP",
-            "tidegate init --shared-config --keys cluster.keys \\\n    --join 10.0.0.1,10.0.0.2,10.0.0.3 --floating-ip 10.0.0.100"),
+        ("Start the first node of a cluster with shared rules and a floating IP",
+            "tidegate init --shared-config --floating-ip 10.0.0.100 --start"),
         ("Write the rules for that cluster",
             "tidegate init --rules-only --domain example.com --backend 10.0.1.1:8081"),
+    ]),
+    ("tidegate invite", &[
+        ("Print the command for a new host", "tidegate invite"),
+        ("Get the token in a script", "tidegate invite --json"),
+    ]),
+    ("tidegate join", &[
+        ("Join through the member that issued the token", "tidegate join 10.0.0.1 TOKEN"),
+        ("Read the token from a file", "tidegate join 10.0.0.1 --token-file invitation"),
     ]),
     ("tidegate import", &[
         ("Translate an nginx configuration", "tidegate import nginx /etc/nginx/nginx.conf"),

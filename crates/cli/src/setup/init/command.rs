@@ -18,22 +18,24 @@ use tokio::time::timeout;
 use super::discovery::uses_shared_config;
 use crate::console::{CliError, block_on, failed, print, print_note};
 use crate::setup::init::{self, Contents, InitOptions};
+use crate::setup::service;
 
 /// Default gossip port.
-const DEFAULT_GOSSIP_PORT: u16 = 9090;
+pub(in crate::setup) const DEFAULT_GOSSIP_PORT: u16 = 9090;
 /// Time allowed for connecting to each `--join` member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct InitArgs {
-    /// Write the configuration to this file, or to standard output with `-` [default: lb.yaml, or
-    /// rules.yaml with --rules-only]
+    /// Write the configuration to this file, or to standard output with `-` [default: lb.yaml,
+    /// rules.yaml with --rules-only, or /etc/tidegate/lb.yaml with --start]
     #[arg(
         value_name = "FILE",
         value_parser = PathBufValueParser::new().try_map(reject_address),
         default_value = "lb.yaml",
         hide_default_value = true,
-        default_value_if("rules_only", "true", "rules.yaml")
+        default_value_if("rules_only", "true", "rules.yaml"),
+        default_value_if("start", "true", service::CONFIG_FILE)
     )]
     file: PathBuf,
     /// Same as FILE
@@ -93,6 +95,10 @@ pub(crate) struct InitArgs {
     /// in that directory, if it exists]
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
+    /// Configure the systemd service, restart it, and wait until the node is ready. The node is
+    /// named after the host, and the first node of a cluster gets a new gossip key
+    #[arg(long, conflicts_with = "rules_only")]
+    start: bool,
     /// Overwrite an existing file and keep a backup of it
     #[arg(long)]
     force: bool,
@@ -123,8 +129,8 @@ fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     }
 }
 
-/// Parses a `--join` argument, `HOST` or `HOST:PORT`. The port defaults to the gossip port.
-fn parse_member(text: &str) -> Result<Endpoint, String> {
+/// Parses a member's address, `HOST` or `HOST:PORT`. The port defaults to the gossip port.
+pub(in crate::setup) fn parse_member(text: &str) -> Result<Endpoint, String> {
     if let Ok(ip) = text.parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, DEFAULT_GOSSIP_PORT).into());
     }
@@ -162,6 +168,10 @@ pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
             ));
             options.domains.clear();
         }
+    }
+    if args.start {
+        block_on(warn_unreachable(&options))?;
+        return super::start::run(options);
     }
     if options.file == Path::new(STANDARD_INPUT) {
         // The output is valid input for `run -c -` or `apply -`.

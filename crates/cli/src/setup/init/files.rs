@@ -56,7 +56,7 @@ pub(super) fn prepare_tokens(dir: &Path, location: &Location) -> Result<Vec<Stri
 }
 
 /// Hard-links `path` to an unused backup name and returns that name.
-pub(super) fn back_up(path: &Path) -> Result<PathBuf, InitError> {
+pub(in crate::setup) fn back_up(path: &Path) -> Result<PathBuf, InitError> {
     for number in 1..=MAX_BACKUPS {
         let mut name = path.as_os_str().to_owned();
         name.push(if number == 1 { ".old".to_owned() } else { format!(".old{number}") });

@@ -4,9 +4,10 @@
 
 pub(crate) mod command;
 mod discovery;
-mod files;
-mod text;
-mod token;
+pub(super) mod files;
+mod start;
+pub(super) mod text;
+pub(super) mod token;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,10 +26,10 @@ const PACKAGE_DIR: &str = "/etc/tidegate";
 const PACKAGE_STATE_DIR: &str = "/var/lib/tidegate";
 const PACKAGE_USER: &str = "tidegate";
 /// Name of the key file, in the configuration's directory.
-const KEYS_FILE_NAME: &str = "cluster.keys";
+pub(super) const KEYS_FILE_NAME: &str = "cluster.keys";
 
-const FLOATING_IP_NOTE: &str = "a floating IP requires CAP_NET_ADMIN and CAP_NET_RAW; under systemd, \
-    install the drop-in floating-ips.conf";
+pub(super) const FLOATING_IP_NOTE: &str = "a floating IP requires CAP_NET_ADMIN and CAP_NET_RAW; under systemd, \
+    install the drop-in /usr/share/tidegate/floating-ips.conf";
 
 /// The parts of a configuration that the file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,16 +119,16 @@ pub enum InitError {
 
 /// Settings that depend on where the file is written.
 #[derive(Clone, Debug, Default)]
-struct Location {
+pub(super) struct Location {
     /// The state directory, if one is known to exist.
-    state_dir: Option<&'static str>,
+    pub(super) state_dir: Option<&'static str>,
     /// The user that must own the key and token files, or `None` for the current user.
     key_owner: Option<User>,
 }
 
 impl Location {
     /// Uses the packaged service's settings if `file` is in its directory.
-    fn for_file(file: &Path) -> Location {
+    pub(super) fn for_file(file: &Path) -> Location {
         let path = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
         match path.parent() == Some(Path::new(PACKAGE_DIR)) {
             true => {
@@ -137,7 +138,7 @@ impl Location {
         }
     }
 
-    fn owner_ids(&self) -> Option<(u32, u32)> {
+    pub(super) fn owner_ids(&self) -> Option<(u32, u32)> {
         self.key_owner.as_ref().map(|user| (user.uid, user.gid))
     }
 }
@@ -270,22 +271,43 @@ fn acme_note(options: &InitOptions) -> String {
     )
 }
 
-/// Validates and writes the configuration, its key file and its token. Returns the text to print.
+/// Writes the files. Returns the text to print, which ends with the next steps.
 fn write_config(options: &InitOptions, location: &Location) -> Result<String, InitError> {
-    let file = &options.file;
+    let mut output = write_files(options, location)?;
+    let name = options.file.display();
+    if !options.floating_ips.is_empty() {
+        output.push(FLOATING_IP_NOTE.to_owned());
+    }
+    output.push(match (options.contents, location.state_dir) {
+        (Contents::Rules, _) => format!("activate the rules with: tidegate apply {name}"),
+        (_, Some(_)) => "start the node with: systemctl restart tidegate".to_owned(),
+        (_, None) => format!("start the node with: tidegate run {name}"),
+    });
+    Ok(output.join("\n") + "\n")
+}
+
+/// Checks that `file` can be a configuration file, and returns its directory.
+pub(super) fn check_destination(file: &Path) -> Result<&Path, InitError> {
     let dir = Some(tidegate_config::base_dir(file)).filter(|dir| !dir.as_os_str().is_empty());
     let dir = dir.unwrap_or(Path::new("."));
     if file.is_dir() {
         let error = io::Error::other("it is a directory; specify a file");
-        return Err(InitError::Write(file.clone(), error));
+        return Err(InitError::Write(file.to_owned(), error));
     }
     if let Err(error) = may_be_replaced(file) {
         let error = io::Error::other(format!("{error}; use `-` to write to standard output"));
-        return Err(InitError::Write(file.clone(), error));
+        return Err(InitError::Write(file.to_owned(), error));
     }
     if !dir.is_dir() {
         return Err(InitError::NoDirectory(dir.to_owned()));
     }
+    Ok(dir)
+}
+
+/// Validates and writes the configuration, its key file and its tokens. Returns the lines to print.
+fn write_files(options: &InitOptions, location: &Location) -> Result<Vec<String>, InitError> {
+    let file = &options.file;
+    let dir = check_destination(file)?;
     let exists = file.symlink_metadata().is_ok();
     if exists && !options.force {
         return Err(InitError::Exists(file.clone()));
@@ -316,15 +338,7 @@ fn write_config(options: &InitOptions, location: &Location) -> Result<String, In
     if !options.domains.is_empty() {
         output.push(acme_note(options));
     }
-    if !options.floating_ips.is_empty() {
-        output.push(FLOATING_IP_NOTE.to_owned());
-    }
-    output.push(match (options.contents, location.state_dir) {
-        (Contents::Rules, _) => format!("activate the rules with: tidegate apply {name}"),
-        (_, Some(_)) => "start the node with: systemctl restart tidegate".to_owned(),
-        (_, None) => format!("start the node with: tidegate run {name}"),
-    });
-    Ok(output.join("\n") + "\n")
+    Ok(output)
 }
 
 /// Finds the key file: `--keys`, or else `cluster.keys` in `dir`.

@@ -7,9 +7,9 @@ use std::path::Path;
 use super::{Contents, InitOptions};
 
 /// The state directory outside the package's layout, for settings that require one.
-const DEFAULT_STATE_DIR: &str = "./state";
+pub(in crate::setup) const DEFAULT_STATE_DIR: &str = "./state";
 
-const HEADER: &str = "\
+pub(in crate::setup) const HEADER: &str = "\
 # Validate this file with `tidegate check`. A running node reloads it automatically when it changes.
 # Run `tidegate reload` to wait for the reload and see what changed.
 ";
@@ -21,7 +21,7 @@ const RULES_HEADER: &str = "\
 # every node with `tidegate apply FILE`.
 ";
 
-const SHARED_RULES: &str =
+pub(in crate::setup) const SHARED_RULES: &str =
     "# The rules come from the cluster; change them with `tidegate apply`.\n";
 
 const NO_TOKEN_NOTE: &str = "# To run that command through this node, set `admin.token_file`.\n";
@@ -185,7 +185,7 @@ fn add_cluster(
     let peers: Vec<String> =
         options.join.iter().map(|peer| yaml_quote(&peer.to_string())).collect();
     let comment = match peers.is_empty() {
-        true => "   # empty on the first node; add the other nodes once they exist",
+        true => "   # empty on the first node; list the nodes that you add without `tidegate join`",
         false => "   # list several members, so that the node can join while one is down",
     };
     let _ = writeln!(text, "  peers: [{}]{comment}", peers.join(", "));

@@ -12,12 +12,12 @@ use tidegate_base::common::whole_file::{Access, create};
 use tidegate_cluster::transport::keyring::Key;
 
 /// Name of the token file, in the configuration's directory.
-pub(super) const FILE_NAME: &str = "token";
+pub(in crate::setup) const FILE_NAME: &str = "token";
 /// Name of the read-only token's file, in the same directory.
-pub(super) const READ_FILE_NAME: &str = "read-token";
+pub(in crate::setup) const READ_FILE_NAME: &str = "read-token";
 
 /// Returns a random secret.
-pub(super) fn random() -> io::Result<[u8; 32]> {
+pub(in crate::setup) fn random() -> io::Result<[u8; 32]> {
     let mut secret = [0; 32];
     SysRng.try_fill_bytes(&mut secret).map_err(io::Error::other)?;
     Ok(secret)

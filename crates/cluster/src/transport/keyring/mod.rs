@@ -167,6 +167,11 @@ impl Keyring {
         stable_hash(0, &self.salt)
     }
 
+    /// The salt itself, which identifies the cluster.
+    pub(crate) fn salt_bytes(&self) -> &[u8] {
+        &self.salt
+    }
+
     /// Whether `other` belongs to the same cluster, so that its keys may replace these keys.
     pub fn is_same_cluster(&self, other: &Keyring) -> bool {
         self.salt == other.salt
@@ -292,7 +297,7 @@ impl Keyring {
     }
 }
 
-fn decode_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
+pub(crate) fn decode_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
     if digits.len() != 2 * N || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return None;
     }

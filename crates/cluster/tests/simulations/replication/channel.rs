@@ -37,7 +37,7 @@ async fn only_a_peer_with_the_same_key_label_protocol_and_node_id_is_served() {
         std::future::ready((request, payload))
     };
     let [other, server] = [channel_for(b"other/1", "a", 1), channel("a", 1)].map(Arc::new);
-    tokio::spawn(accept(incoming, [other, Arc::clone(&server)].into(), NodeId(7)));
+    tokio::spawn(accept(incoming, [other, Arc::clone(&server)].into(), NodeId(7), None));
     tokio::spawn(async move { server.serve(echo).await });
 
     let (payload, timeout) = (vec![7; 100_000], Duration::from_secs(60));

@@ -223,6 +223,7 @@ impl Admin {
             maintenance_control: features.maintenance_control.clone(),
             acme_service: features.acme_service.clone(),
             credentials: features.credentials.clone(),
+            invitations: features.invitations.clone(),
             tail_service: features.tail_service.clone(),
             notifier: features.notifier.clone(),
             files: changes.files.clone(),

@@ -13,6 +13,7 @@ use crate::services::credentials::CredentialService;
 use crate::services::discovery::{DiscoveryService, ObsoleteDrains, Preflight};
 use crate::services::expiry::ExpiryMonitor;
 use crate::services::floating_ips::FloatingIpMonitor;
+use crate::services::invitations::InvitationService;
 use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
 use crate::services::quic::QuicResets;
@@ -29,6 +30,7 @@ pub(crate) struct Features {
     pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) discovery_service: Arc<DiscoveryService>,
+    pub(crate) invitations: Arc<InvitationService>,
     pub(crate) tail_service: Arc<TailService>,
     pub(crate) quic_resets: Arc<QuicResets>,
     pub(crate) expiry: Arc<ExpiryMonitor>,
@@ -117,6 +119,13 @@ impl Features {
             preflight.clone(),
             obsolete_drains.clone(),
         ));
+        let invitations = Arc::new(InvitationService {
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            events: core.rule_deps.events.clone(),
+            invitations: Default::default(),
+        });
         let tail_service = Arc::new(TailService::new(
             core.name.clone(),
             core.config.clone(),
@@ -164,6 +173,7 @@ impl Features {
             credential_files,
             preflight,
             discovery_service,
+            invitations,
             tail_service,
             quic_resets,
             expiry,

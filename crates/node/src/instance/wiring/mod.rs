@@ -103,6 +103,7 @@ pub(super) fn services(
         Box::new(features.credential_files.clone()),
         Box::new(stores.usage.clone()),
         Box::new(changes.moved_pools.clone()),
+        Box::new(features.invitations.clone()),
         Box::new(features.tail_service.clone()),
         Box::new(stores.spans.clone()),
         Box::new(changes.obsolete_splits.clone()),

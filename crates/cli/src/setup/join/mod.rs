@@ -1,0 +1,182 @@
+//! `tidegate join`: turns this host into a node of the cluster that has invited it.
+//!
+//! A token works once, so the command checks as much as it can before it redeems the token.
+
+mod files;
+pub(crate) mod invite;
+mod member;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use tidegate_base::common::Endpoint;
+use tidegate_base::common::file::{open_typed, read_text};
+use tidegate_cluster::replication::join::{Admission, JoinRequest, JoinResponse, JoinToken};
+use tidegate_cluster::transport::keyring::Keyring;
+use tidegate_config::STANDARD_INPUT;
+use tidegate_config::node_template::{NewNode, NodeTemplate, parse_name};
+use tidegate_net::has_address;
+
+use self::files::Destination;
+use super::init::FLOATING_IP_NOTE;
+use super::init::command::parse_member;
+use super::service::{self, Goal};
+use crate::console::{CliError, failed, print, print_note};
+
+const MAX_TOKEN_FILE_BYTES: u64 = 4096;
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct JoinArgs {
+    /// Contact the member that issued the token at this address (default port 9090)
+    #[arg(value_name = "HOST[:PORT]", value_parser = parse_member)]
+    member: Endpoint,
+    /// Use this token from `tidegate invite`, or read it from standard input with `-`
+    #[arg(required_unless_present = "token_path")]
+    token: Option<String>,
+    /// Read the token from this file, which keeps it out of the process list
+    #[arg(long = "token-file", value_name = "FILE", conflicts_with = "token")]
+    token_path: Option<PathBuf>,
+    /// Write the configuration to this file, and the keys and tokens next to it. The service is
+    /// restarted only for the default file
+    #[arg(short, long, value_name = "FILE", default_value = service::CONFIG_FILE)]
+    config: PathBuf,
+    /// Set the node's name in the cluster [default: the hostname]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    node_name: Option<String>,
+    /// Set the node's availability zone
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    zone: Option<String>,
+    /// Listen for gossip on this address [default: the same port as the member]
+    #[arg(long, value_name = "IP:PORT")]
+    bind: Option<SocketAddr>,
+    /// Advertise this gossip address to the other nodes, for example behind NAT
+    #[arg(long, value_name = "IP:PORT")]
+    advertise: Option<SocketAddr>,
+    /// Serve the admin API on this address [default: the same port as the member]
+    #[arg(long, value_name = "IP:PORT")]
+    admin_listen: Option<SocketAddr>,
+    /// Write the files without restarting the service
+    #[arg(long)]
+    no_start: bool,
+    /// Overwrite an edited configuration and keep a backup of it
+    #[arg(long)]
+    force: bool,
+}
+
+/// The new node's name and gossip addresses.
+struct LocalNode {
+    name: String,
+    bind: SocketAddr,
+    /// The address of this host on the cluster's network.
+    ip: IpAddr,
+    advertised: SocketAddr,
+}
+
+pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
+    let token = read_token(args)?;
+    let destination = Destination::open(&args.config, args.force)?;
+    let (response, source_ip) = member::send(&args.member, &token, &JoinRequest::Requirements)?;
+    let JoinResponse::Requirements { bind, paths } = response else {
+        return Err(member::rejection(&args.member, response));
+    };
+    destination.check_paths(&paths)?;
+    let local = LocalNode::new(args, bind, source_ip)?;
+
+    let admission = redeem(&args.member, &token, &local)?;
+    let template = NodeTemplate::parse(&admission.settings).map_err(failed)?;
+    destination.write(&template, local.into_settings(args, &admission), &admission)?;
+    if admission.has_local_rules {
+        print_note(format_args!(
+            "warning: the member's rules are only in its own file, so this node serves nothing \
+             until you run `tidegate apply`"
+        ));
+    }
+    start(args, template.has_floating_ips())
+}
+
+impl LocalNode {
+    /// `member_bind` is the member's `bind_addr`, and `source_ip` has a route to the member.
+    fn new(args: &JoinArgs, member_bind: SocketAddr, source_ip: IpAddr) -> Result<Self, CliError> {
+        for address in args.bind.into_iter().chain(args.admin_listen) {
+            if !has_address(address) {
+                return Err(failed(format!("{} is not an address of this host", address.ip())));
+            }
+        }
+        let bind = match args.bind {
+            Some(bind) => bind,
+            None if member_bind.ip().is_unspecified() => member_bind,
+            None => SocketAddr::new(source_ip, member_bind.port()),
+        };
+        let ip = if bind.ip().is_unspecified() { source_ip } else { bind.ip() };
+        let advertised = args.advertise.unwrap_or(SocketAddr::new(ip, bind.port()));
+        let name = args.node_name.clone().map_or_else(service::host_name, Ok)?;
+        Ok(LocalNode { name, bind, ip, advertised })
+    }
+
+    fn into_settings(self, args: &JoinArgs, admission: &Admission) -> NewNode {
+        let mut peers = vec![admission.member];
+        peers.extend(&admission.peers);
+        // The cluster expects every node that a member lists, so the node lists itself too.
+        if self.advertised.port() != 0 && !peers.contains(&self.advertised) {
+            peers.push(self.advertised);
+        }
+        let settings = [
+            ("cluster.node_name", Some(self.name)),
+            ("cluster.bind_addr", Some(self.bind.to_string())),
+            ("cluster.advertise_addr", args.advertise.map(|address| address.to_string())),
+            ("cluster.zone", args.zone.clone()),
+            ("admin.listen", args.admin_listen.map(|address| address.to_string())),
+        ];
+        let settings = settings.into_iter().filter_map(|(field, value)| Some((field, value?)));
+        NewNode {
+            member_ip: admission.member.ip(),
+            ip: self.ip,
+            peers,
+            settings: settings.collect(),
+        }
+    }
+}
+
+fn read_token(args: &JoinArgs) -> Result<JoinToken, CliError> {
+    let path = match (&args.token, &args.token_path) {
+        (Some(token), _) if token != STANDARD_INPUT => return token.parse().map_err(failed),
+        (_, Some(path)) if path != Path::new(STANDARD_INPUT) => path.as_path(),
+        _ => Path::new("/dev/stdin"),
+    };
+    let text = open_typed(path).and_then(|file| read_text(file, MAX_TOKEN_FILE_BYTES)).map_err(
+        |error| failed(format!("cannot read the token from {}: {error}", path.display())),
+    )?;
+    // The file may contain the complete command that `tidegate invite` has printed.
+    text.split_whitespace().next_back().unwrap_or_default().parse().map_err(failed)
+}
+
+/// Uses up `token`, and checks that the response comes from the cluster that issued it.
+fn redeem(member: &Endpoint, token: &JoinToken, local: &LocalNode) -> Result<Admission, CliError> {
+    let request = JoinRequest::Redeem { name: local.name.clone(), address: local.advertised };
+    let (response, _) = member::send(member, token, &request)?;
+    let JoinResponse::Admission(admission) = response else {
+        return Err(member::rejection(member, response));
+    };
+    if !Keyring::parse(&admission.keys).is_ok_and(|keyring| token.is_for_cluster(&keyring)) {
+        return Err(failed(format!("{member} is not in the cluster that issued the token")));
+    }
+    Ok(admission)
+}
+
+/// Starts the node, or prints how to start it.
+fn start(args: &JoinArgs, has_floating_ips: bool) -> Result<(), CliError> {
+    if !service::runs(&args.config) {
+        if has_floating_ips {
+            print(&format!("{FLOATING_IP_NOTE}\n"))?;
+        }
+        return print(&format!("start the node with: tidegate run {}\n", args.config.display()));
+    }
+    if has_floating_ips {
+        service::allow_floating_ips()?;
+    }
+    if args.no_start {
+        return print("start the node with: systemctl restart tidegate\n");
+    }
+    service::restart(Goal::Joined)
+}

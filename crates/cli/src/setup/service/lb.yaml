@@ -1,0 +1,1 @@
+../../../../../deploy/system/lb.yaml
