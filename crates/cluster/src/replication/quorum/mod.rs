@@ -6,6 +6,7 @@
 
 mod acceptor;
 mod decision;
+mod resignation;
 mod round;
 mod survey;
 #[cfg(test)]
@@ -13,5 +14,6 @@ mod tests;
 
 pub use acceptor::{Acceptor, Ballot, QuorumRequest, Vote};
 pub use decision::{Decision, Rank, Voter, VoterId};
+pub use resignation::Resignation;
 pub use round::Round;
 pub use survey::{Lifecycle, Survey, VoterStatus};

@@ -66,6 +66,34 @@ fn older_node_delays_the_first_decision_and_a_leftover_vote_is_completed() {
     assert_eq!(survey.due_voters().map(|voters| voters.len()), Some(3));
 }
 
+#[test]
+fn stopping_node_waits_only_if_it_can_be_removed() {
+    let remaining = Resignation::Propose(vec![voter(0, 0)]);
+    // The last node stops. Gossip considers the nodes from `first_active` on to be running.
+    for (size, nodes, first_active, expected) in [
+        (3, "rtt", 0, remaining.clone()),
+        (1, "rt", 0, remaining),
+        (3, "fft", 0, Resignation::Retry),
+        (3, "fft", 2, Resignation::Exit),
+        (3, "frt", 1, Resignation::Exit),
+        (3, "ttt", 0, Resignation::Exit),
+    ] {
+        let (survey, last) = (survey(size, nodes), nodes.len() as u64 - 1);
+        let initial = survey.base.as_ref().unwrap().rank();
+        let active = (first_active..=last).map(NodeId).collect();
+        assert_eq!(survey.resignation(NodeId(last), initial, &active), expected, "{nodes}");
+    }
+}
+
+#[test]
+fn removed_node_waits_until_the_remaining_voters_know_the_decision() {
+    let initial = Decision::after(None, 0, Vec::new(), None).rank();
+    let (mut survey, active) = (survey(1, "rt"), [NodeId(0), NodeId(1)].into());
+    assert_eq!(survey.resignation(NodeId(1), initial, &active), Resignation::Exit);
+    survey.responders.first_entry().unwrap().get_mut().1.decision = Some(initial);
+    assert_eq!(survey.resignation(NodeId(1), initial, &active), Resignation::Announce);
+}
+
 /// A round whose requests are delivered one at a time.
 struct Attempt {
     round: Round,

@@ -20,7 +20,7 @@ use tidegate_cluster::replication::{
 use tidegate_config::bundle::{Bundle, Extraction};
 
 use super::activation::{Replicator, run_blocking};
-use super::peers::{MAX_CONCURRENT_REQUESTS, STATUS_TIMEOUT};
+use super::peers::MAX_CONCURRENT_REQUESTS;
 use super::proposer::{Poll, Proposal};
 use super::report::{self, Recorder};
 
@@ -170,14 +170,14 @@ impl Replicator {
         if self.due_voters(&poll).is_none() {
             return poll;
         }
-        Box::pin(self.reconcile(STATUS_TIMEOUT)).await;
+        Box::pin(self.reconcile()).await;
         self.poll_and_catch_up().await
     }
 
     /// Requests the status of all members, and stores any newer revision that a peer has or that
     /// the voters have decided on.
     async fn poll_and_catch_up(&self) -> Poll {
-        let poll = Box::pin(self.poll(STATUS_TIMEOUT)).await;
+        let poll = Box::pin(self.poll()).await;
         for (member, status) in &poll.statuses {
             if let (Ok(status), false) = (status, member.is_local) {
                 self.catch_up(poll.requested_at, member, status, poll.survey.listed.len()).await;

@@ -23,6 +23,7 @@ mod proposer;
 mod repair;
 mod report;
 mod request_scope;
+mod resignation;
 mod services;
 mod startup;
 mod state;

@@ -32,8 +32,6 @@ pub(super) struct Poll {
     pub(super) requested_at: Instant,
     pub(super) statuses: Vec<(MemberView, Result<PeerStatus, Objection>)>,
     pub(super) survey: Survey,
-    /// The time limit for each request.
-    limit: Duration,
 }
 
 /// A history that an operator's command needs the voters to decide on.
@@ -48,7 +46,7 @@ pub(super) struct Proposal<'a> {
 
 /// How far an unsuccessful round got.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum RoundFailure {
+pub(super) enum RoundFailure {
     /// No voter has received the proposer's own value.
     NotProposed,
     /// Some voters may have accepted it.
@@ -57,12 +55,12 @@ enum RoundFailure {
 
 impl Replicator {
     /// Requests the status of all known members, and learns the newest decision among them.
-    pub(super) async fn poll(&self, limit: Duration) -> Poll {
+    pub(super) async fn poll(&self) -> Poll {
         let requested_at = time::now();
         let mut requests = Vec::new();
         for member in self.known_members() {
             requests.push(async move {
-                let status = self.status_within(&member, limit).await;
+                let status = self.poll_member(&member).await;
                 (member, status)
             });
         }
@@ -71,7 +69,7 @@ impl Replicator {
         let mut survey = Survey { expected: self.expected_nodes(), ..Survey::default() };
         for (member, result) in &mut statuses {
             let Ok(status) = result else { continue };
-            let _ = timeout(limit, self.learn_from(member, status)).await;
+            let _ = timeout(STATUS_TIMEOUT, self.learn_from(member, status)).await;
             if self.has_newer_decision(status) {
                 // It must not count toward the quorum of an outdated decision.
                 *result = Err(Objection::Unavailable("did not send its decision".to_owned()));
@@ -84,32 +82,28 @@ impl Replicator {
         }
         survey.listed = self.replicating_members().iter().map(|member| member.node_id).collect();
         survey.base = self.shared.acceptor.current().decision.clone();
-        Poll { requested_at, statuses, survey, limit }
+        Poll { requested_at, statuses, survey }
     }
 
     /// Requests the status of `member`, unless it is known to have failed.
-    async fn status_within(
-        &self,
-        member: &MemberView,
-        limit: Duration,
-    ) -> Result<PeerStatus, Objection> {
+    async fn poll_member(&self, member: &MemberView) -> Result<PeerStatus, Objection> {
         if !member.state.is_active() {
             let message = "has failed; if it is gone for good, run `tidegate forget`";
             return Err(Objection::Unavailable(message.to_owned()));
         }
-        match timeout(limit, self.request_status(member)).await {
+        match timeout(STATUS_TIMEOUT, self.request_status(member)).await {
             Ok(status) => status,
             Err(_) => Err(Objection::Unavailable("did not respond in time".to_owned())),
         }
     }
 
     /// Brings the voters up to date, and completes any round that was interrupted. It gives up if no
-    /// quorum responds within `limit`.
-    pub(super) async fn reconcile(&self, limit: Duration) {
+    /// quorum responds in time.
+    pub(super) async fn reconcile(&self) {
         for failed_rounds in 0..MAX_ROUNDS {
             pause(failed_rounds).await;
             let known = self.shared.acceptor.current().rank();
-            let poll = self.poll(limit).await;
+            let poll = self.poll().await;
             let base = poll.survey.base.as_ref();
             // A status that predates the decision could bring back a voter that has just left.
             if base.map(Decision::rank) != known {
@@ -146,7 +140,7 @@ impl Replicator {
         let mut failed_rounds = 0;
         loop {
             pause(failed_rounds).await;
-            let poll = self.poll(STATUS_TIMEOUT).await;
+            let poll = self.poll().await;
             let last_decision = poll.survey.base.as_ref();
             // Another proposer may have completed this proposal, or replaced it.
             if let Some(last_decision) = last_decision
@@ -180,7 +174,7 @@ impl Replicator {
 
     /// Runs both phases, and announces the chosen value. That is `own`, unless an earlier round has
     /// left another value behind. The `holders` already have the bundle of `own`.
-    async fn run_round(
+    pub(super) async fn run_round(
         &self,
         poll: &Poll,
         own: Decision,
@@ -228,7 +222,7 @@ impl Replicator {
     }
 
     /// Sends `decision` to all responders. Returns whether any of them has stored it.
-    async fn announce(&self, poll: &Poll, decision: &Decision) -> bool {
+    pub(super) async fn announce(&self, poll: &Poll, decision: &Decision) -> bool {
         if poll.survey.base.as_ref().is_none_or(|base| base.voters != decision.voters) {
             let names: Vec<_> = decision.voters.iter().map(|voter| voter.name.as_str()).collect();
             tracing::info!(target: LOG_TARGET, voters = names.join(", "), "voting members changed");
@@ -259,7 +253,7 @@ impl Replicator {
             let (request, payload) = (&request, payload_for(id));
             requests.push(async move {
                 // A request that stores a bundle holds a lock, and must not be canceled.
-                let limit = if payload.is_empty() { poll.limit } else { Duration::MAX };
+                let limit = if payload.is_empty() { STATUS_TIMEOUT } else { Duration::MAX };
                 let response = timeout(limit, self.request_vote(member, request.clone(), payload));
                 match response.await {
                     Ok(Some(acceptor)) => Some((id, acceptor)),
@@ -316,6 +310,6 @@ pub(super) fn voter(member: &MemberView, disk: u64) -> Voter {
 
 /// Waits for a random time that grows with `failed_rounds`, so that competing proposers stop
 /// interrupting each other.
-async fn pause(failed_rounds: u32) {
+pub(super) async fn pause(failed_rounds: u32) {
     sleep((RETRY_STEP * failed_rounds).mul_f64(rand::random())).await;
 }

@@ -1,4 +1,4 @@
-//! Starts a change of the voters when this node joins or stops, or when a voter is no longer a member.
+//! Starts a change of the voters when this node joins, or when a voter is no longer a member.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -6,13 +6,10 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::activation::Replicator;
-use super::peers::STATUS_TIMEOUT;
 use super::proposer::voter;
-
-const LOG_TARGET: &str = "tidegate::node::shared_config::voters";
 
 /// Interval between comparisons of the voters with the member list, which send nothing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,10 +17,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum random delay of an attempt, per member. One attempt does the work of all nodes.
 const DELAY_PER_MEMBER: Duration = Duration::from_millis(20);
-/// Time limit for each request of a stopping node.
-const RESIGN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit for all of its attempts.
-const RESIGN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Proposes a new set of voters whenever the current set no longer fits the member list, until the
 /// node is dropped. Retries back off exponentially while the situation stays the same.
@@ -37,7 +30,7 @@ pub(super) async fn run(replicator: Weak<Replicator>) {
             sleep(max_delay.mul_f64(rand::random())).await;
             // Another node may have done the work during the random delay.
             if replicator.unsettled_situation().is_some() {
-                Box::pin(replicator.reconcile(STATUS_TIMEOUT)).await;
+                Box::pin(replicator.reconcile()).await;
             }
             interval = if situation == attempted { 2 * interval } else { CHECK_INTERVAL };
             interval = interval.min(MAX_RETRY_INTERVAL);
@@ -50,19 +43,6 @@ pub(super) async fn run(replicator: Weak<Replicator>) {
 }
 
 impl Replicator {
-    /// Has the voters remove this node, which must be draining, so that they keep their majority
-    /// without it. If that fails, it counts as a voter until the others can remove it. Also leaves
-    /// complete files for the next start.
-    pub(super) async fn resign(&self) {
-        let resigning = Box::pin(async {
-            self.reconcile(RESIGN_REQUEST_TIMEOUT).await;
-            self.repair().await;
-        });
-        if timeout(RESIGN_TIMEOUT, resigning).await.is_err() {
-            tracing::warn!(target: LOG_TARGET, "timed out while leaving the voting members");
-        }
-    }
-
     /// Returns `None` if this node has no change of voters to propose: it may not vote, or it is a
     /// voter, all voters are members and no round is unfinished. Otherwise, returns a hash of the
     /// decision and the members, by which the caller recognizes a repeated attempt.
