@@ -1705,7 +1705,7 @@ components:
     AbsentMember:
       type: "object"
       required: ["address", "maintenance", "name", "since_s"]
-      description: "A node in `cluster.peers` that has left or never joined."
+      description: "An expected node that has left or never joined."
       properties:
         address: {type: "string", description: "The gossip address, or the entry if it does not resolve."}
         maintenance: {type: "boolean", description: "Whether the node is in maintenance."}
@@ -2333,7 +2333,7 @@ components:
       required: ["address", "advice", "alive", "alone", "authenticated", "cloned", "failed", "fault", "keys", "keys_fault", "label", "plaintext_until", "state"]
       description: "The state of gossip."
       properties:
-        absent: {type: "array", items: {$ref: "#/components/schemas/AbsentMember"}, description: "The nodes in `cluster.peers` that have left or never joined; omitted if there are none."}
+        absent: {type: "array", items: {$ref: "#/components/schemas/AbsentMember"}, description: "The expected nodes that have left or never joined; omitted if there are none."}
         address: {type: "string", description: "The address at which peers reach this node."}
         advice: {type: "string", description: "A description of gossip security, with a hint if it is incomplete."}
         alive: {type: "integer", description: "Alive members, this node included."}
@@ -2598,7 +2598,7 @@ components:
       required: ["members", "self"]
       description: "`GET /api/v1/members`."
       properties:
-        absent: {type: "array", items: {$ref: "#/components/schemas/AbsentMember"}, description: "The nodes in `cluster.peers` that have left or never joined; omitted if there are none."}
+        absent: {type: "array", items: {$ref: "#/components/schemas/AbsentMember"}, description: "The expected nodes that have left or never joined; omitted if there are none."}
         members: {type: "array", items: {$ref: "#/components/schemas/Member"}, description: "All known nodes, this one included."}
         self: {type: "string", description: "Name of this node. Empty without a cluster."}
 
@@ -2897,7 +2897,7 @@ components:
         floating_ips: {type: "array", items: {type: "string"}, description: "The floating IPs that the node holds."}
         maintenance: {type: "boolean", description: "Whether the node is in maintenance."}
         metrics: {anyOf: [{$ref: "#/components/schemas/MetricsCoverage"}, {type: "null"}], description: "The metrics that the node contributes to the overview."}
-        missing: {type: "boolean", description: "Whether the node is in `cluster.peers`, and has been away for longer than a reboot takes."}
+        missing: {type: "boolean", description: "Whether the node is expected, and has been away for longer than a reboot takes."}
         name: {type: "string", description: "Name."}
         own: {type: "boolean", description: "Whether this is the queried node."}
         ready: {type: "boolean", description: "Whether the node is ready."}

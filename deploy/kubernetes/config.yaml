@@ -34,5 +34,6 @@ data:
       bind_addr: "0.0.0.0:9090"
       # Resolves to all pods, including this one. The name is resolved again whenever nodes are missing.
       peers: ["tidegate-headless:9090"]
+      forget_after: 2m                # a pod that was killed and does not return raises no alert
       keys_file: ./cluster.keys
       state_dir: /var/lib/tidegate

@@ -154,7 +154,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} node(s) in cluster.peers are absent"
+          summary: "{{ $value }} expected node(s) are absent"
           description: "They have shut down or never joined, so the cluster has less redundancy. `tidegate members` names them."
           runbook_url: docs/runbook.md#tidegatenodemissing
       # Does not fire if all peers are down for maintenance.

@@ -9,6 +9,7 @@ mod guards;
 mod http3;
 mod jwt_keys;
 mod measurements;
+mod membership;
 mod model;
 mod moves;
 mod quorum;

@@ -248,7 +248,13 @@ impl Site {
     /// them. The backends stay reachable.
     pub(super) fn set_connected(&self, index: usize, connected: bool) {
         let others = (0..self.nodes.len()).filter(|other| *other != index);
-        for (from, to) in others.flat_map(|other| [(index, other), (other, index)]) {
+        self.set_groups_connected(&[index], &Vec::from_iter(others), connected);
+    }
+
+    /// Like [`Site::set_connected`], for the packets between two groups of nodes.
+    pub(super) fn set_groups_connected(&self, left: &[usize], right: &[usize], connected: bool) {
+        let pairs = left.iter().flat_map(|&a| right.iter().map(move |&b| (a, b)));
+        for (from, to) in pairs.flat_map(|(a, b)| [(a, b), (b, a)]) {
             let neighbor = format!("10.0.0.{} dev eth0", to + 1);
             self.nodes[from].namespace.ip(&match connected {
                 true => format!("neighbor delete {neighbor}"),
@@ -282,7 +288,9 @@ impl Site {
     /// Waits until the nodes with these indexes agree that exactly they are the voters.
     #[track_caller]
     pub(super) fn wait_for_voters(&self, indexes: &[usize]) {
-        let names: Value = indexes.iter().map(|index| format!("lb{}", index + 1)).collect();
+        let mut names: Vec<_> = indexes.iter().map(|index| format!("lb{}", index + 1)).collect();
+        names.sort();
+        let names = Value::from(names);
         for index in indexes {
             self.nodes[*index].wait_for(|status| status["shared_config"]["voters"] == names);
         }

@@ -14,7 +14,7 @@ pub struct Members {
     pub own: String,
     /// All known nodes, this one included.
     pub members: Vec<Member>,
-    /// The nodes in `cluster.peers` that have left or never joined; omitted if there are none.
+    /// The expected nodes that have left or never joined; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentMember>,
 }
@@ -30,7 +30,7 @@ impl Members {
     }
 }
 
-/// A node in `cluster.peers` that has left or never joined.
+/// An expected node that has left or never joined.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AbsentMember {

@@ -323,9 +323,13 @@ pub struct GossipStatus {
     /// Failed members that have not rejoined or expired.
     #[serde(default)]
     pub failed: usize,
-    /// The nodes in `cluster.peers` that have left or never joined; omitted if there are none.
+    /// The expected nodes that have left or never joined; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentMember>,
+    /// Describes each node setting that differs on a peer, but probably should not; omitted if there
+    /// are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub setting_differences: Vec<String>,
     /// Why the cluster currently rejects this node, with a hint.
     #[serde(default)]
     pub fault: Option<String>,

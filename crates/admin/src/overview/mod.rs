@@ -239,7 +239,7 @@ pub struct NodeRow {
     /// Whether the node is in maintenance.
     #[serde(default)]
     pub maintenance: bool,
-    /// Whether the node is in `cluster.peers`, and has been away for longer than a reboot takes.
+    /// Whether the node is expected, and has been away for longer than a reboot takes.
     #[serde(default)]
     pub missing: bool,
     /// Why the node is not ready or did not respond.

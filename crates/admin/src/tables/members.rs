@@ -45,8 +45,7 @@ pub fn render_members(view: &Members, width: Width) -> String {
     let mut text = table.render(width);
     for peer in &view.absent {
         let state = if peer.maintenance { "down for maintenance" } else { "absent" };
-        text +=
-            &format!("{} is in `cluster.peers`, but {state}\n", truncate(&peer.name, usize::MAX));
+        text += &format!("{} is expected, but {state}\n", truncate(&peer.name, usize::MAX));
     }
     let mut duplicate_names = BTreeMap::new();
     for member in view.members.iter().filter(|member| member.duplicate_name) {

@@ -149,7 +149,10 @@ fn add_gossip_lines(gossip: &GossipStatus, lines: &mut KeyValueLines) {
     lines.add("gossip", &format!("{}, {} alive{failed}", gossip.address, gossip.alive));
     for peer in &gossip.absent {
         let label = if peer.maintenance { "maintenance" } else { "ABSENT" };
-        lines.add(label, &format!("{} is in `cluster.peers`, but not in the cluster", peer.name));
+        lines.add(label, &format!("{} is expected, but not in the cluster", peer.name));
+    }
+    for difference in &gossip.setting_differences {
+        lines.add("DIFFERS", difference);
     }
     let authenticated = if gossip.authenticated { "yes" } else { "NO" };
     let advice = if gossip.advice.is_empty() { "" } else { ": " };
@@ -243,7 +246,7 @@ mod tests {
         let mut view = FakeNode::sample().status;
         let peer = AbsentMember { name: "n3".into(), ..AbsentMember::default() };
         view.gossip.as_mut().unwrap().absent.push(peer);
-        assert!(render_status(&view).contains("\nABSENT         n3 is in `cluster.peers`"));
+        assert!(render_status(&view).contains("\nABSENT         n3 is expected"));
     }
 
     #[test]

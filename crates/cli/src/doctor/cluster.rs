@@ -65,6 +65,21 @@ pub(super) fn check_members(facts: &Facts) -> CheckResult {
         let summary = format!("{} is listed in `cluster.peers` but is not a member", link.address);
         findings.push(diagnose_absent_peer(&summary, &link.address, Some(link), node));
     }
+    // The node probes only failed members and the seeds that are not in its member list.
+    for peer in node.members.absent.iter().filter(|peer| !peer.maintenance) {
+        let is_former_member = peer.name != peer.address;
+        if is_former_member && absent.iter().all(|link| link.address != peer.address) {
+            findings.push(Finding {
+                measured: format!("{} at {} is expected, but absent", peer.name, peer.address),
+                needed: "all expected nodes".to_owned(),
+                why: "the cluster has less redundancy. Start or replace the node, or run this \
+                      command if it is gone for good"
+                    .to_owned(),
+                command: format!("tidegate forget {}", shell_quote(&peer.name)),
+                ..Finding::default()
+            });
+        }
+    }
     for member in members.iter().filter(|member| member.duplicate_name && !member.own) {
         findings.push(Finding {
             measured: format!(
@@ -99,6 +114,22 @@ pub(super) fn check_config_drift(facts: &Facts) -> CheckResult {
         command: "tidegate config show --changed".to_owned(),
         ..Finding::default()
     }])
+}
+
+/// Reports node settings, such as `access_log`, that differ between this node and its peers.
+pub(super) fn check_node_settings(facts: &Facts) -> CheckResult {
+    let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
+    let differences = status.gossip.iter().flat_map(|gossip| &gossip.setting_differences);
+    let finding = |difference: &String| Finding {
+        measured: difference.clone(),
+        needed: "the same setting on every node, unless the difference is deliberate".to_owned(),
+        why:
+            "each node reads this setting from its own file, and `tidegate apply` does not copy it"
+                .to_owned(),
+        command: "tidegate config show --changed".to_owned(),
+        ..Finding::default()
+    };
+    Ok(differences.map(finding).collect())
 }
 
 /// Whether datagrams arrived recently. A partitioned node tries to rejoin at least every 10 s.

@@ -148,6 +148,7 @@ const CHECKS: &[Check] = &[
     ("cluster_label", label::check),
     ("members", cluster::check_members),
     ("config_drift", cluster::check_config_drift),
+    ("node_settings", cluster::check_node_settings),
     ("peers", cluster::check_peers),
     ("peer_clocks", cluster::check_peer_clocks),
     ("floating_ips", floating_ips::check),

@@ -399,6 +399,14 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "peer_clocks",
             "ssh 10.0.0.2 timedatectl set-ntp true",
         ),
+        (
+            |f| {
+                let gossip = node_mut(f).status.gossip.as_mut().unwrap();
+                gossip.setting_differences.push("`access_log` differs".to_owned());
+            },
+            "node_settings",
+            "tidegate config show --changed",
+        ),
         (|f| node_mut(f).members.members[1].duplicate_name = true, "members", "tidegate members"),
         (
             |f| node_mut(f).members.members[1].config_digest = "ab12".to_owned(),
@@ -572,7 +580,7 @@ fn host_and_file_are_checked_without_a_node() {
     let skipped: Vec<_> = report.skipped.iter().map(|finding| finding.check).collect();
     assert!(skipped.contains(&"ready") && skipped.contains(&"members"), "{skipped:?}");
     let text = report.to_text();
-    let skipped = "skipped: ready, rate limits, gossip, members, config drift, peers, peer clocks (no node answers)\n";
+    let skipped = "skipped: ready, rate limits, gossip, members, config drift, node settings, peers, peer clocks (no node answers)\n";
     assert!(text.contains(skipped), "{text}");
     // The summary must not claim that an unreachable node is healthy.
     (facts.process, config_mut(&mut facts).expiring) = (healthy_facts().process, Vec::new());

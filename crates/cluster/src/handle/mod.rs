@@ -6,7 +6,9 @@ mod start;
 mod upgrade;
 mod votes;
 
+use std::collections::HashSet;
 use std::fs::File;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -46,6 +48,7 @@ pub struct Cluster {
     thread: Option<JoinHandle<()>>,
     node: NodeId,
     remembered_peers: usize,
+    forgotten_seeds: Mutex<HashSet<SocketAddr>>,
     /// A duplicate of the lock of `state_dir`, for a successor process.
     state_lock: Mutex<Option<File>>,
 }
@@ -133,7 +136,16 @@ impl Cluster {
 
     /// Returns failed peers, and configured peers that are not members.
     pub fn absent_peers(&self) -> Vec<AbsentPeer> {
-        self.status.absent_peers.lock().clone()
+        let mut peers = self.status.absent_peers.lock().clone();
+        let forgotten = self.forgotten_seeds.lock();
+        peers.retain(|peer| peer.failed || !forgotten.contains(&peer.address));
+        peers
+    }
+
+    /// Omits the configured peers at `addresses` from [`Cluster::absent_peers`]. Unlike the effect
+    /// of [`Cluster::forget`], this does not expire.
+    pub fn set_forgotten_seeds(&self, addresses: HashSet<SocketAddr>) {
+        *self.forgotten_seeds.lock() = addresses;
     }
 
     /// The keyring in use, or `None` if gossip is plaintext.

@@ -140,6 +140,7 @@ impl Cluster {
             thread,
             node,
             remembered_peers,
+            forgotten_seeds: Mutex::default(),
             state_lock,
         };
         match started.recv() {

@@ -5,6 +5,7 @@ pub mod profile;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use profile::Profile;
 use tidegate_base::common::{Endpoint, NodeName};
@@ -41,6 +42,8 @@ pub struct ClusterPlan {
     pub shared_config: bool,
     /// Up to this many nodes, every node checks every backend. Larger clusters divide the checks.
     pub probe_all_below: usize,
+    /// How long a node may be away before the majority forgets it.
+    pub forget_after: Option<Duration>,
     /// Gossip encryption keys. Without them, gossip is plaintext.
     pub keys: Option<Keys>,
     /// A node with keys accepts plaintext from nodes without keys until this time, in Unix
@@ -116,6 +119,7 @@ impl ClusterPlan {
             state_dir: None,
             shared_config: false,
             probe_all_below: ALL_BELOW,
+            forget_after: None,
             keys: None,
             plaintext_until: None,
         }

@@ -5,7 +5,7 @@ use tidegate_base::health::ALL_BELOW;
 
 use super::*;
 use crate::scalars::Timestamp;
-use crate::schema::parsers::reachable;
+use crate::schema::parsers::{forget_after, reachable};
 
 section! {
     struct Cluster {
@@ -24,6 +24,8 @@ section! {
             => guard(PATH, "bans are lost when all nodes restart").node_specific();
         shared_config: bool => optional(Bool), omit_if "is_false";
         probe_all_below: u64 = ALL_BELOW as u64 => optional(Int(1, 4096));
+        forget_after: Option<Scalar<Duration>>
+            => optional(Text(forget_after)).node_specific(), omit_if "Option::is_none";
         traffic_cap: Scalar<Size> = Scalar(Size(3 << 20)) => optional(BYTES);
         keys_file: Option<PathBuf>
             => guard(PATH, "gossip is plaintext, and anyone who can reach the port can join")

@@ -43,6 +43,12 @@ pub(crate) fn timeout(text: &str) -> Result<(), Problem> {
     at_least(text, Duration::from_millis(1))
 }
 
+/// Checks `cluster.forget_after`. A user who writes 0 probably wants to turn it off.
+pub(crate) fn forget_after(text: &str) -> Result<(), Problem> {
+    let hint = "write a duration such as `2m`, or remove the key to keep absent nodes";
+    timeout(text).map_err(|problem| Problem::new(problem.message, hint))
+}
+
 /// Checks the window of a rate limit, which is a duration or `calendar_month`.
 pub(crate) fn window(text: &str) -> Result<(), Problem> {
     if matches_keyword(text.trim(), "calendar_month") {

@@ -309,6 +309,12 @@ fn digest_ignores_spelling_and_node_local_settings() {
 }
 
 #[test]
+fn zero_forget_after_suggests_removing_the_key() {
+    let errors = load_invalid(&format!("{}cluster: {{ forget_after: 0s }}\n", rule("")));
+    assert!(errors.to_string().contains("remove the key"), "{errors}");
+}
+
+#[test]
 fn cluster_profile_defaults_to_lan() {
     use tidegate_cluster::Profile;
     for (cluster, profile) in [("{}", Profile::Lan), ("{ profile: wan }", Profile::Wan)] {

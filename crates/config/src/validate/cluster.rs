@@ -103,6 +103,7 @@ pub(super) fn plan(
         insecure: cluster.insecure,
         shared_config: shared_config(cluster, has_state_dir, diagnostics),
         probe_all_below: cluster.probe_all_below as usize,
+        forget_after: cluster.forget_after.as_ref().map(|limit| limit.0),
         plaintext_until: plaintext_until(cluster, diagnostics),
         keys,
         ..ClusterPlan::new(bind, NodeName::from(name.as_str()))

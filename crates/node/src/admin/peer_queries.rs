@@ -21,6 +21,7 @@ use crate::change::moved_pools::PoolLayout;
 use crate::change::obsolete_splits::ObsoleteSplits;
 use crate::change::shared_config::SharedConfig;
 use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
+use crate::services::attendance::Attendance;
 use crate::services::credential_files::CredentialSync;
 use crate::services::floating_ips::FloatingIpService;
 use crate::services::maintenance::{Maintenance, MaintenanceControl};
@@ -36,6 +37,7 @@ pub(crate) struct QueryServer {
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
+    pub(crate) attendance: Arc<Attendance>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) purge_service: Arc<PurgeService>,
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
@@ -103,6 +105,7 @@ impl QueryServer {
             PeerQuery::CredentialFiles => to_json(&self.credential_files.report()),
             PeerQuery::KeyMarks { start } => to_json(&self.credential_files.marks_for_peer(start)),
             PeerQuery::Webhook { id, checksum } => to_json(&self.notifier.report(&id, &checksum)),
+            PeerQuery::Attendance(summary) => to_json(&self.attendance.respond(summary)),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => {
                 to_json(&self.limited.limited_clients(rule.as_deref()))

@@ -218,6 +218,8 @@ fn changed_cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
         state_dir,
         shared_config,
         probe_all_below,
+        // A reload applies this key.
+        forget_after: _,
         keys,
         plaintext_until,
     } = old;

@@ -4,6 +4,7 @@
 //! with [`PeerClient::query_all`]. Queries and responses are JSON, so both can gain fields. A response over
 //! 1 MiB is rejected, so one that can grow must drop rows itself and report how many.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -44,6 +45,8 @@ pub(crate) enum PeerQuery {
     KeyMarks { start: usize },
     /// The node's state of a webhook. The ledger is omitted if it has this checksum.
     Webhook { id: String, checksum: String },
+    /// The node's settings, and its register of members if the sender's register differs.
+    Attendance(AttendanceSummary),
     /// The node's clock, in Unix milliseconds.
     Time,
     /// The clients that the node's limits reject, for one rule or all rules.
@@ -80,6 +83,15 @@ pub(crate) enum PeerQuery {
     MaintenanceRecords(Vec<MaintenanceRecord>),
     /// Whether the node is ready, and is not about to enter maintenance.
     StaysReady,
+}
+
+/// The sender of [`PeerQuery::Attendance`]. The field names are a wire format.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct AttendanceSummary {
+    pub(crate) node: String,
+    /// The digest of its register of members.
+    pub(crate) digest: String,
+    pub(crate) settings: BTreeMap<String, String>,
 }
 
 /// A key in a rate limit. The field names are a wire format.

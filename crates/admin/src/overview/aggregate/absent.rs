@@ -1,4 +1,4 @@
-//! Adds the nodes that are in `cluster.peers`, but not in the cluster.
+//! Adds the nodes that are expected, but not in the cluster.
 
 use crate::api_types::AbsentMember;
 use crate::overview::NodeRow;

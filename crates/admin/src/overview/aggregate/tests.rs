@@ -339,7 +339,7 @@ fn absent_peer_is_a_problem_unless_it_reboots_or_is_in_maintenance() {
     let responses = ["n1", "n2"].map(|node| response(node, NodeReport::default()));
     for (since_s, maintenance, ending) in [
         (60.0, false, "0 connections/s"),
-        (900.0, false, "Node n3 is in cluster.peers, but is absent"),
+        (900.0, false, "Node n3 is expected, but is absent"),
         (900.0, true, "0 connections/s; in maintenance: n3"),
     ] {
         let mut views = healthy_views();

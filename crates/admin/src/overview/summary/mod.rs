@@ -206,7 +206,7 @@ fn node_problem(node_problem: &NodeRow) -> Option<Problem> {
             (Severity::Bad, format!("Node {name} is not responding"), since, "TidegateNodeFailed")
         }
         "left" if node_problem.missing => {
-            let text = format!("Node {name} is in cluster.peers, but is absent");
+            let text = format!("Node {name} is expected, but is absent");
             (Severity::Warn, text, since, "TidegateNodeMissing")
         }
         "left" => return None,

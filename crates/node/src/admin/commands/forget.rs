@@ -1,5 +1,7 @@
 //! `tidegate forget`: makes the cluster stop expecting a node that is gone.
 
+use std::collections::BTreeMap;
+
 use tidegate_admin::api::commands::CommandError;
 use tidegate_base::common::events::EventKind;
 use tidegate_cluster::MemberView;
@@ -19,12 +21,28 @@ impl Commands {
             return Err(CommandError::Conflict(error.to_owned()));
         };
         let members = cluster.members();
-        let mut messages = Vec::new();
+        let mut forgotten = BTreeMap::new();
         for MemberView { name, address, node_id, .. } in select_departed(&members, node)? {
             if !cluster.forget(*node_id).await {
                 let error = format!("{name} is still a member; check `tidegate members` and retry");
                 return Err(CommandError::Conflict(error));
             }
+            forgotten.insert(address.0, name.to_string());
+        }
+        if forgotten.is_empty() {
+            // An expected node stays in the register after the member list has dropped it.
+            forgotten.extend(self.attendance.find_registered(node));
+        }
+        if forgotten.is_empty() {
+            return Err(CommandError::NotFound(format!(
+                "no member is called `{}`; `tidegate members` lists the names and addresses. If \
+                 the node has never joined, remove it from `cluster.peers`",
+                node.escape_debug()
+            )));
+        }
+        let mut messages = Vec::new();
+        for (address, name) in forgotten {
+            self.attendance.forget(address, &name).await;
             let message =
                 format!("{name} ({address}) is forgotten; the cluster no longer expects it");
             tracing::info!(target: LOG_TARGET, "command accepted: {message}");
@@ -36,7 +54,7 @@ impl Commands {
 }
 
 /// Returns the failed or departed members whose name, gossip address or ID is `node`. Several can
-/// share a name. Fails if `node` matches only live members, or none.
+/// share a name. Fails if `node` matches only live members.
 fn select_departed<'a>(
     members: &'a [MemberView],
     node: &str,
@@ -51,15 +69,11 @@ fn select_departed<'a>(
         .filter(matches)
         .partition(|member| member.is_local || member.state.is_active());
     match live.first() {
-        _ if !departed.is_empty() => Ok(departed),
-        Some(member) => Err(CommandError::Conflict(format!(
+        Some(member) if departed.is_empty() => Err(CommandError::Conflict(format!(
             "cannot forget {}: it is {}; stop it with `tidegate leave`, or wait until it has failed",
             member.name,
             member.state.label()
         ))),
-        None => Err(CommandError::NotFound(format!(
-            "no member is called `{}`; `tidegate members` lists the names and addresses",
-            node.escape_debug()
-        ))),
+        _ => Ok(departed),
     }
 }

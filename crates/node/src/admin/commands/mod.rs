@@ -29,6 +29,7 @@ use crate::change::snapshots::SnapshotPublisher;
 use crate::lifecycle::upgrade::OldProcesses;
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
+use crate::services::attendance::Attendance;
 use crate::state::{ActiveConfig, Phase};
 
 /// The log target of this file, which operators may use in `log.level`.
@@ -45,6 +46,7 @@ pub(crate) struct Commands {
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) events: EventSink,
+    pub(crate) attendance: Arc<Attendance>,
     pub(crate) bans: Arc<BanEnforcer>,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,

@@ -264,6 +264,7 @@ impl StatusView {
             alive: metrics.alive as usize,
             failed: members.filter(|member| member.state == MemberState::Failed).count(),
             absent: self.attendance.absent_members(),
+            setting_differences: self.attendance.setting_differences(),
             fault: cluster.join_error().or_else(|| self.state_owner.as_deref()?.conflict()),
             alone: cluster.isolation_reason(),
             state: self

@@ -48,7 +48,7 @@ pub(crate) struct SharedConfig {
     pub(super) marker: PathBuf,
     pub(crate) channel: Arc<Channel>,
     pub(super) replica: Mutex<Replica<Staged>>,
-    pub(super) acceptor: Arc<StoredAcceptor>,
+    pub(crate) acceptor: Arc<StoredAcceptor>,
     /// The highest round of Paxos that a response has mentioned.
     pub(super) highest_round: AtomicU64,
     /// Why the acceptor's file cannot be written.

@@ -196,6 +196,7 @@ impl Admin {
             stores.acme.clone(),
         ));
         let commands = Arc::new(Commands {
+            attendance: features.attendance.clone(),
             phase: core.phase.clone(),
             config: core.config.clone(),
             cluster: core.cluster.clone(),
@@ -246,6 +247,7 @@ impl Admin {
             commands: commands.clone(),
         });
         let query_server = Arc::new(QueryServer {
+            attendance: features.attendance.clone(),
             credential_files: features.credential_files.clone(),
             config: core.config.clone(),
             shared_config: stores.shared_config.clone(),

@@ -7,7 +7,7 @@ use super::serving::Serving;
 use super::stores::Stores;
 use crate::admin::tail::TailService;
 use crate::services::acme::AcmeService;
-use crate::services::attendance::Attendance;
+use crate::services::attendance::{Attendance, AttendanceDeps};
 use crate::services::credential_files::CredentialSync;
 use crate::services::credentials::CredentialService;
 use crate::services::discovery::{DiscoveryService, ObsoleteDrains, Preflight};
@@ -57,12 +57,17 @@ impl Features {
             floating_ips: stores.floating_ips.clone(),
             readiness: serving.readiness.clone(),
         });
-        let attendance = Arc::new(Attendance::new(
-            core.config.clone(),
-            core.cluster.clone(),
-            core.rule_deps.resolver.clone(),
-            stores.maintenance.clone(),
-        ));
+        let attendance = Arc::new(Attendance::new(AttendanceDeps {
+            name: core.name.clone(),
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            peers: core.peers.clone(),
+            resolver: core.rule_deps.resolver.clone(),
+            events: core.rule_deps.events.clone(),
+            maintenance: stores.maintenance.clone(),
+            acceptor: stores.shared_config.as_ref().map(|shared| shared.acceptor.clone()),
+        }));
         let floating_ip_monitor = Arc::new(FloatingIpMonitor {
             phase: core.phase.clone(),
             config: core.config.clone(),

@@ -1,30 +1,60 @@
-//! Reports the nodes in `cluster.peers` that stay away without having failed: they have left, or
-//! have never joined.
+//! Tracks the nodes that the cluster expects: reports the absent nodes, forgets the replaced nodes,
+//! and compares the settings of the running nodes.
 
 mod monitor;
+mod register;
 mod roll;
+mod settings;
+mod store;
+mod sync;
+#[cfg(test)]
+mod tests;
+mod turnover;
+mod upkeep;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tidegate_admin::api_types::AbsentMember;
+use tidegate_base::common::events::EventSink;
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::common::time;
+use tidegate_base::common::{NodeName, time};
+use tidegate_cluster::replication::StoredAcceptor;
 use tidegate_cluster::{Cluster, MemberState};
 use tidegate_net::Resolver;
 
+use self::register::{NodeRecord, Register, Standing};
+use self::store::RegisterFile;
+use self::sync::Exchanges;
+use self::turnover::Turnover;
 use super::maintenance::Maintenance;
-use super::{Hook, Service, Startup, done};
-use crate::state::{ActiveConfig, Tasks};
+use super::{Drain, Hook, Service, Startup, done};
+use crate::peers::peer_calls::PeerClient;
+use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::storage::state_file::StateFile;
 
-/// Tracks which of the configured peers are away.
+/// The handles that [`Attendance`] uses.
+pub(crate) struct AttendanceDeps {
+    pub(crate) name: NodeName,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) resolver: Resolver,
+    pub(crate) events: EventSink,
+    pub(crate) maintenance: Arc<Maintenance>,
+    /// Provides the voters, if the node uses shared configuration.
+    pub(crate) acceptor: Option<Arc<StoredAcceptor>>,
+}
+
+/// Tracks which of the expected nodes are away.
 pub(crate) struct Attendance {
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
-    resolver: Resolver,
-    maintenance: Arc<Maintenance>,
+    deps: AttendanceDeps,
+    file: RegisterFile,
+    exchanges: Mutex<Exchanges>,
     /// The name of each absent peer and the start of its absence, by address.
     absent: Mutex<BTreeMap<String, (String, Instant)>>,
     counts: Mutex<Counts>,
@@ -45,22 +75,13 @@ struct StateCounts {
 }
 
 impl Attendance {
-    pub(crate) fn new(
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
-        resolver: Resolver,
-        maintenance: Arc<Maintenance>,
-    ) -> Self {
-        Attendance {
-            config,
-            cluster,
-            resolver,
-            maintenance,
-            absent: Mutex::default(),
-            counts: Mutex::default(),
-        }
+    pub(crate) fn new(deps: AttendanceDeps) -> Self {
+        let file = store::create(&deps.config.boot_plan);
+        let (exchanges, absent, counts) = Default::default();
+        Attendance { deps, file, exchanges, absent, counts }
     }
 
+    /// The expected nodes that are away, except for the members that are listed as failed.
     pub(crate) fn absent_members(&self) -> Vec<AbsentMember> {
         let mut members = Vec::new();
         for (address, (name, since)) in self.absent.lock().iter() {
@@ -68,7 +89,7 @@ impl Attendance {
                 name: name.clone(),
                 address: address.clone(),
                 since_s: time::now().saturating_duration_since(*since).as_secs_f64(),
-                maintenance: self.maintenance.covers(name),
+                maintenance: self.deps.maintenance.covers(name),
             });
         }
         members
@@ -78,6 +99,49 @@ impl Attendance {
     pub(crate) fn is_absence_planned(&self) -> bool {
         let Counts { unplanned, planned } = *self.counts.lock();
         planned.failed + planned.absent > 0 && unplanned.failed + unplanned.absent == 0
+    }
+
+    /// Describes each node setting in which a running peer differs from this node.
+    pub(crate) fn setting_differences(&self) -> Vec<String> {
+        let local = settings::describe(&self.deps.config.plan());
+        settings::differences(&local, &self.exchanges.lock().settings)
+    }
+
+    /// The address and name of each present or former member with the name or address `node`.
+    pub(crate) fn find_registered(&self, node: &str) -> Vec<(SocketAddr, String)> {
+        let register = self.register();
+        let nodes = register.iter().map(|record| (record.address, record.name.clone()));
+        nodes.filter(|(address, name)| name == node || address.to_string() == node).collect()
+    }
+
+    /// Makes the cluster stop expecting the node `name` at `address`, unless it joins again.
+    pub(crate) async fn forget(&self, address: SocketAddr, name: &str) {
+        self.edit(|register| register.forget(address, name, &Standing::Forgotten));
+        self.absent.lock().remove(&address.to_string());
+        self.file.flush().await;
+    }
+
+    fn is_forgotten(&self, address: SocketAddr) -> bool {
+        self.register().get(address).is_some_and(NodeRecord::is_forgotten)
+    }
+
+    fn register(&self) -> MutexGuard<'_, Register> {
+        self.file.source().lock()
+    }
+
+    /// Runs `change`, and then saves and publishes the register if it differs.
+    fn edit(&self, change: impl FnOnce(&mut Register)) {
+        let mut register = self.register();
+        let previous = register.clone();
+        change(&mut register);
+        if *register == previous {
+            return;
+        }
+        self.file.mark_changed();
+        if let Some(cluster) = &self.deps.cluster {
+            let forgotten = register.iter().filter(|record| record.is_forgotten());
+            cluster.set_forgotten_seeds(forgotten.map(|record| record.address).collect());
+        }
     }
 
     /// Replaces the absent peers with `peers`, given as address and name, and recounts all peers by
@@ -91,11 +155,12 @@ impl Attendance {
         }
         let mut counts = Counts::default();
         for (name, _) in absent.values() {
-            counts.group(self.maintenance.covers(name)).absent += 1;
+            counts.group(self.deps.maintenance.covers(name)).absent += 1;
         }
-        let members = self.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
+        let members =
+            self.deps.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         for member in members.iter().filter(|member| !member.is_local) {
-            let group = counts.group(self.maintenance.covers(&member.name.0));
+            let group = counts.group(self.deps.maintenance.covers(&member.name.0));
             group.running += u32::from(member.state.is_active());
             group.failed += u32::from(member.state == MemberState::Failed);
         }
@@ -111,42 +176,39 @@ impl Counts {
 
 impl Service for Arc<Attendance> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
-        if step == Startup::Complete && self.cluster.is_some() {
+        let Some(cluster) = &self.deps.cluster else { return done() };
+        if step == Startup::Created {
+            self.edit(|register| *register = store::load(&self.file));
+        }
+        if step == Startup::Complete {
+            let is_first_start = !self.deps.phase.is_successor && cluster.remembered_peers() == 0;
+            let turnover = Turnover::new(is_first_start);
             tasks.spawn("absent peers", monitor::run(Arc::downgrade(self)));
+            tasks.spawn("register exchange", sync::run(Arc::downgrade(self)));
+            tasks.spawn("register upkeep", upkeep::run(Arc::downgrade(self), turnover));
         }
         done()
     }
 
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
+        match step {
+            Drain::Idle { .. } => Box::pin(self.file.flush()),
+            _ => done(),
+        }
+    }
+
+    fn state_file(&self) -> Option<Arc<StateFile>> {
+        if self.deps.cluster.is_some() { Some(self.file.clone()) } else { None }
+    }
+
     fn metrics(&self, out: &mut dyn Sink) {
         let Counts { unplanned, planned } = *self.counts.lock();
-        let help = "Nodes in cluster.peers that have left or never joined, except for maintenance.";
+        let help = "Expected nodes that have left or never joined, except for maintenance.";
         out.gauge("tidegate_peers_missing", help, &[], unplanned.absent.into());
         let help = "Peers in maintenance, by state: running, failed or absent.";
         let StateCounts { running, failed, absent } = planned;
         for (state, count) in [("running", running), ("failed", failed), ("absent", absent)] {
             out.gauge("tidegate_peers_in_maintenance", help, &[("state", state)], count.into());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixtures;
-
-    #[tokio::test]
-    async fn absence_is_planned_only_if_all_absent_peers_are_in_maintenance() {
-        let config = fixtures::config("");
-        let maintenance = Arc::new(Maintenance::new(&config.plan(), &"a".into()));
-        maintenance
-            .merge(serde_json::from_str(r#"[{"node":"b","enabled":true,"version":1}]"#).unwrap());
-        let attendance = Attendance::new(config, None, fixtures::resolver(), maintenance);
-        for (absent, is_planned) in [(&["b"][..], true), (&["b", "c"], false), (&[], false)] {
-            attendance.update(
-                absent.iter().map(|name| (format!("{name}:7946"), name.to_string())).collect(),
-            );
-            assert_eq!(attendance.is_absence_planned(), is_planned, "{absent:?}");
-            assert_eq!(attendance.absent_members().len(), absent.len());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Periodically compares `cluster.peers` with the member list.
+//! Periodically compares `cluster.peers` and the register with the member list.
 
 use std::collections::HashSet;
 use std::sync::Weak;
@@ -11,7 +11,7 @@ use tidegate_net::Resolver;
 use tokio::time::sleep;
 
 use super::Attendance;
-use super::roll::{Entry, Roll};
+use super::roll::{Entry, Roll, individual_addresses};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -25,10 +25,11 @@ pub(super) async fn run(attendance: Weak<Attendance>) {
     loop {
         let Some(attendance) = attendance.upgrade() else { return };
         // Unlike gossip, this list follows reloads, so that removing a peer clears its alert.
-        let configured = attendance.config.plan().cluster.as_ref().map(|plan| plan.peers.clone());
+        let configured =
+            attendance.deps.config.plan().cluster.as_ref().map(|plan| plan.peers.clone());
         let configured = configured.unwrap_or_default();
         if configured != peers || time::now() >= next_lookup {
-            let resolver = attendance.resolver.clone();
+            let resolver = attendance.deps.resolver.clone();
             drop(attendance);
             peers = configured;
             let lookups: Vec<_> =
@@ -37,7 +38,7 @@ pub(super) async fn run(attendance: Weak<Attendance>) {
             next_lookup = time::now() + RESOLVE_INTERVAL;
             continue;
         }
-        if let Some(cluster) = &attendance.cluster {
+        if let Some(cluster) = &attendance.deps.cluster {
             compare(&attendance, cluster, &entries, &mut roll);
         }
         drop(attendance);
@@ -57,13 +58,21 @@ async fn resolve(resolver: &Resolver, peer: &Endpoint, previous: &[Entry]) -> En
     Entry { text, addresses, is_resolved }
 }
 
-/// Updates `roll` from the member list, and publishes which of the configured `entries` are absent.
+/// Updates `roll` from the member list, and publishes which nodes are absent. `entries` is
+/// the resolved `cluster.peers`.
 fn compare(attendance: &Attendance, cluster: &Cluster, entries: &[Entry], roll: &mut Roll) {
     let listed: HashSet<_> = entries.iter().flat_map(|entry| &entry.addresses).collect();
     roll.names.retain(|address, _| listed.contains(address));
-    for (address, name) in attendance.maintenance.nodes() {
+    for (address, name) in attendance.deps.maintenance.nodes() {
         roll.names.entry(address).or_insert(name);
     }
+    attendance.edit(|register| {
+        register.follow_peers(&individual_addresses(entries));
+        for member in cluster.members().iter().filter(|member| member.state == MemberState::Left) {
+            register.mark_left(member.address.0);
+        }
+    });
+    roll.read_register(&attendance.register());
     roll.awaited = cluster.absent_peers().iter().map(|peer| peer.address).collect();
     roll.running.clear();
     let mut failed = HashSet::new();
@@ -74,7 +83,7 @@ fn compare(attendance: &Attendance, cluster: &Cluster, entries: &[Entry], roll: 
             continue;
         }
         if member.state == MemberState::Failed {
-            failed.insert(name.clone());
+            failed.extend([name.clone(), address.to_string()]);
         }
         roll.awaited.insert(address);
         roll.names.insert(address, name);
@@ -84,6 +93,6 @@ fn compare(attendance: &Attendance, cluster: &Cluster, entries: &[Entry], roll: 
 
     let mut absent = roll.find_absent(entries, cluster.address().0);
     // Failed members have their own alert.
-    absent.retain(|(_, name)| !failed.contains(name));
+    absent.retain(|(address, name)| !failed.contains(name) && !failed.contains(address));
     attendance.update(absent);
 }

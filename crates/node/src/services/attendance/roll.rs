@@ -1,4 +1,4 @@
-//! Decides which of the configured peers are away.
+//! Decides which of the expected nodes are away.
 //!
 //! A member can be listed under an address that it does not advertise, as with NAT or a host name
 //! with two address families. An address that never belonged to a member may be such an alias.
@@ -6,12 +6,28 @@
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 
+use super::register::Register;
+
 /// An entry of `cluster.peers`.
 pub(super) struct Entry {
     pub(super) text: String,
     /// The result of the last successful lookup.
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) is_resolved: bool,
+}
+
+/// The addresses of the entries that name one node each. A host name with several addresses names a
+/// group whose size may change, and so may a host name that is the only entry.
+pub(super) fn individual_addresses(entries: &[Entry]) -> HashSet<SocketAddr> {
+    let mut addresses = HashSet::new();
+    for entry in entries {
+        if let [address] = entry.addresses[..]
+            && (entries.len() > 1 || entry.text.parse::<SocketAddr>().is_ok())
+        {
+            addresses.insert(address);
+        }
+    }
+    addresses
 }
 
 /// What this node knows about gossip addresses.
@@ -23,9 +39,25 @@ pub(super) struct Roll {
     pub(super) names: HashMap<SocketAddr, String>,
     /// The addresses at which gossip waits for a node. Forgotten members are not among them.
     pub(super) awaited: HashSet<SocketAddr>,
+    /// The nodes that the cluster expects, whether or not this node lists them.
+    expected: Vec<(SocketAddr, String)>,
+    forgotten: HashSet<SocketAddr>,
 }
 
 impl Roll {
+    pub(super) fn read_register(&mut self, register: &Register) {
+        self.expected.clear();
+        self.forgotten.clear();
+        for record in register.iter() {
+            self.names.insert(record.address, record.name.clone());
+            if record.is_expected() {
+                self.expected.push((record.address, record.name.clone()));
+            } else if record.is_forgotten() {
+                self.forgotten.insert(record.address);
+            }
+        }
+    }
+
     /// Returns the address and name of each peer that is away. `local` is this node's address.
     pub(super) fn find_absent(
         &self,
@@ -47,6 +79,13 @@ impl Roll {
                 }
             }
         }
+        for (address, name) in &self.expected {
+            let peer = (address.to_string(), name.clone());
+            let is_running = self.running.contains_key(address) || running_names.contains(name);
+            if !is_running && !absent.contains(&peer) {
+                absent.push(peer);
+            }
+        }
         // An address that never had a member may be an alias of a running member. Such addresses
         // are reported only if there are too many for that explanation.
         if never_seen.len() > self.possible_aliases(entries, local) {
@@ -60,7 +99,8 @@ impl Roll {
         let used = entry.addresses.iter().find(|address| self.names.contains_key(*address));
         let is_ipv4 = used.or(entry.addresses.first()).is_some_and(SocketAddr::is_ipv4);
         let mut addresses = entry.addresses.clone();
-        addresses.retain(|address| address.is_ipv4() == is_ipv4);
+        addresses
+            .retain(|address| address.is_ipv4() == is_ipv4 && !self.forgotten.contains(address));
         // The name of a stopped container no longer resolves, so gossip has dropped its address.
         if entry.is_resolved {
             addresses.retain(|address| self.awaited.contains(address));
@@ -96,6 +136,7 @@ mod tests {
             running: running.iter().map(member).collect(),
             names: running.iter().chain(departed).map(member).collect(),
             awaited: entries.iter().flat_map(|entry| entry.addresses.clone()).collect(),
+            ..Roll::default()
         };
         roll.find_absent(entries, address(1)).into_iter().map(|(_, name)| name).collect()
     }
@@ -107,6 +148,13 @@ mod tests {
         assert_eq!(absent(&entries, &[1, 2], &[]), ["seed"]);
         assert_eq!(absent(&[entry(Vec::new())], &[1], &[]), ["seed"]);
         assert!(absent(&entries, &[1, 2, 3], &[4]).is_empty());
+    }
+
+    #[test]
+    fn name_of_a_group_makes_no_node_expected() {
+        assert!(individual_addresses(&[entry(vec![address(1)])]).is_empty());
+        let entries = [entry(vec![address(1)]), entry(vec![address(2), address(3)])];
+        assert_eq!(individual_addresses(&entries), HashSet::from([address(1)]));
     }
 
     #[test]

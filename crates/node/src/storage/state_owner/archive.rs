@@ -9,16 +9,17 @@ use tidegate_credentials::FILE_NAME as CREDENTIALS;
 
 use super::record::OwnerRecord;
 use crate::change::shared_config::REVISION_MARKER;
-use crate::storage::REVOKED_KEYS_FILE;
+use crate::storage::{MEMBERS_FILE, REVOKED_KEYS_FILE};
 
 const LOG_TARGET: &str = "tidegate::node::state_owner::archive";
 
 const OTHER_CLUSTERS_DIR: &str = "other-clusters";
 /// Everything in `state_dir` that a node shares with its peers.
-const CLUSTER_STATE: [&str; 8] = [
+const CLUSTER_STATE: [&str; 9] = [
     "state.json",
     "usage.bin",
     "purges.json",
+    MEMBERS_FILE,
     "shared-config",
     REVISION_MARKER,
     "acme",
@@ -146,6 +147,9 @@ mod tests {
         switch(dir, &b, &a).unwrap();
         assert_eq!(contents(), state_of_a);
         switch(dir, &a, &b).unwrap();
-        assert_eq!(contents(), [None, Some("b".to_owned()), None, None, None, None, None, None]);
+        assert_eq!(
+            contents(),
+            [None, Some("b".to_owned()), None, None, None, None, None, None, None]
+        );
     }
 }

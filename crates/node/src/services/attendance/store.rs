@@ -1,0 +1,46 @@
+//! The register's file in `state_dir`.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tidegate_config::Plan;
+
+use super::register::Register;
+use crate::storage::MEMBERS_FILE;
+use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
+
+const POLICY: SavePolicy = SavePolicy {
+    failure_message: "cannot save the expected nodes",
+    min_interval: Duration::from_millis(500),
+    poll_interval: Some(Duration::from_secs(5)),
+    retry_delay: Duration::from_secs(10),
+    wait_timeout: Duration::from_secs(1),
+};
+
+pub(super) type RegisterFile = Arc<StateFile<Mutex<Register>>>;
+
+pub(super) fn create(plan: &Plan) -> RegisterFile {
+    StateFile::new(plan.acme.state_dir.clone(), POLICY, Mutex::default())
+}
+
+pub(super) fn load(file: &RegisterFile) -> Register {
+    Register::restore(file.dir().map(|dir| json::load(dir, MEMBERS_FILE)).unwrap_or_default())
+}
+
+impl StateSource for Mutex<Register> {
+    fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
+        let records: Vec<_> = self.lock().iter().cloned().collect();
+        if records.is_empty() {
+            return Ok(SaveOutcome::NothingToSave);
+        }
+        json::save(dir, MEMBERS_FILE, &records)?;
+        Ok(SaveOutcome::Written)
+    }
+
+    fn has_unmarked_changes(&self, dir: &Path) -> bool {
+        !dir.join(MEMBERS_FILE).exists()
+    }
+}
