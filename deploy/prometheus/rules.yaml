@@ -36,9 +36,13 @@ groups:
           sum by (job, rule, route) (
             rate(tidegate_requests_total{code="5xx",route!="#none"}[5m]) - ignoring (code) rate(tidegate_maintenance_responses_total[5m])
               or ignoring (code) rate(tidegate_requests_total{code="5xx",route!="#none"}[5m])) > 0
-      # These two do not count peers in maintenance. The operand after `or` applies to older versions, which lack that metric.
+      # These three do not count peers in maintenance. The operand after `or` applies to older versions, which lack that metric.
       - record: instance:tidegate_failed_peers:count
         expr: tidegate_members{state="failed"} - tidegate_peers_in_maintenance or tidegate_members{state="failed"}
+      - record: instance:tidegate_alive_members:count
+        expr: |
+          tidegate_members{state="alive"} - ignoring (state) tidegate_peers_in_maintenance{state="running"}
+            or ignoring (state) tidegate_members{state="alive"}
       - record: instance:tidegate_drifting_peers:count
         expr: tidegate_config_drift - ignoring (state) tidegate_peers_in_maintenance{state="running"} or tidegate_config_drift
 
@@ -157,6 +161,17 @@ groups:
           summary: "{{ $value }} expected node(s) are absent"
           description: "They have shut down or never joined, so the cluster has less redundancy. `tidegate members` names them."
           runbook_url: docs/runbook.md#tidegatenodemissing
+      # The members outnumber the scraped nodes only if a running node is not scraped. Stopped nodes have their own alerts.
+      - alert: TidegateNodeNotScraped
+        expr: |
+          max by (job) (instance:tidegate_alive_members:count unless on (job, instance) tidegate_maintenance == 1)
+            - count by (job) (tidegate_ready unless on (job, instance) tidegate_maintenance == 1) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} running node(s) cannot be scraped"
+          description: "Their traffic and their problems are missing from all other alerts."
+          runbook_url: docs/runbook.md#tidegatenodenotscraped
       # Does not fire if all peers are down for maintenance.
       - alert: TidegateNodeAlone
         expr: |

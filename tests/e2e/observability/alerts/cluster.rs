@@ -30,6 +30,11 @@ pub(super) fn listed_peer_shuts_down() -> Replay {
     timeline.finish_steady(&[&b.node])
 }
 
+pub(super) fn running_peer_is_not_scraped() -> Replay {
+    let (a, b) = start_pair();
+    Timeline::from_healthy(&[&a.node, &b.node]).finish_steady(&[&a.node])
+}
+
 /// A node in maintenance gets a different configuration, then an invalid one, and finally dies.
 pub(super) fn peer_in_maintenance_breaks() -> Replay {
     const PEERS: &str = "tidegate_peers_in_maintenance";

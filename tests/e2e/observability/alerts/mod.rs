@@ -86,6 +86,7 @@ scenarios! {
 
     cluster::only_peer_dies [] => ["TidegateNodeFailed", "TidegateNodeAlone"];
     cluster::listed_peer_shuts_down [] => ["TidegateNodeMissing"];
+    cluster::running_peer_is_not_scraped [] => ["TidegateNodeNotScraped"];
     cluster::one_node_gets_another_configuration [] => ["TidegateConfigDrift"];
     cluster::two_nodes_share_a_name [] => ["TidegateDuplicateNode"];
     cluster::two_nodes_advertise_one_address [] => ["TidegateDuplicateNode"];
