@@ -1,112 +1,18 @@
 //! Installs the packages as in docs/install.md, under a real systemd in a container with no
 //! network.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::{
-    Requirement, acquire_permit, manual_pages, repo_root, run, static_binary, try_run, wait_until,
-};
+use crate::harness::systemd::{COMMAND_TIMEOUT, SystemdContainer, SystemdImage, build_package};
+use crate::harness::{Requirement, acquire_permit, manual_pages, repo_root, run, wait_until};
 use crate::pages::fenced_blocks;
 use crate::protocols::http3::{NGTCP2, download};
 
-const IMAGE: &str = "tidegate-e2e:systemd";
-const CONTAINER: &str = "tidegate-e2e-systemd";
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 const CONFIG: &str = "/etc/tidegate/lb.yaml";
 /// Maximum exposure score from `systemd-analyze security`, where 10 means no protection.
 const MAX_EXPOSURE: f32 = 1.5;
-
-/// A booted container, removed with its image on drop.
-struct SystemdContainer;
-
-impl SystemdContainer {
-    /// Builds a minimal Debian image, starts it, and waits until systemd is up.
-    fn boot() -> SystemdContainer {
-        let container = SystemdContainer;
-        container.remove();
-        let tree = tempfile::tempdir().unwrap();
-        let script = "debootstrap --variant=minbase --include=systemd,systemd-sysv,logrotate bookworm \"$1/root\" >&2
-            tar -C \"$1/root\" -c . | docker import --change 'CMD [\"/sbin/init\"]' - \"$2\"";
-        let mut command = Command::new("bash");
-        command.args(["-euo", "pipefail", "-c", script, "make"]).arg(tree.path()).arg(IMAGE);
-        run(&mut command, Duration::from_secs(900));
-        let options = "run --detach --network none --stop-signal SIGRTMIN+3 --cap-add SYS_ADMIN \
-             --security-opt seccomp=unconfined --cgroupns private --tmpfs /run --tmpfs /tmp --tmpfs /run/lock --name";
-        let mut docker_run = Command::new("docker");
-        run(docker_run.args(options.split_whitespace()).args([CONTAINER, IMAGE]), COMMAND_TIMEOUT);
-        wait_until("systemd is up", COMMAND_TIMEOUT, || {
-            container.try_exec("systemctl is-active basic.target").0.then_some(())
-        });
-        container
-    }
-
-    fn copy(&self, from: &Path, to: &str) {
-        run(
-            Command::new("docker").arg("cp").arg(from).arg(format!("{CONTAINER}:{to}")),
-            COMMAND_TIMEOUT,
-        );
-    }
-
-    /// Runs shell commands. Returns whether they succeeded, and their output.
-    fn try_exec(&self, commands: &str) -> (bool, String) {
-        let mut shell = Command::new("docker");
-        shell.args(["exec", CONTAINER, "bash", "-c", &format!("exec 2>&1; {commands}")]);
-        let output =
-            try_run(&mut shell, COMMAND_TIMEOUT).unwrap_or_else(|| panic!("timed out: {commands}"));
-        (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
-    }
-
-    #[track_caller]
-    fn exec(&self, commands: &str) -> String {
-        let (succeeded, output) = self.try_exec(&format!("set -e; {commands}"));
-        assert!(succeeded, "{commands}\n{output}");
-        output
-    }
-
-    /// A property of the service.
-    fn property(&self, name: &str) -> String {
-        self.exec(&format!("systemctl show -P {name} tidegate")).trim().to_owned()
-    }
-
-    /// Repeats the shell `commands` in the container until they succeed.
-    #[track_caller]
-    fn wait_until(&self, description: &str, commands: &str) {
-        wait_until(description, COMMAND_TIMEOUT, || self.try_exec(commands).0.then_some(()));
-    }
-
-    /// Waits until a process other than `previous_pid` is serving.
-    #[track_caller]
-    fn wait_for_restart(&self, previous_pid: &str) {
-        let restarted = || ![previous_pid, "0"].contains(&&*self.property("MainPID"));
-        wait_until("another process runs", COMMAND_TIMEOUT, || restarted().then_some(()));
-        self.wait_until("the node is ready", "tidegate health");
-    }
-
-    fn remove(&self) {
-        let _ = Command::new("docker").args(["rm", "--force", CONTAINER]).output();
-        let _ = Command::new("docker").args(["rmi", "--force", IMAGE]).output();
-    }
-}
-
-impl Drop for SystemdContainer {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            println!("{}", self.try_exec("journalctl --no-pager -u tidegate | tail -40").1);
-        }
-        self.remove();
-    }
-}
-
-/// Packages the binary under test and returns the package's path.
-fn build_package(kind: &str) -> PathBuf {
-    let mut command = Command::new(repo_root().join("deploy/package"));
-    let output = run(command.arg(kind).env("TIDEGATE_BIN", static_binary()), COMMAND_TIMEOUT);
-    PathBuf::from(output.trim())
-}
 
 #[test]
 #[ignore = "release: needs docker, root, debootstrap and ngtcp2"]
@@ -125,7 +31,8 @@ fn packages_work_from_install_to_purge() {
         Command::new("lintian").args(["--allow-root", "--fail-on", "error,warning"]).arg(&deb),
         COMMAND_TIMEOUT,
     );
-    let container = SystemdContainer::boot();
+    let image = SystemdImage::build();
+    let container = image.boot("lb1");
     container.copy(&deb, "/root/tidegate.deb");
 
     container.exec("dpkg -i /root/tidegate.deb");
@@ -345,8 +252,7 @@ fn check_http3(container: &SystemdContainer) {
   tls: { cert: server.crt, key: server.key, handshake_timeout: 60s },
   routes: [{ respond: { status: 200, body: hello } }] }]";
     container.exec(&format!("chown tidegate /etc/tidegate/server.*; echo \"{config}\" > {CONFIG}"));
-    let inspect = ["inspect", "--format", "/proc/{{.State.Pid}}/ns/net", CONTAINER];
-    let host = Host::from_netns(run(Command::new("docker").args(inspect), COMMAND_TIMEOUT).trim());
+    let host = Host::from_netns(container.network_namespace());
     for command in ["systemctl start tidegate", "tidegate upgrade"] {
         container.exec(command);
         let body = host.run_inside(|| download(([127, 0, 0, 1], 443).into(), "page", ""));

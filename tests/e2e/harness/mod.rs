@@ -11,6 +11,7 @@ pub(crate) mod node;
 pub(crate) mod openssl;
 mod schedule;
 pub(crate) mod server;
+pub(crate) mod systemd;
 pub(crate) mod terminal;
 pub(crate) mod test_cluster;
 pub(crate) mod tls_client;

@@ -7,6 +7,7 @@ mod edits;
 mod failures;
 mod guards;
 mod http3;
+mod joining;
 mod jwt_keys;
 mod measurements;
 mod membership;

@@ -11,14 +11,14 @@ use crate::harness::{paced, repo_root, wait_until_with_message};
 use crate::pages::fenced_blocks;
 
 /// Checks that the shipped Prometheus configuration scrapes all `nodes` with the first node's token.
-pub(super) fn check_scrapes(nodes: &mut [Machine]) {
+pub(super) fn check_scrapes(nodes: &[impl Machine]) {
     let blocks = fenced_blocks(&repo_root().join("docs/monitoring.md"), "yaml");
     let (_, _, admin) = blocks.iter().find(|(_, _, text)| text.contains("admin:")).unwrap();
-    for node in nodes.iter_mut() {
+    for node in nodes {
         node.shell(&format!(
             "cd /etc/tidegate; sed -i '/^admin:/,/^$/d' lb.yaml; echo '{admin}' >> lb.yaml"
         ));
-        node.restart_service();
+        node.shell("systemctl restart tidegate");
     }
 
     let (address, directory) = (free_loopback_addr(), temp_dir());

@@ -1,0 +1,85 @@
+//! `invite` and `join` without a service manager. acme/production covers the service.
+
+use std::fs;
+
+use super::site::{Member, Output, REQUIREMENTS, Site};
+use crate::harness::acquire_permit;
+
+/// Returns the arguments of the command that `tidegate invite` prints.
+fn invite(member: &Member) -> String {
+    let output = member.run("invite").expect(true, &[]);
+    output.lines().next().unwrap().strip_prefix("tidegate ").unwrap().to_owned()
+}
+
+fn join(host: &Member, command: &str, name: &str) -> Output {
+    let dir = host.dir.path();
+    // The site sends the same admin token to every node.
+    fs::write(dir.join("token"), "secret\n").unwrap();
+    host.run(&format!("{command} --node-name {name} --config {}/lb.yaml", dir.display()))
+}
+
+#[test]
+#[ignore = "needs root and iproute2"]
+fn invited_hosts_get_the_rules_and_each_token_works_once_at_its_issuer() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    let first = invite(&site.nodes[0]);
+    site.nodes[0].upgrade();
+    let host = site.add_host();
+    join(host, &first, "lb2").expect(true, &["`workers` was not copied", "tidegate run"]);
+    host.start();
+    site.wait_for_cluster();
+    site.nodes[0].wait_for_output("events", "was used by 10.0.0.2");
+
+    let second = invite(&site.nodes[1]);
+    site.write("invitation", &format!("\u{feff}tidegate {second} \r\n"));
+    let host = site.add_host();
+    for command in [first, second.replace("10.0.0.2", "10.0.0.1")] {
+        join(host, &command, "lb3").expect(false, &["did not accept the token"]);
+    }
+    join(host, "join 10.0.0.2 --token-file invitation", "lb3").expect(true, &[]);
+    host.start();
+    site.wait_for_revision(1, "blue");
+    site.wait_for_voters(&[0, 1, 2]);
+    let digest = |node: &Member| node.status()["config"]["digest"].clone();
+    assert_eq!(digest(&site.nodes[0]), digest(&site.nodes[2]));
+}
+
+#[test]
+#[ignore = "needs root and iproute2"]
+fn failed_checks_change_no_file_and_keep_the_token_valid() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    let member = &site.nodes[0];
+    fs::create_dir(member.dir.path().join("logs")).unwrap();
+    member.edit_config("admin:", "access_log: logs/access\nadmin:");
+    member.run("reload").expect(true, &[]);
+    let command = invite(member);
+    let forced = format!("{command} --force");
+    join(member, &forced, "lb1").expect(false, &["its own address"]);
+
+    let host = &*site.add_host();
+    let path = |name: &str| host.dir.path().join(name);
+    fs::write(path("lb.yaml"), "edited").unwrap();
+    join(host, &command, "lb2").expect(false, &["--force"]);
+    join(host, &forced, "lb2").expect(false, &["this host lacks", "logs"]);
+    fs::create_dir(path("logs")).unwrap();
+    join(host, &forced, "lb1").expect(false, &["already named lb1"]);
+    assert_eq!(fs::read_dir(host.dir.path()).unwrap().count(), 3);
+
+    join(host, &forced, "lb2").expect(true, &[]);
+    assert_eq!(fs::read_to_string(path("lb.yaml.old")).unwrap(), "edited");
+    assert!(fs::read_to_string(path("lb.yaml")).unwrap().contains("logs/access"));
+}
+
+#[test]
+#[ignore = "needs root and iproute2"]
+fn inviting_requires_the_admin_token_even_on_loopback() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let member = site.add_configured_host();
+    member.edit_config("admin: { token_file: token }\n", "");
+    member.start();
+    member.wait_for_output("invite", "requires the admin token");
+}
