@@ -1335,6 +1335,21 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         '413': {$ref: '#/components/responses/TooLarge'}
 
+  /api/v1/invitations:
+    post:
+      operationId: createInvitation
+      tags: [Lifecycle]
+      summary: Create a token with which one new host can join the cluster
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Invitation'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
+
   /api/v1/leave:
     post:
       operationId: leave
@@ -2366,6 +2381,15 @@ components:
         expires: {type: ["string", "null"], description: "The expiry time."}
         sha256: {type: "string", description: "The SHA-256 hash of the key, in hexadecimal."}
         user: {type: "string", description: "The key's user."}
+
+    Invitation:
+      type: "object"
+      required: ["address", "expires", "token"]
+      description: "The arguments of `tidegate join` for one new host."
+      properties:
+        address: {type: "string", description: "The address of this node's TCP cluster port. No other node accepts the token."}
+        expires: {type: "string", format: "date-time", description: "The expiry time."}
+        token: {type: "string", description: "The token, which works once and cannot be retrieved again."}
 
     KeyRequest:
       type: "object"

@@ -62,6 +62,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "reference/import",
     "reference/equivalents",
     "reference/failover",
+    "reference/joining",
     "reference/floating-ips",
     "reference/glossary",
     "reference/health-checks",
