@@ -89,12 +89,31 @@ impl CookieKeys {
 
     /// Replaces the keys with keys derived from `roots`. The first is the primary encryption key.
     pub fn publish(&self, roots: impl IntoIterator<Item = (NonZeroU8, Prk)>) {
-        let derive = |(id, root): (NonZeroU8, Prk)| {
-            let key =
-                root.expand(&[HKDF_LABEL], &AES_256_GCM_SIV).expect("HKDF gives up to 8160 bytes");
-            CookieKey { id, key: LessSafeKey::new(UnboundKey::from(key)) }
-        };
-        self.keys.store(std::sync::Arc::new(roots.into_iter().map(derive).collect()));
+        self.publish_with_retired(roots, &[]);
+    }
+
+    /// Like [`CookieKeys::publish`], but also decrypts with the `retired` secrets, which come from
+    /// [`CookieKeys::derive_secret`].
+    pub fn publish_with_retired(
+        &self,
+        roots: impl IntoIterator<Item = (NonZeroU8, Prk)>,
+        retired: &[(NonZeroU8, [u8; 32])],
+    ) {
+        let current = roots.into_iter().map(|(id, root)| (id, Self::derive_secret(&root)));
+        let keys = current.chain(retired.iter().copied()).map(|(id, secret)| {
+            let key = UnboundKey::new(&AES_256_GCM_SIV, &secret).expect("the key has 256 bits");
+            CookieKey { id, key: LessSafeKey::new(key) }
+        });
+        self.keys.store(std::sync::Arc::new(keys.collect()));
+    }
+
+    /// Derives the cookie secret from the `root` of a cluster key, which it does not reveal.
+    pub fn derive_secret(root: &Prk) -> [u8; 32] {
+        let mut secret = [0; 32];
+        root.expand(&[HKDF_LABEL], &AES_256_GCM_SIV)
+            .and_then(|output| output.fill(&mut secret))
+            .expect("HKDF gives up to 8160 bytes");
+        secret
     }
 
     /// A hash that distinguishes the cookies of `owner`, a rule or route, from same-named cookies

@@ -11,7 +11,7 @@ use tidegate_base::common::whole_file::{self, Access};
 use super::{Keyring, KeyringError};
 
 /// Read limit in bytes, larger than any valid keyring.
-const MAX_FILE_SIZE: u64 = 64 << 10;
+pub(super) const MAX_FILE_SIZE: u64 = 64 << 10;
 
 /// An error in reading or writing a key file.
 #[derive(Debug, thiserror::Error)]

@@ -5,6 +5,7 @@
 //!   salt 00112233445566778899aabbccddeeff
 //!   key 2 <64 hexadecimal digits>          ← encrypts
 //!   key 1 <64 hexadecimal digits>          ← still decrypts
+//!   # retired 9 <64 hexadecimal digits>    ← decrypts only sticky cookies
 //! ```
 //!
 //! Rotation has three steps: install a new key after the old key, make it primary by moving it to
@@ -12,6 +13,7 @@
 //! No datagram is lost, because every node can always decrypt what any node encrypts.
 
 pub mod file;
+pub mod rotated;
 
 use std::fmt;
 use std::num::NonZeroU8;
@@ -60,6 +62,11 @@ impl Key {
         debug_assert!(filled.is_ok());
         hex(&digest)
     }
+
+    /// Returns the ID and the fingerprint, such as `2:1a2b3c4d`.
+    pub fn summary(&self) -> String {
+        format!("{}:{}", self.id, self.fingerprint())
+    }
 }
 
 struct FingerprintLen;
@@ -83,6 +90,7 @@ pub struct Keyring {
     salt: [u8; SALT_LEN],
     primary: Key,
     secondary: Vec<Key>,
+    retired: Vec<(KeyId, [u8; SECRET_LEN])>,
 }
 
 impl fmt::Debug for Keyring {
@@ -134,7 +142,7 @@ const SYNTAX_HINT: &str = "expected `salt` followed by 32 hex digits, `key` foll
 impl Keyring {
     /// Creates a keyring with one key.
     pub fn new(salt: [u8; SALT_LEN], primary: Key) -> Self {
-        Keyring { salt, primary, secondary: Vec::new() }
+        Keyring { salt, primary, secondary: Vec::new(), retired: Vec::new() }
     }
 
     /// Returns the primary key.
@@ -160,6 +168,17 @@ impl Keyring {
     /// Returns all key IDs, primary key first.
     pub fn ids(&self) -> Vec<u8> {
         self.keys().map(|key| key.id.get()).collect()
+    }
+
+    /// Returns the [`Key::summary`] of every key, primary key first. Nodes store and exchange this
+    /// text, so its format must not change.
+    pub fn summary(&self) -> String {
+        self.keys().map(Key::summary).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the sticky cookie secrets of up to [`MAX_KEYS`] retired keys, newest first.
+    pub fn retired(&self) -> &[(KeyId, [u8; SECRET_LEN])] {
+        &self.retired
     }
 
     /// Returns the salt for hashing client keys. It is the same on every node and across rotations.
@@ -214,16 +233,34 @@ impl Keyring {
         Ok(())
     }
 
-    /// Rotation step 3: removes a key.
+    /// Rotation step 3: removes a key. Also drops the retired secrets, which may have leaked with it.
     ///
     /// # Errors
     /// There is no such key, or it is the primary key.
     pub fn remove(&mut self, id: KeyId) -> Result<(), KeyringError> {
+        self.retire(id, None)?;
+        self.retired.clear();
+        Ok(())
+    }
+
+    /// Removes a key, and keeps only its `cookie_secret`, which cannot decrypt recorded gossip.
+    ///
+    /// # Errors
+    /// There is no such key, or it is the primary key.
+    pub fn retire(
+        &mut self,
+        id: KeyId,
+        cookie_secret: Option<[u8; SECRET_LEN]>,
+    ) -> Result<(), KeyringError> {
         if self.primary.id == id {
             return Err(KeyringError::PrimaryKeyInUse(id));
         }
         let index = self.secondary.iter().position(|key| key.id == id);
         self.secondary.remove(index.ok_or(KeyringError::UnknownKey(id))?);
+        if let Some(secret) = cookie_secret {
+            self.retired.insert(0, (id, secret));
+            self.retired.truncate(MAX_KEYS);
+        }
         Ok(())
     }
 
@@ -252,11 +289,16 @@ impl Keyring {
     pub fn parse(text: &str) -> Result<Keyring, KeyringError> {
         let mut salt = None;
         let mut keys: Vec<Key> = Vec::new();
+        let mut retired = Vec::new();
         for (i, line) in text.lines().enumerate() {
             let line_error = |what| KeyringError::InvalidLine { line: i + 1, what };
             let words: Vec<&str> = line.split_whitespace().collect();
             match words.as_slice() {
                 [] => {}
+                // These lines are comments, so that older releases accept the file.
+                ["#", "retired", id, digits] if retired.len() < MAX_KEYS => {
+                    retired.extend(id.parse::<KeyId>().ok().zip(decode_hex::<SECRET_LEN>(digits)));
+                }
                 [first, ..] if first.starts_with('#') => {}
                 ["salt", _] if salt.is_some() => return Err(line_error("duplicate salt")),
                 ["salt", digits] => {
@@ -280,7 +322,7 @@ impl Keyring {
             return Err(KeyringError::Full);
         }
         let primary = keys.remove(0);
-        Ok(Keyring { salt: salt.ok_or(KeyringError::NoSalt)?, primary, secondary: keys })
+        Ok(Keyring { salt: salt.ok_or(KeyringError::NoSalt)?, primary, secondary: keys, retired })
     }
 
     /// Returns the content of the key file, including the secret keys.
@@ -292,6 +334,9 @@ impl Keyring {
         text += &format!("salt {}\n", hex(&self.salt));
         for key in self.keys() {
             text += &format!("key {} {}\n", key.id, hex(&key.secret));
+        }
+        for (id, secret) in &self.retired {
+            text += &format!("# retired {id} {}\n", hex(secret));
         }
         text
     }
@@ -345,6 +390,19 @@ mod tests {
         assert_eq!((ring.ids(), ring.salt()), (vec![2], salt));
         assert_eq!(ring.set_primary(id(1)), Err(KeyringError::UnknownKey(id(1))));
         assert_eq!(ring.remove(id(9)), Err(KeyringError::UnknownKey(id(9))));
+    }
+
+    #[test]
+    fn retired_secrets_are_bounded_and_last_until_a_key_is_removed_manually() {
+        let mut ring = ring(&[1, 2]);
+        for key in 3..30 {
+            ring.install(Key::new(id(key), [key; 32])).unwrap();
+            ring.retire(id(key), Some([0; 32])).unwrap();
+        }
+        assert_eq!((ring.retired().len(), ring.retired()[0].0), (MAX_KEYS, id(29)));
+        assert_eq!(Keyring::parse(&(ring.to_text() + "# retired in May")), Ok(ring.clone()));
+        ring.remove(id(2)).unwrap();
+        assert!(ring.retired().is_empty());
     }
 
     #[test]
