@@ -225,6 +225,7 @@ fn member(name: &str, address: &str, state: &str, digest: &str, since_s: f64) ->
         boot_id: "0000000000bb".into(),
         version: "0.1.0".into(),
         keys: vec![],
+        key_fingerprints: vec![],
         since_s,
         round_trip_ms: (state == "alive" && name != "n1").then_some(0.25),
         duplicate_name: false,

@@ -69,6 +69,9 @@ pub struct Member {
     /// The IDs of the node's gossip keys, primary first; empty with plaintext gossip.
     #[serde(default)]
     pub keys: Vec<u8>,
+    /// The fingerprint of each of `keys`, or an empty string where it is unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub key_fingerprints: Vec<String>,
     /// Seconds since the node's state last changed.
     pub since_s: f64,
     /// Typical round-trip time in milliseconds; `None` for this node and before the first reply.

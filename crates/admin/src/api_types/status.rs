@@ -352,6 +352,9 @@ pub struct GossipStatus {
     /// Why the key file failed to load; `None` if it is in use.
     #[serde(default)]
     pub keys_fault: Option<String>,
+    /// The path of the key file, if a rotation has replaced its keys; omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outdated_keys_file: Option<String>,
 }
 
 /// The state directory.

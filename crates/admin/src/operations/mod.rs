@@ -200,6 +200,11 @@ operations! {
         { unsupported: Some("it runs a version without webhooks; upgrade it") }
         |_| Ok(());
 
+    /// Replace the gossip key on all nodes
+    RotateKeys(()) -> Done: Change "/api/v1/keys/rotate"
+        { unsupported: Some("it runs a version without `tidegate keys rotate`; upgrade it") }
+        |_| Ok(());
+
     /// Move a floating IP to another node
     MoveFloatingIp(MoveIpRequest) -> Done: Change "/api/v1/ips/move" { body: Some("MoveIpRequest") }
         |input| parse_body(input.body);

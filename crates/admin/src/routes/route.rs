@@ -77,6 +77,7 @@ impl Route {
         match self {
             Route::Operation(OperationId::CreateInvitation) => Some("the cluster's members"),
             Route::Operation(OperationId::CreateToken | OperationId::RevokeToken) => Some("tokens"),
+            Route::Operation(OperationId::RotateKeys) => Some("the gossip key"),
             _ if self.effect() == Effect::Reconfigure => Some("the shared configuration"),
             _ => None,
         }

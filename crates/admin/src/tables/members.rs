@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::layout::{Table, Width, short_digest, truncate};
-use crate::api_types::Members;
+use crate::api_types::{Member, Members};
 use crate::humanize;
 
 /// `tidegate members`.
@@ -11,11 +11,8 @@ pub fn render_members(view: &Members, width: Width) -> String {
     if view.members.is_empty() {
         return "standalone node: no cluster is configured\n".to_owned();
     }
-    let local_digest = view
-        .members
-        .iter()
-        .find(|member| member.own)
-        .map(|local_digest| local_digest.config_digest.as_str());
+    let local = view.members.iter().find(|member| member.own);
+    let local_digest = local.map(|local| local.config_digest.as_str());
     let mut header = vec!["", "NAME", "ADDRESS", "STATE", ">FOR", ">RTT ms", "VERSION", "CONFIG"];
     // Omit the column if no node has keys.
     let show_keys = view.members.iter().any(|member| !member.keys.is_empty());
@@ -37,8 +34,7 @@ pub fn render_members(view: &Members, width: Width) -> String {
             if differs { format!("{config} differs") } else { config.to_owned() },
         ];
         if show_keys {
-            let ids: Vec<String> = member.keys.iter().map(u8::to_string).collect();
-            row.push(if ids.is_empty() { "none".to_owned() } else { ids.join(" ") });
+            row.push(keys_cell(member, local));
         }
         table.rows.push(row);
     }
@@ -57,6 +53,29 @@ pub fn render_members(view: &Members, width: Width) -> String {
             &format!("{count} nodes are named {name}: give each a unique `cluster.node_name`\n");
     }
     text
+}
+
+/// Lists the keys of `member`, and points out an ID under which `local` has another key.
+fn keys_cell(member: &Member, local: Option<&Member>) -> String {
+    if member.keys.is_empty() {
+        return "none".to_owned();
+    }
+    let (mut keys, mut differs) = (Vec::new(), false);
+    for &id in &member.keys {
+        let Some(reported) = fingerprint(member, id) else {
+            keys.push(id.to_string());
+            continue;
+        };
+        keys.push(format!("{id}:{reported}"));
+        differs |=
+            local.and_then(|local| fingerprint(local, id)).is_some_and(|other| other != reported);
+    }
+    keys.join(" ") + if differs { " differs" } else { "" }
+}
+
+fn fingerprint(member: &Member, id: u8) -> Option<&String> {
+    let index = member.keys.iter().position(|key| *key == id)?;
+    member.key_fingerprints.get(index).filter(|fingerprint| !fingerprint.is_empty())
 }
 
 #[cfg(test)]
@@ -91,6 +110,17 @@ mod tests {
             .map(|line| line.rsplit("  ").next().unwrap_or_default().to_owned())
             .collect();
         assert_eq!(last_column, ["KEYS", "2 1", "1", "none"]);
+    }
+
+    #[test]
+    fn keys_are_compared_by_fingerprint() {
+        let member = |second: &str| Member {
+            keys: vec![1, 2],
+            key_fingerprints: vec!["aa".to_owned(), second.to_owned()],
+            ..Member::default()
+        };
+        let cells = ["bb", "cc", ""].map(|second| keys_cell(&member(second), Some(&member("bb"))));
+        assert_eq!(cells, ["1:aa 2:bb", "1:aa 2:cc differs", "1:aa 2"]);
     }
 
     #[test]

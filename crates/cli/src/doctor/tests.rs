@@ -87,6 +87,7 @@ fn member(name: &str) -> Member {
         boot_id: String::new(),
         version: String::new(),
         keys: Vec::new(),
+        key_fingerprints: Vec::new(),
         since_s: 3600.0,
         round_trip_ms: None,
         duplicate_name: false,

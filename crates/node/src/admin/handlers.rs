@@ -36,6 +36,7 @@ use crate::peers::peer_calls::PeerClient;
 use crate::services::acme::AcmeService;
 use crate::services::credentials::CredentialService;
 use crate::services::floating_ips::FloatingIpService;
+use crate::services::gossip_keys::KeyRotation;
 use crate::services::invitations::InvitationService;
 use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
@@ -61,6 +62,7 @@ pub(crate) struct AdminApi {
     pub(crate) invitations: Arc<InvitationService>,
     pub(crate) tail_service: Arc<TailService>,
     pub(crate) notifier: Arc<Notifier>,
+    pub(crate) key_rotation: Arc<KeyRotation>,
     pub(crate) files: Arc<FileRefresher>,
     pub(crate) replicator: Option<Arc<Replicator>>,
     pub(crate) requests: Arc<RunRequests>,
@@ -174,6 +176,9 @@ serve! {
     };
     SetMaintenance => |api, request| {
         Ok(Done { done: api.maintenance_control.set_maintenance(request).await? })
+    };
+    RotateKeys => |api, ()| {
+        Ok(Done { done: Arc::clone(&api.key_rotation).rotate().await.map_err(Conflict)? })
     };
     GetFloatingIps => |api, ()| Ok(api.floating_ips.view());
     MoveFloatingIp => |api, request| {

@@ -24,6 +24,7 @@ use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
 use crate::services::attendance::Attendance;
 use crate::services::credential_files::CredentialSync;
 use crate::services::floating_ips::FloatingIpService;
+use crate::services::gossip_keys::KeyComparison;
 use crate::services::maintenance::{Maintenance, MaintenanceControl};
 use crate::services::purges::PurgeService;
 use crate::services::readiness::Readiness;
@@ -36,6 +37,7 @@ pub(crate) struct QueryServer {
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) credential_files: Arc<CredentialSync>,
+    pub(crate) key_comparison: Arc<KeyComparison>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
     pub(crate) attendance: Arc<Attendance>,
     pub(crate) readiness: Arc<Readiness>,
@@ -106,6 +108,7 @@ impl QueryServer {
             PeerQuery::KeyMarks { start } => to_json(&self.credential_files.marks_for_peer(start)),
             PeerQuery::Webhook { id, checksum } => to_json(&self.notifier.report(&id, &checksum)),
             PeerQuery::Attendance(summary) => to_json(&self.attendance.respond(summary)),
+            PeerQuery::GossipKeys => to_json(&self.key_comparison.local_fingerprints()),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => {
                 to_json(&self.limited.limited_clients(rule.as_deref()))

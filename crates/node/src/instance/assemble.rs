@@ -31,6 +31,7 @@ use crate::lifecycle::upgrade::{CommandGate, Takeover};
 use crate::peers::peer_calls::PeerClient;
 use crate::peers::peer_channels;
 use crate::services::cache::{self, PeerListener};
+use crate::services::gossip_keys::KeyStore;
 use crate::services::memory::{MemoryMonitor, MemorySource};
 use crate::state::{ActiveConfig, Phase};
 use crate::storage::state_owner::{Predecessor, StateOwner};
@@ -47,10 +48,11 @@ pub(super) struct Inputs {
 /// and starts the cluster, worker and memory threads. With `takeover`, the sockets and state come
 /// from the process that is being upgraded.
 pub(super) async fn assemble(
-    plan: Plan,
+    mut plan: Plan,
     memory_source: Box<dyn MemorySource>,
     takeover: Option<&Takeover>,
 ) -> Result<(Node, Inputs), BootError> {
+    let key_store = KeyStore::open(&mut plan).map_err(BootError::ReplicationKeys)?;
     let phase = Arc::new(Phase::new(time::now(), takeover.is_some()));
     let event_ring = Arc::new(Mutex::new(EventRing::new(rand::random())));
     let mut rule_deps = standalone_deps(&plan, events::sink(&event_ring), takeover)?;
@@ -69,7 +71,7 @@ pub(super) async fn assemble(
     });
     let owner = Box::pin(StateOwner::claim(&plan, &rule_deps.resolver, predecessor)).await;
     let owner = owner.map_err(BootError::ForeignState)?;
-    let stores = Stores::open(&plan, &name, &rule_deps, owner, phase.is_successor)?;
+    let stores = Stores::open(&plan, &name, &rule_deps, key_store, owner, phase.is_successor)?;
     rule_deps.discovery = Some(stores.discovery.clone());
 
     let config = Arc::new(ActiveConfig::new(plan));
@@ -93,7 +95,9 @@ pub(super) async fn assemble(
         rule_deps.limiters.set_owner_client(cluster.owner_client());
         rule_deps.votes = cluster.vote_source();
         if let Some(keys) = &plan.keys {
-            rule_deps.cookie_keys.publish(keys.keyring.roots());
+            rule_deps
+                .cookie_keys
+                .publish_with_retired(keys.keyring.roots(), keys.keyring.retired());
             cache::install_keys(&rule_deps.caches, &keys.keyring, &plan.label);
         }
     }

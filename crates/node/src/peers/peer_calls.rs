@@ -47,6 +47,8 @@ pub(crate) enum PeerQuery {
     Webhook { id: String, checksum: String },
     /// The node's settings, and its register of members if the sender's register differs.
     Attendance(AttendanceSummary),
+    /// The fingerprints of the node's gossip keys, by ID.
+    GossipKeys,
     /// The node's clock, in Unix milliseconds.
     Time,
     /// The clients that the node's limits reject, for one rule or all rules.

@@ -10,6 +10,7 @@ pub(crate) mod credentials;
 pub mod discovery;
 pub(crate) mod expiry;
 pub mod floating_ips;
+pub(crate) mod gossip_keys;
 pub(crate) mod invitations;
 pub(crate) mod jwt_keys;
 mod lifecycle;
@@ -62,6 +63,9 @@ pub(crate) struct LoadedState {
     /// The number of entries in its credential store, unless that is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) credential_entries: Option<u64>,
+    /// The summary of its gossip keys. `None` from a version that cannot read rotated keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gossip_keys: Option<String>,
 }
 
 /// The state that the services hand over to a new process. The names are a wire format.

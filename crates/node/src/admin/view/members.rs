@@ -8,6 +8,7 @@ use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::{Cluster, MemberView};
 
 use crate::services::attendance::Attendance;
+use crate::services::gossip_keys::KeyComparison;
 use crate::services::maintenance::Maintenance;
 use crate::state::ActiveConfig;
 
@@ -18,6 +19,7 @@ pub(crate) struct MemberList {
     cluster: Option<Arc<Cluster>>,
     maintenance: Arc<Maintenance>,
     attendance: Arc<Attendance>,
+    keys: Arc<KeyComparison>,
 }
 
 impl MemberList {
@@ -27,8 +29,9 @@ impl MemberList {
         cluster: Option<Arc<Cluster>>,
         maintenance: Arc<Maintenance>,
         attendance: Arc<Attendance>,
+        keys: Arc<KeyComparison>,
     ) -> Self {
-        MemberList { name, config, cluster, maintenance, attendance }
+        MemberList { name, config, cluster, maintenance, attendance, keys }
     }
 
     /// Builds the response to `GET /api/v1/members`. The list is empty on a standalone node.
@@ -69,6 +72,7 @@ impl MemberList {
             boot_id: member.boot_id.to_string(),
             version: member.version.clone(),
             keys: member.keys.clone(),
+            key_fingerprints: self.keys.fingerprints_of(member),
             since_s: now.saturating_duration_since(member.since).as_secs_f64(),
             round_trip_ms: round_trip(member).map(|rtt| rtt.as_micros() as f64 / 1000.0),
             maintenance: self.maintenance.covers(&member.name.0),

@@ -13,10 +13,11 @@ use tidegate_cluster::Cluster;
 use crate::admin::limited_clients::full_limit_tables;
 use crate::admin::problems::ProblemTimes;
 use crate::change::dns_failures::dns_failure;
-use crate::change::reload::{FileRefresher, GossipKeys};
+use crate::change::reload::FileRefresher;
 use crate::change::reload_status::ReloadStatus;
 use crate::services::Services;
 use crate::services::attendance::Attendance;
+use crate::services::gossip_keys::GossipKeys;
 use crate::state::ActiveConfig;
 use crate::storage::disk_writes::DiskWriteStats;
 

@@ -19,7 +19,7 @@ use super::problems::ProblemList;
 use crate::admin::limited_clients::full_limit_tables;
 use crate::admin::listed_pools::listed_groups;
 use crate::admin::problems::ProblemTimes;
-use crate::change::reload::{FileRefresher, GossipKeys};
+use crate::change::reload::FileRefresher;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::shared_config::SharedConfig;
 use crate::change::summary::keys_requiring_restart;
@@ -31,6 +31,7 @@ use crate::services::acme::Acme;
 use crate::services::attendance::Attendance;
 use crate::services::credential_files::CredentialSync;
 use crate::services::floating_ips::FloatingIpService;
+use crate::services::gossip_keys::GossipKeys;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
 use crate::state::{ActiveConfig, Phase};
@@ -274,6 +275,7 @@ impl StatusView {
             plaintext_until,
             cloned: cluster.duplicate_id_error(),
             keys_fault: self.gossip_keys.error(),
+            outdated_keys_file: self.gossip_keys.outdated_file(),
         }
     }
 

@@ -13,7 +13,6 @@ use tidegate_config::FileFingerprints;
 use tidegate_net::release_free_memory;
 use tokio::task::spawn_blocking;
 
-use super::gossip_keys::GossipKeys;
 use super::referenced_files::FileRefresher;
 use super::{LOG_TARGET, PIPE_RELOAD_ERROR, ReloadOutcome, log_error_lines};
 use crate::admin::problems::LIST_ERRORS_HINT;
@@ -28,6 +27,7 @@ use crate::change::warnings::{ChangeWarnings, validation_warnings};
 use crate::lifecycle::logging::log_warnings;
 use crate::services::discovery::Preflight;
 use crate::services::expiry::ExpiryMonitor;
+use crate::services::gossip_keys::GossipKeys;
 use crate::state::{ActiveConfig, ReloadLock};
 
 /// Maximum number of changed rules that are logged individually.

@@ -1,11 +1,9 @@
 //! Reads the configuration, or only the files that it references, again.
 
 mod config_file;
-mod gossip_keys;
 mod referenced_files;
 
 pub(crate) use self::config_file::Reloader;
-pub(crate) use self::gossip_keys::GossipKeys;
 pub(crate) use self::referenced_files::FileRefresher;
 
 const LOG_TARGET: &str = "tidegate::node::reload";

@@ -9,12 +9,12 @@ use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_config::{FileError, FileKind, Refresh};
 use tokio::task::spawn_blocking;
 
-use super::gossip_keys::GossipKeys;
 use super::{LOG_TARGET, ReloadOutcome, log_error_lines};
 use crate::change::activator::PlanActivator;
 use crate::change::reload_status::ReloadStatus;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::expiry::ExpiryMonitor;
+use crate::services::gossip_keys::GossipKeys;
 use crate::state::{ActiveConfig, ReloadLock};
 
 /// The one path by which certificates, credentials, tokens, keys and lists are refreshed.

@@ -24,6 +24,7 @@ use crate::admin::splits::SplitCommands;
 use crate::admin::view::{MemberList, ProblemList, RuleViews, StatusView};
 use crate::metrics::NodeMetrics;
 use crate::services::Services;
+use crate::services::gossip_keys::KeyRotation;
 
 pub(crate) struct Admin {
     pub(crate) overview: Arc<OverviewService>,
@@ -47,6 +48,7 @@ impl Admin {
             core.cluster.clone(),
             stores.maintenance.clone(),
             features.attendance.clone(),
+            changes.key_comparison.clone(),
         ));
         let problems = Arc::new(ProblemList {
             config: core.config.clone(),
@@ -210,7 +212,14 @@ impl Admin {
             planner: planner.clone(),
             renewals: renewals.clone(),
         });
+        let key_rotation = Arc::new(KeyRotation {
+            name: core.name.clone(),
+            local: changes.rotation_participant.clone(),
+            peers: core.peers.clone(),
+            events: core.rule_deps.events.clone(),
+        });
         let api = Arc::new(AdminApi {
+            key_rotation,
             config: core.config.clone(),
             cluster: core.cluster.clone(),
             peers: core.peers.clone(),
@@ -248,6 +257,7 @@ impl Admin {
         });
         let query_server = Arc::new(QueryServer {
             attendance: features.attendance.clone(),
+            key_comparison: changes.key_comparison.clone(),
             credential_files: features.credential_files.clone(),
             config: core.config.clone(),
             shared_config: stores.shared_config.clone(),

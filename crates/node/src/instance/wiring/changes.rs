@@ -12,9 +12,10 @@ use crate::change::activator::PlanActivator;
 use crate::change::check::ChangeCheck;
 use crate::change::moved_pools::MovedPools;
 use crate::change::obsolete_splits::ObsoleteSplits;
-use crate::change::reload::{FileRefresher, GossipKeys, Reloader};
+use crate::change::reload::{FileRefresher, Reloader};
 use crate::change::shared_config::{Replicator, SharedConfigService};
 use crate::services::Reloadables;
+use crate::services::gossip_keys::{GossipKeys, KeyComparison, RotationParticipant};
 
 pub(crate) struct Changes {
     pub(crate) moved_pools: Arc<MovedPools>,
@@ -22,6 +23,8 @@ pub(crate) struct Changes {
     pub(crate) check: Arc<ChangeCheck>,
     pub(crate) activator: Arc<PlanActivator>,
     pub(crate) gossip_keys: Arc<GossipKeys>,
+    pub(crate) key_comparison: Arc<KeyComparison>,
+    pub(crate) rotation_participant: Arc<RotationParticipant>,
     pub(crate) files: Arc<FileRefresher>,
     pub(crate) reloader: Arc<Reloader>,
     pub(crate) replicator: Option<Arc<Replicator>>,
@@ -79,13 +82,26 @@ impl Changes {
             quic_resets: features.quic_resets.clone(),
             moved_pools: moved_pools.clone(),
         });
-        let gossip_keys = Arc::new(GossipKeys::new(
-            core.config.clone(),
+        let gossip_keys = Arc::new(GossipKeys {
+            store: stores.keys.clone(),
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            caches: core.rule_deps.caches.clone(),
+            cookie_keys: core.rule_deps.cookie_keys.clone(),
+            channels: stores.channels.clone(),
+            change_lock: Mutex::default(),
+            file_error: Mutex::default(),
+        });
+        let key_comparison = Arc::new(KeyComparison::new(
+            stores.keys.clone(),
             core.cluster.clone(),
-            core.rule_deps.caches.clone(),
-            core.rule_deps.cookie_keys.clone(),
-            stores.channels.clone(),
+            core.peers.clone(),
         ));
+        let rotation_participant = Arc::new(RotationParticipant {
+            keys: gossip_keys.clone(),
+            attendance: features.attendance.clone(),
+        });
         let files = Arc::new(FileRefresher {
             name: core.name.clone(),
             config: core.config.clone(),
@@ -148,6 +164,8 @@ impl Changes {
             check,
             activator,
             gossip_keys,
+            key_comparison,
+            rotation_participant,
             files,
             reloader,
             replicator,

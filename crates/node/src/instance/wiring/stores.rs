@@ -18,6 +18,7 @@ use crate::services::credential_files::RevocationLog;
 use crate::services::credentials::CredentialStore;
 use crate::services::discovery::open_watches;
 use crate::services::floating_ips::FloatingIpService;
+use crate::services::gossip_keys::KeyStore;
 use crate::services::jwt_keys::JwtKeys;
 use crate::services::lockouts::Lockouts;
 use crate::services::maintenance::Maintenance;
@@ -28,6 +29,7 @@ use crate::storage::state_file::StateFile;
 use crate::storage::state_owner::StateOwner;
 
 pub(crate) struct Stores {
+    pub(crate) keys: Arc<KeyStore>,
     pub(crate) state_owner: Option<Arc<StateOwner>>,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) purges: Arc<Purges>,
@@ -54,6 +56,7 @@ impl Stores {
         plan: &Plan,
         name: &NodeName,
         deps: &RuleDeps,
+        keys: KeyStore,
         state_owner: Option<StateOwner>,
         is_successor: bool,
     ) -> Result<Self, BootError> {
@@ -69,6 +72,7 @@ impl Stores {
         let tails = Tails::new(plan).map_err(BootError::ReplicationKeys)?;
         let (discovery, discovery_file) = open_watches(plan, deps.resolver.clone());
         let channels = [
+            keys.channel.clone(),
             shared_config.as_ref().map(|shared| shared.channel.clone()),
             acme.deps.channel.clone(),
             state_owner.as_ref().and_then(|owner| owner.channel.clone()),
@@ -76,6 +80,7 @@ impl Stores {
             tails.channel.clone(),
         ];
         Ok(Stores {
+            keys: Arc::new(keys),
             state_owner: state_owner.map(Arc::new),
             shared_config: shared_config.map(Arc::new),
             purge_store: PurgeStore::new(plan, Arc::clone(&purges), is_successor),

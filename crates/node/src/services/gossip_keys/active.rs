@@ -1,0 +1,197 @@
+//! Applies new keys, from the key file or from a rotation, to gossip and to everything that derives
+//! its keys from the gossip keys.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidegate_admin::api_types::ProblemKind;
+use tidegate_cluster::Cluster;
+use tidegate_cluster::transport::keyring::rotated::ActiveKeys;
+use tidegate_cluster::transport::keyring::{self, Keyring, KeyringError};
+use tidegate_http::balancing::sticky_cookie::CookieKeys;
+use tidegate_http::cache::Caches;
+
+use super::store::KeyStore;
+use super::{CONCURRENT_CHANGE, LOG_TARGET, RUNBOOK_HEADING};
+use crate::admin::problems::ProblemCause;
+use crate::peers::peer_channels::PeerChannels;
+use crate::services::{Hook, LoadedState, Service, Startup, UpgradeCheck, done};
+use crate::state::{ActiveConfig, Phase, Tasks};
+
+/// The only path by which the keys of a running node change.
+pub(crate) struct GossipKeys {
+    pub(crate) store: Arc<KeyStore>,
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) caches: Arc<Caches>,
+    pub(crate) cookie_keys: Arc<CookieKeys>,
+    pub(crate) channels: PeerChannels,
+    /// Serializes changes, without making readers of the keys wait for the disk.
+    pub(crate) change_lock: Mutex<()>,
+    pub(crate) file_error: Mutex<Option<String>>,
+}
+
+impl GossipKeys {
+    /// Reloads the key file that was configured at startup.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid. The previous keys stay in use.
+    pub(crate) fn reload_keys(&self) -> Result<(), String> {
+        let Some(path) = self.keys_file() else { return Ok(()) };
+        let _guard = self.change_lock.lock();
+        let result = self.apply_file(path);
+        if let Err(error) = &result {
+            tracing::error!(target: LOG_TARGET, "keeping the previous gossip keys: {error}");
+        }
+        *self.file_error.lock() = result.clone().err();
+        result
+    }
+
+    /// Why the key file was rejected, if it was.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.file_error.lock().clone()
+    }
+
+    /// The path of the key file, if a rotation has replaced its keys.
+    pub(crate) fn outdated_file(&self) -> Option<String> {
+        if !self.store.current()?.is_file_outdated() {
+            return None;
+        }
+        let path = self.keys_file()?;
+        Some(std::path::absolute(path).as_deref().unwrap_or(path).display().to_string())
+    }
+
+    /// Returns the keys and the state directory if the node can take part in a rotation now. The
+    /// error is worded to follow the node's name.
+    pub(super) fn check_rotatable(&self) -> Result<(ActiveKeys, &Path), &'static str> {
+        let active = self.store.current().ok_or("has no `cluster.keys_file`")?;
+        let state_dir = self.state_dir().ok_or("has no `state_dir` to store the new key")?;
+        // The new process of an upgrade reads the keys only when it starts.
+        if self.phase.is_upgrading() || self.phase.is_taking_over() {
+            return Err("is being upgraded");
+        }
+        if !self.phase.is_serving() {
+            return Err("is still starting");
+        }
+        Ok((active, state_dir))
+    }
+
+    /// Saves `keyring` and then uses it, provided that the current keys have the summary `expected`.
+    /// It blocks on the disk. The error is worded to follow the node's name.
+    pub(super) fn replace(&self, expected: &str, keyring: Keyring) -> Result<(), String> {
+        let _guard = self.change_lock.lock();
+        let (current, state_dir) = self.check_rotatable()?;
+        if !current.keyring.is_same_cluster(&keyring) {
+            return Err("has a key file with another salt".to_owned());
+        }
+        if current.keyring.summary() != expected {
+            return Err(CONCURRENT_CHANGE.to_owned());
+        }
+        let next = ActiveKeys { keyring: Arc::new(keyring), ..current };
+        next.write(state_dir).map_err(|error| format!("cannot save the keys: {error}"))?;
+        self.activate(next).map_err(|error| format!("rejected the keys: {error}"))
+    }
+
+    fn apply_file(&self, path: &Path) -> Result<(), String> {
+        let file = keyring::file::read(path).map_err(|error| error.to_string())?;
+        let next = ActiveKeys::select(Arc::new(file), self.store.current());
+        self.activate(next).map_err(|error| format!("key file {}: {error}", path.display()))?;
+        self.update_saved_keys();
+        Ok(())
+    }
+
+    /// Records an edit of the key file in `state_dir`. Otherwise, reverting the edit would bring
+    /// back the rotated keys at the next start.
+    fn update_saved_keys(&self) {
+        let (Some(active), Some(dir)) = (self.store.current(), self.state_dir()) else { return };
+        let needs_update = match ActiveKeys::read(dir) {
+            // The keys of another cluster are kept, in case the node returns to that cluster.
+            Ok(Some(saved)) => saved != active && saved.keyring.is_same_cluster(&active.keyring),
+            Ok(None) => active.is_file_outdated(),
+            // A file that was unreadable at startup may have the only copy of the current keys.
+            Err(_) => self.store.damage.lock().is_none(),
+        };
+        if needs_update
+            && !self.phase.is_superseded()
+            && let Err(error) = active.write(dir)
+        {
+            tracing::error!(target: LOG_TARGET, %error, "cannot save the gossip keys");
+        }
+    }
+
+    /// Passes the keys to the cluster. If they changed, also updates the keys of sticky cookies, of
+    /// cache peers and of replication, which are derived from them.
+    fn activate(&self, next: ActiveKeys) -> Result<(), KeyringError> {
+        let Some(cluster) = &self.cluster else { return Ok(()) };
+        let ring = &next.keyring;
+        if cluster.rekey(ring)? {
+            self.cookie_keys.publish_with_retired(ring.roots(), ring.retired());
+            let label = self.config.boot_plan.cluster.as_ref().map_or("", |cluster| &cluster.label);
+            crate::services::cache::install_keys(&self.caches, ring, label);
+            self.channels.rekey(ring);
+            *self.store.damage.lock() = None;
+            tracing::info!(target: LOG_TARGET, seals = %ring.primary().id, keys = ?ring.ids(), "gossip keys changed");
+        }
+        *self.store.active.lock() = Some(next);
+        Ok(())
+    }
+
+    /// Rejects a new process that would fall back to the outdated key file.
+    fn check_successor(&self, next: &LoadedState) -> Result<(), String> {
+        let (Some(active), Some(file)) = (self.store.current(), self.outdated_file()) else {
+            return Ok(());
+        };
+        let cause = match &next.gossip_keys {
+            None => "that version cannot read rotated gossip keys",
+            Some(keys) if *keys == active.file_summary => {
+                "`state_dir` lacks the rotated gossip keys"
+            }
+            Some(_) => return Ok(()),
+        };
+        Err(format!(
+            "{cause}, and the key file is outdated; first run `tidegate keys export --output {file}`"
+        ))
+    }
+
+    fn keys_file(&self) -> Option<&Path> {
+        Some(&self.config.boot_plan.cluster.as_ref()?.keys.as_ref()?.file)
+    }
+
+    fn state_dir(&self) -> Option<&Path> {
+        self.config.boot_plan.cluster.as_ref()?.state_dir.as_deref()
+    }
+}
+
+impl Service for Arc<GossipKeys> {
+    fn start<'a>(&'a self, _: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Accepting {
+            self.update_saved_keys();
+        }
+        done()
+    }
+
+    fn check_upgrade<'a>(&'a self, step: UpgradeCheck<'a>) -> Hook<'a, Result<(), String>> {
+        let result = match step {
+            // This waits for a rotation step in flight, and detects an export that the file watcher
+            // has not seen yet. The new process reports an invalid file.
+            UpgradeCheck::Launch => self.reload_keys().or(Ok(())),
+            UpgradeCheck::Successor(next) => self.check_successor(&next.services),
+            UpgradeCheck::Handover => Ok(()),
+        };
+        Box::pin(async { result })
+    }
+
+    fn report_loaded(&self, state: &mut LoadedState) {
+        let summary = self.store.current().map(|active| active.keyring.summary());
+        state.gossip_keys = Some(summary.unwrap_or_default());
+    }
+
+    fn problems(&self) -> Vec<ProblemCause> {
+        // An active peer proves that the key file is sufficient.
+        let has_peer = self.cluster.as_deref().is_some_and(Cluster::has_active_peer);
+        let damage = if has_peer { None } else { self.store.damage.lock().clone() };
+        vec![(ProblemKind::Other, "the rotated gossip keys were lost", damage, RUNBOOK_HEADING)]
+    }
+}
