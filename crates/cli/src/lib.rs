@@ -161,9 +161,9 @@ enum Command {
     Maintenance(operate::maintenance::MaintenanceArgs),
     /// Make the cluster stop expecting a node that is gone for good
     Forget(operate::forget::ForgetArgs),
-    /// Manage the gossip encryption keys. To rotate a key, run `install`, `use` and `remove` in
-    /// that order, and complete each step on every node before the next. Running nodes reload the
-    /// key file automatically
+    /// Manage the gossip encryption keys. `rotate` replaces the key on all nodes. To replace a
+    /// leaked key, run `install`, `use` and `remove` on one host instead, and copy the key file to
+    /// all other nodes after each step. Running nodes reload the key file automatically
     #[command(subcommand)]
     Keys(KeysCommand),
     /// Create, list and revoke the API keys of clients. With `--store`, a change reaches all nodes.

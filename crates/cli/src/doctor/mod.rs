@@ -12,6 +12,7 @@ mod cluster;
 pub(crate) mod command;
 mod config_facts;
 mod floating_ips;
+mod gossip_keys;
 pub mod host;
 mod label;
 mod network;
@@ -167,6 +168,9 @@ pub struct Report {
     pub fine: Vec<&'static str>,
     /// Checks that could not run.
     pub skipped: Vec<SkippedCheck>,
+    /// Advice that does not affect `ok`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// A check that could not run.
@@ -181,8 +185,14 @@ pub struct SkippedCheck {
 /// Runs all checks on `facts`.
 pub fn run_checks(facts: &Facts) -> Report {
     let node = facts.node.as_ref().ok().map(|node| node.status.node.clone());
-    let mut report =
-        Report { ok: true, node, findings: Vec::new(), fine: Vec::new(), skipped: Vec::new() };
+    let mut report = Report {
+        ok: true,
+        node,
+        findings: Vec::new(),
+        fine: Vec::new(),
+        skipped: Vec::new(),
+        notes: gossip_keys::notes(facts),
+    };
     for (check, run) in CHECKS {
         match run(facts) {
             Ok(findings) if findings.is_empty() => report.fine.push(check),
@@ -211,6 +221,9 @@ impl Report {
             let check = check.replace('_', " ");
             let _ =
                 writeln!(text, "{check}: {measured}; expected: {needed}\n  {why}\n  $ {command}\n");
+        }
+        for note in &self.notes {
+            let _ = writeln!(text, "note: {note}\n");
         }
         let names = |checks: &[&str]| checks.join(", ").replace('_', " ");
         if !self.fine.is_empty() {

@@ -5,6 +5,7 @@ pub(crate) mod certificates;
 pub(crate) mod credentials;
 pub(crate) mod export_config;
 pub(crate) mod forget;
+pub(crate) mod gossip_keys;
 pub(crate) mod ips;
 pub(crate) mod maintenance;
 pub(crate) mod notify;

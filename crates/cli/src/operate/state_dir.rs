@@ -4,9 +4,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use tidegate_acme::AcmePlan;
+use tidegate_config::{ConfigErrors, KeyPaths};
 
 use crate::console::{CliError, failed};
 use crate::doctor::command::DEFAULT_PATHS;
+
+const HINT: &str = "specify the node's file with `--config`, or use `--state-dir`";
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct StateDirArgs {
@@ -23,16 +26,27 @@ impl StateDirArgs {
     /// Loads the ACME settings, which include the state directory. With `--state-dir`, no
     /// configuration file is read.
     pub(super) fn load(&self) -> Result<AcmePlan, CliError> {
-        const HINT: &str = "specify the node's file with `--config`, or use `--state-dir`";
         if self.state_dir.is_some() {
             return Ok(AcmePlan { state_dir: self.state_dir.clone(), ..AcmePlan::default() });
         }
+        Ok(tidegate_config::load(self.config_file()?).map_err(invalid_config)?.plan.acme)
+    }
+
+    /// Locates the gossip keys. With `--state-dir`, the key file is unknown.
+    pub(super) fn key_paths(&self) -> Result<KeyPaths, CliError> {
+        if self.state_dir.is_some() {
+            return Ok(KeyPaths { keys_file: None, state_dir: self.state_dir.clone() });
+        }
+        KeyPaths::load(self.config_file()?).map_err(invalid_config)
+    }
+
+    fn config_file(&self) -> Result<&Path, CliError> {
         let default = || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists());
         let file = self.config.as_deref().or_else(default);
-        let file = file.ok_or_else(|| failed(format!("no configuration file found; {HINT}")))?;
-        Ok(tidegate_config::load(file)
-            .map_err(|errors| failed(format!("{errors}\n{HINT}")))?
-            .plan
-            .acme)
+        file.ok_or_else(|| failed(format!("no configuration file found; {HINT}")))
     }
+}
+
+fn invalid_config(errors: ConfigErrors) -> CliError {
+    failed(format!("{errors}\n{HINT}"))
 }

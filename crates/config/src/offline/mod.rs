@@ -2,6 +2,7 @@
 //! credentials are replaced with random ones, so the plan must never serve traffic.
 
 mod certificates;
+mod key_paths;
 mod substitutes;
 
 use std::cell::RefCell;
@@ -9,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::Path;
 
+pub use key_paths::KeyPaths;
 use substitutes::{SubstituteFiles, random_text};
 
 use crate::bundle::shared_rules::is_shared_field;

@@ -281,7 +281,15 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ]),
     ("tidegate keys", &[
         ("Create the key file of a new cluster", "tidegate keys generate"),
-        ("Start a key rotation", "tidegate keys install --file /etc/tidegate/cluster.keys"),
+        ("Replace the key of a running cluster", "tidegate keys rotate"),
+    ]),
+    ("tidegate keys rotate", &[
+        ("Replace the key on all nodes", "tidegate keys rotate"),
+    ]),
+    ("tidegate keys export", &[
+        ("Back up the current keys", "tidegate keys export --output backup.keys"),
+        ("Update this node's key file after a rotation",
+            "tidegate keys export --output /etc/tidegate/cluster.keys"),
     ]),
     ("tidegate keys generate", &[
         ("Create the key file once, then copy it to every node",

@@ -1,11 +1,13 @@
 //! Arguments of `tidegate keys`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use tidegate_cluster::transport::keyring::KeyId;
 
-use crate::console::{CliError, failed, print};
+use crate::admin_api::NodeArgs;
+use crate::console::{CliError, failed, print, print_note};
+use crate::operate::gossip_keys::{self, ExportKeysArgs, outdated_file_message};
 use crate::setup::keys;
 
 /// Subcommands of `tidegate keys`.
@@ -15,7 +17,12 @@ pub(crate) enum KeysCommand {
     Generate(KeysFileArgs),
     /// List the keys with their IDs and fingerprints
     List(KeysFileArgs),
-    /// Add a key for decryption only (step 1 of a rotation)
+    /// Replace the key on all nodes of a running cluster. If it is interrupted, run it again
+    Rotate(NodeArgs),
+    /// Print the secret keys that this host's node uses, in the format of a key file
+    Export(ExportKeysArgs),
+    /// Add a key for decryption only (manual rotation, step 1). Run it on one host only, and copy
+    /// the file to all other nodes
     Install {
         #[command(flatten)]
         keys_file: KeysFileArgs,
@@ -23,9 +30,11 @@ pub(crate) enum KeysCommand {
         #[arg(long, value_name = "FILE")]
         from: Option<PathBuf>,
     },
-    /// Make a key the primary encryption key (step 2 of a rotation)
+    /// Make a key the primary encryption key (manual rotation, step 2). First check that
+    /// `tidegate members` shows the key with the same fingerprint for every node
     Use(KeyChangeArgs),
-    /// Remove a key other than the primary key (step 3 of a rotation)
+    /// Remove a key other than the primary key (manual rotation, step 3). First check that
+    /// `tidegate members` shows the new key first for every node
     Remove(KeyChangeArgs),
 }
 
@@ -34,6 +43,16 @@ pub(crate) struct KeysFileArgs {
     /// Use this key file, which should match `cluster.keys_file`
     #[arg(short, long, value_name = "FILE", default_value = "cluster.keys")]
     file: PathBuf,
+}
+
+impl KeysFileArgs {
+    /// Rejects an outdated file, because an edit would make the node return to its old keys.
+    fn editable(&self) -> Result<&Path, CliError> {
+        match outdated_file_message(&self.file) {
+            Some(message) => Err(failed(message)),
+            None => Ok(&self.file),
+        }
+    }
 }
 
 #[derive(Args, Clone, Debug)]
@@ -47,10 +66,19 @@ pub(crate) struct KeyChangeArgs {
 pub(crate) fn run(command: KeysCommand) -> Result<(), CliError> {
     let result = match command {
         KeysCommand::Generate(args) => keys::generate(&args.file),
-        KeysCommand::List(args) => keys::list(&args.file),
-        KeysCommand::Install { keys_file, from } => keys::install(&keys_file.file, from.as_deref()),
-        KeysCommand::Use(change) => keys::make_primary(&change.keys_file.file, change.key),
-        KeysCommand::Remove(change) => keys::remove(&change.keys_file.file, change.key),
+        KeysCommand::List(args) => {
+            if let Some(message) = outdated_file_message(&args.file) {
+                print_note(format_args!("warning: {message}"));
+            }
+            keys::list(&args.file)
+        }
+        KeysCommand::Rotate(args) => return gossip_keys::rotate(&args),
+        KeysCommand::Export(args) => return gossip_keys::export(&args),
+        KeysCommand::Install { keys_file, from } => {
+            keys::install(keys_file.editable()?, from.as_deref())
+        }
+        KeysCommand::Use(change) => keys::make_primary(change.keys_file.editable()?, change.key),
+        KeysCommand::Remove(change) => keys::remove(change.keys_file.editable()?, change.key),
     };
     print(&result.map_err(failed)?)
 }

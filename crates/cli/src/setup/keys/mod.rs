@@ -100,11 +100,14 @@ pub fn install(path: &Path, source: Option<&Path>) -> Result<String, KeysError> 
     for key in keyring.keys().filter(|key| added.contains(&key.id)) {
         text += &format!("installed key {} ({}) for decryption only\n", key.id, key.fingerprint());
     }
+    if source.is_none() {
+        text += "copy this file to all other nodes; running this command there would create different keys\n";
+    }
     let next = added.last().copied().unwrap_or(KeyId::MIN);
     Ok(text
         + &format!(
-            "once every node has it (check with `tidegate members`), run `tidegate keys use \
-         {next}`\n"
+            "once `tidegate members` shows this fingerprint for every node, run `tidegate keys \
+             use {next}`\n"
         ))
 }
 

@@ -1,0 +1,38 @@
+//! Finds a node's gossip keys without reading the files that its configuration references.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::variable_or_substitute;
+use crate::error::ConfigErrors;
+use crate::load::{Draft, base_dir, display_name, open_argument, read_texts};
+use crate::validate::resolve;
+
+/// Where a node keeps its gossip keys.
+pub struct KeyPaths {
+    /// `cluster.keys_file`.
+    pub keys_file: Option<PathBuf>,
+    /// The state directory, which has the keys after a rotation.
+    pub state_dir: Option<PathBuf>,
+}
+
+impl KeyPaths {
+    /// Reads the paths from the configuration at `path`. The key file may be missing or invalid.
+    ///
+    /// # Errors
+    /// The configuration cannot be read or parsed.
+    pub fn load(path: &Path) -> Result<KeyPaths, ConfigErrors> {
+        let texts = read_texts(path, open_argument)?;
+        let (_, draft) = Draft::record(texts.clone(), &display_name(path), &|variable| {
+            variable_or_substitute(variable, &texts, &mut BTreeMap::new())
+        });
+        let (file, dir) = (draft?.file, base_dir(path));
+        let cluster = file.cluster.as_ref();
+        let keys_file = cluster.and_then(|cluster| cluster.keys_file.as_deref());
+        let state_dir = file.state_dir.as_deref().or_else(|| cluster?.state_dir.as_deref());
+        Ok(KeyPaths {
+            keys_file: keys_file.map(|path| resolve(dir, path)),
+            state_dir: state_dir.map(|path| resolve(dir, path)),
+        })
+    }
+}
