@@ -4,6 +4,7 @@
 mod backend_limit;
 mod cluster;
 mod credential_store;
+mod key_rotation;
 mod mixed;
 mod round_trip;
 mod state;
@@ -34,13 +35,18 @@ fn release_binary(release: &str) -> PathBuf {
 
 /// Runs a command with the node's installed binary, in the node's directory.
 fn cli(node: &UpgradableNode, arguments: &str) -> String {
+    let mut command = cli_command(node, arguments);
+    node.host.run_inside(|| run(&mut command, TIMEOUT))
+}
+
+fn cli_command(node: &UpgradableNode, arguments: &str) -> Command {
     let mut command = Command::new(node.path("tidegate"));
     command.args(arguments.split(' ')).current_dir(node.config_path().parent().unwrap());
     command.env("TIDEGATE_ADMIN", format!("http://{}", node.admin));
     if node.path("token").exists() {
         command.env("TIDEGATE_TOKEN_FILE", "token");
     }
-    node.host.run_inside(|| run(&mut command, TIMEOUT))
+    command
 }
 
 fn cli_json(node: &UpgradableNode, arguments: &str) -> Value {

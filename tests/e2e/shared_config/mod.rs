@@ -9,6 +9,7 @@ mod guards;
 mod http3;
 mod joining;
 mod jwt_keys;
+mod key_rotation;
 mod measurements;
 mod membership;
 mod model;
