@@ -1179,6 +1179,22 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         '413': {$ref: '#/components/responses/TooLarge'}
 
+  /api/v1/keys/rotate:
+    post:
+      operationId: rotateKeys
+      tags: [Lifecycle]
+      summary: Replace the gossip key on all nodes
+      description: Requires an admin token. Returns 409 if a node is away or cannot take part, and can then be repeated.
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
+
   /api/v1/ips/move:
     post:
       operationId: moveFloatingIp

@@ -1,5 +1,5 @@
 //! The TLS channels on the push/pull port, which carry shared configuration, ACME records,
-//! credentials and tails.
+//! gossip keys, credentials and tails.
 
 use std::net::TcpStream;
 use std::sync::{Arc, Weak};
