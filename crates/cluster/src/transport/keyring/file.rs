@@ -108,8 +108,12 @@ pub fn replace(path: &Path, keyring: &Keyring) -> Result<(), KeyFileError> {
     // Replace the target of a symbolic link, and keep the link.
     let path = fs::canonicalize(path).map_err(write_error)?;
     // Preserve the owner, because the node often runs as a different user than this command.
-    let owner = fs::metadata(&path).map(|old| (old.uid(), old.gid())).map_err(write_error)?;
-    let access = Access { owner: Some(owner), ..Access::PRIVATE };
+    let old = fs::metadata(&path).map_err(write_error)?;
+    let mut access = Access { owner: Some((old.uid(), old.gid())), ..Access::PRIVATE };
+    // The node reads a file that root owns through its group.
+    if !is_exposed(old.mode(), old.uid()) {
+        access.mode |= old.mode() & 0o040;
+    }
     whole_file::replace(&path, keyring.to_text().as_bytes(), access).map_err(write_error)
 }
 
@@ -142,6 +146,15 @@ mod tests {
         assert_eq!(read(&path).unwrap(), ring(3));
         assert!(!is_accessible_to_others(&path), "a replaced file is private again");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file remains");
+    }
+
+    #[test]
+    fn replace_keeps_group_access_only_if_root_owns_the_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
+        replace(file.path(), &ring(1)).unwrap();
+        let replaced = fs::metadata(&file).unwrap();
+        assert_eq!(replaced.mode() & 0o777, if replaced.uid() == 0 { 0o640 } else { 0o600 });
     }
 
     #[test]
