@@ -67,7 +67,7 @@ macro_rules! keywords {
     (
         enum $enum:ident { $($variant:ident = $word:literal),* $(,)? }
         $(aliases { $($alias:literal => $target:literal),* $(,)? })?
-        $(mistakes { $($mistake:literal => $hint:literal),* $(,)? })?
+        $(mistakes { $($($mistake:literal)|+ => $hint:literal),* $(,)? })?
     ) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, ::serde::Deserialize, ::serde::Serialize)]
         pub(crate) enum $enum {
@@ -78,7 +78,7 @@ macro_rules! keywords {
             pub(super) const KIND: Kind = Kind::Words(&[
                 $(Word::Name($word),)*
                 $($(Word::Alias($alias, $target),)*)?
-                $($(Word::Mistake($mistake, $hint),)*)?
+                $($($(Word::Mistake($mistake, $hint),)+)*)?
             ]);
         }
     };

@@ -41,7 +41,12 @@ keywords! {
         "least_time header" => "peak_ewma",
     }
     mistakes {
-        "uri" => "write `consistent_hash`, and give the rule or route `hash_by: path`",
+        "least_request" => "write `least_connections`",
+        "ring_hash" | "maglev" | "client_ip_hash" => "write `consistent_hash`",
+        "p2c" | "random_choose" => "write `power_of_two`",
+        "wrr" => "write `weighted_round_robin`",
+        "cookie" | "sticky" => "remove the key, and give the rule or route `sticky: cookie`",
+        "uri" | "uri_hash" => "write `consistent_hash`, and give the rule or route `hash_by: path`",
         "url_param" => "write `consistent_hash`, and give the rule or route `hash_by: query:NAME`",
         "hdr" => "write `consistent_hash`, and give the rule or route `hash_by: header:NAME`",
         "hash $uri" => "write `consistent_hash`, and give the rule or route `hash_by: path`",

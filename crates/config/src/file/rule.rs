@@ -189,7 +189,16 @@ const ORDERED_ROUTE_KEYS: &[Key; Route::KEYS.len()] = &move_before(
     ],
 );
 
-keywords! { enum Protocol { Tcp = "tcp", Http = "http", Udp = "udp" } }
+keywords! {
+    enum Protocol { Tcp = "tcp", Http = "http", Udp = "udp" }
+    mistakes {
+        "https" | "wss" => "write `http`, and add `tls: { cert: FILE, key: FILE }` or `tls: { acme: { domains: [example.com] } }`",
+        "tls" | "ssl" => "write `tcp` or `http`, and add `tls: { cert: FILE, key: FILE }`; to leave TLS to the backends, write `tcp` with `tls: { mode: passthrough }`",
+        "grpc" | "http2" | "h2" | "h2c" => "write `http`, and add `http: { backend_protocol: h2 }` for HTTP/2 or gRPC backends",
+        "http3" | "h3" | "quic" => "write `http`, and add `tls:` and `http3: true`",
+        "ws" | "websocket" => "write `http`, which also forwards WebSockets",
+    }
+}
 
 pub(super) fn is_default_retry_for(time: &Scalar<Duration>) -> bool {
     time.0 == FailoverPlan::NODE.retry_for

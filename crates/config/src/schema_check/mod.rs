@@ -6,6 +6,7 @@ mod directives;
 mod implied;
 mod keyed_list;
 mod rate;
+pub(crate) mod synonyms;
 mod unknown;
 mod values;
 

@@ -1,6 +1,6 @@
 //! Suggests the intended name or location of an unknown key.
 
-use super::directives;
+use super::{directives, synonyms};
 use crate::error::{Problem, quote};
 use crate::guard::has_text;
 use crate::scalars::matches_keyword;
@@ -45,10 +45,16 @@ pub(super) fn unknown_key_error(
     };
     // Prefer a synonym here to an exact match in another section: `backend` is also a key of
     // `bandwidth_limit`.
-    let hint = if let Some(synonym) = synonym(name, keys) {
+    let hint = if let Some(synonym) =
+        synonyms::find(name, section_name(field), keys).or_else(|| synonym(name, keys))
+    {
         format!("did you mean `{synonym}`?")
     } else if let Some(hint) = misplaced_key_hint(name, field, keys, outer, positions) {
         hint
+    } else if let Some((section, key)) = flattened_key(name, keys) {
+        format!("write `{key}` in `{section}:`")
+    } else if let Some(hint) = directives::rule_hint(name, field) {
+        format!("this setting belongs to a rule: {hint}")
     } else if let Some(suggestion) = nearest(name, supported(keys)) {
         format!("did you mean `{suggestion}`?")
     } else {
@@ -70,6 +76,32 @@ fn synonym(name: &str, keys: &[Key]) -> Option<&'static str> {
         }
     }
     None
+}
+
+/// The last key of `field`: `routes` for `rules[0].routes[1]`.
+fn section_name(field: &str) -> &str {
+    field.rsplit('.').next().and_then(|step| step.split('[').next()).unwrap_or_default()
+}
+
+/// The subsection and its key for a compound name, such as `cache_ttl` or `unhealthy_threshold`.
+fn flattened_key(name: &str, keys: &'static [Key]) -> Option<(&'static str, &'static str)> {
+    let name = name.replace(['-', '.'], "_");
+    let find_in = |section: &'static Key, name: &str| {
+        let key = synonyms::find(name, section.name, nested_keys(section.kind()).next()?)?;
+        Some((section.name, key))
+    };
+    for section in keys {
+        if let Some(rest) = name.strip_prefix(section.name)
+            && let Some(found) = find_in(section, rest)
+        {
+            return Some(found);
+        }
+    }
+    // A single word is too ambiguous, and `misplaced_key_hint` has already considered exact names.
+    if !name.contains('_') {
+        return None;
+    }
+    keys.iter().filter_map(|section| find_in(section, &name)).find(|(_, key)| *key != name)
 }
 
 /// Explains where `name` belongs, if it is valid in a subsection or in an `outer` section.
@@ -116,9 +148,8 @@ fn misplaced_key_hint(
 /// subsection accepts it is not enough: unrelated features share words such as `headers`, and moving
 /// the key would enable one of them.
 fn is_likely_destination(section: &str, name: &str, field: &str, positions: &Positions) -> bool {
-    let parent = field.rsplit('.').next().and_then(|step| step.split('[').next());
     // All subsections of a feature concern that feature.
-    if !matches!(parent, Some("" | "rules" | "routes" | "upstreams")) {
+    if !matches!(section_name(field), "" | "rules" | "routes" | "upstreams") {
         return true;
     }
     match section {

@@ -197,6 +197,13 @@ fn words_of_other_proxies_get_a_valid_setting_with_the_same_meaning() {
         ("retries: 2", "attempts: 3"),
         ("retries: 0", "attempts: 1"),
         ("encode: gzip", "compression:"),
+        ("redirect_to_https: true", "redirect:"),
+        ("http: { force_https: true }", "redirect:"),
+        ("hsts: true", "Strict-Transport-Security"),
+        ("host_rewrite_literal: a", "Host:"),
+        ("grpc_pass: a", "backend_protocol: h2"),
+        ("buffering: true", "response_buffer:"),
+        ("jwt_authn: a", "issuer:"),
     ] {
         let errors = load_invalid(&http(written));
         let hint = &errors.iter().next().unwrap().hint;
@@ -229,4 +236,36 @@ fn key_is_sent_only_to_a_feature_that_is_in_use() {
     }
     let errors = load_invalid(&rule("health_check:\n  rise: 1\ninterval: 1s")).to_string();
     assert!(errors.contains("move it into `health_check:`"), "{errors}");
+}
+
+#[test]
+fn guessed_settings_point_to_their_equivalent() {
+    for (written, expected) in [
+        ("health_check: { unhealthy_threshold: 3 }", "did you mean `fall`?"),
+        ("unhealthy_threshold: 3", "write `fall` in `health_check:`"),
+        ("cache: { ttl: 1m }", "did you mean `default_ttl`?"),
+        ("cache_ttl: 1m", "write `default_ttl` in `cache:`"),
+        ("tls: { certFile: a }", "did you mean `cert`?"),
+        ("tls: { ca_file: a }", "did you mean `client_ca`?"),
+        ("backend_tls: { ca_file: a }", "did you mean `ca`?"),
+        ("tls: true", "`tls: { cert: FILE, key: FILE }`"),
+        ("protocol: https", "write `http`, and add `tls:"),
+    ] {
+        let errors = load_invalid(&rule(written)).to_string();
+        assert!(errors.contains(expected), "{written}: {errors}");
+    }
+}
+
+#[test]
+fn every_synonym_refers_to_a_key_of_its_section() {
+    let fields = Vec::from_iter(
+        key_sites().iter().map(|site| format!("..{}", site.field.replace("[0]", ""))),
+    );
+    for (sections, synonyms) in schema_check::synonyms::SYNONYMS {
+        for (key, _) in *synonyms {
+            let mut suffixes = sections.split(' ').map(|section| format!(".{section}.{key}"));
+            let exists = suffixes.any(|suffix| fields.iter().any(|field| field.ends_with(&suffix)));
+            assert!(exists, "{sections}: {key}");
+        }
+    }
 }
