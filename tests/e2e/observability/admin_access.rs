@@ -63,7 +63,7 @@ fn reader_sees_the_dashboard_and_can_switch_to_the_admin_token() {
     let has_notice = "document.querySelector('#read-only')?.innerText.includes('read-only token')";
     browser.wait_until("the page is read-only", has_notice);
     assert_eq!(browser.run_script("return document.querySelector('#tail').hidden"), true);
-    browser.click("#sign-out button");
+    browser.click("header #sign-out");
     browser.wait_until("the session has ended", "document.querySelector('input[name=token]')");
     browser.type_into("input[name=token]", "admin-secret\n");
     browser.wait_until("changes are allowed", "document.querySelector('#ban')?.checkVisibility()");

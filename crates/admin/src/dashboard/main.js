@@ -173,4 +173,4 @@ document.addEventListener("keydown", (event) => {
 
 mountTail(byId("tail"));
 listen((kind, data) => (kind === "happened" ? addEvent : applyUpdate)(JSON.parse(data)), showRejection);
-byId("sign-out").querySelector("button").addEventListener("click", signOut);
+byId("sign-out").addEventListener("click", signOut);
