@@ -875,6 +875,21 @@ paths:
         '403': {$ref: '#/components/responses/Forbidden'}
         '409': {$ref: '#/components/responses/Conflict'}
 
+  /api/v1/notify/test:
+    post:
+      operationId: testWebhooks
+      tags: [Lifecycle]
+      summary: Send a sample message to each webhook of this node
+      responses:
+        '200':
+          description: Every receiver has accepted the message.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/Done'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
+
   /api/v1/upgrade:
     post:
       operationId: upgrade

@@ -42,6 +42,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "reference/access-log",
     "reference/masking",
     "reference/tracing",
+    "reference/webhooks",
     "reference/acme",
     "reference/on-demand-tls",
     "reference/admin-api",

@@ -8,3 +8,4 @@ mod monitoring;
 pub(crate) mod otlp;
 mod syslog;
 mod top;
+mod webhooks;

@@ -40,6 +40,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
          cluster: {{ enabled: true, bind_addr: \"{host}:9090\", cache_addr: \"{host}:9091\", keys_file: \"{}\", state_dir: \"{}\", shared_config: true }}\n\
          discovery: {{ consul: {{ address: \"http://{to}\" }} }}\n\
          tracing: {{ endpoint: \"http://{to}\", sample: 0% }}\n\
+         notify: [{{ url: \"http://{to}\", after: 1h }}]\n\
          upstreams: [{{ name: app, backends: [\"{to}\"] }}]\n\
          floating_ips: [{{ address: 198.51.100.1, nodes: [another-node] }}]\n",
         path_of("a.crt"),

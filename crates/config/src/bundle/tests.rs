@@ -83,6 +83,30 @@ cluster: { keys_file: cluster.keys, state_dir: state, shared_config: true }";
     assert!(!node.load(&bundle).unwrap().rules[0].access.allows([192, 0, 2, 1].into()));
 }
 
+#[test]
+fn shared_and_local_webhooks_both_apply_with_their_own_files() {
+    let mut node = TestNode::new();
+    fs::write(node.dir.path().join("secret"), "YWFh".repeat(8)).unwrap();
+    let text = "notify: { url: 'http://127.0.0.1:1/local', secret_file: secret }
+cluster: { keys_file: cluster.keys, state_dir: state, shared_config: true }";
+    node.plan = crate::parse(text, "lb.yaml", node.dir.path()).unwrap().plan;
+    let rules = |file: &str| {
+        format!("{PAGE_RULES}notify: [{{ url: 'http://127.0.0.1:1/shared', secret_file: {file} }}]")
+    };
+    let bundle = build(&rules("pages/busy.html"), &"YmJi".repeat(8), &[]).unwrap();
+    let plan = node.load(&bundle).unwrap();
+    let webhooks = plan
+        .webhooks()
+        .map(|webhook| (&*webhook.url.target, webhook.secret.as_ref().unwrap().key[0]));
+    assert_eq!(Vec::from_iter(webhooks), [("/shared", b'b'), ("/local", b'a')]);
+
+    let plan = node.load(&build(PAGE_RULES, "busy", &[]).unwrap()).unwrap();
+    assert_eq!(plan.webhooks().count(), 1);
+    assert_eq!(diff(&node.plan, &plan).global, [""; 0]);
+    let errors = node.load(&unchecked(&rules("secret"))).unwrap_err();
+    assert!(errors.contains("notify[0].secret_file"), "{errors}");
+}
+
 /// A bundle as an API client could write it, without the checks of the command.
 fn unchecked(text: &str) -> Bundle {
     let json = json!({ "version": 1, "name": "rules.yaml", "texts": [["", text]] });

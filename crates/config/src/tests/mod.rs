@@ -17,6 +17,7 @@ mod http;
 mod http3;
 mod likely_mistakes;
 mod networks;
+mod notify;
 mod quotas;
 mod referenced_files;
 mod robust;

@@ -153,6 +153,7 @@ fn running_nodes_behave_as_the_openapi_file_describes() {
     let config = format!(
         r#"admin: {{ listen: "{admin}", token_file: token }}
 cluster: {{ node_name: lb1, bind_addr: "{gossip}", peers: ["{unused}"], state_dir: state }}
+notify: [{{ url: "http://{a}/", after: 1h }}]
 rules:
   - name: web
     listen: "{web}"
@@ -245,6 +246,7 @@ rules:
     let operations = documented_operations(&api);
     peer.kill();
     assert_eq!(api.get("/api/v1/status?nodes=all")["missing"][0]["node"], "lb2");
+    api.post("notify/test", &Value::Null, 200);
     api.post("maintenance", &json!({ "enabled": true }), 409);
     api.post("maintenance", &json!({ "enabled": false }), 200);
     api.post("ips/move", &json!({ "address": "10.0.0.100", "node": "lb1" }), 404);
