@@ -1,4 +1,4 @@
-//! The top-level `--help`, with commands grouped by purpose.
+//! The top-level `--help`, with commands grouped by task.
 
 pub(crate) mod examples;
 pub(crate) mod hints;
@@ -9,54 +9,19 @@ use clap::Command;
 
 /// Headings and their commands. Ungrouped commands are listed last.
 const GROUPS: &[(&str, &[&str])] = &[
+    ("Get started", &["demo", "init", "import", "check", "run", "completions"]),
+    ("Change the configuration", &["reload", "apply", "config"]),
+    ("Monitor", &["status", "top", "rules", "events", "health", "notify"]),
+    ("Troubleshoot", &["doctor", "explain", "tail", "connections"]),
+    ("Manage backends", &["backends", "backend", "drain", "undrain", "split"]),
+    ("Control clients", &["limits", "api-keys", "bans", "ban", "unban"]),
+    ("Manage the cache", &["cache", "purge"]),
     (
-        "Common commands",
-        &[
-            "run",
-            "check",
-            "reload",
-            "apply",
-            "top",
-            "status",
-            "events",
-            "tail",
-            "explain",
-            "members",
-            "ips",
-            "backends",
-            "rules",
-            "certificates",
-            "limits",
-            "api-keys",
-            "connections",
-            "purge",
-            "cache",
-            "config",
-        ],
+        "Manage nodes",
+        &["members", "invite", "join", "ips", "maintenance", "upgrade", "leave", "forget"],
     ),
-    (
-        "Runtime overrides (cluster-wide)",
-        &["ban", "unban", "bans", "drain", "undrain", "backend", "split"],
-    ),
-    (
-        "Setup and maintenance",
-        &[
-            "init",
-            "import",
-            "keys",
-            "tokens",
-            "doctor",
-            "health",
-            "upgrade",
-            "invite",
-            "join",
-            "leave",
-            "maintenance",
-            "forget",
-            "completions",
-        ],
-    ),
-    ("Testing", &["demo", "certs", "backend-server", "client", "bench"]),
+    ("Manage certificates and secrets", &["certificates", "keys", "tokens"]),
+    ("Test and measure", &["certs", "backend-server", "client", "bench"]),
 ];
 
 /// Installs the grouped top-level help. The help of subcommands is unchanged.
@@ -119,10 +84,11 @@ mod tests {
         let position =
             |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text:?} in:\n{help}"));
         assert!(
-            position("Common commands:\n  run ") < position("\n  ban ")
-                && position("\n  ban ") < position("\n  demo ")
+            position("Get started:\n  demo ") < position("\n  ban ")
+                && position("\n  ban ") < position("\n  bench ")
         );
         assert!(position("\n  client ") < position("Options:\n"), "{help}");
+        assert!(!help.contains("Other commands"), "a command has no group:\n{help}");
         let cli = super::super::Cli::command();
         for subcommand in cli.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
             let line = format!("\n  {} ", subcommand.get_name());
