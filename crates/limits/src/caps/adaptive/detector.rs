@@ -195,7 +195,12 @@ impl Detector {
 
     /// A queue builds up gradually, so a jump means that the requests or the backend have changed.
     fn is_gradual(&self, slowdown: &Slowdown) -> bool {
-        slowdown.first[0] < 2.0 * self.slow_latency()
+        // A node with a part of the traffic has few samples, so a steep surge looks like a small jump.
+        let is_steep_surge = self.was_calm_before(slowdown)
+            && slowdown.sent >= 2.0 * self.calm.rate * slowdown.interval
+            && slowdown.sent >= SURGE_FACTOR * slowdown.cleared;
+        let max_jump = if is_steep_surge { 4.0 } else { 2.0 };
+        slowdown.first[0] < max_jump * self.slow_latency()
     }
 
     /// Whether the latency has doubled again since it became slow.

@@ -152,6 +152,25 @@ fn slower_dependency_is_not_limited() {
     assert_harmless(&[flow(20, 0.5, 0..20), flow(20, 1.5, 20..80)]);
 }
 
+#[test]
+fn small_jump_shows_overload_only_if_responses_fall_behind() {
+    let calm = Sample {
+        at: 0.0,
+        latency: 0.3,
+        interval: 1.0,
+        sent: 1.0,
+        cleared: 1.0,
+        backlog: 0.0,
+        overtaken: 0.0,
+    };
+    for (latency, cleared, expected) in [(1.5, 1.0, true), (1.5, 2.0, false), (3.0, 1.0, false)] {
+        let mut detector = Detector::resume(detector::Calm { latency: 0.3, rate: 1.0 }, &calm);
+        let slow = Sample { latency, interval: 0.5, sent: 2.5, cleared, backlog: 8.0, ..calm };
+        let mut samples = [10.0, 10.5, 11.0].into_iter().map(|at| Sample { at, ..slow });
+        assert_eq!(samples.any(|sample| detector.observe(&sample).is_some()), expected, "{slow:?}");
+    }
+}
+
 /// Two requests arrive for each response of a single worker.
 #[test]
 fn overload_is_detected_without_send_times() {
