@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use crate::bundle::shared_rules::is_shared_key;
 use crate::file::{File, Mapping, Yaml, syslog_address};
+use crate::guard::has_text;
 use crate::plan::Plan;
 use crate::scalars::ConfigScalar;
 use crate::schema::walk::for_each_text;
@@ -66,7 +67,8 @@ pub fn export_settings(plan: &Plan) -> Result<String, String> {
     let (mut tree, files) =
         documents::parse(source.texts()).map_err(|_| "the node has no configuration file")?;
     if let Value::Map(pairs) = &mut tree.value {
-        pairs.retain(|(key, _)| !is_shared_key(key));
+        // Unlike the other shared keys, a node's own `notify` list still applies after an apply.
+        pairs.retain(|(key, _)| !is_shared_key(key) || has_text(key, "notify"));
     }
     variables::substitute(&mut tree, &|name| source.variable(name));
     // The file was valid when it was loaded, so the check only normalizes it.

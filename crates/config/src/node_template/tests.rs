@@ -19,11 +19,13 @@ fn copied_settings_have_the_same_effect_without_the_environment() {
         + "drain_delay: ${DELAY}
 access_log: { output: stdout, redact_query: key, only: { status: [404, 5xx] } }
 tracing: { endpoint: 'http://10.0.2.1:4318', sample: 0.5%, headers: { x-key: '${KEY}' } }
+notify: [{ url: 'https://example.com/alerts' }]
 cluster: { label: '007', profile: wan, traffic_cap: 1MiB, node_name: lb1 }";
     let environment = |name: &str| Some(if name == "DELAY" { "3s" } else { "a${b}: #" }.into());
     let member = parse_with_env(&text, "a", Path::new(""), &environment).unwrap().plan;
     let (text, warnings) = render(&export_settings(&member).unwrap());
     assert!(warnings.is_empty(), "{warnings:?}");
+    assert!(text.contains("https://example.com/alerts"), "{text}");
     let joined = parse_with_env(&(text + RULES), "b", Path::new(""), &|_| None).unwrap().plan;
     assert_eq!(joined.digest, member.digest);
     assert_eq!(joined.access_log, member.access_log);
