@@ -21,7 +21,7 @@ use tidegate_config::Plan;
 use tidegate_config::effective::diff::{diff, first_key};
 use tidegate_config::effective::settings_at;
 use tidegate_config::effective::yaml_diff::changed_lines;
-use values::{abbreviate, last_key, restore_paths, value_at};
+use values::{abbreviate, last_key, normalize, value_at};
 
 use crate::change::summary::ConfigChanges;
 
@@ -288,7 +288,7 @@ impl ChangedSettings {
             fields.push(format!("rules[{index}]{separator}{path}"));
         }
         let mut config = settings_at(plan, &fields).unwrap_or_default();
-        restore_paths(&mut config, &plan.written.original_paths());
+        normalize(&mut config, &plan.written.original_paths());
         ChangedSettings { config, rule_indexes }
     }
 

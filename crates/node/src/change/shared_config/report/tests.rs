@@ -50,6 +50,17 @@ fn difference_hides_secrets() {
 }
 
 #[test]
+fn added_secret_does_not_show_the_other_secrets_as_changed() {
+    let [old, new] = ["", "'http://a/', "].map(|first| {
+        let text = format!("{}\nnotify: [{first}{{ url: 'http://b/', format: slack }}]", rule(""));
+        parse(&text, "lb.yaml", Path::new("/nowhere")).unwrap().plan
+    });
+    let mut lines = differences(&old, &new).remove(0).lines;
+    lines.retain(|line| !line.starts_with(' '));
+    assert_eq!(lines, ["+   - url: (hidden)"]);
+}
+
+#[test]
 fn change_at_the_end_of_a_long_value_is_visible() {
     let networks: String = (0..200).map(|i| format!("10.0.{i}.0/24, ")).collect();
     let template = rule(&format!("access: {{ deny: [{networks}VALUE] }}"));

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
+use std::sync::LazyLock;
 
+use regex::Regex;
 use serde_json::Value;
 
 /// Values up to this length are shown in full, in bytes. Longer values omit their unchanged parts.
@@ -11,6 +13,9 @@ const SHORT_VALUE_BYTES: usize = 300;
 const MAX_VALUE_BYTES: usize = 1000;
 /// Number of unchanged bytes that are kept before the first difference.
 const CONTEXT_BYTES: usize = 40;
+
+static PLACEHOLDER: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"\(hidden [0-9]+\)").expect("the pattern is valid"));
 
 /// The value at a path such as `routes[0].auth`. The path and `value` may disagree on whether a
 /// single item is a list.
@@ -40,16 +45,19 @@ pub(super) fn last_key(path: &str) -> Option<&str> {
     path.rsplit('.').next().filter(|key| !key.is_empty() && !key.ends_with(']'))
 }
 
-/// Replaces the paths of extracted files in `value` with their `originals`.
-pub(super) fn restore_paths(value: &mut Value, originals: &BTreeMap<&Path, &Path>) {
+/// Makes the values of two revisions comparable. Replaces the paths of extracted files with their
+/// `originals`, and removes the numbers of hidden secrets, which shift when a secret is added.
+pub(super) fn normalize(value: &mut Value, originals: &BTreeMap<&Path, &Path>) {
     match value {
         Value::String(text) => {
             if let Some(original) = originals.get(Path::new(text.as_str())) {
                 *text = original.display().to_string();
+            } else if PLACEHOLDER.is_match(text) {
+                *text = PLACEHOLDER.replace_all(text, "(hidden)").into_owned();
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| restore_paths(item, originals)),
-        Value::Object(map) => map.values_mut().for_each(|item| restore_paths(item, originals)),
+        Value::Array(items) => items.iter_mut().for_each(|item| normalize(item, originals)),
+        Value::Object(map) => map.values_mut().for_each(|item| normalize(item, originals)),
         _ => {}
     }
 }
