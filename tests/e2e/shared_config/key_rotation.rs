@@ -157,6 +157,22 @@ fn key_file_is_outdated_until_it_is_exported_and_a_later_edit_wins() {
     assert_eq!(export(node), rotated);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn joining_node_gets_the_rotated_key_and_delays_the_next_rotation() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    let invitation = site.nodes[0].run("invite").expect(true, &[]);
+    let token = invitation.split_whitespace().max_by_key(|word| word.len()).unwrap();
+    rotate(&site, 0);
+    let host = site.add_host();
+    let dir = host.dir.path().to_owned();
+    let options = format!("--no-start --node-name lb2 --config {}/lb.yaml", dir.display());
+    host.run(&format!("join 10.0.0.1 {token} {options}")).expect(true, &[]);
+    assert_eq!(fs::read_to_string(dir.join("cluster.keys")).unwrap(), export(&site.nodes[0]));
+    site.nodes[0].run("keys rotate").expect(false, &["lb2, which has not started yet"]);
+}
+
 /// Rotates the key, and checks that all nodes have only the new one. The command is repeated,
 /// because a node rejects it while the members have different views of the cluster.
 fn rotate(site: &Site, coordinator: usize) {

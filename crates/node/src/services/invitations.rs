@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_admin::api::commands::CommandError::{self, Conflict};
@@ -19,6 +20,9 @@ use tidegate_config::node_template::{NodeTemplate, export_settings};
 use super::{Hook, InheritedState, Service, Upgrade, done};
 use crate::state::{ActiveConfig, Phase};
 
+/// How long a key rotation waits for an admitted node to start.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// Serves `tidegate invite` and `tidegate join`. Tokens never reach the disk, so restoring a backup
 /// cannot make a used token valid again.
 pub(crate) struct InvitationService {
@@ -27,6 +31,8 @@ pub(crate) struct InvitationService {
     pub(crate) cluster: Option<Arc<Cluster>>,
     pub(crate) events: EventSink,
     pub(crate) invitations: Mutex<Invitations>,
+    /// The names of the nodes that have received the keys, and when they did.
+    pub(crate) admissions: Mutex<Vec<(String, Instant)>>,
 }
 
 impl InvitationService {
@@ -47,6 +53,13 @@ impl InvitationService {
             token: token.to_string(),
             expires: time::rfc3339(time::unix_ms() + INVITATION_LIFETIME.as_secs() * 1000),
         })
+    }
+
+    /// The names of the nodes that have received the keys within [`START_TIMEOUT`].
+    pub(crate) fn recently_admitted(&self) -> Vec<String> {
+        let admissions = self.admissions.lock();
+        let recent = admissions.iter().filter(|(_, at)| time::now() < *at + START_TIMEOUT);
+        recent.map(|(name, _)| name.clone()).collect()
     }
 
     /// The cluster, its settings and the keys in use, if a new node can get its rules from it.
@@ -105,6 +118,9 @@ impl InvitationService {
             return Err("the token is no longer valid; run `tidegate invite` again".to_owned());
         }
         self.record_event(token, &format!("was used by {}", ips.client));
+        let mut admissions = self.admissions.lock();
+        admissions.retain(|(_, at)| time::now() < *at + START_TIMEOUT);
+        admissions.push((name.to_owned(), time::now()));
         Ok(JoinResponse::Admission(admission))
     }
 

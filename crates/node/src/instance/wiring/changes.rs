@@ -99,6 +99,7 @@ impl Changes {
             core.peers.clone(),
         ));
         let rotation_participant = Arc::new(RotationParticipant {
+            invitations: features.invitations.clone(),
             keys: gossip_keys.clone(),
             attendance: features.attendance.clone(),
         });

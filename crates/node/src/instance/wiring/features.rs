@@ -130,6 +130,7 @@ impl Features {
             cluster: core.cluster.clone(),
             events: core.rule_deps.events.clone(),
             invitations: Default::default(),
+            admissions: Default::default(),
         });
         let tail_service = Arc::new(TailService::new(
             core.name.clone(),

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::active::GossipKeys;
 use crate::services::attendance::Attendance;
+use crate::services::invitations::{InvitationService, START_TIMEOUT};
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::Tasks;
 
@@ -52,6 +53,7 @@ pub(super) type Response = Result<KeyReport, String>;
 pub(crate) struct RotationParticipant {
     pub(crate) keys: Arc<GossipKeys>,
     pub(crate) attendance: Arc<Attendance>,
+    pub(crate) invitations: Arc<InvitationService>,
 }
 
 impl RotationParticipant {
@@ -63,6 +65,7 @@ impl RotationParticipant {
             replaced.map_err(|_| "did not activate the keys in time")??;
         }
         let (active, state_dir) = self.keys.check_rotatable()?;
+        self.check_admitted_nodes(cluster)?;
         let members = cluster.members();
         let running = members.iter().filter(|member| member.state.is_active());
         Ok(KeyReport {
@@ -85,6 +88,21 @@ impl RotationParticipant {
         let active_ids = || self.keys.store.current().map(|active| active.keyring.ids());
         while active_ids() != Some(cluster.metrics().key_ids) {
             sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Fails if `tidegate join` has given the current keys to a node that is not a member yet.
+    fn check_admitted_nodes(&self, cluster: &Cluster) -> Result<(), String> {
+        for name in self.invitations.recently_admitted() {
+            let is_member = cluster.members().iter().any(|member| *member.name.0 == *name);
+            if !is_member && self.attendance.find_registered(&name).is_empty() {
+                return Err(format!(
+                    "has admitted {}, which has not started yet; start it, or wait {} minutes",
+                    name.escape_debug(),
+                    START_TIMEOUT.as_secs() / 60
+                ));
+            }
         }
         Ok(())
     }
