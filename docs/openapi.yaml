@@ -2376,7 +2376,7 @@ components:
 
     GossipStatus:
       type: "object"
-      required: ["address", "advice", "alive", "alone", "authenticated", "cloned", "failed", "fault", "keys", "keys_fault", "label", "outdated_keys_file", "plaintext_until", "state"]
+      required: ["address", "advice", "alive", "alone", "authenticated", "cloned", "failed", "fault", "keys", "keys_fault", "label", "plaintext_until", "state"]
       description: "The state of gossip."
       properties:
         absent: {type: "array", items: {$ref: "#/components/schemas/AbsentMember"}, description: "The expected nodes that have left or never joined; omitted if there are none."}
@@ -2391,7 +2391,7 @@ components:
         keys: {type: "array", items: {type: "integer"}, description: "The IDs of this node's gossip keys, primary first; empty with plaintext gossip."}
         keys_fault: {type: ["string", "null"], description: "Why the key file failed to load; `null` if it is in use."}
         label: {type: ["string", "null"], description: "`cluster.label`; `null` from an older node."}
-        outdated_keys_file: {type: ["string", "null"], description: "The path of the key file, if a rotation has replaced its keys; omitted otherwise."}
+        outdated_keys_file: {type: "string", description: "The path of the key file, if a rotation has replaced its keys; omitted otherwise."}
         plaintext_until: {type: ["string", "null"], format: "date-time", description: "For a node with keys, the time until which it also accepts plaintext, RFC 3339 UTC."}
         setting_differences: {type: "array", items: {type: "string"}, description: "Describes each node setting that differs on a peer, but probably should not; omitted if there are none."}
         state: {anyOf: [{$ref: "#/components/schemas/StateDirectory"}, {type: "null"}], description: "The state directory; `null`: none is configured."}

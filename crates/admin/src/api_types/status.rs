@@ -354,6 +354,7 @@ pub struct GossipStatus {
     pub keys_fault: Option<String>,
     /// The path of the key file, if a rotation has replaced its keys; omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "String"))]
     pub outdated_keys_file: Option<String>,
 }
 
