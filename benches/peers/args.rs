@@ -35,6 +35,9 @@ pub(crate) struct Args {
     /// [default: 5, in the cache-hit cases 2, with --summary or --quick 1]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
+    /// Load one proxy at a time in every case, and also report rates and latencies
+    #[arg(long)]
+    pub in_turn: bool,
     /// Skip the warm-up round
     #[arg(long)]
     pub no_warm_up: bool,

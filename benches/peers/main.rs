@@ -9,8 +9,9 @@
 //! Method:
 //!
 //! - The proxy is pinned to CPU 0; the client, the server and this harness to CPU 1.
-//! - Peers are interleaved (A B C A B C …) after one discarded warm-up round. Background load
-//!   affects all peers of a round alike, so the report shows the median of the **per-round**
+//! - Cases that compare CPU time load all proxies concurrently, so that changes in the host's speed
+//!   affect them alike. The other cases, and all cases with `--in-turn`, load one proxy at a time.
+//! - The first round is a discarded warm-up. The report shows the median of the **per-round**
 //!   ratios, not the ratio of the medians.
 //! - The most stable metric on a small host is the proxy's CPU time per operation (`utime + stime`
 //!   of all threads and children). The client and server usually limit the rate.

@@ -119,7 +119,7 @@ pub(super) fn cases() -> Vec<Case> {
         http_case(
             "http-connect",
             "HTTP, new connection per request: wrk -t1 -c64 -H 'Connection: close'",
-            "≤ 0.95 × nginx",
+            "≤ 0.90 × nginx",
             WrkLoad { close_connections: true, ..KEEPALIVE_LOAD },
         ),
         steady_case(

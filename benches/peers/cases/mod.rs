@@ -2,19 +2,20 @@
 
 use crate::args::Args;
 use crate::process::CpuSet;
-use crate::proxies::{Peer, Proxy};
-use crate::report::{CaseResult, Column};
-use crate::servers::{Server, ServerKind, WorkDir};
-use crate::tls::Certificates;
-use crate::{BoxError, production, summary};
+use crate::proxies::Peer;
+use crate::report::Column;
+use crate::servers::ServerKind;
+use crate::{BoxError, summary};
 
 mod cache;
 mod http1;
 mod http2;
+mod rounds;
 mod tls;
 mod workload;
 
-use workload::{Workload, run_round};
+pub(crate) use rounds::measure;
+use workload::Workload;
 
 /// One metric of a case. Metrics are listed in the same order as a sample's values.
 pub(crate) struct Metric {
@@ -74,6 +75,21 @@ impl Case {
     /// Whether the case uses nginx as a TCP proxy, which requires the stream module.
     pub(crate) fn needs_nginx_stream(&self) -> bool {
         !self.kind.is_http() && self.peers.contains(&Peer::Nginx)
+    }
+
+    /// Whether all proxies are under load at the same time, which suits only a comparison of CPU time.
+    fn is_concurrent(&self, args: &Args) -> bool {
+        // iperf3 serves one client at a time, and the cache cases count their origin's requests.
+        let can_share_server = matches!(
+            self.workload,
+            Workload::Redis(..)
+                | Workload::Handshakes(..)
+                | Workload::Wrk(_)
+                | Workload::H2load(_)
+                | Workload::GrpcSaturation(_)
+        );
+        let compares_cpu_time = self.metrics[0].name.contains("CPU");
+        can_share_server && compares_cpu_time && self.cpus.0 == CpuSet::Proxy && !args.in_turn
     }
 
     /// The name of the baseline. For cache hits, it is the other proxy with the lowest CPU time.
@@ -178,8 +194,8 @@ fn tcp_cases() -> Vec<Case> {
             name: "connect",
             title: "new connection per request: redis-benchmark -c 50 -k 0 -t get",
             peers: all_proxies(),
-            baseline: Peer::Haproxy,
-            metrics: vec![metric("µs CPU per op", 2, "≤ 1.0 × haproxy"), metric("op/s", 0, "")],
+            baseline: Peer::Nginx,
+            metrics: vec![metric("µs CPU per op", 2, "≤ 0.95 × nginx"), metric("op/s", 0, "")],
             workload: Workload::Redis(&["-c", "50", "-k", "0", "-t", "get"], 12_000),
             kind: ServerKind::Redis,
             cpus: (proxy, others),
@@ -270,6 +286,11 @@ pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
                 (Peer::TidegateBaseline, vec![Peer::TidegateBaseline, Peer::Tidegate]);
         }
     }
+    for case in cases.iter_mut().filter(|case| case.is_concurrent(args)) {
+        // Rates and latencies would only show how the proxies share their CPU.
+        case.metrics.truncate(1);
+        case.peers.retain(|peer| *peer != Peer::Direct);
+    }
     if !args.peers.is_empty() {
         for case in &mut cases {
             case.peers.retain(|peer| args.peers.iter().any(|name| name == peer.name()));
@@ -277,87 +298,4 @@ pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
         cases.retain(|case| !case.peers.is_empty());
     }
     if cases.is_empty() { Err("no selected case uses these peers".into()) } else { Ok(cases) }
-}
-
-/// Runs a case. Each round measures every proxy in order, and round 0 is a discarded warm-up.
-pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> {
-    eprintln!("{}: {}", case.name, case.title);
-    let dir = WorkDir::new()?;
-    if case.kind.has_tls() {
-        Certificates::generate(&dir, args)?;
-    }
-    let server = Server::start(case.kind, case.cpus.1, &dir, args)?;
-    let start = |index: usize| {
-        let (peer, server) = (case.peers[index], server.address(index));
-        Proxy::start(peer, server, case.kind, case.cpus.0, &dir, args)
-    };
-
-    // Measure memory in a new process each round, because allocators retain freed memory.
-    let restart_each_round = matches!(
-        case.workload,
-        Workload::Idle | Workload::SlowStreams(_) | Workload::CacheMemory(_)
-    );
-    let mut proxies = Vec::new();
-    if !restart_each_round {
-        for index in 0..case.peers.len() {
-            let proxy = start(index)?;
-            if matches!(case.kind, ServerKind::HttpProduction(_)) {
-                production::verify_features(&proxy, &dir).map_err(|error| {
-                    format!("{}, {}: {error}", case.name, case.peers[index].name())
-                })?;
-            }
-            proxies.push(proxy);
-        }
-    }
-    let mut columns: Vec<Column> = case.peers.iter().map(|peer| Column::new(peer.name())).collect();
-    let rounds = match case.workload {
-        Workload::CacheMemory(_) => args.cache_memory_rounds(),
-        _ if restart_each_round => args.memory_rounds(),
-        _ => args.rounds(),
-    };
-    // A warm-up round has no effect on a process that is started later.
-    let first_round = usize::from(restart_each_round || args.no_warm_up);
-    for round in first_round..=rounds {
-        for (index, column) in columns.iter_mut().enumerate() {
-            let values = if restart_each_round {
-                run_round(case, case.peers[index], &start(index)?, &dir, args)
-            } else {
-                run_round(case, case.peers[index], &proxies[index], &dir, args)
-            }
-            .map_err(|error| format!("{}, {}: {error}", case.name, case.peers[index].name()))?;
-            let warm_up = round == 0;
-            eprintln!(
-                "  round {round}{} {:<14} {}",
-                if warm_up { "*" } else { " " },
-                column.peer,
-                format_values(case, &values)
-            );
-            if !warm_up {
-                column.rounds.push(values);
-            }
-        }
-    }
-    Ok(CaseResult {
-        name: case.name,
-        title: case.title,
-        baseline: case.select_baseline(&columns),
-        metrics: case
-            .metrics
-            .iter()
-            .map(|metric| (metric.name, metric.digits, metric.target))
-            .collect(),
-        columns,
-    })
-}
-
-fn format_values(case: &Case, values: &[Option<f64>]) -> String {
-    let parts: Vec<String> = case
-        .metrics
-        .iter()
-        .zip(values)
-        .filter_map(|(metric, value)| {
-            Some(format!("{:.*} {}", metric.digits, (*value)?, metric.name))
-        })
-        .collect();
-    parts.join(" · ")
 }
