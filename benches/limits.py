@@ -23,7 +23,8 @@ sets of times, and only a count outside both results is wrong. Redis is the cont
 row has errors, the host was too busy. On a busy host, the raised priority of the gossip thread favors
 tidegate. To remove it, as a container does, run under `setpriv --bounding-set -sys_nice`.
 
-The scenario `scale` runs only on request, and measures what tidegate's cluster itself costs.
+Two scenarios run only on request. `scale` measures what tidegate's cluster itself costs. `cost` measures
+the latency and the CPU time, including Redis, that an exact limit adds to a request.
 
   benches/limits.py target/release/tidegate --nodes 3,10 --json limits.json
   benches/limits.py target/release/tidegate --only scale --nodes 3,10,30,60
@@ -75,7 +76,8 @@ def parse_arguments() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("binary", type=Path, help="the tidegate binary to measure")
-    add("--only", type=names_from([*SCENARIOS, "scale"]), default=[*SCENARIOS], help="scenarios")
+    all_scenarios = [*SCENARIOS, "scale", "cost"]
+    add("--only", type=names_from(all_scenarios), default=[*SCENARIOS], help="scenarios")
     add("--fleets", type=names_from(FLEETS), default=DEFAULT_FLEETS, help="fleets to compare")
     add("--nodes", type=sizes, default=[3], help="cluster sizes, such as 3,10")
     add("--rtt", type=int, help="round trip between two regions in ms (80 for `regions`, else 0)")

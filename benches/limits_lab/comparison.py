@@ -13,6 +13,7 @@ from .lab import Lab, open_lab
 from .model import HOURLY, Row
 from .network import enter_new_namespace
 from .products import Haproxy, NginxRedis, OptimisticTidegate, Tidegate
+from .request_cost import request_cost
 from .scenarios import SCENARIOS
 from .traffic import Clients, Run, sprayed
 
@@ -61,5 +62,7 @@ async def play(trial: Trial, fleet: str) -> list[Row]:
         count = 16 * trial.size
         await Clients(run.fleet, "warm-up", HOURLY, trial.seed).batch(0, count, count, sprayed)
         await asyncio.sleep(2)
+        if trial.scenario == "cost":
+            return [await request_cost(run.fleet, trial.seed)]
         await SCENARIOS[trial.scenario](run)
     return [clients.score() for clients in run.groups]

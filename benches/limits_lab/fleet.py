@@ -44,6 +44,10 @@ class Fleet(ABC):
     def peer_host(self, number: int) -> str:
         return f"10.77.{self.region(number)}.{number + 1}"
 
+    def cpu_seconds(self) -> float:
+        """Returns the CPU time of the serving nodes and of any store that they share."""
+        return sum(node.cpu_seconds() for node in self.serving)
+
     async def is_ready(self, node: Proxy) -> bool:
         return await node.front.serves("/")
 

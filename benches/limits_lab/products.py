@@ -140,7 +140,11 @@ class NginxRedis(Fleet):
     def __init__(self, lab: Lab, size: int) -> None:
         super().__init__(lab, size)
         options = ["--bind", REDIS_HOST, "--protected-mode", "no", "--save", ""]
-        lab.spawn("redis-server", ["redis-server", "--dir", lab.bench.directory, *options])
+        command: Command = ["redis-server", "--dir", lab.bench.directory, *options]
+        self.redis = lab.spawn("redis-server", command)
+
+    def cpu_seconds(self) -> float:
+        return super().cpu_seconds() + self.redis.cpu_seconds()
 
     async def is_ready(self, node: Proxy) -> bool:
         return await node.front.serves(f"/{HOURLY.name}")
