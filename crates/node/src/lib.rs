@@ -42,3 +42,4 @@ pub use lifecycle::run::run;
 pub use lifecycle::service_manager::{NotifyAddress, NotifyAddressError};
 pub use lifecycle::signals::StopSignals;
 pub use services::memory::{MemorySample, MemorySource};
+pub use storage::state_owner::INVITED_MARKER;

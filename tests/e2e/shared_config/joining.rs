@@ -83,3 +83,27 @@ fn inviting_requires_the_admin_token_even_on_loopback() {
     member.start();
     member.wait_for_output("invite", "requires the admin token");
 }
+
+#[test]
+#[ignore = "needs root and iproute2"]
+fn host_from_another_cluster_brings_no_rules_or_tokens_to_a_new_cluster() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    site.nodes[0].run("tokens create staging --role admin").expect(true, &[]);
+    fs::remove_file(site.path("cluster.keys")).unwrap();
+    site.nodes[0].run("keys generate --file cluster.keys").expect(true, &[]);
+    let founder = site.add_configured_host();
+    founder.edit_config("\"10.0.0.1:9090\"", "");
+    founder.start();
+    founder.wait_for(|status| status["ready"] == true);
+    let command = invite(founder) + " --force";
+
+    join(&site.nodes[0], &command, "lb1").expect(true, &[]);
+    site.nodes[0].stop();
+    site.nodes[0].start();
+    site.wait_for_cluster();
+    site.nodes[1].run("apply green.yaml").expect(true, &["revision 1 "]);
+    site.wait_for_revision(1, "green");
+    assert!(!site.nodes[0].run("tokens list").expect(true, &[]).contains("staging"));
+}

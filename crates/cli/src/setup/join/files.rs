@@ -9,6 +9,7 @@ use tidegate_base::common::hex;
 use tidegate_base::common::whole_file::{Access, create, replace};
 use tidegate_cluster::replication::join::Admission;
 use tidegate_config::node_template::{NewNode, NodeTemplate};
+use tidegate_node::INVITED_MARKER;
 
 use crate::console::{CliError, failed, print, print_note};
 use crate::setup::init::files::back_up;
@@ -78,6 +79,11 @@ impl<'a> Destination<'a> {
         self.validate(template, node.clone(), &secrets)?;
 
         let owner = location.owner_ids();
+        // Without the marker, the state of a previous cluster could spread to the new one.
+        if self.dir.join(state_dir).is_dir() {
+            let marker = self.dir.join(state_dir).join(INVITED_MARKER);
+            replace(&marker, &[], Access::PRIVATE).map_err(|error| write_error(&marker, error))?;
+        }
         for Secret { field, name, text } in secrets {
             install(&self.dir.join(name), &text, Access { owner, ..Access::PRIVATE })?;
             node.settings.push((field, name.to_owned()));

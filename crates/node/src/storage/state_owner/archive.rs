@@ -53,7 +53,7 @@ pub(super) fn set_aside(
     dir: &Path,
     previous: Option<&OwnerRecord>,
     next: &OwnerRecord,
-    has_own_rules: bool,
+    needs_revision: bool,
 ) -> io::Result<()> {
     let archive = match previous.filter(|previous| !previous.has_credentials_of(next)) {
         Some(previous) => path(dir, previous),
@@ -64,7 +64,7 @@ pub(super) fn set_aside(
     DirBuilder::new().recursive(true).mode(0o700).create(&archive)?;
     move_state(dir, &archive, OnConflict::Replace)?;
     // With no rules to replace its revision, the node must not report that it is ready.
-    if had_revision && !has_own_rules && !path(dir, next).join(REVISION_MARKER).exists() {
+    if had_revision && needs_revision && !path(dir, next).join(REVISION_MARKER).exists() {
         File::create(dir.join(REVISION_MARKER))?;
     }
     tracing::warn!(
@@ -118,7 +118,7 @@ mod tests {
     }
 
     fn switch(dir: &Path, previous: &OwnerRecord, next: &OwnerRecord) -> io::Result<()> {
-        set_aside(dir, Some(previous), next, true)?;
+        set_aside(dir, Some(previous), next, false)?;
         restore(dir, next)
     }
 

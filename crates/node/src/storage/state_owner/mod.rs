@@ -28,6 +28,10 @@ pub(crate) use self::monitor::OwnerService;
 pub(crate) use self::record::OwnerRecord;
 use crate::change::shared_config::stored_revisions;
 
+/// The file that `tidegate join` leaves in `state_dir`. It shows that new keys belong to another
+/// cluster, rather than replacing a leaked key file.
+pub const INVITED_MARKER: &str = "invited";
+
 /// Time limit for resolving the seeds.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of seeds that a starting node queries.
@@ -93,6 +97,8 @@ impl StateOwner {
         };
         let addresses = dir.map(|dir| recall_peers(dir, &mut record)).unwrap_or_default();
         let has_archive = dir.is_some_and(|dir| archive::path(dir, &fresh).exists());
+        let marker = dir.map(|dir| dir.join(INVITED_MARKER)).filter(|marker| marker.exists());
+        let is_invited = marker.is_some();
 
         let mut is_foreign = has_foreign_dir || record.is_foreign;
         if let Some(previous) = &previous {
@@ -101,6 +107,7 @@ impl StateOwner {
             let is_returning =
                 has_archive && cluster.keys.is_some() && !previous.has_credentials_of(&fresh);
             is_foreign |= previous.label != fresh.label || is_returning;
+            is_foreign |= is_invited && !previous.has_credentials_of(&fresh);
         }
         // If the settings leave the owner in doubt, the seeds may be able to settle it.
         let mut source = None;
@@ -131,7 +138,9 @@ impl StateOwner {
                 )
             };
             if is_foreign {
-                archive::set_aside(dir, previous.as_ref(), &fresh, !plan.rules.is_empty())
+                // An invited node starts like a new one, and its cluster may have no rules yet.
+                let needs_revision = plan.rules.is_empty() && !is_invited;
+                archive::set_aside(dir, previous.as_ref(), &fresh, needs_revision)
                     .map_err(describe)?;
                 // An archive contains no record.
                 record = OwnerRecord { doubt: has_archive.then_some(Doubt::NO_RECORD), ..fresh };
@@ -140,6 +149,10 @@ impl StateOwner {
                 }
             }
             archive::restore(dir, &record).map_err(describe)?;
+        }
+        if let Some(marker) = marker {
+            // A marker that remains has no effect while the keys stay the same.
+            let _ = std::fs::remove_file(marker);
         }
         let checks_peers = cluster.shared_config
             || record.doubt.is_some_and(|doubt| channel.is_some() || doubt.needs_evidence());
