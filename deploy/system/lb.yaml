@@ -18,8 +18,10 @@ rules:
 # For an HTTPS site with a certificate from Let's Encrypt, replace this file:
 # `tidegate init /etc/tidegate/lb.yaml --domain example.com --backend 10.0.0.11:8080 --force`
 
-# Example: a cluster that shares limits and health checks. Each node lists some of its peers.
-# `tidegate init /etc/tidegate/lb.yaml --join HOST --force` replaces this file with a cluster configuration.
+# To create a cluster, run `tidegate init --shared-config --start` on the first host. `tidegate invite` then prints the
+# `tidegate join` command for another host. Both `init` and `join` replace this file.
+
+# Example: a manually configured cluster that shares limits and health checks. Each node lists some of its peers.
 # cluster:
 #   enabled: true
 #   bind_addr: "0.0.0.0:9090"

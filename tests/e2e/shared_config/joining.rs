@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::site::{Member, Output, REQUIREMENTS, Site};
+use super::site::{Member, Output, REQUIREMENTS, Site, rules};
 use crate::harness::acquire_permit;
 
 /// Returns the arguments of the command that `tidegate invite` prints.
@@ -75,13 +75,18 @@ fn failed_checks_change_no_file_and_keep_the_token_valid() {
 
 #[test]
 #[ignore = "needs root and iproute2"]
-fn inviting_requires_the_admin_token_even_on_loopback() {
+fn inviting_requires_a_cluster_and_the_admin_token_even_on_loopback() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(0);
     let member = site.add_configured_host();
     member.edit_config("admin: { token_file: token }\n", "");
     member.start();
     member.wait_for_output("invite", "requires the admin token");
+
+    let standalone = site.add_host();
+    fs::write(standalone.dir.path().join("lb.yaml"), rules(81, "")).unwrap();
+    standalone.start();
+    standalone.wait_for_output("invite", "not in a cluster");
 }
 
 #[test]

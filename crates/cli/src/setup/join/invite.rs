@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use clap::Args;
-use tidegate_admin::operations::CreateInvitation;
+use tidegate_admin::operations::{CreateInvitation, GetStatus};
 
 use crate::admin_api::{NodeArgs, admin_client};
 use crate::console::{CliError, block_on, failed, print, print_note};
@@ -20,6 +20,13 @@ pub(crate) struct InviteArgs {
 
 pub(crate) fn run(args: &InviteArgs) -> Result<(), CliError> {
     let client = admin_client(&args.node)?;
+    // A standalone node would report its missing admin token first, which is misleading.
+    if block_on(client.call::<GetStatus>())?.map_err(failed)?.gossip.is_none() {
+        return Err(failed(
+            "this node is not in a cluster; run the command on a member, or create a cluster with \
+             `tidegate init --shared-config --start`",
+        ));
+    }
     let (json, invitation) =
         block_on(client.call_with::<CreateInvitation>("", &()))?.map_err(failed)?;
     if args.json {
