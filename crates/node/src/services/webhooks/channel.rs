@@ -8,7 +8,8 @@ use super::delivery::DeliveryError;
 use super::election::Electorate;
 use super::ledger::Ledger;
 use super::message::Message;
-use super::tracker::{Observation, Tracker};
+use super::observation::Observation;
+use super::tracker::Tracker;
 
 /// Maximum wait for the peers to copy a message. Their copy preserves its ID if the sender fails.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -123,11 +124,12 @@ impl Channel {
         now_ms: u64,
     ) -> AttemptOutcome {
         self.is_in_flight = false;
+        self.ledger.set_last_error(result.as_ref().err().map(ToString::to_string), now_ms);
         let Err(error) = result else {
             self.ledger.finish(id);
             return AttemptOutcome::Delivered;
         };
-        let Some(queued) = self.ledger.record_failure(id, error.to_string()) else {
+        let Some(queued) = self.ledger.record_failure(id) else {
             // The message has left the queue during the attempt, so the next message follows.
             return AttemptOutcome::Retrying;
         };

@@ -27,6 +27,8 @@ pub(crate) struct Ledger {
     records: BTreeMap<String, Record>,
     /// The messages by ID, oldest first.
     messages: BTreeMap<String, Progress>,
+    /// The version and the error of the latest attempt, which outlasts a dropped message.
+    last_error: (u64, Option<String>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,7 +48,6 @@ enum Progress {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct QueuedMessage {
     pub(super) failures: u32,
-    pub(super) last_error: Option<String>,
     pub(super) message: Message,
 }
 
@@ -69,7 +70,7 @@ impl Ledger {
     }
 
     /// The undelivered messages and their IDs, oldest first.
-    pub(super) fn queue(&self) -> impl Iterator<Item = (&String, &QueuedMessage)> {
+    fn queue(&self) -> impl Iterator<Item = (&String, &QueuedMessage)> {
         self.messages.iter().filter_map(|(id, progress)| match progress {
             Progress::Queued(queued) => Some((id, queued)),
             Progress::Finished => None,
@@ -91,7 +92,7 @@ impl Ledger {
             self.records.insert(alert.key.clone(), Record { version, alert: open });
         }
         let message = Message::new(event, alerts, self.sender().unwrap_or_default(), now_ms);
-        let queued = QueuedMessage { failures: 0, last_error: None, message };
+        let queued = QueuedMessage { failures: 0, message };
         self.messages.insert(message_id(version, nonce), Progress::Queued(queued));
         self.prune();
         self.queue().count() == queue_length
@@ -111,11 +112,18 @@ impl Ledger {
         }
     }
 
+    pub(super) fn last_error(&self) -> Option<&str> {
+        self.last_error.1.as_deref()
+    }
+
+    pub(super) fn set_last_error(&mut self, error: Option<String>, now_ms: u64) {
+        self.last_error = (self.next_version(now_ms), error);
+    }
+
     /// Counts a failed attempt, and returns the message if it is still queued.
-    pub(super) fn record_failure(&mut self, id: &str, error: String) -> Option<&QueuedMessage> {
+    pub(super) fn record_failure(&mut self, id: &str) -> Option<&QueuedMessage> {
         let Progress::Queued(queued) = self.messages.get_mut(id)? else { return None };
         queued.failures = queued.failures.saturating_add(1);
-        queued.last_error = Some(error);
         Some(queued)
     }
 
@@ -129,6 +137,7 @@ impl Ledger {
     pub(super) fn merge(&mut self, other: Ledger) {
         self.version = self.version.max(other.version);
         self.sender = self.sender.take().max(other.sender);
+        self.last_error = std::mem::take(&mut self.last_error).max(other.last_error);
         merge_entries(&mut self.records, other.records);
         merge_entries(&mut self.messages, other.messages);
         self.prune();

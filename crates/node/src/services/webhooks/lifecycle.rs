@@ -7,8 +7,8 @@ use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::metrics::Sink;
 
 use super::notifier::Notifier;
+use super::observation::DELIVERY_HELP;
 use super::store::FILE_NAME;
-use super::tracker::DELIVERY_HELP;
 use crate::admin::problems::ProblemCause;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
@@ -62,8 +62,7 @@ impl Service for Arc<Notifier> {
         let channels = self.file.source().lock();
         let error = self.webhooks().iter().find_map(|webhook| {
             let channel = channels.get(&webhook.id).filter(|channel| channel.is_sender())?;
-            let (_, queued) = channel.ledger.queue().next()?;
-            Some(format!("{}: {}", webhook.label, queued.last_error.as_ref()?))
+            Some(format!("{}: {}", webhook.label, channel.ledger.last_error()?))
         });
         vec![(ProblemKind::Other, "cannot deliver a webhook message", error, DELIVERY_HELP)]
     }

@@ -30,6 +30,9 @@ pub(super) struct Alert {
     pub(super) text: String,
     /// The runbook heading.
     pub(super) help: String,
+    /// Why the problem has ended, if its node or backend has not recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) closed: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -50,7 +53,13 @@ impl From<&Problem> for Alert {
         while text.len() > MAX_TEXT_BYTES + '…'.len_utf8() {
             text.pop();
         }
-        Alert { key: problem.key.clone(), level: problem.level, text, help: problem.help.clone() }
+        Alert {
+            key: problem.key.clone(),
+            level: problem.level,
+            text,
+            help: problem.help.clone(),
+            closed: None,
+        }
     }
 }
 
@@ -99,7 +108,10 @@ impl Message {
                 (_, Severity::Bad) => "Critical",
                 _ => "Warning",
             };
-            text += &format!("{label}: {}\n", alert.text);
+            text += &match &alert.closed {
+                Some(reason) => format!("Closed without recovery: {}; {reason}\n", alert.text),
+                None => format!("{label}: {}\n", alert.text),
+            };
         }
         if self.omitted > 0 {
             text += &format!("and {} more\n", self.omitted);

@@ -16,6 +16,7 @@ mod ledger;
 mod lifecycle;
 mod message;
 mod notifier;
+mod observation;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -16,8 +16,8 @@ use tokio::time::sleep;
 use super::channel::{AttemptOutcome, Channel, ChannelReport, PeerReports};
 use super::delivery::send;
 use super::message::{EventType, Message, message_id};
+use super::observation::Observation;
 use super::store::{Channels, POLICY};
-use super::tracker::Observation;
 use crate::peers::peer_calls::{PeerClient, PeerQuery, is_unsupported, parse_envelope};
 use crate::state::{ActiveConfig, Phase};
 use crate::storage::state_file::StateFile;
@@ -130,6 +130,11 @@ impl Notifier {
             webhooks.iter().map(|webhook| send(&webhook.plan, &self.resolver, &id, &message)),
         );
         let results = join_all(attempts).await;
+        for (webhook, _) in webhooks.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
+            self.with_channel(&webhook.id, |channel| {
+                channel.ledger.set_last_error(None, time::unix_ms())
+            });
+        }
         let parts = webhooks.iter().zip(&results).map(|(webhook, result)| match result {
             Ok(()) => format!("{}: delivered", webhook.label),
             Err(error) => format!("{}: {error}", webhook.label),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use tidegate_admin::overview::summary::{Problem, Severity};
-use tidegate_admin::overview::{NodeRow, Overview};
+use tidegate_admin::overview::{BackendRow, NodeRow, Overview};
 use tidegate_base::common::time;
 use tidegate_config::plan::webhook::MessageFormat;
 
@@ -12,7 +12,7 @@ use super::channel::{Channel, ChannelReport, MAX_AGE_MS, PeerReports};
 use super::delivery::{DeliveryError, signature};
 use super::ledger::MAX_MESSAGES;
 use super::message::{Alert, EventType, Message};
-use super::tracker::Observation;
+use super::observation::Observation;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const AFTER: Duration = Duration::from_secs(10);
@@ -87,12 +87,13 @@ impl Simulation {
     }
 }
 
-/// A trailing `!` makes the problem severe.
+/// A trailing `!` makes the problem severe. The key is also the runbook heading.
 fn problem(text: &str) -> Problem {
     let level = if text.ends_with('!') { Severity::Bad } else { Severity::Warn };
     Problem {
         key: text.trim_end_matches('!').into(),
         text: text.into(),
+        help: text.into(),
         level,
         ..Problem::default()
     }
@@ -112,6 +113,47 @@ fn short_problems_and_short_recoveries_are_not_reported() {
     assert_eq!(cluster.run(4, ""), NOTHING);
     assert_eq!(cluster.run(60, "a"), NOTHING);
     assert_eq!(cluster.run(60, ""), ["Resolved a"]);
+}
+
+#[test]
+fn fluctuating_error_rate_is_one_incident() {
+    let (mut cluster, mut messages) = (Simulation::new(), Vec::new());
+    // The first burst is isolated, and the next two are close enough to start an incident.
+    for (gap, expected) in [(60, 0), (20, 0), (100, 1), (100, 1), (130, 2)] {
+        messages.extend(cluster.run(6, "TidegateRequestsFail"));
+        messages.extend(cluster.run(gap, ""));
+        assert_eq!(messages.len(), expected, "{messages:?}");
+    }
+}
+
+#[test]
+fn only_a_recovery_is_described_as_resolved() {
+    let backend = |state: &str| BackendRow {
+        address: state.into(),
+        state: state.into(),
+        ..BackendRow::default()
+    };
+    let observation = Observation::from(Overview {
+        nodes: vec![NodeRow {
+            name: "n1".into(),
+            state: "alive".into(),
+            connections: Some(0),
+            ..NodeRow::default()
+        }],
+        backends: vec![backend("up"), backend("drain")],
+        ..Overview::default()
+    });
+    for (key, expected) in [
+        ("node/n1/", "Resolved: "),
+        ("node/n3/", "was forgotten (running nodes: 1)"),
+        ("backend/up", "Resolved: "),
+        ("backend/drain", "was drained"),
+        ("backend/gone", "was removed"),
+    ] {
+        let alert = observation.resolve(&Alert::from(&problem(key))).unwrap();
+        let body = Message::new(EventType::Resolved, &[alert], "n1", 0).body(MessageFormat::Slack);
+        assert!(body.to_string().contains(expected), "{body}");
+    }
 }
 
 #[test]
@@ -189,6 +231,10 @@ fn retries_respect_retry_after_and_end_after_a_day() {
     cluster.receiver = |_| rejection(StatusCode::GONE, 0);
     cluster.run(300, "");
     assert_eq!(cluster.attempts.len(), 4);
+    assert!(cluster.channels[2].ledger.last_error().unwrap().contains("410"));
+    cluster.receiver = |_| Ok(());
+    cluster.run(30, "b");
+    assert_eq!(cluster.channels[2].ledger.last_error(), None);
 }
 
 #[test]

@@ -1,32 +1,22 @@
 //! Decides when problems have started or ended, and which of them share a message.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use tidegate_admin::overview::Overview;
-use tidegate_admin::overview::summary::{Problem, node_key};
+use tidegate_admin::overview::summary::Problem;
 
 use super::ledger::Ledger;
 use super::message::{Alert, EventType};
-
-/// The runbook heading for failed deliveries.
-pub(super) const DELIVERY_HELP: &str = "webhook-delivery";
+use super::observation::Observation;
 
 /// How long a problem must be absent before it is resolved.
 const RESOLVE_AFTER: Duration = Duration::from_secs(5);
+/// The same time for a fluctuating problem.
+const SETTLE_AFTER: Duration = Duration::from_secs(120);
+/// How long a fluctuating problem can be absent without restarting the wait for `after`.
+const MAX_GAP: Duration = Duration::from_secs(30);
 /// Problems that start or end within this time share a message.
 const GROUP_WINDOW: Duration = Duration::from_secs(5);
-/// Only this many of the most severe problems are reported, so that they fit into the ledger.
-const MAX_PROBLEMS: usize = 200;
-
-/// The problems of the cluster at one time.
-pub(super) struct Observation {
-    /// Most severe first, with unique keys.
-    problems: Vec<Problem>,
-    keys: HashSet<String>,
-    /// The key prefixes of the nodes that did not respond, and whose problems may continue.
-    unknown: Vec<String>,
-}
 
 /// The sender's timers for the differences between the observed and the reported problems.
 #[derive(Default)]
@@ -34,38 +24,18 @@ pub(super) struct Tracker {
     has_observed: bool,
     starting: Timers,
     ending: Timers,
+    settling: Timers,
 }
 
-/// When each pending change was first observed, by problem key.
+/// The pending changes by problem key.
 #[derive(Default)]
-struct Timers(HashMap<String, Instant>);
+struct Timers(HashMap<String, Timer>);
 
-impl From<Overview> for Observation {
-    fn from(overview: Overview) -> Observation {
-        let (mut problems, mut unknown) = (overview.verdict.problems, Vec::new());
-        for node in &overview.nodes {
-            let key = node_key(&node.name);
-            // A graceful shutdown is planned, and is part of a rolling restart.
-            if node.why.as_deref().is_some_and(|why| why.starts_with("draining")) {
-                problems.retain(|problem| problem.key != key);
-            }
-            if node.connections.is_none() && node.state != "left" && !node.maintenance {
-                unknown.push(key);
-            }
-        }
-        // A failed delivery must not cause further messages.
-        problems.retain(|problem| problem.help != DELIVERY_HELP);
-        let mut keys = HashSet::new();
-        problems.retain(|problem| keys.insert(problem.key.clone()));
-        problems.truncate(MAX_PROBLEMS);
-        Observation { problems, keys, unknown }
-    }
-}
-
-impl Observation {
-    fn has_ended(&self, key: &str) -> bool {
-        !self.keys.contains(key) && !self.unknown.iter().any(|prefix| key.starts_with(prefix))
-    }
+struct Timer {
+    /// When the change was first observed.
+    start: Instant,
+    /// When the timer is discarded, unless the change is observed again.
+    expiry: Instant,
 }
 
 impl Tracker {
@@ -84,11 +54,12 @@ impl Tracker {
         let started = observation.problems.iter().filter(|problem| {
             ledger.open_alert(&problem.key).is_none_or(|alert| alert.level < problem.level)
         });
-        let ended = ledger.open_alerts().filter(|alert| observation.has_ended(&alert.key));
-        let mut events = vec![
-            (EventType::Started, self.starting.due(started.map(Alert::from).collect(), after, now)),
-            (EventType::Resolved, self.ending.due(ended.cloned().collect(), RESOLVE_AFTER, now)),
-        ];
+        let started = self.starting.due(started.map(Alert::from).collect(), after, MAX_GAP, now);
+        let ended = ledger.open_alerts().filter_map(|alert| observation.resolve(alert));
+        let (settling, ending): (Vec<_>, Vec<_>) = ended.partition(fluctuates);
+        let mut resolved = self.ending.due(ending, RESOLVE_AFTER, Duration::ZERO, now);
+        resolved.extend(self.settling.due(settling, SETTLE_AFTER, Duration::ZERO, now));
+        let mut events = vec![(EventType::Started, started), (EventType::Resolved, resolved)];
         events.retain(|(_, alerts)| !alerts.is_empty());
         events
     }
@@ -100,23 +71,42 @@ impl Timers {
         for problem in problems {
             let age =
                 Duration::try_from_secs_f64(problem.since_s.unwrap_or(0.0)).unwrap_or_default();
-            self.0.insert(problem.key.clone(), now.checked_sub(age.min(delay)).unwrap_or(now));
+            let start = now.checked_sub(age.min(delay)).unwrap_or(now);
+            self.0.insert(problem.key.clone(), Timer { start, expiry: now });
         }
     }
 
-    /// Returns the changes that have been `pending` for `delay` without interruption. The oldest
-    /// change waits for the others in its group.
-    fn due(&mut self, mut pending: Vec<Alert>, delay: Duration, now: Instant) -> Vec<Alert> {
-        let previous = std::mem::take(&mut self.0);
+    /// Returns the changes that have been `pending` for `delay`. The timer of a fluctuating problem
+    /// survives an absence of `max_gap`. The oldest change waits for the others in its group.
+    fn due(
+        &mut self,
+        mut pending: Vec<Alert>,
+        delay: Duration,
+        max_gap: Duration,
+        now: Instant,
+    ) -> Vec<Alert> {
+        let mut starts = Vec::new();
         for alert in &pending {
-            self.0.insert(alert.key.clone(), previous.get(&alert.key).copied().unwrap_or(now));
+            let timer =
+                self.0.entry(alert.key.clone()).or_insert(Timer { start: now, expiry: now });
+            timer.expiry = if fluctuates(alert) { now + max_gap } else { now };
+            starts.push(timer.start);
         }
-        let oldest = self.0.values().copied().min().unwrap_or(now);
-        if self.0.values().any(|&start| start - oldest <= GROUP_WINDOW && now - start < delay) {
+        self.0.retain(|_, timer| now <= timer.expiry);
+        let oldest = starts.iter().copied().min().unwrap_or(now);
+        if starts.iter().any(|&start| start - oldest <= GROUP_WINDOW && now - start < delay) {
             return Vec::new();
         }
-        pending.retain(|alert| now - self.0[&alert.key] >= delay);
-        self.0.retain(|_, start| now - *start < delay);
+        pending.retain(|alert| now - self.0[&alert.key].start >= delay);
+        for alert in &pending {
+            self.0.remove(&alert.key);
+        }
         pending
     }
+}
+
+/// Whether the problem depends on the last seconds of traffic, and so comes and goes in one incident.
+fn fluctuates(alert: &Alert) -> bool {
+    ["TidegateRequestsFail", "TidegateRouteFails", "TidegateSessionsFail", "TidegateBackendEjected"]
+        .contains(&alert.help.as_str())
 }

@@ -1,0 +1,85 @@
+//! Selects the problems of an overview that are reported, and explains why others have ended.
+
+use std::collections::HashSet;
+
+use tidegate_admin::overview::summary::{Problem, node_key};
+use tidegate_admin::overview::{BackendRow, NodeRow, Overview};
+
+use super::message::Alert;
+
+/// The runbook heading for failed deliveries.
+pub(super) const DELIVERY_HELP: &str = "webhook-delivery";
+
+/// Only this many of the most severe problems are reported, so that they fit into the ledger.
+const MAX_PROBLEMS: usize = 200;
+
+/// The problems of the cluster at one time.
+pub(super) struct Observation {
+    /// Most severe first, with unique keys.
+    pub(super) problems: Vec<Problem>,
+    keys: HashSet<String>,
+    /// The key prefixes of the nodes that did not respond, and whose problems may continue.
+    unknown: Vec<String>,
+    nodes: Vec<NodeRow>,
+    backends: Vec<BackendRow>,
+}
+
+impl From<Overview> for Observation {
+    fn from(overview: Overview) -> Observation {
+        let (mut problems, mut unknown) = (overview.verdict.problems, Vec::new());
+        for node in &overview.nodes {
+            let key = node_key(&node.name);
+            // A graceful shutdown is planned, and is part of a rolling restart.
+            if node.why.as_deref().is_some_and(|why| why.starts_with("draining")) {
+                problems.retain(|problem| problem.key != key);
+            }
+            if node.connections.is_none() && node.state != "left" && !node.maintenance {
+                unknown.push(key);
+            }
+        }
+        // A failed delivery must not cause further messages.
+        problems.retain(|problem| problem.help != DELIVERY_HELP);
+        let mut keys = HashSet::new();
+        problems.retain(|problem| keys.insert(problem.key.clone()));
+        problems.truncate(MAX_PROBLEMS);
+        Observation { problems, keys, unknown, nodes: overview.nodes, backends: overview.backends }
+    }
+}
+
+impl Observation {
+    /// Returns the alert for the final message, if the problem has ended.
+    pub(super) fn resolve(&self, alert: &Alert) -> Option<Alert> {
+        let key = &alert.key;
+        if self.keys.contains(key) || self.unknown.iter().any(|prefix| key.starts_with(prefix)) {
+            return None;
+        }
+        let closed = match key.split_once('/') {
+            Some(("node", _)) => self.node_absence(key),
+            Some(("backend", address)) => self.backend_absence(address).map(str::to_owned),
+            _ => None,
+        };
+        Some(Alert { closed, ..alert.clone() })
+    }
+
+    /// Explains why the node of the problem `key` is out of service, unless it has recovered.
+    fn node_absence(&self, key: &str) -> Option<String> {
+        let rows = || self.nodes.iter().filter(|node| key.starts_with(&node_key(&node.name)));
+        if rows().any(|node| node.maintenance) {
+            return Some("the node is in maintenance".to_owned());
+        }
+        if rows().any(|node| node.state == "alive") {
+            return None;
+        }
+        let count = self.nodes.iter().filter(|node| node.state == "alive").count();
+        Some(format!("the node has left or was forgotten (running nodes: {count})"))
+    }
+
+    /// Explains why a backend is out of service, unless it has recovered.
+    fn backend_absence(&self, address: &str) -> Option<&'static str> {
+        let mut rows = self.backends.iter().filter(|backend| backend.address == address).peekable();
+        if rows.peek().is_none() {
+            return Some("the backend was removed");
+        }
+        rows.all(|backend| backend.state == "drain").then_some("the backend was drained")
+    }
+}
