@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use tidegate_admin::operations::{ApplyConfig, GetConfigHistory, RollBackConfig};
 use tidegate_admin::tables;
-use tidegate_config::bundle::Bundle;
+use tidegate_config::bundle::{Bundle, EXPORT_MANIFEST};
 use tidegate_config::display_name;
 
 use crate::admin_api::{Format, ViewArgs, admin_client, print_view, with_query};
@@ -67,8 +67,9 @@ pub(crate) fn apply(args: &ApplyArgs) -> Result<(), CliError> {
     let file = args.file.as_ref().or(args.config.as_ref());
     let file = file.ok_or_else(|| CliError::Usage("specify the file to apply".to_owned()))?;
     let (bundle, warnings) = Bundle::build(file).map_err(failed)?;
-    // The nodes report all other warnings, but cannot see the permissions of the original files.
-    for warning in warnings.iter().filter(|warning| warning.hint.contains("chmod 600 ")) {
+    // The nodes report all other warnings, but cannot see the original files.
+    let is_local = |hint: &str| hint.contains("chmod 600 ") || hint.contains(EXPORT_MANIFEST);
+    for warning in warnings.iter().filter(|warning| is_local(&warning.hint)) {
         print_note(format_args!("warning: {}", warning.format_with_file(&display_name(file))));
     }
     let bundle = serde_json::from_slice(&bundle.encode().map_err(failed)?).map_err(failed)?;

@@ -35,8 +35,9 @@ impl Bundle {
         let manifest =
             Manifest::read(dir).map_err(|error| ConfigErrors::new(&name, vec![error]))?;
         let environment = |name: &str| process_env(name).or_else(|| manifest.variable(name));
-        let (mut bundle, warnings) =
+        let (mut bundle, mut warnings) =
             Bundle::from_texts(texts, &name, dir, &environment, &manifest.copies(dir))?;
+        warnings.extend(manifest.outdated_copies(&bundle, dir));
         manifest.restore_names(&mut bundle);
         Ok((bundle, warnings))
     }

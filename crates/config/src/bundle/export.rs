@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::io::Read as _;
 use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -91,6 +92,27 @@ impl Manifest {
 
     pub(super) fn copies(&self, dir: &Path) -> FileCopies {
         self.files.iter().map(|(path, copy)| (resolve(dir, path), dir.join(copy))).collect()
+    }
+
+    /// Warns about each file of `bundle` that was read from a copy, and whose original differs.
+    pub(super) fn outdated_copies(&self, bundle: &Bundle, dir: &Path) -> Vec<ConfigError> {
+        let mut warnings = Vec::new();
+        for (path, contents) in bundle.files() {
+            let Some(copy) = self.files.get(path) else { continue };
+            let Ok(file) = open(&resolve(dir, path)) else { continue };
+            let mut original = Vec::new();
+            let result = file.take(contents.len() as u64 + 1).read_to_end(&mut original);
+            if result.is_ok() && original != contents {
+                let message = format!(
+                    "{} differs from its exported copy {}, which is used instead",
+                    path.display(),
+                    copy.display()
+                );
+                let hint = format!("to use the original, remove its entry from {EXPORT_MANIFEST}");
+                warnings.push(file_error(message, &hint));
+            }
+        }
+        warnings
     }
 
     /// Gives `bundle` its original names, so that an unedited export causes no new revision.

@@ -382,7 +382,7 @@ fn export_builds_the_same_bundle_without_the_original_files_and_variables() {
     let pages = format!("404: {}, 502: pages/../pages/busy.html, 503: ./", page.display());
     let text = PAGE_RULES.replace("503: ", &pages).replace("PORT", "EXPORTED_PORT");
     let bundle = build(&text, "busy", &[("EXPORTED_PORT", "8002")]).unwrap();
-    drop(outside);
+    fs::remove_file(&page).unwrap();
     let dir = tempfile::tempdir().unwrap();
     for (path, contents) in bundle.export() {
         assert!(path.is_relative() && !path.to_str().unwrap().contains(".."), "{path:?}");
@@ -391,5 +391,11 @@ fn export_builds_the_same_bundle_without_the_original_files_and_variables() {
     }
     for path in [dir.path(), &dir.path().join("rules.yaml")] {
         assert!(Bundle::build(path).unwrap().0 == bundle, "{path:?}");
+    }
+    for (original, is_outdated) in [("gone", false), ("gone for good", true)] {
+        fs::write(&page, original).unwrap();
+        let (_, warnings) = Bundle::build(dir.path()).unwrap();
+        let warns = warnings.iter().any(|warning| warning.hint.contains(EXPORT_MANIFEST));
+        assert_eq!(warns, is_outdated, "{warnings:?}");
     }
 }
