@@ -428,6 +428,8 @@ mod tests {
             ("tidegate connections 10.0.0.0/8", "use `--client 10.0.0.0/8`"),
             ("tidegate connections a:1", "use `--backend a:1`"),
             ("tidegate reload -c a.yaml", "takes no configuration file"),
+            ("tidegate export", "`tidegate config export DIR`"),
+            ("tidegate config diff", "`tidegate apply --dry-run FILE`"),
             ("tidegate watch", "`tidegate top`"),
         ] {
             let hint = hint(line);
