@@ -54,7 +54,11 @@ fn describe(material: &Material<'_>) -> String {
 
 fn describe_certificate(certificate: &Certificate) -> String {
     let facts = &certificate.facts;
-    let names = list(facts.identity.names().collect());
+    // Clients ignore the common name of a certificate that has DNS names.
+    let names = match &facts.identity.dns[..] {
+        [] => list(facts.identity.names().collect()),
+        dns => list(dns.iter().map(String::as_str).collect()),
+    };
     format!("certificate for {names}, expires {}", date(facts.not_after_ms))
 }
 
