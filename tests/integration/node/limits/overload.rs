@@ -109,12 +109,15 @@ async fn silent_backend_does_not_keep_the_slot_of_an_abandoned_request() {
 #[ignore = "sends a surge for several seconds"]
 async fn auto_moves_the_queue_from_the_backend_to_the_nodes() {
     const WORK: Duration = Duration::from_millis(100);
-    for (size, _) in CLUSTERS {
+    for (size, has_body) in [(1, false), (3, false), (1, true)] {
         let workers = Arc::new(Semaphore::new(2));
         let backend = Backend::start(move |mut stream| {
             let workers = Arc::clone(&workers);
             async move {
                 read_head(&mut stream).await;
+                if has_body {
+                    stream.read_u8().await.unwrap();
+                }
                 let _worker = workers.acquire().await;
                 sleep(WORK).await;
                 let _ = stream.write_all(OK).await;
@@ -125,12 +128,12 @@ async fn auto_moves_the_queue_from_the_backend_to_the_nodes() {
             format!("{HTTP}, backends: ['{}'], backend_connection_limit: auto", backend.address);
         let nodes = start_cluster(size, &keys).await;
         for node in nodes.iter().cycle().take(18) {
-            assert!(read_head(&mut send(node, "a").await).await.starts_with("http/1.1 200 "));
+            assert!(exchange(node, has_body).await.starts_with("http/1.1 200 "));
         }
         assert!(!has_limit(&nodes[0]).await);
         let surge = nodes.iter().cycle().zip(0..320).map(|(node, index)| async move {
             sleep(WORK / 4 * index).await;
-            read_head(&mut send(node, "a").await).await
+            exchange(node, has_body).await
         });
         let heads = join_all(surge).await;
         let count = |start: &str| heads.iter().filter(|head| head.starts_with(start)).count();
@@ -153,6 +156,18 @@ async fn send(node: &TestNode, tenant: &str) -> TcpStream {
     let request = format!("GET / HTTP/1.1\r\nHost: a\r\nX-Tenant: {tenant}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     stream
+}
+
+/// Returns the head of the response. A body is sent separately from the headers.
+async fn exchange(node: &TestNode, has_body: bool) -> String {
+    if !has_body {
+        return read_head(&mut send(node, "a").await).await;
+    }
+    let mut stream = TcpStream::connect(node.address(8001)).await.unwrap();
+    stream.write_all(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n").await.unwrap();
+    sleep(Duration::from_millis(20)).await;
+    stream.write_all(b"x").await.unwrap();
+    read_head(&mut stream).await
 }
 
 /// Receives the next request, which must come from `tenant`.

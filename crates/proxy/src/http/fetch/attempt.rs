@@ -86,11 +86,13 @@ impl<C: Caller> Fetch<'_, C> {
             Attempt { backend, lease, started_at: *started_at, upload, bandwidth }
         };
         // The time that a client takes to send its body is not backend latency.
-        connection.measures_latency =
-            attempt.upload.is_complete() && !is_resumed && !self.is_internal();
-        if connection.measures_latency {
+        let is_timed = !is_resumed && !self.is_internal();
+        connection.timed_since = None;
+        if is_timed && attempt.upload.is_complete() {
+            connection.timed_since = Some(connection.connected_at);
             attempt.lease.report_request_sent(connection.connected_at);
         }
+        let mut is_timed_after_body = is_timed && connection.timed_since.is_none();
         let is_new = !connection.is_reused && !is_resumed;
         let mut is_sent = false;
         let accepted = poll_fn(|cx| {
@@ -106,7 +108,12 @@ impl<C: Caller> Fetch<'_, C> {
                 }
                 self.send_request(cx, &mut attempt);
             }
-            self.poll_response_head(cx, &mut attempt, &mut wait)
+            let polled = self.poll_response_head(cx, &mut attempt, &mut wait);
+            if is_timed_after_body && polled.is_pending() && attempt.upload.is_complete() {
+                is_timed_after_body = false;
+                connection.timed_since = attempt.lease.report_body_sent(connection.connected_at);
+            }
+            polled
         });
         let accepted = accepted.await;
         // This also applies after an error, because a retry may set the connection aside.
@@ -124,7 +131,7 @@ impl<C: Caller> Fetch<'_, C> {
         let timing = ResponseTiming {
             status,
             received_at,
-            timed_since: connection.measures_latency.then_some(connection.connected_at),
+            timed_since: connection.timed_since,
             sent_at: (!attempt.upload.state.has_streamed).then_some(connection.connected_at),
         };
         if self.awaits_trailers(&attempt, &timing) {

@@ -138,7 +138,7 @@ impl<C: Caller> Fetch<'_, C> {
             return;
         }
         let was_abandoned = error.is_timeout() || matches!(error, AttemptError::ClientGone);
-        match (error, connection.measures_latency.then_some(connection.connected_at)) {
+        match (error, connection.timed_since) {
             (AttemptError::RetryableStatus { status, .. }, timed_since) => {
                 lease.report_response(*status, time::now(), timed_since);
             }

@@ -56,7 +56,7 @@ impl<C: Caller> Fetch<'_, C> {
             is_repeatable: self.caller.request().is_repeatable,
             has_response: false,
             must_close: false,
-            measures_latency: false,
+            timed_since: None,
             started_at,
             connected_at,
             upload: UploadState::default(),
@@ -191,12 +191,12 @@ impl<C: Caller> Fetch<'_, C> {
 
     fn hold_slot(&self, mut connection: BackendConnection) {
         // The latency is reported when the backend has finished.
-        let measures_latency = std::mem::take(&mut connection.measures_latency);
+        let timed_since = connection.timed_since.take();
         self.report_failure(&AttemptError::ClientGone, &connection);
         connection.lease.hold_abandoned(
             connection.backend,
             self.pool.plan().abandoned_hold(),
-            measures_latency.then_some(connection.connected_at),
+            timed_since,
             self.caller.ticket().cloned(),
         );
     }

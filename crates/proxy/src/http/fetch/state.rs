@@ -92,8 +92,8 @@ pub(super) struct BackendConnection {
     pub(super) has_response: bool,
     /// An interim response ruled out reuse, for example with a bare line feed.
     pub(super) must_close: bool,
-    /// The request was sent in one piece, so the time to the response is the backend's latency.
-    pub(super) measures_latency: bool,
+    /// When the request was complete, if the time to the response is the backend's latency.
+    pub(super) timed_since: Option<Instant>,
     /// When the backend was selected.
     pub(super) started_at: Instant,
     pub(super) connected_at: Instant,

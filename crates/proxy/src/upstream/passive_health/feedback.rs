@@ -4,12 +4,15 @@
 //! Latency runs from the end of the request to the first byte of the response. It excludes the
 //! client's upload time and the length of the response.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
 use tidegate_limits::{Ending, Tells};
 
 use crate::upstream::backend::Lease;
+
+/// A longer upload may have left the backend's queue before its end, so its latency would hide that queue.
+const MAX_TIMED_UPLOAD: Duration = Duration::from_millis(250);
 
 /// Whether `status` indicates a backend failure. 501 and 505 only reject an unsupported request.
 pub(crate) fn is_failure_status(status: u16) -> bool {
@@ -22,6 +25,18 @@ impl Lease {
         if let Some(adaptive) = &self.backend().adaptive {
             adaptive.begin_at(sent_at);
         }
+    }
+
+    /// Reports the end of a body whose headers were sent at `started_at`. If an adaptive limit measures
+    /// the request, this returns the start of its latency, and its result must be reported later.
+    pub(crate) fn report_body_sent(&self, started_at: Instant) -> Option<Instant> {
+        let adaptive = self.backend().adaptive.as_ref()?;
+        let now = time::now();
+        if now > started_at + MAX_TIMED_UPLOAD {
+            return None;
+        }
+        adaptive.begin_at(now);
+        Some(now)
     }
 
     /// Reports a response's status and latency to load balancing and the adaptive concurrency
