@@ -56,24 +56,35 @@ struct Round {
 }
 
 impl Controller {
-    pub(super) fn new(overload: &Overload, sample: &Sample) -> Self {
+    pub(super) fn new(overload: &Overload, now: f64, latency: f64) -> Self {
         let validity = if overload.is_calm_measured { CALM_VALIDITY } else { 0.0 };
         Controller {
             calm_latency: overload.calm_latency,
-            calm_valid_until: sample.at + validity,
+            calm_valid_until: now + validity,
             throughput: overload.throughput,
             expected_throughput: overload.demand,
-            latency: sample.latency,
+            latency,
             has_finished_round: false,
-            peak_latency: sample.latency,
-            round: Round::starting_at(sample.at),
+            peak_latency: latency,
+            round: Round::starting_at(now),
             is_probing: false,
             // The backend must first work off its queue.
-            next_probe_at: probe_after(sample.at + 4.0 * sample.latency, overload.calm_latency),
-            limit_reached_at: sample.at,
+            next_probe_at: probe_after(now + 4.0 * latency, overload.calm_latency),
+            limit_reached_at: now,
             stall_allowance: 0.0,
-            stalled_since: sample.at,
+            stalled_since: now,
         }
+    }
+
+    /// A controller for another backend that starts with the same window. `now` is on that backend's clock.
+    pub(super) fn for_peer(&self, now: f64) -> Self {
+        let overload = Overload {
+            calm_latency: self.calm_latency,
+            is_calm_measured: false,
+            throughput: self.throughput,
+            demand: self.expected_throughput,
+        };
+        Controller::new(&overload, now, self.latency)
     }
 
     pub(super) fn max_backlog(&self) -> u32 {

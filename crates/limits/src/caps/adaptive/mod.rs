@@ -75,6 +75,20 @@ impl AdaptiveCap {
         AdaptiveCap { max, limit: AtomicU32::new(max), state }
     }
 
+    /// Starts with the limit of `peer`, if it has one. A backend that joins an overloaded pool has no
+    /// calm period to learn from, and would receive all of the excess.
+    #[doc(hidden)]
+    pub fn start_like(&self, peer: &AdaptiveCap, now: Instant) {
+        let clock = self.state.lock().backlog.clock(now);
+        let controller = match &peer.state.lock().mode {
+            Mode::Limited(controller) => controller.for_peer(clock),
+            Mode::Unlimited(_) => return,
+        };
+        let mut state = self.state.lock();
+        state.mode = Mode::Limited(controller);
+        self.publish(&state);
+    }
+
     /// Returns the configured maximum.
     pub fn most(&self) -> u32 {
         self.max
@@ -143,7 +157,7 @@ impl Mode {
         match self {
             Mode::Unlimited(detector) => {
                 if let Some(overload) = detector.observe(sample) {
-                    *self = Mode::Limited(Controller::new(&overload, sample));
+                    *self = Mode::Limited(Controller::new(&overload, sample.at, sample.latency));
                 }
             }
             Mode::Limited(controller) => {

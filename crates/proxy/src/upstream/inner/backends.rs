@@ -163,6 +163,7 @@ impl PoolInner {
             state.owner(address).or_else(|| Some(&inherited.get(address)?.backend.name))
         });
         state.aliases = aliases;
+        let lowered_limit = self.lowered_limit(state, &inherited);
         let mut current = PreviousEntries::take_from(state);
         state.has_unmerged_lookups = false;
         state.positions = Vec::with_capacity(merged.iter().map(|(_, targets)| targets.len()).sum());
@@ -188,12 +189,33 @@ impl PoolInner {
                     Some((_, entry)) => Some(entry.inherited_state()),
                     None => inherited.remove(address),
                 };
-                entries.push(self.new_entry(&plan, target, previous, state.is_running, now));
+                let is_new = previous.is_none();
+                let entry = self.new_entry(&plan, target, previous, state.is_running, now);
+                if is_new
+                    && let (Some(limit), Some(peer)) = (&entry.backend.adaptive, &lowered_limit)
+                {
+                    limit.start_like(peer, now);
+                }
+                entries.push(entry);
             }
             state.listed.push(ListedBackend { plan, entries });
         }
         state.positions.sort();
         self.publish_if_changed(state, now, true);
+    }
+
+    /// The adaptive limit of an overloaded backend in this pool or the previous pool.
+    fn lowered_limit(
+        &self,
+        state: &PoolState,
+        inherited: &HashMap<BackendSocket, InheritedBackend>,
+    ) -> Option<Arc<AdaptiveCap>> {
+        if !self.plan.adaptive {
+            return None;
+        }
+        let current = state.backends().map(|entry| &entry.backend);
+        let mut backends = current.chain(inherited.values().map(|previous| &previous.backend));
+        backends.find(|backend| backend.is_overloaded())?.adaptive.clone()
     }
 
     /// Runs exactly one task for each listed host name or service.

@@ -122,6 +122,22 @@ fn report_surge(limit: &AdaptiveCap) {
 }
 
 #[tokio::test]
+async fn new_backend_starts_with_a_limit_only_in_an_overloaded_pool() {
+    let dead = [dead_backend(), dead_backend()];
+    let plan_for = |index: usize| PoolPlan { adaptive: true, ..plan(&[dead[index].1]) };
+    for is_overloaded in [false, true] {
+        let old = start_pool(plan_for(0));
+        if is_overloaded {
+            report_surge(
+                old.try_lease(client(), None).unwrap().backend().adaptive.as_ref().unwrap(),
+            );
+        }
+        let new = Pool::start(plan_for(1), deps(), Some(&old), 1);
+        assert_eq!(new.try_lease(client(), None).unwrap().backend().is_overloaded(), is_overloaded);
+    }
+}
+
+#[tokio::test]
 async fn slow_backend_beside_an_overloaded_peer_leaves_only_if_it_is_frozen() {
     let servers = [Server::start().await, Server::start().await];
     let addresses = servers.each_ref().map(|server| server.address);
