@@ -41,6 +41,12 @@ impl ConfigScalar for Country {
         if text.eq_ignore_ascii_case("UK") {
             return Err(Problem::new("`UK` is not an ISO 3166-1 country code", "write `GB`"));
         }
+        if text.eq_ignore_ascii_case("EU") {
+            return Err(Problem::new(
+                "`EU` is not a country",
+                "list the codes of the member states",
+            ));
+        }
         parse_value(GeoAttribute::Country, text).map(Country)
     }
 

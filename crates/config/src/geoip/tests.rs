@@ -100,6 +100,7 @@ fn broken_file_is_an_error_only_if_no_version_is_loaded() {
     let reloaded = dir.load(GEOIP, "").unwrap();
     assert_eq!(reloaded, running);
     assert!(reloaded.has_broken_geoip_file());
+    assert_eq!(reloaded.refresh_files().errors.len(), 1);
     drop((running, reloaded));
     assert!(dir.load(GEOIP, "").unwrap_err().contains("is not a complete MaxMind DB file"));
 }
@@ -131,13 +132,14 @@ fn invalid_and_unsafe_uses_are_rejected() {
         ("trusted_proxies: [cloud]", "", "anyone can rent"),
         ("", "client_ip_header: { name: C-IP, from: home }", "anyone can rent"),
         ("", "auth: { forward: 'http://a', exempt: [cloud] }", "anyone can rent"),
+        ("", "rate_limit: { key: subnet, requests_per_second: 1 }", "`ipv4_prefix: 24`"),
         ("", &overrides("{ DE: 5 }"), "not a valid `asn`"),
         ("", &overrides("{ AS1: 5, '1': 6 }"), "keep one of them"),
     ] {
         let error = dir.load(&format!("{GEOIP}\n{top_level}"), keys).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
-    for item in ["country: UK", "country: Germany", "asn: 0", "asn: []", ""] {
+    for item in ["country: UK", "country: EU", "country: Germany", "asn: 0", "asn: []", ""] {
         assert!(dir.load(&GEOIP.replace("asn: AS64500", item), "").is_err(), "{item}");
     }
 }

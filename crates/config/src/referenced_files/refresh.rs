@@ -109,6 +109,8 @@ fn reload_kind(plan: &mut Plan, kind: FileKind, originals: &Originals<'_>) -> Ve
                 file.refresh();
                 errors.extend(file.problem.clone().map(file_error));
             }
+            // Both attributes can come from one file.
+            errors.dedup();
         }
     }
     errors

@@ -27,8 +27,9 @@ pub(crate) enum LimitKey {
 
 /// `fair_by` takes the keys of a rate limit. It has no `ipv4_prefix`, so it also takes `subnet`.
 pub(in crate::file) const FAIR_BY: Kind = OneOrMore(&Words(&{
-    let mut words = [Word::Name("subnet"); LimitKey::WORDS.len() + 1];
-    words.split_at_mut(LimitKey::WORDS.len()).0.copy_from_slice(LimitKey::WORDS);
+    let mut words = [Word::Name("subnet"); LimitKey::WORDS.len()];
+    words.copy_from_slice(LimitKey::WORDS);
+    words[LimitKey::WORDS.len() - 1] = Word::Name("subnet");
     words
 }));
 
@@ -54,6 +55,8 @@ impl LimitKey {
         Word::Prefix("cookie:", "\"cookie:NAME\"", cookie_name),
         Word::Prefix("query:", "\"query:NAME\"", parameter_name),
         Word::Prefix("claim:", "\"claim:NAME\"", super::plans::claim_name),
+        // `FAIR_BY` replaces this last entry.
+        Word::Mistake("subnet", "write `key: client` with `ipv4_prefix: 24`"),
     ];
 
     /// The parts of a combination, or else this key alone.
