@@ -104,7 +104,8 @@ fn address_cell(backend: &Backend, hostname: Option<&str>) -> String {
     }
 }
 
-/// The reason for an open circuit or an ejection, or else the result of the last health check.
+/// The reason for an open circuit or an ejection, or else the result of the last health check,
+/// after a note if the backend is full.
 fn state_details(backend: &Backend) -> String {
     if let Some(reason) = backend.circuit.as_ref().and_then(|circuit| circuit.reason.as_ref()) {
         return format!("circuit open: {reason}");
@@ -114,7 +115,12 @@ fn state_details(backend: &Backend) -> String {
             format!("ejected (keeps sessions): {}", ejection.reason)
         }
         Some(ejection) => format!("ejected: {}", ejection.reason),
-        None => backend.last_check.clone(),
+        None => match backend.limit {
+            Some(limit) if backend.active >= u64::from(limit) => {
+                format!("full (limit {limit}); {}", backend.last_check)
+            }
+            _ => backend.last_check.clone(),
+        },
     }
 }
 
@@ -144,6 +150,13 @@ web   10.0.0.7:8081  up     2m5s       1       7       21    600       0  2/2 up
 web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up  connection refused
 ";
         assert_eq!(render_backends(&FakeNode::sample().backends, None), expected);
+    }
+
+    #[test]
+    fn full_backend_shows_its_limit() {
+        let mut backend = FakeNode::sample().backends.backends.remove(0);
+        backend.limit = Some(7);
+        assert_eq!(state_details(&backend), "full (limit 7); connected");
     }
 
     #[test]
