@@ -16,6 +16,11 @@ pub fn render_members(view: &Members, width: Width) -> String {
     let mut header = vec!["", "NAME", "ADDRESS", "STATE", ">FOR", ">RTT ms", "VERSION", "CONFIG"];
     // Omit the column if no node has keys.
     let show_keys = view.members.iter().any(|member| !member.keys.is_empty());
+    // Members with a single key must have the same key, or they could not communicate.
+    let show_fingerprints = view.members.iter().any(|member| member.key_fingerprints.len() > 1);
+    if show_fingerprints {
+        header.push("FINGERPRINTS");
+    }
     if show_keys {
         header.push("KEYS");
     }
@@ -33,6 +38,9 @@ pub fn render_members(view: &Members, width: Width) -> String {
             member.version.clone(),
             if differs { format!("{config} differs") } else { config.to_owned() },
         ];
+        if show_fingerprints {
+            row.push(fingerprints_cell(member));
+        }
         if show_keys {
             row.push(keys_cell(member, local));
         }
@@ -62,15 +70,18 @@ fn keys_cell(member: &Member, local: Option<&Member>) -> String {
     }
     let (mut keys, mut differs) = (Vec::new(), false);
     for &id in &member.keys {
-        let Some(reported) = fingerprint(member, id) else {
-            keys.push(id.to_string());
-            continue;
-        };
-        keys.push(format!("{id}:{reported}"));
-        differs |=
-            local.and_then(|local| fingerprint(local, id)).is_some_and(|other| other != reported);
+        keys.push(id.to_string());
+        let expected = local.and_then(|local| fingerprint(local, id));
+        if let (Some(reported), Some(expected)) = (fingerprint(member, id), expected) {
+            differs |= reported != expected;
+        }
     }
     keys.join(" ") + if differs { " differs" } else { "" }
+}
+
+fn fingerprints_cell(member: &Member) -> String {
+    let cells = member.keys.iter().map(|&id| fingerprint(member, id).map_or("-", String::as_str));
+    cells.collect::<Vec<_>>().join(",")
 }
 
 fn fingerprint(member: &Member, id: u8) -> Option<&String> {
@@ -120,7 +131,8 @@ mod tests {
             ..Member::default()
         };
         let cells = ["bb", "cc", ""].map(|second| keys_cell(&member(second), Some(&member("bb"))));
-        assert_eq!(cells, ["1:aa 2:bb", "1:aa 2:cc differs", "1:aa 2"]);
+        assert_eq!(cells, ["1 2", "1 2 differs", "1 2"]);
+        assert_eq!(["bb", ""].map(|second| fingerprints_cell(&member(second))), ["aa,bb", "aa,-"]);
     }
 
     #[test]
