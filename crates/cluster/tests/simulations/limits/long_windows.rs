@@ -58,6 +58,7 @@ fn world(seed: u64, nodes: usize, plan: &LimitPlan) -> World {
 #[test]
 #[ignore = "slow without optimization"]
 fn usage_before_idle_period_is_counted_once() {
+    keep_first_release();
     for consistency in [Consistency::Auto, Consistency::Optimistic] {
         let sharing = Sharing { consistency, ..Sharing::default() };
         let mut world = world(61, 3, &LimitPlan { sharing, ..daily_limit(10) });

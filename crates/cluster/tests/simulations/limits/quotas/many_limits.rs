@@ -55,6 +55,7 @@ fn cluster_after_edit(clients: u32, [old, new]: [fn(u32) -> u32; 2]) -> Harness 
 #[test]
 #[ignore = "slow without optimization"]
 fn full_restart_keeps_the_usage_of_every_limit() {
+    keep_first_release();
     let mut harness = exhausted_cluster();
     stop(&mut harness, &NODES);
     start(&mut harness, &NODES);

@@ -118,6 +118,7 @@ fn interrupt_node(harness: &mut Harness, is_crash: bool, is_busy: bool) {
 
 #[test]
 fn reduced_shares_do_not_change_usage() {
+    keep_first_release();
     let limits = [bucket(QUOTA.into(), 30.0 * DAY), daily_window(QUOTA)];
     for (seed, mut limit) in cases((0..8).zip(limits.into_iter().cycle())) {
         limit.sharing.on_partition = OnPartition::Proportional;
