@@ -23,7 +23,7 @@ pub struct ConfigError {
 }
 
 /// Maximum number of errors printed, to avoid flooding the log.
-const MAX_PRINTED: usize = 200;
+pub(crate) const MAX_PRINTED: usize = 200;
 
 /// All errors of a configuration, in file order. Displays up to 200 errors, one per line:
 /// `lb.yaml:12:5: rules[0].listen: …; write …`.

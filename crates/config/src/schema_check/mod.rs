@@ -21,7 +21,7 @@ use unknown::{
 pub(crate) use values::check_scalar;
 use values::{list_mismatch, type_mismatch};
 
-use crate::error::{ConfigError, Problem, quote};
+use crate::error::{ConfigError, MAX_PRINTED, Problem, quote};
 use crate::file::{Mapping, Yaml};
 use crate::guard::{empty_guard_error, has_text, is_disabled};
 use crate::scalars::{matches_keyword, parse_bool};
@@ -362,7 +362,12 @@ impl Checker {
                 continue;
             }
             let Some(key) = known_key else {
-                let problem = unknown_key_error(name, field, &self.enclosing_keys, &self.positions);
+                // The search for a hint is slow, and a file can have thousands of unknown keys.
+                let problem = if self.errors.len() < MAX_PRINTED {
+                    unknown_key_error(name, field, &self.enclosing_keys, &self.positions)
+                } else {
+                    Problem::new(format!("unknown key {}", quote(name)), "correct or remove it")
+                };
                 self.positions.reject(field);
                 self.reject(key_node, &printable(&child_field), problem);
                 continue;

@@ -54,7 +54,12 @@ fn look_up(name: &str, tables: &[Table]) -> Option<&'static str> {
 
 /// Ignores case and word separators, because Traefik writes `basicAuth` for Caddy's `basic_auth`.
 pub(super) fn is_spelling_of(name: &str, directive: &str) -> bool {
-    name.replace(['_', '-', ' '], "").eq_ignore_ascii_case(&directive.replace('_', ""))
+    normalized(name).eq(normalized(directive))
+}
+
+fn normalized(name: &str) -> impl Iterator<Item = u8> {
+    let letters = name.bytes().filter(|byte| !matches!(byte, b'_' | b'-' | b' '));
+    letters.map(|byte| byte.to_ascii_lowercase())
 }
 
 /// The hint for the scalar `text` at `field`, where tidegate expects a section.
