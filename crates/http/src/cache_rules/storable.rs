@@ -211,7 +211,7 @@ fn expires_lifetime(head: &StoredHead, unix_now: u64) -> Option<Duration> {
 }
 
 /// The lifetime from nginx's `X-Accel-Expires`, which is a number of seconds, or `@` and a Unix time.
-/// It only limits a lifetime, because a longer one may rely on nginx's cache key or on its purges.
+/// The header only shortens a lifetime, because an extension may rely on nginx's cache key or purges.
 fn accel_lifetime(head: &StoredHead, unix_now: u64) -> Option<Duration> {
     let seconds = match head.fields.get("x-accel-expires")? {
         [b'@', time @ ..] => parse_digits(time)?.saturating_sub(unix_now),

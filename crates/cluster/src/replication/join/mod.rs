@@ -1,6 +1,6 @@
 //! The exchange in which a new host trades an invitation for the cluster's keys and settings.
 //!
-//! It works like the channels between nodes, with one request per TLS 1.3 connection, except that
+//! As on the channels between nodes, each TLS 1.3 connection carries one request. Here, however,
 //! both ends derive their key pair from the invitation's token. The TLS server name identifies the
 //! invitation. If the member does not know that name, it closes the connection without a response.
 

@@ -79,7 +79,7 @@ impl GossipKeys {
     }
 
     /// Saves `keyring` and then uses it, provided that the current keys have the summary `expected`.
-    /// It blocks on the disk. The error is worded to follow the node's name.
+    /// The call blocks on disk I/O. The error is worded to follow the node's name.
     pub(super) fn replace(&self, expected: &str, keyring: Keyring) -> Result<(), String> {
         let _guard = self.change_lock.lock();
         let (current, state_dir) = self.check_rotatable()?;

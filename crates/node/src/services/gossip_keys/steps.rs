@@ -8,7 +8,7 @@ use tidegate_http::balancing::sticky_cookie::CookieKeys;
 
 /// One step of a rotation.
 pub(super) struct Step {
-    /// What the step does, for error messages.
+    /// A description of the step, for error messages.
     pub(super) action: &'static str,
     /// The keyring of each node after the step.
     pub(super) keyrings: Vec<Keyring>,
