@@ -79,22 +79,43 @@ install_python_packages() {
     chmod +x "$interpreter"
 }
 
-# Debian 12's Pebble has no renewal information or profiles. This unpacks the program from Debian 14, with separate package
-# lists, so that the host's APT sources stay unchanged.
-install_recent_pebble() (
+# Debian 12's Pebble has no renewal information or profiles.
+install_recent_pebble() {
+    unpack_from_debian_14 "$tools/pebble/files" pebble
+    install -D "$tools/pebble/files/usr/bin/pebble" "$tools/pebble/bin/pebble-recent"
+}
+
+# Current releases of nginx and HAProxy, for the benchmarks. They run with the C library of their own distribution.
+stage_current_peers() {
+    local root=$tools/peers/files program libraries
+    [ ! -x "$tools/peers/haproxy" ] || return 0
+    unpack_from_debian_14 "$root" nginx libnginx-mod-stream haproxy
+    libraries=$root/usr/lib/$(gcc -print-multiarch)
+    ln -sf "$root/usr/lib/nginx/modules/ngx_stream_module.so" "$tools/peers/"
+    for program in nginx haproxy; do
+        printf '#!/bin/sh\nexec "%s" --library-path "%s" "%s" "$@"\n' \
+            "$libraries"/ld-linux-*.so.? "$libraries" "$root/usr/sbin/$program" >"$tools/peers/$program"
+        chmod +x "$tools/peers/$program"
+    done
+}
+
+# Takes a DIRECTORY and packages, and unpacks them there with their dependencies. The package lists are separate, so that the
+# host's APT sources stay unchanged.
+unpack_from_debian_14() (
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
-    cd "$work"
-    mkdir -p lists/partial parts
+    mkdir -p "$1" "$work"/{lists/partial,archives/partial,parts}
+    touch "$work/status"
     source /etc/os-release
     mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' "Release: $VERSION_CODENAME" | sed -n 1p)
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror forky main" >sources.list
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg target=Packages] $mirror forky main" >"$work/sources.list"
     options=(-q -o "Dir::Etc::SourceList=$work/sources.list" -o "Dir::Etc::SourceParts=$work/parts"
-        -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work")
+        -o "Dir::State::Lists=$work/lists" -o "Dir::State::Status=$work/status" -o "Dir::Cache=$work")
     apt-get "${options[@]}" update
-    apt-get "${options[@]}" download pebble/forky
-    dpkg-deb --extract pebble_*.deb files
-    install -D files/usr/bin/pebble "$tools/pebble/bin/pebble-recent"
+    apt-get "${options[@]}" install --yes --download-only --no-install-recommends "${@:2}"
+    for package in "$work"/archives/*.deb; do
+        dpkg-deb --extract "$package" "$1"
+    done
 )
 
 start_docker() {

@@ -93,7 +93,8 @@ stage_faults() {
 stage_peers() {
     [ -n "${TIDEGATE_BIN:-}" ] || cargo build --locked --release --package tidegate
     local binary=${TIDEGATE_BIN:-$target/release/tidegate}
-    cargo bench --locked --profile dev --bench peers -- --summary --tidegate "$binary"
+    cargo bench --locked --profile dev --bench peers -- --summary --tidegate "$binary" --nginx "$tools/peers/nginx" \
+        --nginx-stream-module "$tools/peers/ngx_stream_module.so" --haproxy "$tools/peers/haproxy"
     benches/udp.py "$binary" --rounds 3 --seconds 1
     PYTHONPATH=benches python3 -B -c 'import doctest, sys, incident_lab.report as report; sys.exit(doctest.testmod(report).failed)'
     TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check
