@@ -71,6 +71,11 @@ impl Backlog {
         self.overtaken + self.streaming
     }
 
+    /// Counts the requests of an old process. Like streams, they end without a report.
+    pub(super) fn inherit_in_service(&mut self, count: u32) {
+        self.streaming = count;
+    }
+
     pub(super) fn begin(&mut self, sent_at: Instant) {
         self.sent_since_sample = self.sent_since_sample.saturating_add(1);
         if self.sent_at.back().is_none_or(|last| *last <= sent_at) {

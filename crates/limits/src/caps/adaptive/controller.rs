@@ -5,6 +5,8 @@
 //! without coordination. As in BBR, a periodic probe empties the backend's queue to measure the calm
 //! latency again.
 
+use serde::{Deserialize, Serialize};
+
 use super::LATENCY_SLACK;
 use super::backlog::Sample;
 use super::detector::{Calm, Overload};
@@ -46,6 +48,15 @@ pub(super) struct Controller {
     stalled_since: f64,
 }
 
+/// The fields of a [`Controller`] from which another one can start.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Measurements {
+    calm_latency: f64,
+    latency: f64,
+    throughput: f64,
+    expected_throughput: f64,
+}
+
 /// The samples of the requests that were sent since `started_at`.
 #[derive(Debug, Default)]
 struct Round {
@@ -76,15 +87,25 @@ impl Controller {
         }
     }
 
-    /// A controller for another backend that starts with the same window. `now` is on that backend's clock.
-    pub(super) fn for_peer(&self, now: f64) -> Self {
+    /// Starts with the window of the controller of another backend or process.
+    pub(super) fn resume(measurements: Measurements, now: f64) -> Self {
         let overload = Overload {
-            calm_latency: self.calm_latency,
+            calm_latency: measurements.calm_latency,
             is_calm_measured: false,
-            throughput: self.throughput,
-            demand: self.expected_throughput,
+            throughput: measurements.throughput,
+            demand: measurements.expected_throughput,
         };
-        Controller::new(&overload, now, self.latency)
+        Controller::new(&overload, now, measurements.latency)
+    }
+
+    pub(super) fn measurements(&self) -> Measurements {
+        let Controller { calm_latency, latency, throughput, expected_throughput, .. } = *self;
+        Measurements { calm_latency, latency, throughput, expected_throughput }
+    }
+
+    /// Whether no request has reached the limit for so long that it is to be lifted.
+    pub(super) fn is_unused(&self, now: f64) -> bool {
+        now - self.limit_reached_at > UNUSED_TIMEOUT.max(4.0 * self.latency)
     }
 
     pub(super) fn max_backlog(&self) -> u32 {
@@ -110,7 +131,7 @@ impl Controller {
             self.throughput += (sample.cleared - self.throughput * sample.interval) / memory;
             self.start_probe_if_due(sample.at);
         }
-        if sample.at - self.limit_reached_at > UNUSED_TIMEOUT.max(4.0 * self.latency) {
+        if self.is_unused(sample.at) {
             return Some(Calm { latency: self.calm_latency, rate: self.throughput });
         }
         let latency = self.round.add(sample)?;

@@ -17,9 +17,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use self::backlog::{Backlog, Sample};
-use self::controller::Controller;
+use self::controller::{Controller, Measurements};
 use self::detector::Detector;
 
 /// Additional latency that never counts as queuing, because networks and schedulers cause as much.
@@ -54,6 +55,15 @@ pub enum Tells {
     Nothing,
 }
 
+/// The state from which another process continues a limit. Other versions read the serialized form.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LearnedLimit {
+    measurements: Measurements,
+    /// The requests outside the backlog. They still hold slots after an upgrade, so the limit must
+    /// include them from the start.
+    in_service: u32,
+}
+
 #[derive(Debug)]
 struct State {
     backlog: Backlog,
@@ -79,13 +89,34 @@ impl AdaptiveCap {
     /// calm period to learn from, and would receive all of the excess.
     #[doc(hidden)]
     pub fn start_like(&self, peer: &AdaptiveCap, now: Instant) {
-        let clock = self.state.lock().backlog.clock(now);
-        let controller = match &peer.state.lock().mode {
-            Mode::Limited(controller) => controller.for_peer(clock),
+        let measurements = match &peer.state.lock().mode {
+            Mode::Limited(controller) => controller.measurements(),
             Mode::Unlimited(_) => return,
         };
+        self.resume(LearnedLimit { measurements, in_service: 0 }, now);
+    }
+
+    /// Returns the limit if the backend is overloaded at `now`. Only a response lifts a limit, so an
+    /// idle backend can still have one, which does not count.
+    #[doc(hidden)]
+    pub fn learned_limit(&self, now: Instant) -> Option<LearnedLimit> {
+        let State { backlog, mode } = &*self.state.lock();
+        match mode {
+            Mode::Limited(controller) if !controller.is_unused(backlog.clock(now)) => {
+                let measurements = controller.measurements();
+                Some(LearnedLimit { measurements, in_service: backlog.in_service() })
+            }
+            _ => None,
+        }
+    }
+
+    /// Starts with a limit that the previous process has learned.
+    #[doc(hidden)]
+    pub fn resume(&self, learned: LearnedLimit, now: Instant) {
         let mut state = self.state.lock();
-        state.mode = Mode::Limited(controller);
+        let clock = state.backlog.clock(now);
+        state.mode = Mode::Limited(Controller::resume(learned.measurements, clock));
+        state.backlog.inherit_in_service(learned.in_service);
         self.publish(&state);
     }
 

@@ -2,7 +2,7 @@
 
 mod site;
 
-use self::site::{Flow, flow, simulate};
+use self::site::{Flow, flow, simulate, simulate_with_upgrades};
 use super::*;
 
 const SEEDS: u32 = 10;
@@ -10,11 +10,17 @@ const SEEDS: u32 = 10;
 /// Requires a mean percentage of timely responses for each flow.
 #[track_caller]
 fn assert_on_time(workers: usize, expected: &[(Flow, f64)]) {
+    assert_on_time_with_upgrades(workers, expected, &[]);
+}
+
+#[track_caller]
+fn assert_on_time_with_upgrades(workers: usize, expected: &[(Flow, f64)], upgrades: &[f64]) {
     let flows: Vec<Flow> = expected.iter().map(|(flow, _)| flow.clone()).collect();
     let results = [1, 3].map(|nodes| {
         let mut means = vec![0.0; flows.len()];
         for seed in 0..SEEDS {
-            let report = simulate(&flows, Some(workers), nodes, seed.into());
+            let report =
+                simulate_with_upgrades(&flows, Some(workers), nodes, seed.into(), upgrades);
             for (mean, on_time) in means.iter_mut().zip(report.on_time) {
                 *mean += on_time / f64::from(SEEDS);
             }
@@ -102,6 +108,37 @@ fn limit_is_lifted_after_the_overload() {
     let flows = [flow(7, 0.5, 0..10), flow(24, 0.5, 10..30), flow(2, 0.5, 30..120)];
     assert!(simulate(&flows[..2], Some(3), 1, 0).ends_limited);
     assert!(!simulate(&flows, Some(3), 1, 0).ends_limited);
+}
+
+#[test]
+fn limit_persists_across_an_upgrade() {
+    let (before, after) = (flow(24, 0.5, 10..30), flow(24, 0.5, 30..60));
+    let expected = [(flow(7, 0.5, 0..10), 99.0), (before, 43.0), (after, 45.0)];
+    assert_on_time_with_upgrades(3, &expected, &[30.0]);
+}
+
+#[test]
+fn tunnels_of_the_old_process_do_not_fill_the_inherited_limit() {
+    let tunnels = Flow { streams_for: 600.0, ..flow(100, 0.005, 0..10) };
+    let (calm, before, after) =
+        (flow(7, 0.5, 10..60), flow(24, 0.5, 60..80), flow(24, 0.5, 80..99));
+    let expected = [(tunnels, 99.0), (calm, 99.0), (before, 0.0), (after, 40.0)];
+    assert_on_time_with_upgrades(3, &expected, &[80.0]);
+}
+
+#[test]
+fn limit_of_an_idle_backend_does_not_count_as_overload() {
+    let now = Instant::now();
+    let cap = AdaptiveCap::new(u32::MAX, now, Duration::ZERO);
+    let overload = detector::Overload {
+        calm_latency: 0.5,
+        is_calm_measured: true,
+        throughput: 6.0,
+        demand: 12.0,
+    };
+    cap.state.lock().mode = Mode::Limited(Controller::new(&overload, 0.0, 1.0));
+    assert!(cap.learned_limit(now + Duration::from_secs(9)).is_some());
+    assert!(cap.learned_limit(now + Duration::from_secs(11)).is_none());
 }
 
 #[test]

@@ -14,6 +14,8 @@ use crate::{AdaptiveCap, Ending, Tells};
 const BACKENDS: usize = 2;
 const DEADLINE: f64 = 3.0;
 const QUEUE_TIMEOUT: f64 = 2.0;
+/// The time from the start of a new process until it accepts requests.
+const UPGRADE_TIME: f64 = 1.0;
 
 /// Poisson arrivals with log-normal service times.
 #[derive(Clone)]
@@ -63,6 +65,8 @@ enum Event {
     Yield { backend: usize, sent_at: Instant, request: Request },
     Response { backend: usize, sent_at: Instant, tells: Tells, streams_for: f64 },
     Release { backend: usize },
+    Prepare,
+    TakeOver(Box<[AdaptiveCap; BACKENDS]>),
 }
 
 struct Node {
@@ -70,12 +74,15 @@ struct Node {
     in_flight: [u32; BACKENDS],
     queue: VecDeque<Request>,
     queue_empty_at: f64,
+    /// Earlier requests belong to an old process, so they only count as in flight.
+    took_over_at: Instant,
 }
 
 struct Site<'a> {
     flows: &'a [Flow],
     rng: StdRng,
     origin: Instant,
+    phases: [Duration; BACKENDS],
     now: f64,
     /// The events with their nodes, by time and sequence number.
     events: BTreeMap<(Duration, u64), (usize, Event)>,
@@ -88,6 +95,17 @@ struct Site<'a> {
 
 /// Plays `flows` against backends with this many `workers`. `None` means that they never queue.
 pub(super) fn simulate(flows: &[Flow], workers: Option<usize>, nodes: usize, seed: u64) -> Report {
+    simulate_with_upgrades(flows, workers, nodes, seed, &[])
+}
+
+/// Like [`simulate`], but upgrades all nodes at each time in `upgrades`.
+pub(super) fn simulate_with_upgrades(
+    flows: &[Flow],
+    workers: Option<usize>,
+    nodes: usize,
+    seed: u64,
+    upgrades: &[f64],
+) -> Report {
     let mut rng = StdRng::seed_from_u64(seed);
     let origin = Instant::now();
     let phases = [(); BACKENDS].map(|()| Duration::from_secs_f64(64.0 * rng.random::<f64>()));
@@ -96,11 +114,13 @@ pub(super) fn simulate(flows: &[Flow], workers: Option<usize>, nodes: usize, see
         in_flight: [0; BACKENDS],
         queue: VecDeque::new(),
         queue_empty_at: 0.0,
+        took_over_at: origin,
     };
     let mut site = Site {
         flows,
         rng,
         origin,
+        phases,
         now: 0.0,
         events: BTreeMap::new(),
         sequence: 0,
@@ -109,6 +129,9 @@ pub(super) fn simulate(flows: &[Flow], workers: Option<usize>, nodes: usize, see
         report: Report { on_time: vec![0.0; flows.len()], queued: 0, ends_limited: false },
     };
     site.schedule_arrivals();
+    for &at in upgrades {
+        (0..nodes).for_each(|node| site.schedule(at, node, Event::Prepare));
+    }
     while let Some(((at, _), (node, event))) = site.events.pop_first() {
         site.now = site.now.max(at.as_secs_f64());
         site.handle(node, event);
@@ -163,15 +186,31 @@ impl Site<'_> {
             }
             Event::Response { backend, sent_at, tells, streams_for } => {
                 let ending = Ending { took: now - sent_at, tells };
-                node.caps[backend].end(now, ending, node.in_flight[backend], 0);
+                if sent_at > node.took_over_at {
+                    node.caps[backend].end(now, ending, node.in_flight[backend], 0);
+                }
                 self.schedule(self.now + streams_for, index, Event::Release { backend });
             }
             Event::Release { backend } => node.in_flight[backend] -= 1,
+            Event::Prepare => self.prepare_upgrade(index),
+            Event::TakeOver(caps) => (node.caps, node.took_over_at) = (*caps, now),
         }
         while let Some((request, backend)) = self.dequeue(index) {
             self.send(index, backend, request);
         }
         self.report.queued += u32::from(is_arrival && !self.nodes[index].queue.is_empty());
+    }
+
+    fn prepare_upgrade(&mut self, node: usize) {
+        let now = self.instant();
+        let caps =
+            self.phases.map(|phase| AdaptiveCap::new(u32::MAX, now, phase + (now - self.origin)));
+        for (new, old) in caps.iter().zip(&self.nodes[node].caps) {
+            if let Some(learned) = old.learned_limit(now) {
+                new.resume(learned, now);
+            }
+        }
+        self.schedule(self.now + UPGRADE_TIME, node, Event::TakeOver(Box::new(caps)));
     }
 
     /// Applies least connections and adaptive LIFO.
