@@ -319,6 +319,8 @@ pub struct NodeReport {
     pub not_ready: Vec<String>,
     /// Problems that need an operator's attention.
     pub faults: Vec<NodeProblem>,
+    /// The overloaded pools, which are no failures of the node. Older nodes do not send this field.
+    pub overloads: Vec<NodeProblem>,
     /// Open client connections.
     pub connections: u64,
     /// The current rates of the node's rules, routes and limits.
@@ -391,6 +393,13 @@ pub struct NodeProblem {
     /// When the problem began.
     #[serde(default)]
     pub since: Option<f64>,
+}
+
+impl NodeProblem {
+    /// The fixed part of the text. The details after the colon can change.
+    fn description(&self) -> &str {
+        self.text.split(": ").next().unwrap_or_default()
+    }
 }
 
 impl From<StatusProblem> for NodeProblem {

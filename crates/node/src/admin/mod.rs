@@ -11,6 +11,7 @@ pub(crate) mod key_usage;
 pub(crate) mod limited_clients;
 mod listed_pools;
 pub(crate) mod node_api;
+mod overload;
 pub(crate) mod overview;
 pub(crate) mod peer_queries;
 pub(crate) mod problems;

@@ -1,9 +1,14 @@
 //! Tracks when each of this node's problems started. The sources report only their current state,
 //! so they are polled.
 
+use std::collections::HashMap;
+
 use tidegate_admin::api_types::{AcmeProblemKind, AcmeStatus, ProblemKind, StatusProblem};
+use tidegate_admin::overview::summary::OVERLOAD_HELP;
 use tidegate_base::common::text::first_fault;
 use tidegate_base::common::time;
+
+use super::overload::Overload;
 
 /// Points to the full list of errors, in messages that may be read on another node.
 pub(crate) const LIST_ERRORS_HINT: &str = "run `tidegate status` on that node to list them";
@@ -15,6 +20,8 @@ pub(crate) struct ProblemTimes {
     start_times: Vec<Option<f64>>,
     /// The current ACME problems.
     acme: Vec<(AcmeProblemKind, u64)>,
+    /// The current overloads, by description.
+    overloads: HashMap<String, u64>,
     /// The running configuration's digest and start time.
     config: Option<(String, f64)>,
 }
@@ -64,6 +71,27 @@ impl ProblemTimes {
                 help: problem.kind.runbook_heading().to_owned(),
                 since: Some(time::rfc3339(since * 1000)),
             });
+        }
+        problems
+    }
+
+    /// Like `update`, for the overloaded pools.
+    pub(super) fn update_overloads(
+        &mut self,
+        overloads: Vec<Overload>,
+        now: u64,
+    ) -> Vec<StatusProblem> {
+        let previous = std::mem::take(&mut self.overloads);
+        let mut problems = Vec::new();
+        for Overload { description, details } in overloads {
+            let since = previous.get(&description).copied().unwrap_or(now);
+            problems.push(StatusProblem {
+                kind: ProblemKind::Other,
+                text: format!("{description}: {details}"),
+                help: OVERLOAD_HELP.to_owned(),
+                since: Some(time::rfc3339(since * 1000)),
+            });
+            self.overloads.insert(description, since);
         }
         problems
     }
@@ -122,6 +150,22 @@ mod tests {
         assert_eq!(poll(failing(placeholder("a.test"), "no"), 2), [1000, 2000].map(time::rfc3339));
         assert!(poll(issued("a.test"), 3).is_empty());
         assert_eq!(poll(placeholder("a.test"), 4), [time::rfc3339(4000)]);
+    }
+
+    #[test]
+    fn overload_keeps_its_start_time_while_its_symptoms_change() {
+        let mut times = ProblemTimes::default();
+        let mut poll = |description: &str, details: &str, now| {
+            let overload = Overload { description: description.into(), details: details.into() };
+            times.update_overloads(vec![overload], now).remove(0).since.unwrap()
+        };
+        let since = [
+            poll("web", "limit", 1),
+            poll("web", "queue", 2),
+            poll("api", "queue", 3),
+            poll("web", "queue", 4),
+        ];
+        assert_eq!(since, [1000, 1000, 3000, 4000].map(time::rfc3339));
     }
 
     #[test]

@@ -40,6 +40,7 @@ mod inherited;
 mod inner;
 mod memo;
 mod metrics;
+mod overload;
 mod passive_health;
 pub mod plan;
 mod pool;

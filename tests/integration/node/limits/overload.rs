@@ -46,6 +46,31 @@ async fn full_fair_queue_sheds_and_lists_the_greedy_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shedding_is_reported_by_each_node_and_once_for_the_cluster() {
+    for (size, scope) in CLUSTERS {
+        let (backend, keys) = backend_with_one_slot(scope).await;
+        let keys = format!("{keys}, backend_queue: {{ size: 1, timeout: 20ms }}");
+        let nodes = start_cluster(size, &keys).await;
+        let _running = (send(&nodes[0], "a").await, accept(&backend, "a").await);
+        assert!(overloads(&nodes[0]).await.is_empty());
+        // Each attempt sheds again, because the problem ends a few seconds after the last shed request.
+        wait_until("the overload is reported", || async {
+            for node in &nodes {
+                assert!(exchange(node, false).await.starts_with("http/1.1 503 "));
+                let [text] = &overloads(node).await[..] else { return false };
+                assert!(
+                    text.starts_with("Rule web is overloaded: the backend queue sheds"),
+                    "{text}"
+                );
+            }
+            let overview: Value = nodes[0].get_json("/api/v1/overview").await;
+            overload_texts(&overview["verdict"]).len() == 1
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn waiters_are_served_after_reloads_change_the_order() {
     let (host, (backend, keys)) = (unique_host(), backend_with_one_slot("node").await);
     let config = |order: &str| {
@@ -140,6 +165,12 @@ async fn auto_moves_the_queue_from_the_backend_to_the_nodes() {
         let (served, shed) = (count("http/1.1 200 "), count("http/1.1 503 "));
         assert!(served > 0 && shed > 0 && served + shed == heads.len(), "{served} and {shed}");
         assert!(join_all(nodes.iter().map(has_limit)).await.contains(&true));
+        let problems = join_all(nodes.iter().map(overloads)).await.concat();
+        assert!(problems.iter().any(|text| text.contains("limit is lowered")), "{problems:?}");
+        for node in &nodes {
+            wait_until("the overload has ended", || async { overloads(node).await.is_empty() })
+                .await;
+        }
     }
 }
 
@@ -197,6 +228,16 @@ async fn read_head(stream: &mut TcpStream) -> String {
 
 async fn has_limit(node: &TestNode) -> bool {
     node.metrics().await.contains("\ntidegate_backend_connection_limit{")
+}
+
+async fn overloads(node: &TestNode) -> Vec<String> {
+    overload_texts(&node.get_json("/api/v1/status").await)
+}
+
+fn overload_texts(view: &Value) -> Vec<String> {
+    let problems = view["problems"].as_array().into_iter().flatten();
+    let texts = problems.filter_map(|problem| problem["text"].as_str());
+    texts.filter(|text| text.contains("is overloaded")).map(str::to_owned).collect()
 }
 
 async fn wait_for_queued(node: &TestNode, count: usize) {

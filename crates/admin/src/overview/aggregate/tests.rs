@@ -215,6 +215,26 @@ fn unresponsive_and_unready_nodes_show_a_reason() {
 }
 
 #[test]
+fn overload_is_one_warning_whichever_nodes_report_it() {
+    let report = |text: &str, age_s: f64| {
+        let since = Some(NOW as f64 / 1000.0 - age_s);
+        let overloads = vec![NodeProblem { text: text.into(), help: String::new(), since }];
+        NodeReport { overloads, ..report_with_rate(0.0) }
+    };
+    let first = response("n1", report("Rule web is overloaded: limit", 5.0));
+    let second = response("n2", report("Rule web is overloaded: queue", 9.0));
+    let responses = [first, second];
+    for (responses, age_s) in [(&responses[..], 9.0), (&responses[..1], 5.0)] {
+        let overview = build_overview(&healthy_views(), responses, NOW);
+        let problems =
+            overview.verdict.problems.iter().filter(|problem| problem.section == "rules");
+        let problems =
+            Vec::from_iter(problems.map(|problem| (&*problem.key, problem.level, problem.since_s)));
+        assert_eq!(problems, [("overload/Rule web is overloaded", Severity::Warn, Some(age_s))]);
+    }
+}
+
+#[test]
 fn drained_backend_shows_override_time_and_node() {
     let mut views = degraded_views();
     views.backends.backends[1].state = "drain".into();

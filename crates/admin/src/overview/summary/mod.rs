@@ -18,6 +18,9 @@ const MAX_PROBLEMS: usize = 20;
 /// Queue time, in seconds, from which waiting clients are reported.
 pub const LONG_WAIT_S: f64 = 1.0;
 
+/// The runbook heading for overload and queuing. Webhooks treat its problems as fluctuating.
+pub const OVERLOAD_HELP: &str = "TidegateSessionsFail";
+
 /// Severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -122,10 +125,8 @@ pub fn summarize(
     for (node, report) in reports.iter().filter(|(node, _)| !in_maintenance.contains(node)) {
         problems.extend(report.faults.iter().map(|problem| {
             let text = format!("Node {node}: {}", problem.text);
-            // The description before the colon is fixed, whereas the error after it can change.
-            let description = problem.text.split(": ").next().unwrap_or_default();
             Problem::new(Severity::Bad, text, problem.since, "nodes", &problem.help)
-                .with_key(node_key(node) + description)
+                .with_key(node_key(node) + problem.description())
         }));
     }
     problems.extend(backends::problems(&overview.backends, groups, listing));
@@ -134,6 +135,7 @@ pub fn summarize(
         Listing::Condensed => problems.extend(error_rate_problems(&overview.rules)),
         Listing::Itemized => problems.extend(overview.rules.iter().filter_map(error_rate_problem)),
     }
+    problems.extend(overload_problems(reports));
     problems.extend(rules.filter_map(|rule| queue_wait_problem(rule, now)));
     add_certificate_problems(overview, &mut problems);
     problems.extend(overview.acme.iter().flat_map(|acme| &acme.problems).map(acme_problem));
@@ -256,13 +258,30 @@ fn error_rate_problem(row: &RuleRow) -> Option<Problem> {
     Some(Problem::new(level, failing.to_string(), row.failing_since, "rules", help).with_key(key))
 }
 
+/// Reports each overloaded pool once, however many nodes find it overloaded. It is only a warning,
+/// because the error rate shows how many clients are affected.
+fn overload_problems(reports: &[(String, &NodeReport)]) -> Vec<Problem> {
+    let mut overloads = Vec::from_iter(reports.iter().flat_map(|(_, report)| &report.overloads));
+    // The node that noticed the overload first supplies the text and the start time.
+    overloads
+        .sort_by_key(|overload| (overload.description(), overload.since.map(|since| since as u64)));
+    overloads.dedup_by_key(|overload| overload.description());
+    let mut problems = Vec::new();
+    for overload in overloads {
+        let text = overload.text.clone();
+        let problem = Problem::new(Severity::Warn, text, overload.since, "rules", OVERLOAD_HELP);
+        problems.push(problem.with_key(format!("overload/{}", overload.description())));
+    }
+    problems
+}
+
 /// Reports a rule whose oldest queued client has waited at least `LONG_WAIT_S`. Shorter waits are
 /// normal for a configured queue. `now` is in Unix seconds.
 fn queue_wait_problem(rule: &RuleRow, now: f64) -> Option<Problem> {
     (rule.longest_wait_s >= LONG_WAIT_S).then(|| {
         let text = format!("Rule {} is queuing clients at a concurrency limit", rule.rule);
         let since = (now - rule.longest_wait_s).round();
-        Problem::new(Severity::Warn, text, Some(since), "rules", "TidegateSessionsFail")
+        Problem::new(Severity::Warn, text, Some(since), "rules", OVERLOAD_HELP)
             .with_key(format!("queue/{}", rule.rule))
     })
 }

@@ -11,6 +11,7 @@ use tidegate_base::common::time;
 use tidegate_cluster::Cluster;
 
 use crate::admin::limited_clients::full_limit_tables;
+use crate::admin::overload::overloads;
 use crate::admin::problems::ProblemTimes;
 use crate::change::dns_failures::dns_failure;
 use crate::change::reload::FileRefresher;
@@ -80,6 +81,10 @@ impl ProblemList {
         causes.extend(self.services.problems());
         causes.extend(self.services.state_files().iter().map(|file| file.problem()));
         causes.sort_by_key(|(kind, ..)| *kind);
-        self.problem_times.lock().update(causes, (time::unix_ms() / 1000) as f64)
+        let overloads = overloads(&self.config.snapshot(), time::now());
+        let (mut times, now) = (self.problem_times.lock(), time::unix_ms() / 1000);
+        let mut problems = times.update(causes, now as f64);
+        problems.extend(times.update_overloads(overloads, now));
+        problems
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use tidegate_admin::overview::summary::Problem;
+use tidegate_admin::overview::summary::{OVERLOAD_HELP, Problem};
 
 use super::ledger::Ledger;
 use super::message::{Alert, EventType};
@@ -107,6 +107,6 @@ impl Timers {
 
 /// Whether the problem depends on the last seconds of traffic, and so comes and goes in one incident.
 fn fluctuates(alert: &Alert) -> bool {
-    ["TidegateRequestsFail", "TidegateRouteFails", "TidegateSessionsFail", "TidegateBackendEjected"]
+    ["TidegateRequestsFail", "TidegateRouteFails", OVERLOAD_HELP, "TidegateBackendEjected"]
         .contains(&alert.help.as_str())
 }

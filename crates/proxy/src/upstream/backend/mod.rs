@@ -20,7 +20,7 @@ use tidegate_base::common::{BackendSocket, Endpoint, time};
 use tidegate_base::health::failover::{Anomaly, Grade};
 use tidegate_base::health::{BreakerPlan, RequestTotals, SharedCircuit};
 use tidegate_http::RequestStats;
-use tidegate_limits::{AdaptiveCap, Pacer, PermitStore, SharedCap};
+use tidegate_limits::{AdaptiveCap, LearnedLimit, Pacer, PermitStore, SharedCap};
 use tidegate_net::tls::{OriginatePlan, Originator};
 
 use super::connections::capped_idle::CappedIdle;
@@ -415,6 +415,11 @@ impl PoolBackend {
     /// Whether the adaptive limit currently restricts the backend.
     pub(super) fn is_overloaded(&self) -> bool {
         self.adaptive.as_ref().is_some_and(|adaptive| adaptive.limit() < adaptive.most())
+    }
+
+    /// See [`AdaptiveCap::learned_limit`].
+    pub(super) fn learned_limit(&self, now: Instant) -> Option<LearnedLimit> {
+        self.adaptive.as_ref()?.learned_limit(now)
     }
 
     /// Whether the latest published backend set can select this backend.

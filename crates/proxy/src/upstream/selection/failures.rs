@@ -37,7 +37,10 @@ impl Selection<'_> {
             Box::pin(self.prepare_further_attempt()).await?;
         }
         match self.next().await {
-            Err(WaitingDialError::Failed(error)) => Err(self.give_up(error)),
+            Err(WaitingDialError::Failed(error)) => {
+                self.pool.record_selection_failure(&error);
+                Err(self.give_up(error))
+            }
             result => result,
         }
     }

@@ -70,6 +70,8 @@ pub(in crate::upstream) struct Queue {
     pub(super) usage: OnceLock<Arc<SlotUsage>>,
     /// Keeps this node's spare permits between low-priority requests.
     low_priority_permits: Mutex<Option<Arc<SharedCap>>>,
+    /// The last time that a client was rejected because the queue was full or its wait timed out.
+    pub(in crate::upstream) shed_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Default)]

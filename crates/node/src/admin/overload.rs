@@ -1,0 +1,69 @@
+//! Describes the pools that this node finds overloaded.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use tidegate_admin::humanize;
+use tidegate_base::common::PoolKey;
+use tidegate_proxy::Snapshot;
+use tidegate_proxy::upstream::Pool;
+
+const HINT: &str = "add backends, or find the source with `tidegate tail --group-by subnet`";
+
+/// An overloaded pool.
+pub(super) struct Overload {
+    /// Names the pool. It is the same on all nodes, and identifies the problem.
+    pub(super) description: String,
+    /// The symptoms on this node, and a hint.
+    pub(super) details: String,
+}
+
+/// Lists each overloaded pool once, however many rules use it.
+pub(super) fn overloads(snapshot: &Snapshot, now: Instant) -> Vec<Overload> {
+    let mut pools: BTreeMap<&str, (&Pool, Vec<&str>)> = BTreeMap::new();
+    for rule in &snapshot.rules {
+        for pool in rule.serving_pools() {
+            let (_, rules) = pools.entry(&pool.plan().rule.0).or_insert((pool, Vec::new()));
+            rules.push(&rule.plan.name.0);
+        }
+    }
+    let mut overloads = Vec::new();
+    for (key, (pool, rules)) in pools {
+        let symptoms = match (pool.has_lowered_limit(now), pool.is_shedding(now)) {
+            (true, true) => "the adaptive limit is lowered, and the backend queue sheds clients",
+            (true, false) => "the adaptive limit is lowered",
+            (false, true) => "the backend queue sheds clients",
+            (false, false) => continue,
+        };
+        overloads.push(Overload {
+            description: format!("{} is overloaded", pool_name(key, &rules)),
+            details: format!("{symptoms}; {HINT}"),
+        });
+    }
+    overloads
+}
+
+/// Names the pool with this key, which `rules` use.
+fn pool_name(key: &str, rules: &[&str]) -> String {
+    match PoolKey::parse_with_rules(key, |name| rules.contains(&name)) {
+        PoolKey::Rule(rule) => format!("Rule {rule}"),
+        PoolKey::Upstream(name) => {
+            let noun = if rules.len() == 1 { "rule" } else { "rules" };
+            format!("Upstream {name} ({noun} {})", humanize::short_list(rules.iter().copied()))
+        }
+        _ => format!("Route {key}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pool_name_includes_the_rules() {
+        assert_eq!(pool_name("web", &["web"]), "Rule web");
+        assert_eq!(pool_name("web/api#2", &["web"]), "Route web/api#2");
+        assert_eq!(pool_name("upstream:app", &["web"]), "Upstream app (rule web)");
+        assert_eq!(pool_name("upstream:app", &["web", "api"]), "Upstream app (rules web, api)");
+    }
+}

@@ -1,0 +1,37 @@
+//! The signs that a pool receives more traffic than its backends can serve.
+
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::time;
+
+use super::error::DialError;
+use super::pool::Pool;
+
+/// A pool counts as shedding for this long after its last shed client. Error rates cover the same time.
+const SHEDDING_PERIOD: Duration = Duration::from_secs(6);
+
+impl Pool {
+    /// Whether the backend queue has recently been full or has timed out.
+    #[doc(hidden)]
+    pub fn is_shedding(&self, now: Instant) -> bool {
+        self.queue().shed_at.lock().is_some_and(|shed_at| now < shed_at + SHEDDING_PERIOD)
+    }
+
+    /// Whether the adaptive limit of any backend is holding requests back.
+    #[doc(hidden)]
+    pub fn has_lowered_limit(&self, now: Instant) -> bool {
+        if !self.plan().adaptive {
+            return false;
+        }
+        let set = self.view().load();
+        let mut backends = set.inputs().backends.iter();
+        backends.any(|backend| backend.is_overloaded() && backend.learned_limit(now).is_some())
+    }
+
+    /// Records that a client has received no slot.
+    pub(super) fn record_selection_failure(&self, error: &DialError) {
+        if matches!(error, DialError::QueueFull | DialError::QueueTimeout) {
+            *self.queue().shed_at.lock() = Some(time::now());
+        }
+    }
+}
