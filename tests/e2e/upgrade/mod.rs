@@ -11,6 +11,7 @@ mod http3;
 mod jwt_keys;
 mod mirror;
 mod old_processes;
+mod overload;
 mod quotas;
 mod revocations;
 mod spans;

@@ -1,9 +1,9 @@
-//! Passes the addresses and health of backends to pools that do not replace a running pool.
+//! Passes the state of backends to pools that do not replace a running pool.
 
 use std::sync::Arc;
 
 use tidegate_proxy::Snapshot;
-use tidegate_proxy::upstream::{Carryover, Pool, SharedCarryover};
+use tidegate_proxy::upstream::{Carryover, Pool, SavedLimits, SharedCarryover};
 
 /// Empties the node's carryover on drop, so that later backends do not start with outdated state.
 pub(crate) struct CarryoverGuard<'a>(&'a SharedCarryover);
@@ -16,6 +16,13 @@ pub(crate) fn export_backends(snapshot: &Snapshot) -> Carryover {
         pool.export_health(&mut carryover.health);
     }
     carryover
+}
+
+/// The adaptive limits of all overloaded backends.
+pub(crate) fn export_adaptive_limits(snapshot: &Snapshot) -> SavedLimits {
+    let mut limits = SavedLimits::default();
+    all_pools(snapshot).for_each(|pool| pool.export_adaptive_limits(&mut limits));
+    limits
 }
 
 /// Makes new pools start with the backend state in `earlier`, plus the addresses that the

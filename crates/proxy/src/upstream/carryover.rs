@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::id::stable_hash;
 use tidegate_base::health::CombinedVerdict;
 use tidegate_base::health::failover::Cause;
+use tidegate_limits::LearnedLimit;
 
 use super::backend::PoolBackend;
 use super::plan::PoolPlan;
@@ -20,13 +22,15 @@ use super::state::PoolState;
 const SLOW_CHECK: &str = " slow";
 const FAILED_OVER: &str = " ejected";
 
-/// The addresses and health of the backends of earlier pools.
+/// The addresses, health and learned limits of the backends of earlier pools.
 #[derive(Clone, Debug, Default)]
 pub struct Carryover {
     /// The addresses of backend names.
     pub lookups: Lookups,
     /// The verdicts of the health checks.
     pub health: SavedHealth,
+    /// Only an upgrade sets this, because the limits from before a rollback would be outdated.
+    pub adaptive_limits: SavedLimits,
 }
 
 /// The carryover that all pools of a node read. It is empty except while the rules change.
@@ -35,6 +39,10 @@ pub type SharedCarryover = Arc<Mutex<Carryover>>;
 /// Whether each backend is healthy. Other versions read the serialized form.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SavedHealth(BTreeMap<String, bool>);
+
+/// The adaptive limits of overloaded backends. Other versions read the serialized form.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SavedLimits(BTreeMap<String, LearnedLimit>);
 
 /// The saved health of one backend.
 #[derive(Default)]
@@ -83,6 +91,32 @@ impl SavedHealth {
     }
 }
 
+impl SavedLimits {
+    /// Whether no backend was overloaded.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn add(&mut self, plan: &PoolPlan, state: &PoolState, now: Instant) {
+        for entry in state.backends() {
+            if let Some(learned) = entry.backend.learned_limit(now) {
+                self.0.insert(backend_key(plan, &entry.backend), learned);
+            }
+        }
+    }
+
+    pub(super) fn get(&self, plan: &PoolPlan, backend: &PoolBackend) -> Option<LearnedLimit> {
+        if self.is_empty() {
+            return None;
+        }
+        self.0.get(&backend_key(plan, backend)).copied()
+    }
+}
+
+fn backend_key(plan: &PoolPlan, backend: &PoolBackend) -> String {
+    format!("{} {}", plan.rule, backend.counters.address.to_wire())
+}
+
 /// Identifies a backend and its check. If another version describes the check differently, it counts
 /// as changed, and its first result decides.
 fn key(plan: &PoolPlan, backend: &PoolBackend) -> String {
@@ -94,10 +128,5 @@ fn key(plan: &PoolPlan, backend: &PoolBackend) -> String {
     if let Some(request) = &plan.check_request {
         check += &format!(" {request:?}");
     }
-    format!(
-        "{} {} {:x}",
-        plan.rule,
-        backend.counters.address.to_wire(),
-        stable_hash(0, check.as_bytes())
-    )
+    format!("{} {:x}", backend_key(plan, backend), stable_hash(0, check.as_bytes()))
 }

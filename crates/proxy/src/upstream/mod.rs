@@ -51,7 +51,7 @@ mod status;
 mod waiting;
 
 pub use backend::Lease;
-pub use carryover::{Carryover, SavedHealth, SharedCarryover};
+pub use carryover::{Carryover, SavedHealth, SavedLimits, SharedCarryover};
 pub use connect::Preamble;
 pub(crate) use connections::idle_quota::IdleQuota;
 pub(crate) use connections::private::{ConnectionOwner, PrivateConnections, PrivateScope};

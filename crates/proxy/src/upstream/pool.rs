@@ -18,7 +18,7 @@ use tokio::sync::{Notify, SetOnce};
 
 use super::backend::BackendCounters;
 use super::backend_set::BackendSet;
-use super::carryover::{SavedHealth, SharedCarryover};
+use super::carryover::{SavedHealth, SavedLimits, SharedCarryover};
 use super::deps::PoolDeps;
 use super::error::DialError;
 use super::health_checks::checker::Checker;
@@ -393,6 +393,12 @@ impl Pool {
     #[doc(hidden)]
     pub fn export_health(&self, health: &mut SavedHealth) {
         health.add(self.plan(), &self.inner.state.lock());
+    }
+
+    /// Adds the adaptive limits of this pool's overloaded backends to `limits`.
+    #[doc(hidden)]
+    pub fn export_adaptive_limits(&self, limits: &mut SavedLimits) {
+        limits.add(self.plan(), &self.inner.state.lock(), time::now());
     }
 
     /// The current state of the pool and its backends.

@@ -40,7 +40,7 @@ use super::retired::{Retired, RetiredDeps};
 use super::state;
 use super::successor::{membership, wait_for_first_peer};
 use crate::admin::servers::AdminServers;
-use crate::change::carryover::export_backends;
+use crate::change::carryover::{export_adaptive_limits, export_backends};
 use crate::change::moved_pools::PoolLayout;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::route_table::RouteTable;
@@ -246,6 +246,7 @@ impl Attempt<'_> {
             owner: upgrader.state_owner.as_deref().map(|owner| owner.record()),
             lookups: Some(backends.lookups),
             health: Some(backends.health),
+            adaptive_limits: export_adaptive_limits(&upgrader.config.snapshot()),
             udp_listeners: listen_addresses(&upgrader.config.plan(), Transport::Udp).collect(),
             quic_listeners,
             limits: Some(running_limits(&upgrader.config)),

@@ -15,7 +15,7 @@ use tidegate_cluster::permits::RelativeRank;
 use tidegate_config::ExportedSource;
 use tidegate_discovery::ServiceStates;
 use tidegate_net::socket_registry::SocketDescription;
-use tidegate_proxy::upstream::{Lookups, SavedHealth};
+use tidegate_proxy::upstream::{Lookups, SavedHealth, SavedLimits};
 use tidegate_proxy::{FlowState, QuicRoute};
 
 use super::limits::connection_counts::{ConnectionCounts, KeyPermits};
@@ -128,6 +128,9 @@ pub(super) struct Offer {
     /// The health of the backends. `None` from a version that does not pass it on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) health: Option<SavedHealth>,
+    /// The learned limits of overloaded backends.
+    #[serde(default, skip_serializing_if = "SavedLimits::is_empty")]
+    pub(super) adaptive_limits: SavedLimits,
     /// The listen addresses of UDP rules. If there are any, their flows follow the commit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) udp_listeners: Vec<SocketAddr>,
@@ -256,6 +259,13 @@ mod tests {
         let text = r#"{"membership":null,"listeners":[],"has_lookups":true,"revision":3,"state_dir":"/s","missing_certificates":["a"]}"#;
         let prepared: Prepared = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&prepared).unwrap(), text);
+    }
+
+    #[test]
+    fn adaptive_limits_keep_their_format() {
+        let text = r#"{"web 127.0.0.1:81":{"measurements":{"calm_latency":0.5,"latency":0.75,"throughput":6.0,"expected_throughput":7.0},"in_service":2}}"#;
+        let limits: SavedLimits = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&limits).unwrap(), text);
     }
 
     /// Every later version must still read these requests.

@@ -95,11 +95,12 @@ impl Takeover {
         self.sockets.clone()
     }
 
-    /// The addresses and health of the running process's backends.
+    /// The addresses, health and learned limits of the running process's backends.
     pub(crate) fn carryover(&self) -> SharedCarryover {
         Arc::new(Mutex::new(Carryover {
             lookups: self.offer.lookups.clone().unwrap_or_default(),
             health: self.offer.health.clone().unwrap_or_default(),
+            adaptive_limits: self.offer.adaptive_limits.clone(),
         }))
     }
 

@@ -191,10 +191,8 @@ impl PoolInner {
                 };
                 let is_new = previous.is_none();
                 let entry = self.new_entry(&plan, target, previous, state.is_running, now);
-                if is_new
-                    && let (Some(limit), Some(peer)) = (&entry.backend.adaptive, &lowered_limit)
-                {
-                    limit.start_like(peer, now);
+                if is_new {
+                    self.start_adaptive_limit(&entry.backend, lowered_limit.as_deref(), now);
                 }
                 entries.push(entry);
             }
@@ -202,6 +200,22 @@ impl PoolInner {
         }
         state.positions.sort();
         self.publish_if_changed(state, now, true);
+    }
+
+    /// Gives a new backend its limit from before an upgrade, or else the limit of an overloaded `peer`.
+    fn start_adaptive_limit(
+        &self,
+        backend: &PoolBackend,
+        peer: Option<&AdaptiveCap>,
+        now: Instant,
+    ) {
+        let Some(limit) = &backend.adaptive else { return };
+        let saved = self.carryover.lock().adaptive_limits.get(&self.plan, backend);
+        if let Some(learned) = saved {
+            limit.resume(learned, now);
+        } else if let Some(peer) = peer {
+            limit.start_like(peer, now);
+        }
     }
 
     /// The adaptive limit of an overloaded backend in this pool or the previous pool.
