@@ -9,6 +9,7 @@ use tidegate::admin::api::commands::CommandKind;
 use tidegate::admin::api::explain::ExplainRequest;
 use tidegate::admin::api::tail::TailRequest;
 use tidegate::base::{Endpoint, PoolKey};
+use tidegate::cluster::replication::join::JoinToken;
 use tidegate::node::NotifyAddress;
 
 const COMMANDS: [CommandKind; 8] = [
@@ -23,7 +24,7 @@ const COMMANDS: [CommandKind; 8] = [
 ];
 
 /// Parses `bytes` as each admin command body, a `NOTIFY_SOCKET` address, an endpoint, an admin
-/// API target, a pool key and a request to explain.
+/// API target, a pool key, a join token and a request to explain.
 pub fn fuzz(bytes: &[u8]) {
     for kind in COMMANDS {
         if let Err(error) = kind.parse_command(bytes) {
@@ -42,6 +43,9 @@ pub fn fuzz(bytes: &[u8]) {
     round_trip::<Endpoint>(text);
     round_trip::<Target>(text);
     assert_eq!(PoolKey::parse(text).to_string(), text);
+    if let Ok(token) = text.parse::<JoinToken>() {
+        assert!(text.to_ascii_lowercase().contains(&token.to_string()), "{text:?}");
+    }
     let from_url = ExplainRequest { url: text.to_owned(), ..ExplainRequest::default() };
     if let Ok((_, run)) = ExplainRequest::from_body(bytes).unwrap_or(from_url).parse() {
         assert_eq!(run.head.find("\r\n\r\n"), Some(run.head.len() - 4));

@@ -331,10 +331,11 @@ fn member_initiated(records: &[u8]) -> Vec<u8> {
     [vec![0], encode_piece(framing::LAST, records), encode_piece(framing::LAST, &[])].concat()
 }
 
-/// Addresses, admin URLs and admin command bodies, as an operator would write them.
+/// Addresses, admin URLs, a join token and admin command bodies, as an operator would write them.
 fn operator_inputs() -> Vec<Vec<u8>> {
     let words = "127.0.0.1:80 [::1]:8080 [fe80::1%2]:1 app.internal:8082 a_b.example.:65535 \
-                 http://127.0.0.1:9900 HTTP://[::1]:9900/ http://localhost n1:0";
+                 http://127.0.0.1:9900 HTTP://[::1]:9900/ http://localhost n1:0 \
+                 tgi_000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
     let commands = [
         r#"{"client":"203.0.113.0/24","for":"1h 30m","cut":true,"wide":false}"#,
         r#"{"filter":{"status":"429,5xx","slower_than":"1s"},"after":{"session":1,"batch":2}}"#,
