@@ -3305,7 +3305,7 @@ components:
         acme: {$ref: "#/components/schemas/AcmeStatus", description: "A summary of the ACME certificates; omitted if no rule uses ACME."}
         bans: {type: "integer", description: "Active bans."}
         certificates: {type: "array", items: {$ref: "#/components/schemas/Certificate"}, description: "Certificates in use, including CAs."}
-        certificates_fault: {type: ["string", "null"], description: "Why TLS files failed to load, one error per line; `null` if all are in use."}
+        certificates_fault: {type: ["string", "null"], description: "Why watched files, such as TLS files, failed to load, one error per line; `null` if all are in use."}
         config: {$ref: "#/components/schemas/ConfigStatus", description: "The running configuration, and whether the last one that was read is valid."}
         connections: {type: "integer", description: "Open client connections, including those of old processes."}
         failing: {type: "array", items: {$ref: "#/components/schemas/FailingRule"}, description: "Rules and routes with a high error rate on this node; omitted if there are none."}

@@ -359,8 +359,8 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot load its new TLS files"
-          description: "The previous certificates remain in use and will eventually expire."
+          summary: "{{ $labels.instance }} cannot load a changed certificate, credential or other watched file"
+          description: "The previous version of the file remains in use, and a certificate will eventually expire."
           runbook_url: docs/runbook.md#tidegatecertificatesrefused
       - alert: TidegateDuplicateNode
         expr: max by (job) (tidegate_gossip_duplicates) > 0

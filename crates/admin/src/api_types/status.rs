@@ -48,7 +48,7 @@ pub struct Status {
     /// Backend overrides.
     #[serde(default)]
     pub overlay: Vec<BackendOverride>,
-    /// Why TLS files failed to load, one error per line; `None` if all are in use.
+    /// Why watched files, such as TLS files, failed to load, one error per line; `None` if all are in use.
     #[serde(default)]
     pub certificates_fault: Option<String>,
     /// Certificates in use, including CAs.

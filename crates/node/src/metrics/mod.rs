@@ -123,8 +123,8 @@ impl NodeMetrics {
     }
 
     fn collect_tls_metrics(&self, out: &mut dyn Sink) {
-        let help = "1 if the TLS, htpasswd and admin token files on disk are in use, 0 while an older \
-                    version of any of them stays in use.";
+        let help = "1 if the watched files on disk, such as certificates and credentials, are in use, \
+                    0 while an older version of any of them stays in use.";
         let is_current = self.files.error().is_none();
         out.flag("tidegate_certificates_ok", help, &[], is_current);
         self.config.plan().expiring().iter().for_each(|item| certificates::collect_file(item, out));
