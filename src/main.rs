@@ -6,9 +6,10 @@ mod manual;
 
 use std::process::ExitCode;
 
-/// mimalloc suits the many short-lived allocations that connections make across worker threads.
+use tidegate_net::Allocator;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 const COMMIT: Option<&str> = tidegate_commit::commit!();
 

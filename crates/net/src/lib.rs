@@ -69,7 +69,7 @@ pub use renamed::*;
 pub use resolver::{Family, ResolveError, Resolved, Resolver};
 #[cfg(feature = "node")]
 #[doc(hidden)]
-pub use system::allocator::release_free_memory;
+pub use system::allocator::{Allocator, release_free_memory};
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub use system::host::{clock_is_synchronised, disk_space, executed_path, monotonic_clock};
