@@ -32,7 +32,8 @@ pub(super) struct Controller {
     calm_valid_until: f64,
     /// Requests per second that leave the backlog.
     throughput: f64,
-    /// The throughput to expect if the limit does no harm.
+    /// The throughput to expect if the limit does no harm. The backend must have delivered it, because
+    /// the demand of a surge would make every limit seem harmful.
     expected_throughput: f64,
     /// The latency of the last round, or else of the sample that showed the overload.
     latency: f64,
@@ -73,7 +74,7 @@ impl Controller {
             calm_latency: overload.calm_latency,
             calm_valid_until: now + validity,
             throughput: overload.throughput,
-            expected_throughput: overload.demand,
+            expected_throughput: overload.throughput,
             latency,
             has_finished_round: false,
             peak_latency: latency,
@@ -93,9 +94,9 @@ impl Controller {
             calm_latency: measurements.calm_latency,
             is_calm_measured: false,
             throughput: measurements.throughput,
-            demand: measurements.expected_throughput,
         };
-        Controller::new(&overload, now, measurements.latency)
+        let expected_throughput = measurements.expected_throughput;
+        Controller { expected_throughput, ..Controller::new(&overload, now, measurements.latency) }
     }
 
     pub(super) fn measurements(&self) -> Measurements {
@@ -133,6 +134,10 @@ impl Controller {
         }
         if self.is_unused(sample.at) {
             return Some(Calm { latency: self.calm_latency, rate: self.throughput });
+        }
+        if !self.has_finished_round {
+            // These responses belong to requests from before the limit.
+            self.expected_throughput = self.expected_throughput.max(self.throughput);
         }
         let latency = self.round.add(sample)?;
         self.round = Round::starting_at(sample.at);

@@ -41,8 +41,6 @@ pub(super) struct Overload {
     pub(super) is_calm_measured: bool,
     /// Requests per second that leave the backlog.
     pub(super) throughput: f64,
-    /// Requests per second that join the backlog.
-    pub(super) demand: f64,
 }
 
 #[derive(Debug, Default)]
@@ -160,7 +158,6 @@ impl Detector {
             calm_latency,
             is_calm_measured: follows_surge && self.was_calm_before(slowdown),
             throughput,
-            demand: slowdown.sent / slowdown.interval,
         })
     }
 

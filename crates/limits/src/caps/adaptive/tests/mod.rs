@@ -50,6 +50,14 @@ fn small_backends_keep_their_throughput_at_twice_the_capacity() {
     assert_on_time(3, &[(before, 99.0), (flow(24, 0.5, 10..40), 45.0), (after, 95.0)]);
 }
 
+/// The ideal is 25% and 10%. No limit can serve the demand, which must not count against the limit.
+#[test]
+fn limit_is_kept_in_a_steep_surge() {
+    let even = |rate, period| Flow { sigma: 0.2, ..flow(rate, 0.25, period) };
+    assert_on_time(4, &[(even(14, 0..12), 99.0), (even(128, 12..40), 22.5)]);
+    assert_on_time(4, &[(even(14, 0..12), 99.0), (even(320, 12..40), 4.0)]);
+}
+
 #[test]
 fn uneven_requests_keep_their_throughput() {
     let uneven = |rate, period| Flow { sigma: 1.3, ..flow(rate, 0.2, period) };
@@ -130,12 +138,8 @@ fn tunnels_of_the_old_process_do_not_fill_the_inherited_limit() {
 fn limit_of_an_idle_backend_does_not_count_as_overload() {
     let now = Instant::now();
     let cap = AdaptiveCap::new(u32::MAX, now, Duration::ZERO);
-    let overload = detector::Overload {
-        calm_latency: 0.5,
-        is_calm_measured: true,
-        throughput: 6.0,
-        demand: 12.0,
-    };
+    let overload =
+        detector::Overload { calm_latency: 0.5, is_calm_measured: true, throughput: 6.0 };
     cap.state.lock().mode = Mode::Limited(Controller::new(&overload, 0.0, 1.0));
     assert!(cap.learned_limit(now + Duration::from_secs(9)).is_some());
     assert!(cap.learned_limit(now + Duration::from_secs(11)).is_none());
