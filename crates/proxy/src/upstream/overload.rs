@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
 
-use super::error::DialError;
 use super::pool::Pool;
 
 /// A pool counts as shedding for this long after its last shed client. Error rates cover the same time.
@@ -28,10 +27,8 @@ impl Pool {
         backends.any(|backend| backend.is_overloaded() && backend.learned_limit(now).is_some())
     }
 
-    /// Records that a client has received no slot.
-    pub(super) fn record_selection_failure(&self, error: &DialError) {
-        if matches!(error, DialError::QueueFull | DialError::QueueTimeout) {
-            *self.queue().shed_at.lock() = Some(time::now());
-        }
+    /// Records that the queue has shed a client.
+    pub(super) fn record_shedding(&self) {
+        *self.queue().shed_at.lock() = Some(time::now());
     }
 }

@@ -37,10 +37,15 @@ impl Selection<'_> {
             Box::pin(self.prepare_further_attempt()).await?;
         }
         match self.next().await {
-            Err(WaitingDialError::Failed(error)) => {
-                self.pool.record_selection_failure(&error);
-                Err(self.give_up(error))
+            // A backend is up but full, so earlier failures neither explain this error nor justify
+            // waiting for a restart.
+            Err(WaitingDialError::Failed(
+                error @ (DialError::QueueFull | DialError::QueueTimeout),
+            )) => {
+                self.pool.record_shedding();
+                Err(error.into())
             }
+            Err(WaitingDialError::Failed(error)) => Err(self.give_up(error)),
             result => result,
         }
     }

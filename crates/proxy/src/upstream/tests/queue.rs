@@ -299,3 +299,14 @@ async fn merged_queues_keep_all_waiters_in_arrival_order() {
         wait_for_backend(waiter).await;
     }
 }
+
+#[tokio::test]
+async fn queue_timeout_is_final_after_another_backend_has_refused() {
+    let (server, dead) = (Server::start().await, dead_backend());
+    let queue = QueuePlan { size: 1, timeout: Duration::from_millis(20) };
+    let pool = start_pool(PoolPlan { queue, ..single_slot_plan(&[server.address, dead.1]) });
+    let _busy = pool.dial(client(), None).await.unwrap();
+    let dialing = pool.dial_waiting(client(), None, Preamble::default(), WaitContext::default());
+    let error = dialing.await.unwrap_err();
+    assert!(matches!(error, WaitingDialError::Failed(DialError::QueueTimeout)), "{error:?}");
+}
