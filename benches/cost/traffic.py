@@ -17,6 +17,7 @@ RESPONSE = (
 ) % (len(BODY), BODY)
 
 HTTP = "    protocol: http\n"
+AUTO = "    backend_connection_limit: auto\n"
 PRODUCTION = f"""\
     rate_limit: {{ requests_per_second: 1000000, burst: 1000000 }}
     retries: {{ on: [connect, refused, 502, 503, 504], attempts: 2 }}
@@ -69,6 +70,7 @@ rules:
 CASES = {
     "tcp": Case("", encode_http1),
     "http1": Case(HTTP, encode_http1),
+    "auto": Case(HTTP + AUTO, encode_http1),
     "production": Case(HTTP + PRODUCTION, encode_http1),
     "http2": Case(HTTP, encode_http2),
 }
