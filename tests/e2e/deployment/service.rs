@@ -62,6 +62,7 @@ fn packages_work_from_install_to_purge() {
     container.copy(&tarball.with_added_extension("sha256"), "/root/");
     check_tarball_install(&container);
     check_http3(&container);
+    check_tarball_uninstall(&container);
 }
 
 /// The second and third commands in docs/install.md join the node to a cluster. Here, the seed
@@ -223,9 +224,7 @@ fn check_removal_and_purge(container: &SystemdContainer) {
     container
         .exec(&format!("test -e {CONFIG} && test -e /var/lib/tidegate && ! command -v tidegate"));
     container.exec("dpkg -P tidegate");
-    for probe in ["getent passwd tidegate", "ls /var/lib/tidegate", "ls /var/log/tidegate"] {
-        assert!(!container.try_exec(probe).0, "{probe}");
-    }
+    assert_user_and_data_are_gone(container);
     let remaining_files = container.exec("ls /etc/tidegate");
     assert_eq!(remaining_files.lines().collect::<Vec<_>>(), ["cluster.keys", "lb.yaml.old"]);
     container.exec("systemctl is-system-running; rm -r /etc/tidegate");
@@ -233,13 +232,19 @@ fn check_removal_and_purge(container: &SystemdContainer) {
 
 /// Runs the tarball installation commands in docs/install.md verbatim.
 fn check_tarball_install(container: &SystemdContainer) {
-    let page = std::fs::read_to_string(repo_root().join("docs/install.md")).unwrap();
-    let (_, section) = page.split_once("\n## Tarball\n").unwrap();
-    let commands: Vec<&str> = section.lines().filter(|line| line.starts_with("    ")).collect();
-    assert!(commands.len() > 5 && commands[0].contains("sha256sum --check"), "{section}");
-    container.exec(&format!("cd /root; {}", commands.join("\n")));
-    assert!(container.property("StatusText").starts_with("ready, "));
+    container.exec(&format!("cd /root; {}", install_guide_commands("Tarball")));
+    let status = container.property("StatusText");
+    assert!(status.starts_with("ready, "), "{status}");
     container.exec("systemctl stop tidegate");
+}
+
+/// Runs the commands in docs/install.md that uninstall the tarball. They keep only `/etc/tidegate`.
+fn check_tarball_uninstall(container: &SystemdContainer) {
+    container.exec(&format!("cd /root; {}", install_guide_commands("Uninstalling")));
+    assert_eq!(container.property("LoadState"), "not-found");
+    assert_eq!(container.exec("find /usr/local -type f -path '*tidegate*'"), "");
+    assert_user_and_data_are_gone(container);
+    container.exec(&format!("test -e {CONFIG}"));
 }
 
 /// The unit serves HTTP/3 on a privileged port, before and after an upgrade.
@@ -258,4 +263,20 @@ fn check_http3(container: &SystemdContainer) {
         let body = host.run_inside(|| download(([127, 0, 0, 1], 443).into(), "page", ""));
         assert_eq!(body, b"hello", "after `{command}`");
     }
+}
+
+#[track_caller]
+fn assert_user_and_data_are_gone(container: &SystemdContainer) {
+    for probe in ["getent passwd tidegate", "ls /var/lib/tidegate", "ls /var/log/tidegate"] {
+        assert!(!container.try_exec(probe).0, "{probe}");
+    }
+}
+
+/// The indented commands in one section of docs/install.md.
+fn install_guide_commands(heading: &str) -> String {
+    let page = std::fs::read_to_string(repo_root().join("docs/install.md")).unwrap();
+    let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    let lines = section.expect("the heading exists").lines();
+    let commands: Vec<&str> = lines.filter(|line| line.starts_with("    ")).collect();
+    commands.join("\n")
 }
