@@ -7,7 +7,7 @@ use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::systemd::{COMMAND_TIMEOUT, SystemdContainer, SystemdImage, build_package};
 use crate::harness::{Requirement, acquire_permit, manual_pages, repo_root, run, wait_until};
-use crate::pages::fenced_blocks;
+use crate::pages::{fenced_blocks, read_page};
 use crate::protocols::http3::{NGTCP2, download};
 
 const CONFIG: &str = "/etc/tidegate/lb.yaml";
@@ -75,7 +75,7 @@ cluster: { bind_addr: \"127.0.0.2:9091\", node_name: seed }";
         "echo '{seed}' > /root/seed.yaml; systemd-run --unit seed tidegate run /root/seed.yaml"
     ));
     container.wait_until("the seed is ready", "tidegate health --admin http://127.0.0.2:9900");
-    let page = std::fs::read_to_string(repo_root().join("docs/install.md")).unwrap();
+    let page = read_page("docs/install.md");
     let mut commands = page.lines().filter(|line| line.starts_with("    ")).skip(1);
     for word in ["init", "restart"] {
         let command = commands.next().unwrap();
@@ -232,7 +232,9 @@ fn check_removal_and_purge(container: &SystemdContainer) {
 
 /// Runs the tarball installation commands in docs/install.md verbatim.
 fn check_tarball_install(container: &SystemdContainer) {
-    container.exec(&format!("cd /root; {}", install_guide_commands("Tarball")));
+    let commands = install_guide_commands("Tarball");
+    assert!(commands.len() > 5 && commands[0].contains("sha256sum --check"), "{commands:?}");
+    container.exec(&format!("cd /root; {}", commands.join("\n")));
     let status = container.property("StatusText");
     assert!(status.starts_with("ready, "), "{status}");
     container.exec("systemctl stop tidegate");
@@ -240,7 +242,7 @@ fn check_tarball_install(container: &SystemdContainer) {
 
 /// Runs the commands in docs/install.md that uninstall the tarball. They keep only `/etc/tidegate`.
 fn check_tarball_uninstall(container: &SystemdContainer) {
-    container.exec(&format!("cd /root; {}", install_guide_commands("Uninstalling")));
+    container.exec(&format!("cd /root; {}", install_guide_commands("Uninstalling").join("\n")));
     assert_eq!(container.property("LoadState"), "not-found");
     assert_eq!(container.exec("find /usr/local -type f -path '*tidegate*'"), "");
     assert_user_and_data_are_gone(container);
@@ -273,10 +275,9 @@ fn assert_user_and_data_are_gone(container: &SystemdContainer) {
 }
 
 /// The indented commands in one section of docs/install.md.
-fn install_guide_commands(heading: &str) -> String {
-    let page = std::fs::read_to_string(repo_root().join("docs/install.md")).unwrap();
+fn install_guide_commands(heading: &str) -> Vec<&'static str> {
+    let page = read_page("docs/install.md");
     let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
     let lines = section.expect("the heading exists").lines();
-    let commands: Vec<&str> = lines.filter(|line| line.starts_with("    ")).collect();
-    commands.join("\n")
+    lines.filter(|line| line.starts_with("    ")).collect()
 }
