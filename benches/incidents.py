@@ -8,7 +8,7 @@ requests misdirected to a backup. Requests for the broken URL of a `url-*` incid
 The targets: tidegate fails at most 1.25 times as many requests as the better peer, plus five, and runs no POST twice.
 If one HTTP backend is frozen or returns errors, it fails at most a fifth as many. If one is slow, it has at most half as
 many slow requests. With sticky sessions or a backup, the only peer is HAProxy, and tidegate must not lose more sessions
-or misdirect more requests.
+or misdirect more requests. With --check, a row that misses a target runs more often, and all its runs count.
 
 Needs root, Python 3.11, $TG_BIN, haproxy, nginx with its stream module, nft and unshare. The script enters network and
 mount namespaces of its own, so several copies can run concurrently.
@@ -17,6 +17,7 @@ import argparse
 import asyncio
 import contextlib
 import fnmatch
+import itertools
 import json
 import os
 import random
@@ -87,7 +88,7 @@ async def measure(run: Run, number: int, nodes: int, folder: Path) -> Measuremen
             "began_at": round(lead, 1), "stall": round(stall, 2), "results": results}
 
 
-async def measure_all(runs: list[Run], nodes: int, parallel: int, folder: Path) -> list[Measurement]:
+async def measure_all(runs: list[Run], options: argparse.Namespace, folder: Path) -> list[Measurement]:
     (folder / "resolv.conf").write_text(f"nameserver {NAME_SERVER}\n")
     rules = ("table ip lab { set gone { type ipv4_addr; }; chain input { type filter hook input priority 0;"
              " ip saddr @gone drop; ip daddr @gone drop; }; }")
@@ -96,14 +97,20 @@ async def measure_all(runs: list[Run], nodes: int, parallel: int, folder: Path) 
         check_call(command, cwd=folder, stdout=DEVNULL)
     (dns := socket.socket(type=socket.SOCK_DGRAM)).bind((NAME_SERVER, 53))
     asyncio.get_running_loop().add_reader(dns, serve_dns, dns)
-    slots = asyncio.Semaphore(parallel)
+    slots = asyncio.Semaphore(options.parallel)
+    numbers = itertools.count(1)
 
-    async def in_turn(number: int, run: Run) -> Measurement:
+    async def in_turn(run: Run) -> Measurement:
         async with slots:
-            return await measure(run, number, nodes, folder / f"{run.incident.name}-{number}")
+            number = next(numbers)
+            return await measure(run, number, options.nodes, folder / f"{run.incident.name}-{number}")
 
     print_heading(list(PROXIES))
-    return await asyncio.gather(*(in_turn(number, run) for number, run in enumerate(runs, 1)))
+    measurements = await asyncio.gather(*map(in_turn, runs * options.runs))
+    if options.check:
+        for run, row in zip(runs, group(measurements), strict=True):
+            measurements += await asyncio.gather(*map(in_turn, [run] * row.additional_runs()))
+    return measurements
 
 
 def main() -> None:
@@ -132,16 +139,16 @@ def main() -> None:
         os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv])
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     with tempfile.TemporaryDirectory() as folder:
-        measurements = asyncio.run(measure_all(runs * options.runs, options.nodes, options.parallel, Path(folder)))
+        measurements = asyncio.run(measure_all(runs, options, Path(folder)))
         if options.logs:
             shutil.copytree(folder, options.logs, dirs_exist_ok=True)
     if options.json:
         options.json.write_text(json.dumps(measurements, indent=1))
     rows = group(measurements)
-    if options.runs > 1:
-        print(f"\nMedians of {options.runs} runs:")
+    if len(measurements) > len(rows):
+        print("\nMedians:")
         for row in rows:
-            print_row(row)
+            print_row(row, f"  runs: {len(row.runs)}")
     misses = [miss for row in rows for miss in row.misses()]
     for miss in misses:
         print(f"missed target: {miss}")

@@ -10,6 +10,8 @@ STATEFUL = {incident.name for incident in INCIDENTS if incident.state != "none"}
 # In HTTP mode, tidegate must stay below this share of the better peer's count.
 STRICT_TARGETS: dict[str, tuple[Count, float]] = {
     "frozen": ("failed", 0.2), "one-500": ("failed", 0.2), "one-503": ("failed", 0.2), "one-slow": ("slow", 0.5)}
+# The number of runs that confirm a miss. The median of a few runs can miss by chance if a row is close to its target.
+CONFIRMATION_RUNS = 41
 
 
 class Measurement(TypedDict):
@@ -61,6 +63,20 @@ class Row(NamedTuple):
         if any(run["tidegate"]["twice"] for run in self.runs):
             misses.append("a POST ran twice")
         return [f"{self.incident} ({self.mode}, {self.level}): {miss}" for miss in misses]
+
+    def additional_runs(self) -> int:
+        """The number of further runs that are needed to confirm a miss.
+
+        >>> def run(failed):
+        ...     peer = {"failed": 80, "lost": 0, "misdirected": 0, "twice": 0}
+        ...     return {"tidegate": peer | {"failed": failed}, "haproxy": peer, "nginx": peer}
+        >>> [Row("spike", "http", "typical", [run(failed)] * count).additional_runs()
+        ...  for failed, count in [(105, 3), (106, 3), (106, 50)]]
+        [0, 38, 0]
+        """
+        if not self.misses():
+            return 0
+        return max(0, CONFIRMATION_RUNS - len(self.runs))
 
 
 def group(measurements: list[Measurement]) -> list[Row]:
