@@ -8,7 +8,7 @@ requests misdirected to a backup. Requests for the broken URL of a `url-*` incid
 The targets: tidegate fails at most 1.25 times as many requests as the better peer, plus five, and runs no POST twice.
 If one HTTP backend is frozen or returns errors, it fails at most a fifth as many. If one is slow, it has at most half as
 many slow requests. With sticky sessions or a backup, the only peer is HAProxy, and tidegate must not lose more sessions
-or misdirect more requests. With --check, a row that misses a target runs more often, and all its runs count.
+or misdirect more requests. With --check, a row that misses a target is repeated, and the reliable repeats count too.
 
 Needs root, Python 3.11, $TG_BIN, haproxy, nginx with its stream module, nft and unshare. The script enters network and
 mount namespaces of its own, so several copies can run concurrently.
@@ -35,6 +35,11 @@ from incident_lab.proxies import PROXIES, TIDEGATE, Run
 from incident_lab.report import Measurement, Row, group, print_heading, print_row
 from incident_lab.site import NAME_SERVER, PROXY_PORT, ZONE, Site, exchange, serve_dns
 from incident_lab.stories import BOTH, INCIDENTS
+
+# A run is unreliable if this script was late by more than this many seconds.
+MAX_STALL = 0.5
+# The runs of one row reach their peak load together, so only a few can share this script's CPU.
+MAX_PARALLEL_REPEATS = 3
 
 
 async def wait_for(node: str, log: Path) -> None:
@@ -80,9 +85,11 @@ async def measure(run: Run, number: int, nodes: int, folder: Path) -> Measuremen
             await sleep(0.2)
             stall = max(stall, monotonic() - before - 0.2)
         stories.result()
+    # A busy event loop can flatten a spike without a single long pause.
+    stall = max(stall, *(site.max_lag for site in sites.values()))
     results = {name: site.result() for name, site in sites.items()}
     level = "typical" if run.is_typical else "minimal"
-    note = f"  unreliable: stalled for {stall:.1f} s" if stall > 0.5 else ""
+    note = f"  unreliable: stalled for {stall:.1f} s" if stall > MAX_STALL else ""
     print_row(Row(run.incident.name, run.mode, level, [results]), note)
     return {"incident": run.incident.name, "mode": run.mode, "level": level, "nodes": nodes,
             "began_at": round(lead, 1), "stall": round(stall, 2), "results": results}
@@ -97,19 +104,22 @@ async def measure_all(runs: list[Run], options: argparse.Namespace, folder: Path
         check_call(command, cwd=folder, stdout=DEVNULL)
     (dns := socket.socket(type=socket.SOCK_DGRAM)).bind((NAME_SERVER, 53))
     asyncio.get_running_loop().add_reader(dns, serve_dns, dns)
-    slots = asyncio.Semaphore(options.parallel)
     numbers = itertools.count(1)
 
-    async def in_turn(run: Run) -> Measurement:
+    async def in_turn(run: Run, slots: asyncio.Semaphore) -> Measurement:
         async with slots:
             number = next(numbers)
             return await measure(run, number, options.nodes, folder / f"{run.incident.name}-{number}")
 
     print_heading(list(PROXIES))
-    measurements = await asyncio.gather(*map(in_turn, runs * options.runs))
+    slots = asyncio.Semaphore(options.parallel)
+    measurements = await asyncio.gather(*(in_turn(run, slots) for run in runs * options.runs))
     if options.check:
+        slots = asyncio.Semaphore(min(options.parallel, MAX_PARALLEL_REPEATS))
         for run, row in zip(runs, group(measurements), strict=True):
-            measurements += await asyncio.gather(*map(in_turn, [run] * row.additional_runs()))
+            repeats = await asyncio.gather(*(in_turn(run, slots) for _ in range(row.additional_runs())))
+            # An unreliable run has too little load, so it must not cancel a miss.
+            measurements += [each for each in repeats if each["stall"] <= MAX_STALL]
     return measurements
 
 

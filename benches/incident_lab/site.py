@@ -145,6 +145,7 @@ class Site:
         self.rate, self.broken_url, self.broken_share, self.is_loaded = RATE, "", 0.0, True
         self.pools: dict[str, list[Connection]] = {node: [] for node in self.nodes}
         self.outcomes: list[tuple[float, str, str, float]] = []  # Start, method, status or error, duration.
+        self.max_lag = 0.0  # How far the load has fallen behind its schedule, in seconds.
 
     async def log_in(self) -> None:
         """Gives each backend the same number of users, so that an incident affects the same requests at every proxy."""
@@ -163,6 +164,7 @@ class Site:
             while self.is_loaded:
                 due, number = due + rng.expovariate(self.rate), number + 1
                 await sleep(start + due - monotonic())
+                self.max_lag = max(self.max_lag, monotonic() - start - due)
                 method = "POST" if rng.random() < POST_SHARE else "GET"
                 path = f"/{self.broken_url}" if rng.random() < self.broken_share else "/"
                 # Unlike `choice`, this draws the same random numbers for any number of nodes.
