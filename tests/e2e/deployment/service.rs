@@ -65,8 +65,7 @@ fn packages_work_from_install_to_purge() {
     check_tarball_uninstall(&container);
 }
 
-/// The second and third commands in docs/install.md join the node to a cluster. Here, the seed
-/// runs on the same host.
+/// Runs the commands in docs/install.md that join a cluster. Here, the seed runs on the same host.
 fn check_cluster_join(container: &SystemdContainer) {
     let seed = "admin: { listen: \"127.0.0.2:9900\" }
 rules: [{ listen: \"127.0.0.2:8081\", backends: [\"127.0.0.1:1\"], health_check: { type: none } }]
@@ -75,11 +74,7 @@ cluster: { bind_addr: \"127.0.0.2:9091\", node_name: seed }";
         "echo '{seed}' > /root/seed.yaml; systemd-run --unit seed tidegate run /root/seed.yaml"
     ));
     container.wait_until("the seed is ready", "tidegate health --admin http://127.0.0.2:9900");
-    let page = read_page("docs/install.md");
-    let mut commands = page.lines().filter(|line| line.starts_with("    ")).skip(1);
-    for word in ["init", "restart"] {
-        let command = commands.next().unwrap();
-        assert!(command.contains(word), "{command}");
+    for command in install_guide_commands("Joining a cluster") {
         container.exec(&command.replace("10.0.0.1", "127.0.0.2:9091"));
     }
     container.wait_until("both are members", "test $(tidegate members | grep -c ' alive ') = 2");
