@@ -250,7 +250,7 @@ fn measure_cost_and_detection(
 }
 
 #[test]
-#[ignore = "release: measures for a minute"]
+#[ignore = "release: measures for minutes"]
 fn measure_shared_checks() {
     println!(
         "| nodes | | checks of a backend per interval | half know of a death, median | all know, median |"

@@ -144,7 +144,7 @@ fn random_limits_match_one_bucket() {
 }
 
 #[test]
-#[ignore = "release: takes about a minute per case"]
+#[ignore = "release: takes minutes"]
 fn random_limits_match_one_bucket_on_100_nodes() {
     check_random_cases(3, &[100]);
 }
