@@ -1,10 +1,11 @@
 //! An HTTP application that a test can stop, restart and break.
 
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use socket2::{SockRef, Socket};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -29,7 +30,12 @@ pub(super) const WORKING: Mode = Mode::Status(200);
 pub(super) struct App {
     pub(super) address: SocketAddr,
     state: Arc<State>,
-    task: Option<JoinHandle<()>>,
+    server: Option<Server>,
+}
+
+struct Server {
+    listener: Socket,
+    task: JoinHandle<()>,
 }
 
 struct State {
@@ -42,7 +48,7 @@ impl App {
     pub(super) fn stopped() -> App {
         let (pages, checks) = (watch::Sender::new(WORKING), watch::Sender::new(WORKING));
         let state = Arc::new(State { pages, checks, page_count: AtomicUsize::new(0) });
-        App { address: (unique_host(), 8081).into(), state, task: None }
+        App { address: (unique_host(), 8081).into(), state, server: None }
     }
 
     pub(super) async fn running() -> App {
@@ -54,17 +60,22 @@ impl App {
     pub(super) async fn start(&mut self) {
         let (listener, state) =
             (TcpListener::bind(self.address).await.unwrap(), self.state.clone());
-        self.task = Some(tokio::spawn(async move {
+        let copy = SockRef::from(&listener).try_clone().unwrap();
+        let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(serve(stream, state.clone()));
             }
-        }));
+        });
+        self.server = Some(Server { listener: copy, task });
     }
 
     pub(super) async fn stop(&mut self) {
-        let task = self.task.take().unwrap();
+        let Server { listener, task } = self.server.take().unwrap();
         task.abort();
         task.await.unwrap_err();
+        // Closing is not enough. A child process that another test is starting inherits the
+        // socket, which then accepts connections until the child calls `exec`.
+        listener.shutdown(Shutdown::Both).unwrap();
     }
 
     pub(super) fn set_pages(&self, mode: Mode) {
@@ -97,4 +108,14 @@ async fn serve(mut stream: TcpStream, state: Arc<State>) {
     };
     let response = format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     let _ = stream.write_all(response.as_bytes()).await;
+}
+
+#[tokio::test]
+async fn stopped_app_refuses_connections_despite_an_inherited_socket() {
+    let mut app = App::running().await;
+    let _inherited = app.server.as_ref().unwrap().listener.try_clone().unwrap();
+    app.stop().await;
+    TcpStream::connect(app.address).await.unwrap_err();
+    app.start().await;
+    TcpStream::connect(app.address).await.unwrap();
 }

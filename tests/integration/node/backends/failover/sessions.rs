@@ -142,7 +142,7 @@ async fn client_waits_for_a_short_restart_and_moves_after_a_long_one() {
         let (statuses, ()) = tokio::join!(visit(&site.nodes, &site.cookie), restart);
         assert_eq!(statuses, vec![200; node_count], "{keys}");
         site.home.stop().await;
-        assert!(site.user_gets(MOVED).await, "{keys}");
+        assert_eq!(visit(&site.nodes, &site.cookie).await, vec![MOVED; node_count], "{keys}");
     };
     for node_count in [1, 3] {
         tokio::join!(
