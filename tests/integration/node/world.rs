@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use tidegate::admin::{Client, Target};
 use tidegate::config;
 use tidegate::node::{MemorySource, Node};
+use tidegate_test_support::ports::probe_tcp;
 pub(crate) use tidegate_test_support::wait::wait_until_async as wait_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -63,6 +64,9 @@ impl TestNode {
         let file = dir.path().join("lb.yaml");
         std::fs::write(&file, Self::full_config(host, config_body)).unwrap();
         let plan = config::load(&file).unwrap_or_else(|errors| panic!("{errors}")).plan;
+        // A previous node's sockets stay open while a child process of another test is starting.
+        wait_until("the admin port is free", || async { probe_tcp((host, 9900).into()).is_ok() })
+            .await;
         let node = match memory {
             Some(memory) => Node::start_with_memory_source(plan, memory).await.unwrap(),
             None => Node::start(plan).await.unwrap(),

@@ -34,7 +34,7 @@ pub fn free_port_on_all(ips: &[IpAddr]) -> u16 {
 
 /// Binds `address` without listening. A child process that another test is starting inherits the
 /// socket until it calls `exec`, and a listening socket would occupy the port for that long.
-fn probe_tcp(address: SocketAddr) -> io::Result<()> {
+pub fn probe_tcp(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)
