@@ -188,7 +188,7 @@ async fn dropped_future_releases_connection_slot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_backend_is_skipped_and_marked_down() {
-    let (backend, dead) = (Backend::greeting("!").await, closed_address().await);
+    let (backend, dead) = (Backend::greeting("!").await, closed_address());
     let two_backends = Balancer::builder().backends([dead, backend.address]);
     let app = App::start(two_backends.health_check(fast_check_plan())).await;
     let (mut client, session) = app.connect("client.a", &[dead, backend.address]).await;

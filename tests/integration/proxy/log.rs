@@ -35,7 +35,7 @@ async fn logs_one_line_per_session_with_its_outcome() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_log(dir.path());
     let backend = Backend::echo().await;
-    let dead = closed_address().await;
+    let dead = closed_address();
     let rule = plan(&[dead, backend.address]);
     let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(log)).await;
     let listener = proxy.address.to_string();
@@ -79,7 +79,7 @@ async fn logs_one_line_per_session_with_its_outcome() {
 async fn logs_queue_wait_after_queue_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let backend = Backend::greeting("!").await;
-    let dead = closed_address().await;
+    let dead = closed_address();
     let capped_plan = |backends: &[SocketAddr]| {
         let mut plan = plan(backends);
         plan.pool.connection_limit = NonZeroU32::new(1);
@@ -163,7 +163,7 @@ async fn logs_server_name_and_cause_of_failed_handshake() {
     let (ca, other_ca) = (TestCa::new(), TestCa::new());
     let mut tls = terminate_plan(&[&ca.issue(&["localhost"])]);
     tls.clients = Some(ca.client_auth_plan(true));
-    let rule = RulePlan { tls: Some(terminating_tls(tls)), ..plan(&[closed_address().await]) };
+    let rule = RulePlan { tls: Some(terminating_tls(tls)), ..plan(&[closed_address()]) };
     let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(log)).await;
 
     let config = Arc::new(ca.client_config(TLS13, Some(&other_ca.issue(&["client.a"]))));
@@ -192,7 +192,7 @@ async fn logs_server_name_and_cause_of_failed_handshake() {
 async fn logs_denying_rule_rather_than_default() {
     let dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new();
-    let (one, two) = (closed_address().await, closed_address().await);
+    let (one, two) = (closed_address(), closed_address());
     let mut tls = terminate_plan(&[&ca.issue(&["localhost"])]);
     tls.clients = Some(ca.client_auth_plan(true));
     let mut rule = RulePlan { tls: Some(terminating_tls(tls)), ..plan(&[one, two]) };

@@ -27,9 +27,7 @@ async fn round_robin_is_shared_across_workers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_connection_is_retried_on_next_backend() {
     let backend = Backend::greeting("here").await;
-    let proxy =
-        Proxy::for_backends(&[closed_address().await, closed_address().await, backend.address])
-            .await;
+    let proxy = Proxy::for_backends(&[closed_address(), closed_address(), backend.address]).await;
     for _ in 0..6 {
         let mut response = [0; 4];
         proxy.connect().await.read_exact(&mut response).await.unwrap();
@@ -40,7 +38,7 @@ async fn refused_connection_is_retried_on_next_backend() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_gets_clean_close_when_all_backends_refuse() {
-    let proxy = Proxy::for_backends(&[closed_address().await]).await;
+    let proxy = Proxy::for_backends(&[closed_address()]).await;
     let mut client = proxy.connect().await;
     let _ = client.write_all(b"said without knowing").await;
     assert_eq!(client.read(&mut [0; 8]).await.unwrap(), 0);

@@ -1,11 +1,12 @@
 //! Scripted backends: a closure handles each connection.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tidegate_test_support::ports::free_port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -94,8 +95,9 @@ impl Drop for Backend {
     }
 }
 
-/// Returns an address without a listener, so that connections to it are refused.
-pub(crate) async fn closed_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap()
+/// Returns an address without a listener, so that connections to it are refused. The port is not
+/// ephemeral, so a test that binds to port 0 cannot take it.
+pub(crate) fn closed_address() -> SocketAddr {
+    let ip = Ipv4Addr::LOCALHOST.into();
+    SocketAddr::new(ip, free_port(ip))
 }

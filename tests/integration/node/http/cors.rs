@@ -397,7 +397,7 @@ async fn local_responses_carry_the_headers() {
          {{ match: {{ path: /down }}, backends: [\"{}\"] }}]",
         page.path(),
         silent.address,
-        closed_address().await
+        closed_address()
     ))
     .await;
     for (path, status) in

@@ -274,7 +274,7 @@ async fn identity_reaches_only_authorized_backends() {
 async fn retry_never_uses_unauthorized_backend() {
     let ca = TestCa::new();
     let denied = Backend::greeting("!").await;
-    let allowed = [closed_address().await, closed_address().await];
+    let allowed = [closed_address(), closed_address()];
     let cert = ca.issue(&["client.a"]);
     let mut plan = plan(&[allowed[0], denied.address, allowed[1]]);
     plan.tls = Some(terminating_tls(mtls_plan(&ca, true)));

@@ -246,7 +246,7 @@ async fn retry_sends_complete_client_hello() {
     let ca = TestCa::new();
     let healthy = tagged_backend(&ca, b'g').await;
     let mut plan = passthrough_plan(&[&healthy], &[]);
-    let refusing = crate::support::backend::closed_address().await;
+    let refusing = crate::support::backend::closed_address();
     plan.pool.backends.insert(0, tidegate::upstream::BackendPlan::new(refusing));
     let proxy = Proxy::start(plan).await;
     let config = Arc::new(ca.client_config(TLS13, None));

@@ -97,7 +97,7 @@ async fn returns_earlier_response_when_retry_gets_none() {
     .await;
     let garbage = Backend::with_handler(|_| "nonsense\r\n\r\n".to_owned()).await;
     for (second, reason) in [
-        (closed_address().await, "connect_failed"),
+        (closed_address(), "connect_failed"),
         (silent.address, "no_answer"),
         (garbage.address, "bad_status"),
     ] {
@@ -258,7 +258,7 @@ async fn per_try_timeout_retries_on_another_backend() {
     assert_eq!(upstream.read_to_close().await, "", "the first attempt must be aborted");
 
     // With no other usable backend, the proxy keeps waiting and does not resend the request.
-    for others in [&[][..], &[closed_address().await]] {
+    for others in [&[][..], &[closed_address()]] {
         let backends = [&[first.address][..], others].concat();
         let proxy = Proxy::start(retry_rule(&backends, with_short_timeout)).await;
         let mut client = Client::connect(&proxy).await;
@@ -357,7 +357,7 @@ async fn retry_budget_limits_load_during_outage() {
 
 #[tokio::test]
 async fn request_timeout_covers_all_attempts() {
-    let mut plan = retry_rule(&[closed_address().await], |plan| plan.attempts = 10);
+    let mut plan = retry_rule(&[closed_address()], |plan| plan.attempts = 10);
     plan.http.as_mut().unwrap().options.request_timeout = 3 * SHORT_TIMEOUT;
     let started_at = Instant::now();
     let proxy = Proxy::start(plan).await;
@@ -449,7 +449,7 @@ async fn full_duplex_works_with_retries_enabled() {
 async fn retry_skips_backends_that_refused_connection() {
     let healthy = Backend::echo().await;
     for attempts in [1, 3] {
-        let dead = [closed_address().await, closed_address().await, closed_address().await];
+        let dead = [closed_address(), closed_address(), closed_address()];
         let mut plan =
             retry_rule(&[&dead[..], &[healthy.address]].concat(), |plan| plan.attempts = 4);
         plan.pool.connect_attempts = attempts;

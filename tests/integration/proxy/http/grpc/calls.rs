@@ -113,7 +113,7 @@ async fn client_cancellation_reaches_server() {
 
 #[tokio::test]
 async fn local_errors_map_to_grpc_statuses() {
-    let proxy = Proxy::start(grpc_plan(&[closed_address().await])).await;
+    let proxy = Proxy::start(grpc_plan(&[closed_address()])).await;
     let mut client = GrpcClient::connect(proxy.address).await;
     let status = client.unary("Echo", Bytes::new()).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "connect_failed"));

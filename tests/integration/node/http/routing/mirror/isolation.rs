@@ -39,7 +39,7 @@ async fn stalled_copies_are_bounded_and_yield_to_memory_pressure() {
 #[tokio::test]
 async fn failures_of_the_mirror_are_not_errors_of_the_rule() {
     let stalled = Recorder::start().await;
-    for address in [closed_address().await, stalled.backend.address] {
+    for address in [closed_address(), stalled.backend.address] {
         let keys = format!(
             "APP, rate_limit: {{ limit: 2, window: 1h }}, mirror: {{ backends: ['{address}'], timeout: 50ms }}"
         );
