@@ -74,7 +74,10 @@ cluster: { bind_addr: \"127.0.0.2:9091\", node_name: seed }";
         "echo '{seed}' > /root/seed.yaml; systemd-run --unit seed tidegate run /root/seed.yaml"
     ));
     container.wait_until("the seed is ready", "tidegate health --admin http://127.0.0.2:9900");
-    for command in install_guide_commands("Joining a cluster") {
+    let mut commands = install_guide_commands("Joining a cluster").into_iter();
+    for word in ["init", "restart"] {
+        let command = commands.next().unwrap();
+        assert!(command.contains(word), "{command}");
         container.exec(&command.replace("10.0.0.1", "127.0.0.2:9091"));
     }
     container.wait_until("both are members", "test $(tidegate members | grep -c ' alive ') = 2");
