@@ -7,6 +7,7 @@ use tidegate::http::grpc::GrpcStatus;
 use tidegate::http::retry::RetryPlan;
 
 use super::super::*;
+use crate::support::wait_until;
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 const OK_RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Type: application/grpc\r\n\
@@ -139,6 +140,11 @@ async fn deadline_counts_against_a_backend_only_if_it_has_the_request() {
         upstream.read_until(if has_request { "abc\r\n0\r\n\r\n" } else { "abc" }).await;
         upstream.send(&trailers_only(GrpcStatus::DeadlineExceeded, "")).await;
         assert!(client.read_head().await.contains("grpc-status: 4\r\n"));
+        // A worker sends the response before it records the result, and the next connection may
+        // reach the other worker.
+        let active = || proxy.snapshot.current().rules[0].pool.snapshot().backends[0].active;
+        drop((client, upstream));
+        wait_until("the first call has ended", || active() == 0).await;
         let next = grpc_request("grpc-timeout: 100m\r\n");
         let response = send_call(&mut Client::connect(&proxy).await, &next).await;
         assert_eq!(response.contains("circuit_open"), has_request, "{response}");
