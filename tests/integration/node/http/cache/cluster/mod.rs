@@ -104,6 +104,8 @@ impl CacheCluster {
             self.get(0, &path(), (headers, "old")).await.cache_status().ends_with("detail=peer")
         })
         .await;
+        // The client can receive the response before it is stored, and a purge would then discard it.
+        self.wait_for_cached_status(0, &path(), 200).await;
         path()
     }
 
@@ -112,13 +114,19 @@ impl CacheCluster {
         let path = self.remote_path();
         self.get(1, &path, (SHORT_LIVED, "old")).await;
         self.wait_until_owner_has_stored().await;
-        let (owner, request) = (self.nodes[1].address(8001), format!("GET {path}"));
-        wait_until("the response has expired", || async {
-            let client = Pending::start(owner, &request, "Cache-Control: only-if-cached");
-            client.complete().await.status == 504
+        self.wait_for_cached_status(1, &path, 504).await;
+        path
+    }
+
+    /// Waits until `node` returns `status` for `path` without a fetch. The status is 504 if the
+    /// response is missing or has expired.
+    async fn wait_for_cached_status(&self, node: usize, path: &str, status: u16) {
+        let (address, request) = (self.nodes[node].address(8001), format!("GET {path}"));
+        wait_until(&format!("the cache returns {status}"), || async {
+            let client = Pending::start(address, &request, "Cache-Control: only-if-cached");
+            client.complete().await.status == status
         })
         .await;
-        path
     }
 
     async fn wait_until_owner_has_stored(&self) {
