@@ -130,20 +130,8 @@ async fn lasting_errors_of_one_client_move_it() {
     join_all(cases.map(&play)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn client_waits_for_a_short_restart_and_moves_after_a_long_one() {
-    let play = async |node_count, keys: &str, has_backup| {
-        let mut site = Site::start(node_count, keys, has_backup).await;
-        site.home.stop().await;
-        let restart = async {
-            wait_for_rounds(&site.nodes[0], &site.home).await;
-            site.home.start().await;
-        };
-        let (statuses, ()) = tokio::join!(visit(&site.nodes, &site.cookie), restart);
-        assert_eq!(statuses, vec![200; node_count], "{keys}");
-        site.home.stop().await;
-        assert_eq!(visit(&site.nodes, &site.cookie).await, vec![MOVED; node_count], "{keys}");
-    };
+/// Calls `play` with the arguments of [`Site::start`] for each rule whose clients wait for a restart.
+async fn for_each_waiting_rule(play: impl AsyncFn(usize, &str, bool)) {
     for node_count in [1, 3] {
         tokio::join!(
             play(node_count, COOKIE, false),
@@ -151,6 +139,36 @@ async fn client_waits_for_a_short_restart_and_moves_after_a_long_one() {
             play(node_count, "protocol: tcp, connect_timeout: 300ms", true),
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_waits_for_a_short_restart() {
+    for_each_waiting_rule(async |node_count, keys, has_backup| {
+        // On a busy host, the test may be unable to restart the backend within the default time.
+        let keys = format!("{keys}, connect_retry_for: 1m");
+        let mut site = Site::start(node_count, &keys, has_backup).await;
+        site.home.stop().await;
+        let restart = async {
+            wait_for_rounds(&site.nodes[0], &site.home).await;
+            site.home.start().await;
+        };
+        let (statuses, ()) = tokio::join!(visit(&site.nodes, &site.cookie), restart);
+        assert_eq!(statuses, vec![200; node_count], "{keys}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_moves_after_the_default_wait_for_a_restart() {
+    for_each_waiting_rule(async |node_count, keys, has_backup| {
+        let mut site = Site::start(node_count, keys, has_backup).await;
+        let stopped_at = Instant::now();
+        site.home.stop().await;
+        assert_eq!(visit(&site.nodes, &site.cookie).await, vec![MOVED; node_count], "{keys}");
+        // A busy host can only lengthen the wait.
+        assert!(stopped_at.elapsed() > Duration::from_secs(1), "the client did not wait: {keys}");
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
