@@ -9,6 +9,8 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 
 use tidegate_test_support::ports;
 
+use crate::support::backend::closed_address;
+
 const MEMBERS: &str = r#"{"self":"n1","members":[{"name":"n1","address":"10.0.0.1:9090","state":"alive","self":true,"config_digest":"ab12cd34ef","node_id":"1","boot_id":"2","version":"0.1.0","since_s":61.5}]}
 "#;
 
@@ -278,7 +280,7 @@ fn health_exit_code_reflects_readiness() {
 
 #[test]
 fn failures_print_a_message_and_set_the_exit_code() {
-    let unused_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let unused_address = closed_address();
     for (args, code, message) in [
         ("members", 1, "start one with `tidegate run`"),
         ("health", 1, "start one with `tidegate run`"),

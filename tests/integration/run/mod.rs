@@ -458,8 +458,8 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     let new_config_is_saved =
         || fs::read_to_string(&saved_file).unwrap().contains(&format!(":{second}"));
     assert!(becomes_true(TIMEOUT, new_config_is_saved), "the fixed config was not saved");
-    let occupied = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let _occupant = TcpListener::bind(occupied).unwrap();
+    let occupant = TcpListener::bind("127.0.0.1:0").unwrap();
+    let occupied = occupant.local_addr().unwrap();
     node.send_signal("-TERM");
     node.wait_for_exit(TIMEOUT).expect("the node did not exit");
     fs::write(&file, text(occupied.port())).unwrap();

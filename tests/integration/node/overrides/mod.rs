@@ -23,7 +23,7 @@ use crate::node::world::{
     EchoClient, TestNode, backends_yaml, is_served, unique_host, wait_until, web_rule,
 };
 use crate::support::TEST_TIMEOUT;
-use crate::support::backend::Backend;
+use crate::support::backend::{Backend, closed_address};
 use crate::support::ports::free_port;
 
 /// Allows for a stall. The cluster simulation checks that an override spreads within 1 s.
@@ -337,8 +337,7 @@ async fn commands_apply_before_returning_and_warn_if_not_persisted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backend_overrides_apply_on_all_nodes_until_reload_changes_backend() {
     let (first, second) = (Backend::echo().await, Backend::echo().await);
-    let unreachable_address =
-        std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let unreachable_address = closed_address();
     let check = ", health_check: { interval: 50ms, timeout: 5s, rise: 1, fall: 1 }";
     let hosts = [unique_host(), unique_host()];
     let config = |index: usize, backends: String, extra_keys: &str| {

@@ -3,6 +3,7 @@ use tidegate::proxy::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, Ro
 
 use super::limits::fixed_route;
 use super::*;
+use crate::support::backend::closed_address;
 use crate::support::tls::{TLS12, TLS13, TestCa, connect_over, terminate_plan, terminating_tls};
 
 #[tokio::test]
@@ -83,7 +84,7 @@ async fn serves_pipelined_request_after_rejection_if_framing_is_clear() {
 
 #[tokio::test]
 async fn error_response_follows_accept_header() {
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = closed_address();
     for backends in [&[][..], &[closed]] {
         let proxy = Proxy::start(http_plan(backends)).await;
         let mut client = Client::connect(&proxy).await;
@@ -133,7 +134,7 @@ async fn unresponsive_or_unreachable_backend_returns_502() {
     let mut client = Client::connect(&proxy).await;
     let response = client.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = closed_address();
     let proxy = Proxy::start(http_plan(&[closed])).await;
     let mut client = Client::connect(&proxy).await;
     for _ in 0..2 {

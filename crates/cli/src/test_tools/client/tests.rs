@@ -1,12 +1,14 @@
 //! Tests of the client over real sockets.
 
 use std::future::pending;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use parking_lot::Mutex;
 use tidegate_base::common::Host;
 use tidegate_base::common::drain::{DrainSignal, drain_signal};
 use tidegate_net::tls::CertificateFiles;
+use tidegate_test_support::ports::free_port;
 use tokio::net::TcpListener;
 
 use super::*;
@@ -120,7 +122,8 @@ async fn closed_connection_is_reported_and_reopened() {
 /// The failed connection uses up the line count of 1, so the client exits instead of retrying.
 #[tokio::test]
 async fn refused_connection_counts_as_one_line() {
-    let closed_address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let ip = Ipv4Addr::LOCALHOST.into();
+    let closed_address = SocketAddr::new(ip, free_port(ip));
     let (printed, summary) = run_to_completion(&options(closed_address.into(), 1)).await;
     let expected = format!(
         "client.a  connection to {closed_address} refused; check that the node is running and the port \

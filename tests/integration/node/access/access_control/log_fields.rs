@@ -1,9 +1,10 @@
 //! The access log's added fields, masked values, skipped requests and names.
 
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 
 use serde_json::Value;
+use tidegate_test_support::ports::free_port;
 
 use super::client::{Client, VERSIONS, Version};
 use super::{ALWAYS_200, http_rule};
@@ -100,7 +101,7 @@ async fn limit_keys_are_masked_in_other_rules() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wildcard_listener_is_logged_as_the_local_address() {
-    let port = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap().port();
+    let port = free_port(Ipv4Addr::UNSPECIFIED.into());
     let rules = format!("rules: [{{ listen: '0.0.0.0:{port}', protocol: http, {ALWAYS_200} }}]\n");
     let site = LoggingNode::start(unique_host(), "format: json", &rules).await;
     let address = site.node.address(port);

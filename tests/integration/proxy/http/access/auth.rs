@@ -15,6 +15,7 @@ use tidegate::upstream::{BackendPlan, PoolPlan};
 
 use crate::proxy::http::limits::fixed_route;
 use crate::proxy::http::*;
+use crate::support::backend::closed_address;
 use crate::support::tls::{TLS13, TestCa, originate_plan};
 
 /// `alice:secret`, hashed with `htpasswd -nbB`.
@@ -198,7 +199,7 @@ async fn forward_auth_passes_headers_to_client_and_backend() {
 #[tokio::test]
 async fn auth_service_failure_returns_503() {
     let backend = Backend::echo().await;
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = closed_address();
     let silent = ManualBackend::new().await;
     let responding_with =
         |response: &'static str| Backend::with_handler(move |_| response.to_owned());
