@@ -1,5 +1,8 @@
 //! Crates, and the modules of the lower crates, depend only on lower layers.
 
+use tidegate::admin::api::{purge, shared_config};
+use tidegate::cluster::cache::purges::MAX_PURGE_TEXT;
+use tidegate::cluster::replication::message::MAX_PAYLOAD_BYTES;
 use tidegate_test_support::pages::read_page;
 
 use super::cycles::SourceFiles;
@@ -21,7 +24,8 @@ const CRATE_LAYERS: Layers = &[
 ];
 
 /// Dependencies that point down but are still forbidden, because `node` connects these crates.
-const FORBIDDEN_DEPENDENCIES: &[(&str, &str)] = &[("proxy", "cluster"), ("acme", "cluster")];
+const FORBIDDEN_DEPENDENCIES: &[(&str, &str)] =
+    &[("proxy", "cluster"), ("acme", "cluster"), ("admin", "cluster")];
 
 /// The layers of the top-level modules, by crate.
 const MODULE_LAYERS: &[(&str, Layers)] = &[
@@ -44,6 +48,13 @@ fn crates_depend_only_on_lower_layers() {
             );
         }
     }
+}
+
+/// `admin` cannot import these constants of the wire format, so it repeats their values.
+#[test]
+fn admin_api_enforces_the_size_limits_of_the_cluster() {
+    assert_eq!(purge::MAX_TAG_BYTES, MAX_PURGE_TEXT);
+    assert_eq!(shared_config::MAX_BODY_BYTES, MAX_PAYLOAD_BYTES);
 }
 
 /// The tests of every crate use the support crate, so its dependencies would bypass the layers.

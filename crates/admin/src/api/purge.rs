@@ -1,7 +1,6 @@
 //! `POST /api/v1/cache/purge`: removes responses from the HTTP caches of all nodes.
 
 use serde::{Deserialize, Serialize};
-use tidegate_cluster::cache::purges::MAX_PURGE_TEXT;
 use tidegate_http::cache::{Purge, PurgeError, parse_purge_tag, parse_url_pattern};
 
 use super::commands::{CommandError, parse_body};
@@ -10,6 +9,8 @@ use super::commands::{CommandError, parse_body};
 pub const MAX_BODY_BYTES: usize = 1 << 20;
 /// Maximum number of URLs or tags in one request.
 pub const MAX_PURGES: usize = 10_000;
+/// Maximum length of a tag, in bytes. The cluster cannot send a longer tag to other nodes.
+pub const MAX_TAG_BYTES: usize = 800;
 /// Maximum size of the normalized URLs or tags in one request.
 const MAX_TOTAL_BYTES: usize = 1 << 20;
 /// Maximum number of characters of an invalid value that an error message repeats.
@@ -29,7 +30,7 @@ pub struct PurgeRequest {
     pub prefix: Option<String>,
     /// Purges the responses that have any of these tags.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(test, schemars(length(max = "MAX_PURGES"), inner(length(max = "MAX_PURGE_TEXT"))))]
+    #[cfg_attr(test, schemars(length(max = "MAX_PURGES"), inner(length(max = "MAX_TAG_BYTES"))))]
     pub tags: Vec<String>,
     /// Purges everything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -67,8 +68,8 @@ impl PurgeRequest {
                 "a request can purge at most {MAX_PURGES} URLs or tags; send several requests"
             )));
         }
-        if let Some(tag) = tags.iter().find(|tag| tag.len() > MAX_PURGE_TEXT) {
-            let reason = format!("a tag must not be longer than {MAX_PURGE_TEXT} bytes");
+        if let Some(tag) = tags.iter().find(|tag| tag.len() > MAX_TAG_BYTES) {
+            let reason = format!("a tag must not be longer than {MAX_TAG_BYTES} bytes");
             return Err(invalid_value(tag, &reason));
         }
         let invalid = |text: &str, error: PurgeError| invalid_value(text, &error.to_string());

@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidegate_cluster::replication::message::MAX_PAYLOAD_BYTES;
 
 use super::commands::CommandError;
 use crate::query::Query;
 #[cfg(test)]
 use crate::schema_types;
 
-/// Maximum size of a bundle.
-pub const MAX_BODY_BYTES: usize = MAX_PAYLOAD_BYTES;
+/// Maximum size of a bundle. The cluster cannot replicate a larger bundle.
+pub const MAX_BODY_BYTES: usize = 32 << 20;
 
 /// A requested change. A bundle contains secrets, so this type does not implement `Debug`.
 #[derive(Clone)]
