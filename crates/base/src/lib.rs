@@ -21,4 +21,6 @@ pub mod balance;
 #[cfg(target_os = "linux")]
 pub mod health;
 #[cfg(target_os = "linux")]
+pub mod networks;
+#[cfg(target_os = "linux")]
 pub mod shared_cache;

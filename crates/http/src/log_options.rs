@@ -8,7 +8,7 @@ use tidegate_base::auth::api_keys::KeyId;
 use tidegate_base::auth::jwt::ClaimPath;
 use tidegate_base::common::Endpoint;
 use tidegate_base::common::redact::{MASK, Mask, SecretNames};
-use tidegate_limits::geoip::GeoIp;
+use tidegate_base::networks::geoip::GeoIp;
 
 use crate::headers::trace_context::{TraceId, with_trace_id_text};
 use crate::message::RequestHead;

@@ -21,8 +21,6 @@ mod bandwidth;
 mod caps;
 mod client_key;
 #[doc(hidden)]
-pub mod geoip;
-#[doc(hidden)]
 pub mod limiter;
 mod metrics;
 pub mod refusals;
@@ -37,8 +35,6 @@ mod wakeup;
 
 pub use access::Access;
 pub use access::bans::Bans;
-#[doc(hidden)]
-pub use access::{list::NetworkList, set::NetworkSet};
 pub use authorization::{
     Authorization, AuthorizationPlan, AuthorizationRule, AuthzDecision, Destination, NameFault,
     Permission, ShorthandError, check_name, doubtful_sign, parse_short,
@@ -83,4 +79,6 @@ pub use plan::{
 #[doc(hidden)]
 pub use renamed::*;
 pub use retry_budget::RetryBudget;
+#[doc(hidden)]
+pub use tidegate_base::networks::{geoip, list::NetworkList, set::NetworkSet};
 pub use turnover::Turnover;

@@ -29,7 +29,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &str)] =
 
 /// The layers of the top-level modules, by crate.
 const MODULE_LAYERS: &[(&str, Layers)] = &[
-    ("base", &[&["common"], &["auth", "balance", "health", "shared_cache"]]),
+    ("base", &[&["common"], &["auth", "balance", "health", "networks", "shared_cache"]]),
     ("http", &[&["*"], &["cache", "transport"], &["client"]]),
     ("cluster", &[&["crdt"], &["*"]]),
     ("proxy", &[&["upstream", "jwt_keys"], &["plan"], &["*"]]),

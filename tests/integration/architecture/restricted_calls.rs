@@ -3,8 +3,15 @@
 use super::source::{Source, sources};
 
 /// Modules that contain only decision logic, without sockets or a runtime.
-const PURE_MODULES: &[&str] =
-    &["base::auth", "base::balance", "base::health", "limits", "cluster::crdt", "http"];
+const PURE_MODULES: &[&str] = &[
+    "base::auth",
+    "base::balance",
+    "base::health",
+    "base::networks",
+    "limits",
+    "cluster::crdt",
+    "http",
+];
 
 /// The parts of the `http` crate that are not pure.
 const HTTP_IO_MODULES: &[&str] = &["http::cache", "http::client", "http::transport"];

@@ -11,7 +11,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use tidegate_limits::NetworkSet;
+use tidegate_base::networks::set::NetworkSet;
 
 use crate::headers::forwarded::{self, Element};
 use crate::message::field_name::Role;

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-use tidegate_limits::NetworkSet;
+use tidegate_base::networks::set::NetworkSet;
 
 use super::client::{Origin, parse_address};
 use crate::message::Field;

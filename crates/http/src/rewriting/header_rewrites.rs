@@ -130,7 +130,7 @@ mod tests {
             path: "/p;Domain=a",
             query: None,
             client: [192, 0, 2, 7].into(),
-            geoip: tidegate_limits::geoip::GeoIp::NONE,
+            geoip: tidegate_base::networks::geoip::GeoIp::NONE,
             identity: "a\r\n{1}",
             request_id: "",
             captures: None,

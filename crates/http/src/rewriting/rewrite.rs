@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use tidegate_limits::geoip::GeoIp;
+use tidegate_base::networks::geoip::GeoIp;
 
 use crate::template::captures::Captures;
 use crate::template::{Template, TemplateError, Values};

@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use tidegate_limits::NetworkSet;
+use tidegate_base::networks::set::NetworkSet;
 
 use regex::bytes::Regex;
 

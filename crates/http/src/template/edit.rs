@@ -58,7 +58,7 @@ mod tests {
             path: "/",
             query: None,
             client: std::net::Ipv4Addr::LOCALHOST.into(),
-            geoip: tidegate_limits::geoip::GeoIp::NONE,
+            geoip: tidegate_base::networks::geoip::GeoIp::NONE,
             identity: "",
             request_id: "",
             captures: None,

@@ -34,7 +34,7 @@ use std::net::IpAddr;
 use capture::Position;
 use captures::Captures;
 pub use edit::EditVariable;
-use tidegate_limits::geoip::{GeoAttribute, GeoIp};
+use tidegate_base::networks::geoip::{GeoAttribute, GeoIp};
 
 use crate::route::split_port;
 use crate::uri::path::{decode, encode, is_pchar, is_unreserved};

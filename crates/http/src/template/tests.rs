@@ -8,7 +8,7 @@ const VALUES: Values<'_> = Values {
     path: "/a/b",
     query: Some("x=1"),
     client: IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)),
-    geoip: tidegate_limits::geoip::GeoIp::NONE,
+    geoip: tidegate_base::networks::geoip::GeoIp::NONE,
     identity: "Jane Doe",
     request_id: "r-1",
     captures: None,

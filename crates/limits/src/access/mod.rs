@@ -1,14 +1,12 @@
 //! IP allow and deny lists with longest-prefix matching.
 
 pub(super) mod bans;
-mod index;
-pub(super) mod list;
 pub(super) mod networks;
-pub(super) mod set;
 
 use std::net::IpAddr;
 
 use set::NetworkSet;
+pub(super) use tidegate_base::networks::set;
 
 use super::plan::AccessPlan;
 

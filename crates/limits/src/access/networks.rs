@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use tidegate_base::networks::canonical;
 
 /// One sorted table per prefix length in use, longest first. A lookup takes one binary search per
 /// table.
@@ -79,18 +80,6 @@ impl<T: Copy> Networks<T> {
 /// The network part of the address `bits`, with the host bits shifted out.
 fn prefix_bits(bits: u128, host_bits: u32) -> u128 {
     bits.checked_shr(host_bits).unwrap_or(0)
-}
-
-/// Converts an IPv4-mapped IPv6 network to IPv4.
-pub(crate) fn canonical(network: IpNet) -> IpNet {
-    if let IpNet::V6(net) = network
-        && let Some(ip) = net.addr().to_ipv4_mapped()
-        && let Some(prefix) = net.prefix_len().checked_sub(96)
-        && let Ok(net) = ipnet::Ipv4Net::new(ip, prefix)
-    {
-        return IpNet::V4(net);
-    }
-    network
 }
 
 #[cfg(test)]

@@ -79,12 +79,12 @@ impl fmt::Debug for GeoDatabase {
 impl GeoSet {
     /// The value of `ip`, if it is one of the set's values.
     #[inline(never)]
-    pub(crate) fn find(&self, ip: IpAddr) -> Option<GeoValue> {
+    pub(super) fn find(&self, ip: IpAddr) -> Option<GeoValue> {
         self.database.0.load().get(ip).filter(|value| self.values.contains(value))
     }
 
     /// Whether any address of `network` is in the set.
-    pub(crate) fn overlaps(&self, network: IpNet) -> bool {
+    pub(super) fn overlaps(&self, network: IpNet) -> bool {
         self.database.0.load().any_in(network, |value| self.values.contains(&value))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use tidegate_base::common::id::stable_hash;
+use crate::common::id::stable_hash;
 
 /// A property of an address that a GeoIP database provides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use super::canonical;
+use super::geoip::{GeoSet, GeoValue};
 use super::list::NetworkList;
-use super::networks::canonical;
-use crate::geoip::{GeoSet, GeoValue};
 
 /// Up to this many networks are scanned, which is cheaper than a lookup in an index.
 const MAX_SCANNED: usize = 4;
@@ -28,10 +28,12 @@ struct Members {
 
 /// How closely an entry matches an address, from the least specific to the most specific.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Specificity {
+pub enum Specificity {
     /// `0.0.0.0/0` or `::/0`.
     Everything,
+    /// A country.
     Country,
+    /// An autonomous system.
     Asn,
     /// A network with this prefix length.
     Network(u8),
@@ -94,7 +96,7 @@ impl NetworkSet {
 
     /// The prefix length of the smallest network that contains the canonical address `ip`.
     #[inline]
-    pub(super) fn longest_prefix(&self, ip: IpAddr) -> Option<u8> {
+    pub fn longest_prefix(&self, ip: IpAddr) -> Option<u8> {
         let members = self.0.as_ref()?;
         let scanned = members.scanned.iter().filter(|network| network.contains(&ip));
         let listed = members.lists.iter().filter_map(|list| list.longest_prefix(ip));
@@ -102,7 +104,8 @@ impl NetworkSet {
     }
 
     /// The most specific entry that contains the canonical address `ip`.
-    pub(super) fn best_match(&self, ip: IpAddr) -> Option<Specificity> {
+    #[inline]
+    pub fn best_match(&self, ip: IpAddr) -> Option<Specificity> {
         let prefix = self.longest_prefix(ip);
         if let Some(length @ 1..) = prefix {
             return Some(Specificity::Network(length));
@@ -172,7 +175,7 @@ impl NetworkSet {
     }
 
     /// The first address of each range whose addresses all belong to the same networks.
-    pub(super) fn boundaries(&self) -> impl Iterator<Item = IpAddr> {
+    pub fn boundaries(&self) -> impl Iterator<Item = IpAddr> {
         let edges = self.iter().flat_map(|network| [network.network(), address_after(network)]);
         [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)]
             .into_iter()

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
 
+use super::canonical;
 use super::index::{NetworkIndex, key};
-use super::networks::canonical;
-use tidegate_base::common::id::{address_hash, stable_hash};
+use crate::common::id::{address_hash, stable_hash};
 
 /// A list of any length. A lookup takes one binary search.
 pub struct NetworkList {
