@@ -8,7 +8,8 @@ requests misdirected to a backup. Requests for the broken URL of a `url-*` incid
 The targets: tidegate fails at most 1.25 times as many requests as the better peer, plus five, and runs no POST twice.
 If one HTTP backend is frozen or returns errors, it fails at most a fifth as many. If one is slow, it has at most half as
 many slow requests. With sticky sessions or a backup, the only peer is HAProxy, and tidegate must not lose more sessions
-or misdirect more requests. With --check, a row that misses a target is repeated, and the reliable repeats count too.
+or misdirect more requests. With --check, a row that misses a target runs 41 more times, and only the new runs
+decide. The miss remains if most of them are unreliable. A POST that runs twice always fails the check.
 
 Needs root, Python 3.11, $TG_BIN, haproxy, nginx with its stream module, nft and unshare. The script enters network and
 mount namespaces of its own, so several copies can run concurrently.
@@ -32,12 +33,11 @@ from subprocess import DEVNULL, Popen, check_call
 from time import monotonic
 
 from incident_lab.proxies import PROXIES, TIDEGATE, Run
-from incident_lab.report import Measurement, Row, group, print_heading, print_row
+from incident_lab.report import (CONFIRMATION_RUNS, MAX_STALL, Measurement, Row, deciding_runs, group, print_heading,
+                                 print_row)
 from incident_lab.site import NAME_SERVER, PROXY_PORT, ZONE, Site, exchange, serve_dns
 from incident_lab.stories import BOTH, INCIDENTS
 
-# A run is unreliable if this script was late by more than this many seconds.
-MAX_STALL = 0.5
 # The runs of one row reach their peak load together, so only a few can share this script's CPU.
 MAX_PARALLEL_REPEATS = 3
 
@@ -95,7 +95,9 @@ async def measure(run: Run, number: int, nodes: int, folder: Path) -> Measuremen
             "began_at": round(lead, 1), "stall": round(stall, 2), "results": results}
 
 
-async def measure_all(runs: list[Run], options: argparse.Namespace, folder: Path) -> list[Measurement]:
+async def measure_all(runs: list[Run], options: argparse.Namespace,
+                      folder: Path) -> tuple[list[Measurement], list[Row]]:
+    """Returns every measurement, and each row with the runs by which it is evaluated."""
     (folder / "resolv.conf").write_text(f"nameserver {NAME_SERVER}\n")
     rules = ("table ip lab { set gone { type ipv4_addr; }; chain input { type filter hook input priority 0;"
              " ip saddr @gone drop; ip daddr @gone drop; }; }")
@@ -114,13 +116,14 @@ async def measure_all(runs: list[Run], options: argparse.Namespace, folder: Path
     print_heading(list(PROXIES))
     slots = asyncio.Semaphore(options.parallel)
     measurements = await asyncio.gather(*(in_turn(run, slots) for run in runs * options.runs))
-    if options.check:
-        slots = asyncio.Semaphore(min(options.parallel, MAX_PARALLEL_REPEATS))
-        for run, row in zip(runs, group(measurements), strict=True):
-            repeats = await asyncio.gather(*(in_turn(run, slots) for _ in range(row.additional_runs())))
-            # An unreliable run has too little load, so it must not cancel a miss.
-            measurements += [each for each in repeats if each["stall"] <= MAX_STALL]
-    return measurements
+    slots = asyncio.Semaphore(min(options.parallel, MAX_PARALLEL_REPEATS))
+    rows = []
+    for run, row in zip(runs, group(measurements), strict=True):
+        count = CONFIRMATION_RUNS if options.check and row.needs_confirmation() else 0
+        repeats = await asyncio.gather(*(in_turn(run, slots) for _ in range(count)))
+        measurements += repeats
+        rows.append(deciding_runs(row, repeats))
+    return measurements, rows
 
 
 def main() -> None:
@@ -149,12 +152,11 @@ def main() -> None:
         os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv])
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     with tempfile.TemporaryDirectory() as folder:
-        measurements = asyncio.run(measure_all(runs, options, Path(folder)))
+        measurements, rows = asyncio.run(measure_all(runs, options, Path(folder)))
         if options.logs:
             shutil.copytree(folder, options.logs, dirs_exist_ok=True)
     if options.json:
         options.json.write_text(json.dumps(measurements, indent=1))
-    rows = group(measurements)
     if len(measurements) > len(rows):
         print("\nMedians:")
         for row in rows:

@@ -12,6 +12,8 @@ STRICT_TARGETS: dict[str, tuple[Count, float]] = {
     "frozen": ("failed", 0.2), "one-500": ("failed", 0.2), "one-503": ("failed", 0.2), "one-slow": ("slow", 0.5)}
 # The number of runs that confirm a miss. The median of a few runs can miss by chance if a row is close to its target.
 CONFIRMATION_RUNS = 41
+# A run is unreliable if this script was late by more than this many seconds.
+MAX_STALL = 0.5
 
 
 class Measurement(TypedDict):
@@ -60,23 +62,41 @@ class Row(NamedTuple):
             excess = self.excess(count, share, allowance)
             if excess > 0:
                 misses.append(f"{excess:.1f} more {count} than the limit in the median run")
-        if any(run["tidegate"]["twice"] for run in self.runs):
+        if self.ran_post_twice():
             misses.append("a POST ran twice")
         return [f"{self.incident} ({self.mode}, {self.level}): {miss}" for miss in misses]
 
-    def additional_runs(self) -> int:
-        """The number of further runs that are needed to confirm a miss.
+    def ran_post_twice(self) -> bool:
+        return any(run["tidegate"]["twice"] for run in self.runs)
 
-        >>> def run(failed):
-        ...     peer = {"failed": 80, "lost": 0, "misdirected": 0, "twice": 0}
-        ...     return {"tidegate": peer | {"failed": failed}, "haproxy": peer, "nginx": peer}
-        >>> [Row("spike", "http", "typical", [run(failed)] * count).additional_runs()
-        ...  for failed, count in [(105, 3), (106, 3), (106, 50)]]
-        [0, 38, 0]
-        """
-        if not self.misses():
-            return 0
-        return max(0, CONFIRMATION_RUNS - len(self.runs))
+    def needs_confirmation(self) -> bool:
+        """Whether the row misses a target, possibly by chance. A duplicate POST is a failure in any run."""
+        return bool(self.misses()) and not self.ran_post_twice()
+
+
+def deciding_runs(first: Row, repeats: list[Measurement]) -> Row:
+    """Returns the runs by which a row is evaluated: the reliable repeats alone, or else the first runs.
+
+    The first runs were selected because they missed, so they are not a fair sample. An unreliable run has too little
+    load, so the miss remains unless most of the repeats are reliable.
+
+    >>> def run(failed, twice=0):
+    ...     peer = {"failed": 80, "lost": 0, "misdirected": 0, "twice": 0}
+    ...     return {"tidegate": peer | {"failed": failed, "twice": twice}, "haproxy": peer, "nginx": peer}
+    >>> def passes(*repeats):
+    ...     first = Row("spike", "http", "typical", [run(80), run(106), run(106)])
+    ...     return not deciding_runs(first, [{"results": each, "stall": stall} for each, stall in repeats]).misses()
+    >>> hit, miss, stalled = (run(105), 0), (run(106), 0), (run(0), 1)
+    >>> passes(), passes(hit, hit, miss), passes(hit, miss, miss)
+    (False, True, False)
+    >>> passes(hit, hit, stalled), passes(hit, stalled, stalled), passes(hit, hit, (run(0, twice=1), 1))
+    (True, False, False)
+    """
+    repeated = first._replace(runs=[each["results"] for each in repeats])
+    if repeated.ran_post_twice():
+        return repeated
+    reliable = [each["results"] for each in repeats if each["stall"] <= MAX_STALL]
+    return first._replace(runs=reliable) if 2 * len(reliable) > len(repeats) else first
 
 
 def group(measurements: list[Measurement]) -> list[Row]:
