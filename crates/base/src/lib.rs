@@ -23,4 +23,6 @@ pub mod health;
 #[cfg(target_os = "linux")]
 pub mod networks;
 #[cfg(target_os = "linux")]
+pub mod pacing;
+#[cfg(target_os = "linux")]
 pub mod shared_cache;

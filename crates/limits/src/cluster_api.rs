@@ -11,25 +11,8 @@ use super::LeaseSizes;
 use super::limiter::meter::Meter;
 use super::plan::{Algorithm, Quota};
 use tidegate_base::common::{KeyHash, LimitId};
-
-/// This node's admissions for a key. The largest `total` wins when reports are merged, so loss,
-/// duplication and reordering are harmless.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct UsageReport {
-    /// The limit.
-    pub limit: LimitId,
-    /// The key.
-    pub key: KeyHash,
-    /// Cumulative tokens admitted. Only a refund decreases it while the process runs.
-    pub total: u64,
-    /// The part of `total` since the node last started tracking the key. It saturates.
-    pub tenure: u32,
-    /// The tokens that have not refilled yet. An owner uses this for a first report, or after a
-    /// silence.
-    pub recent: u32,
-    /// This node's level, or `None` until the key's owner has responded.
-    pub level: Option<f32>,
-}
+#[doc(inline)]
+pub use tidegate_base::pacing::UsageReport;
 
 /// A level sent by a key's owner.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -40,7 +40,6 @@ pub use authorization::{
     Permission, ShorthandError, check_name, doubtful_sign, parse_short,
 };
 pub use bandwidth::client_pacers::{ClientPacer, ClientPacers, HeldBack, HeldBackClients};
-pub use bandwidth::pacer::Pacer;
 pub use bandwidth::shared_pacers::{BandwidthDemand, PacerControl, SharedPacers};
 #[doc(hidden)]
 pub use caps::adaptive::LearnedLimit;
@@ -81,4 +80,6 @@ pub use renamed::*;
 pub use retry_budget::RetryBudget;
 #[doc(hidden)]
 pub use tidegate_base::networks::{geoip, list::NetworkList, set::NetworkSet};
+#[doc(inline)]
+pub use tidegate_base::pacing::Pacer;
 pub use turnover::Turnover;

@@ -13,8 +13,7 @@ type Layers = &'static [&'static [&'static str]];
 
 const CRATE_LAYERS: Layers = &[
     &["base", "commit"],
-    &["limits", "credentials"],
-    &["net"],
+    &["limits", "credentials", "net"],
     &["http", "cluster"],
     &["proxy", "acme"],
     &["config", "admin"],
@@ -23,13 +22,14 @@ const CRATE_LAYERS: Layers = &[
     &["cli"],
 ];
 
-/// Dependencies that point down but are still forbidden, because `node` connects these crates.
+/// Dependencies that point down but are still forbidden, because they would lengthen rebuilds.
+/// A higher crate connects each pair.
 const FORBIDDEN_DEPENDENCIES: &[(&str, &str)] =
-    &[("proxy", "cluster"), ("acme", "cluster"), ("admin", "cluster")];
+    &[("proxy", "cluster"), ("acme", "cluster"), ("admin", "cluster"), ("http", "limits")];
 
 /// The layers of the top-level modules, by crate.
 const MODULE_LAYERS: &[(&str, Layers)] = &[
-    ("base", &[&["common"], &["auth", "balance", "health", "networks", "shared_cache"]]),
+    ("base", &[&["common"], &["auth", "balance", "health", "networks", "pacing", "shared_cache"]]),
     ("http", &[&["*"], &["cache", "transport"], &["client"]]),
     ("cluster", &[&["crdt"], &["*"]]),
     ("proxy", &[&["upstream", "jwt_keys"], &["plan"], &["*"]]),

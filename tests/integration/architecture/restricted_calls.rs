@@ -8,6 +8,7 @@ const PURE_MODULES: &[&str] = &[
     "base::balance",
     "base::health",
     "base::networks",
+    "base::pacing",
     "limits",
     "cluster::crdt",
     "http",

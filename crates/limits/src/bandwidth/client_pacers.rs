@@ -11,13 +11,13 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::pacer::Pacer;
 use super::shared_pacers::SharedPacers;
 use crate::caps::permits::CapKey;
 use crate::client_key::{client_hash, client_key};
 use crate::plan::Rates;
 use crate::refusals::ClientName;
 use tidegate_base::common::{KeyHash, LimitId, stable_hash};
+use tidegate_base::pacing::Pacer;
 
 const SHARDS: usize = 64;
 /// The number of disconnected clients checked for removal on each arrival. With two, entries are

@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::pacer::Pacer;
 use crate::caps::permits::CapKey;
 use crate::cluster_api::NoCluster;
+use tidegate_base::pacing::Pacer;
 
 /// If the owner has not responded for this long, its pacers fall back to an equal share.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(1);

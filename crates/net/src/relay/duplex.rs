@@ -17,7 +17,7 @@ use super::transport::RelayIo;
 use super::{ByteCounter, RelayEnd, RelayOptions, Side};
 use crate::Keepalive;
 use tidegate_base::common::time;
-use tidegate_limits::Pacer;
+use tidegate_base::pacing::Pacer;
 
 /// Interval between byte count reports while data is flowing.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
 use super::Keepalive;
-use tidegate_limits::Pacer;
+use tidegate_base::pacing::Pacer;
 
 mod batch;
 #[doc(hidden)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use tidegate_base::common::time;
-use tidegate_limits::Pacer;
+use tidegate_base::pacing::Pacer;
 
 /// The limits on one direction: the client's limits from the rule and the route, and the backend's
 /// limit.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use socket2::SockRef;
 use tidegate_base::common::time;
-use tidegate_limits::Pacer;
+use tidegate_base::pacing::Pacer;
 use tidegate_net::relay::test_streams::{TestTransport, random_bytes, stream_pair};
 use tidegate_net::relay::{MaybeTlsStream, splice};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -33,30 +33,15 @@ pub use shared_cap::SharedCap;
 use waitlist::HandoverBudget;
 
 use crate::cluster_api::NoCluster;
-use crate::limiter::cluster::owner_client::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
+use crate::limiter::cluster::owner_client::{OwnerClient, OwnerFuture, OwnerReply};
 use crate::wakeup::CoalescedWakeup;
+use tidegate_base::common::LimitId;
 use tidegate_base::common::weak_map::WeakMap;
-use tidegate_base::common::{KeyHash, LimitId};
+pub use tidegate_base::pacing::CapKey;
 
 const SHARDS: usize = 64;
 /// Together, the nodes that use a key keep 1/16 of its limit in reserve.
 const RESERVE_DIVISOR: u32 = 16;
-
-/// The key under which connections or bytes are counted across the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct CapKey {
-    /// The ID of the limit.
-    pub limit: LimitId,
-    /// The client's hash, or a constant for a total limit.
-    pub key: KeyHash,
-}
-
-impl CapKey {
-    /// Builds a request for permits of this key.
-    pub fn ask(self, cap: u32) -> OwnerRequest {
-        OwnerRequest::Permits { limit: self.limit, key: self.key, cap }
-    }
-}
 
 /// The permits of one key on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

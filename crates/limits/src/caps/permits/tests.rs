@@ -3,7 +3,7 @@ use std::time::Duration;
 use super::waitlist::Rank;
 use super::*;
 use crate::caps::queue::CapQueue;
-use tidegate_base::common::time;
+use tidegate_base::common::{KeyHash, time};
 
 const CAP: u32 = 9;
 

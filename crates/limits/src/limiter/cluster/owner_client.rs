@@ -8,24 +8,8 @@ use std::future::{Future, ready};
 use std::pin::Pin;
 use std::time::Duration;
 
-use crate::cluster_api::{DelegatedCharge, NoCluster, UsageReport};
-use tidegate_base::common::{KeyHash, LimitId};
-
-/// A request to the owner of a key.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum OwnerRequest {
-    /// Requests one token of an exact limit, and reports the key's usage so far.
-    Token(UsageReport),
-    /// Requests permits under a connection cap, including one for the waiting connection.
-    Permits {
-        /// The cap's ID.
-        limit: LimitId,
-        /// The client, or whatever else the cap applies to.
-        key: KeyHash,
-        /// The cap's value in this node's configuration.
-        cap: u32,
-    },
-}
+use crate::cluster_api::{DelegatedCharge, NoCluster};
+pub use tidegate_base::pacing::OwnerRequest;
 
 /// The owner's reply.
 #[derive(Clone, Copy, Debug, PartialEq)]

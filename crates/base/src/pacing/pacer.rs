@@ -13,7 +13,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::caps::permits::CapKey;
+use super::cap_key::CapKey;
 
 /// Maximum credit for an idle or late reader. It covers timer jitter, yet adds only 1% over 5
 /// seconds.
@@ -72,7 +72,8 @@ impl Pacer {
 
     /// Creates a pacer for a cluster-wide limit. `on_active` is called when traffic starts after an
     /// idle period.
-    pub(crate) fn shared(
+    #[doc(hidden)]
+    pub fn shared(
         rate: NonZeroU64,
         now: Instant,
         key: CapKey,
@@ -106,7 +107,8 @@ impl Pacer {
         self.current_rate.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_rate(&self, rate: u64) {
+    #[doc(hidden)]
+    pub fn set_rate(&self, rate: u64) {
         self.current_rate.store(rate.max(1), Ordering::Relaxed);
     }
 
@@ -116,12 +118,14 @@ impl Pacer {
     }
 
     /// Returns and resets the number of bytes charged since the last call.
-    pub(super) fn take_bytes_charged(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn take_bytes_charged(&self) -> u64 {
         self.shared.as_ref().map_or(0, |shared| shared.bytes_charged.swap(0, Ordering::Relaxed))
     }
 
     /// Marks the pacer as idle, so that the next charge calls `on_active`.
-    pub(super) fn set_idle(&self) {
+    #[doc(hidden)]
+    pub fn set_idle(&self) {
         if let Some(shared) = &self.shared {
             shared.active.store(false, Ordering::SeqCst);
         }
@@ -194,7 +198,8 @@ impl Pacer {
 
     /// Charges deferred bytes to the unused part of the share, and returns whether any remain. Calls
     /// must not be concurrent.
-    pub(super) fn charge_deferred(&self, now: Instant) -> bool {
+    #[doc(hidden)]
+    pub fn charge_deferred(&self, now: Instant) -> bool {
         let Some(shared) = &self.shared else { return false };
         let deferred = shared.bytes_deferred.load(Ordering::Relaxed);
         let unused = MAX_REPAYMENT_DEBT.saturating_sub(self.wait(now)).as_secs_f64();
@@ -207,12 +212,15 @@ impl Pacer {
     }
 
     /// Whether the pacer is limiting traffic. A reader that wakes slightly late still counts.
-    pub(super) fn is_busy(&self, now: Instant) -> bool {
+    #[doc(hidden)]
+    pub fn is_busy(&self, now: Instant) -> bool {
         self.unused_for(now) < MAX_CREDIT / 4
     }
 
     /// Whether a new pacer could replace this one without forgiving any traffic.
-    pub(super) fn is_settled(&self, now: Instant) -> bool {
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_settled(&self, now: Instant) -> bool {
         match &self.shared {
             Some(shared) if shared.active.load(Ordering::Relaxed) => {
                 self.unused_for(now) >= MAX_SETTLEMENT
@@ -228,7 +236,9 @@ impl Pacer {
     }
 
     /// Whether the pacer has ever been charged, and so could be in debt.
-    pub(super) fn was_used(&self) -> bool {
+    #[doc(hidden)]
+    #[inline]
+    pub fn was_used(&self) -> bool {
         self.paid_at.load(Ordering::Relaxed) > 0
     }
 
@@ -243,7 +253,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use tidegate_base::common::time;
+    use crate::common::time;
 
     const KIB: u64 = 1024;
     const MIB: u64 = 1024 * KIB;
