@@ -21,7 +21,7 @@ The columns compare each fleet with an ideal single bucket per key:
 A decision falls between a request and its response. The ideal bucket is therefore replayed with both
 sets of times, and only a count outside both results is wrong. Redis is the control: if its
 row has errors, the host was too busy. On a busy host, the raised priority of the gossip thread favors
-tidegate. To remove it, as a container does, run under `setpriv --bounding-set -sys_nice`.
+tidegate. The fleet `container` is tidegate without that priority, as in a container.
 
 Two scenarios run only on request. `scale` measures what tidegate's cluster itself costs. `cost` measures
 the latency and the CPU time, including Redis, that an exact limit adds to a request.
@@ -37,14 +37,14 @@ import argparse
 import asyncio
 import json
 import os
-from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from harness.bench import prepare_process
-from limits_lab.cluster_cost import scale
+from limits_lab.arguments import names_from
 from limits_lab.comparison import DEFAULT_FLEETS, FLEETS, Trial, compare
 from limits_lab.model import Row
 from limits_lab.network import enter_new_namespace
+from limits_lab.scale import scale
 from limits_lab.scenarios import SCENARIOS
 
 
@@ -58,14 +58,6 @@ def print_table(title: str, rows: list[Row]) -> None:
 
 
 def parse_arguments() -> argparse.Namespace:
-    def names_from(known: Iterable[str]) -> Callable[[str], list[str]]:
-        def parse(text: str) -> list[str]:
-            if not set(text.split(",")) <= set(known):
-                raise argparse.ArgumentTypeError(f"choose from {', '.join(known)}")
-            return text.split(",")
-
-        return parse
-
     def sizes(text: str) -> list[int]:
         return [int(size) for size in text.split(",")]
 

@@ -1,1 +1,1 @@
-"""The parts of `benches/limits.py`."""
+"""The parts of `benches/limits.py` and `benches/cluster_cost.py`."""

@@ -12,7 +12,7 @@ from .fleet import Fleet
 from .lab import Lab, open_lab
 from .model import HOURLY, Row
 from .network import enter_new_namespace
-from .products import Haproxy, NginxRedis, OptimisticTidegate, Tidegate
+from .products import ContainerTidegate, Haproxy, NginxRedis, OptimisticTidegate, Tidegate
 from .request_cost import request_cost
 from .scenarios import SCENARIOS
 from .traffic import Clients, Run, sprayed
@@ -22,6 +22,7 @@ FLEETS: dict[str, Callable[[Lab, int], Fleet]] = {
     "redis": NginxRedis,
     "haproxy": Haproxy,
     "optimistic": OptimisticTidegate,
+    "container": ContainerTidegate,
 }
 DEFAULT_FLEETS = ["tidegate", "redis", "haproxy"]
 

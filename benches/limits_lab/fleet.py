@@ -9,6 +9,7 @@ from harness.node import Server
 
 from .client import Endpoint, wait_for
 from .lab import Command, Lab
+from .model import LIMITS, Limit
 
 # The number of nodes that the scenario `autoscale` adds.
 MAX_EXTRA_NODES = 7
@@ -30,6 +31,7 @@ class Fleet(ABC):
     def __init__(self, lab: Lab, size: int) -> None:
         self.lab, self.size = lab, size
         self.serving: list[Proxy] = []
+        self.limits: list[Limit] = list(LIMITS)
 
     @abstractmethod
     def command(self, number: int) -> Command:

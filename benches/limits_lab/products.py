@@ -9,8 +9,10 @@ from harness.node import TOKEN
 from .client import Endpoint, Response, wait_for
 from .fleet import MAX_EXTRA_NODES, Fleet, Proxy
 from .lab import Command, Lab
-from .model import GLOBAL, HOURLY, LIMITS
+from .model import GLOBAL, HOURLY
 from .network import BACKENDS, REDIS_HOST
+
+ADMIN_PORT = 9900
 
 
 class Tidegate(Fleet):
@@ -20,6 +22,9 @@ class Tidegate(Fleet):
     def __init__(self, lab: Lab, size: int) -> None:
         super().__init__(lab, size)
         self.binary = lab.bench.binary
+        # The settings of further routes, by name. Each is served at the path `/NAME`.
+        self.extra_routes: dict[str, str] = {}
+        self.extra_sections = ""
         self.token_file = lab.bench.write("token", TOKEN)
         output(self.binary, "keys", "generate", "--file", lab.bench.directory / "cluster.keys")
 
@@ -36,9 +41,13 @@ class Tidegate(Fleet):
         rate_limit: {{ limit: {limit.requests}, window: {limit.seconds}s, burst: {limit.burst},
           key: "{"rule" if limit is GLOBAL else "header:X-Key"}", headers: true,
           consistency: {self.consistency} }}"""
-            for limit in LIMITS
+            for limit in self.limits
         )
+        for name, settings in self.extra_routes.items():
+            routes += f"""
+      - {{ name: {name}, match: {{ path: /{name} }}, backends: {BACKENDS}, {settings} }}"""
         return f"""
+{self.extra_sections}
 upstreams:
   - {{ name: app, backends: {BACKENDS}, health_check: {{ type: http, path: /healthz }} }}
 rules:
@@ -52,7 +61,7 @@ rules:
     def command(self, number: int) -> Command:
         config = f"""
 workers: 1
-admin: {{ listen: "{self.admin_host(number)}:9900", token_file: token }}
+admin: {{ listen: "{self.admin_host(number)}:{ADMIN_PORT}", token_file: token }}
 cluster:
   node_name: node{number}
   bind_addr: "{self.peer_host(number)}:9090"
@@ -64,7 +73,7 @@ cluster:
         return [self.binary, "run", self.lab.bench.write(f"tidegate{number}.yaml", config)]
 
     async def admin(self, node: Proxy, path: str) -> Response:
-        endpoint = Endpoint(self.admin_host(node.number), 9900)
+        endpoint = Endpoint(self.admin_host(node.number), ADMIN_PORT)
         response = await endpoint.get(path, f"Authorization: Bearer {TOKEN}")
         endpoint.close()
         return response
@@ -90,7 +99,7 @@ cluster:
         await wait_for(f"{members} {state} members", all_agree)
 
     def cli(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        url = f"http://{self.admin_host(self.serving[0].number)}:9900"
+        url = f"http://{self.admin_host(self.serving[0].number)}:{ADMIN_PORT}"
         command: Command = [self.binary, *arguments, "--admin", url]
         environment = {"TIDEGATE_TOKEN_FILE": self.token_file}
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -98,6 +107,15 @@ cluster:
 
 class OptimisticTidegate(Tidegate):
     name, consistency = "optimistic", "optimistic"
+
+
+class ContainerTidegate(Tidegate):
+    """Lacks the capability to raise the priority of its gossip thread, as in a container."""
+
+    name = "container"
+
+    def command(self, number: int) -> Command:
+        return ["setpriv", "--bounding-set", "-sys_nice", *super().command(number)]
 
 
 def metric_sum(metrics: str, prefix: str) -> float:
@@ -153,7 +171,7 @@ class NginxRedis(Fleet):
         locations = "".join(
             f"""location = /{limit.name} {{ proxy_pass http://app; access_by_lua_block {{
                 require("limiter")("{REDIS_HOST}", {limit.rate}, {limit.burst}) }} }}"""
-            for limit in LIMITS
+            for limit in self.limits
         )
         http = f"""init_by_lua_block {{ {LUA_LIMITER} }}
             upstream app {{ {"".join(f"server {backend};" for backend in BACKENDS)} keepalive 64; }}
@@ -190,7 +208,7 @@ frontend web
 backend app
 {servers}
 """
-        for limit in LIMITS:
+        for limit in self.limits:
             period = round(limit.burst / limit.rate)
             config += f"""backend {limit.name}
   stick-table type string len 64 size 100k expire {2 * period}s peers mesh store gpc0_rate({period}s)
