@@ -9,13 +9,16 @@ use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::server::temp_dir;
 use crate::harness::{Requirement, acquire_permit, binary};
 
+/// The last release that lacks the credential store.
+const RELEASE_WITHOUT_STORE: &str = "91c2266c";
+
 #[test]
 #[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
 fn sign_up_names_the_member_that_is_too_old() {
     let Some(_permit) = acquire_permit(&[Requirement::EarlierReleases]) else { return };
     let backend = Backend::http("b");
     let rule = format!("backends: ['{}']", backend.address());
-    for release in releases() {
+    for release in releases().skip_while(|release| *release != RELEASE_WITHOUT_STORE) {
         let dir = temp_dir();
         let programs = [("new", binary()), ("old", release_binary(release))];
         let mut members = start_members(&programs, dir.path(), &rule, &rule);
