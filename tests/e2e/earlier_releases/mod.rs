@@ -28,7 +28,7 @@ fn releases() -> impl Iterator<Item = &'static str> {
 }
 
 /// The binary of a release. The test must declare `Requirement::EarlierReleases`.
-fn release_binary(release: &str) -> PathBuf {
+pub(crate) fn release_binary(release: &str) -> PathBuf {
     let path = PathBuf::from(env::var_os("TIDEGATE_RELEASES").unwrap()).join(release);
     path.canonicalize().unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

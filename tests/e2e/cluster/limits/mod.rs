@@ -2,6 +2,9 @@
 
 mod accuracy;
 mod arrivals;
+mod busy_cluster;
+mod busy_keys;
+mod earlier_releases;
 mod generator;
 mod scenarios;
 mod table;
@@ -9,8 +12,8 @@ mod testbed;
 
 use std::time::{Duration, Instant};
 
-use scenarios::{Pattern, WEB};
-use testbed::{REQUIREMENTS, Testbed};
+use scenarios::{LEASED_WEB, Pattern, WEB};
+use testbed::{REQUIREMENTS, Rule, Testbed};
 
 use crate::harness::host::Host;
 use crate::harness::load::{Load, send_request};
@@ -87,13 +90,50 @@ fn node_scoped_limit_applies_to_each_node_separately() {
     }
 }
 
-/// Accuracy bounds for three real nodes: ±2% in steady state, at most 15% over the limit in any
-/// second, and no rejections at 80% of the limit.
 #[test]
 #[ignore = "release: measures for a minute; needs root, iproute2 and iptables"]
 fn three_nodes_meet_accuracy_bounds() {
+    check_accuracy(WEB, 0.15);
+}
+
+#[test]
+#[ignore = "release: measures for a minute; needs root, iproute2 and iptables"]
+fn leased_limit_meets_accuracy_bounds() {
+    check_accuracy(LEASED_WEB, 0.10);
+}
+
+#[test]
+#[ignore = "release: measures for a minute; needs root, iproute2 and iptables"]
+fn limit_stays_accurate_while_each_node_is_killed() {
+    check_node_kills(WEB);
+}
+
+#[test]
+#[ignore = "release: measures for a minute; needs root, iproute2 and iptables"]
+fn leased_limit_stays_accurate_while_each_node_is_killed() {
+    check_node_kills(LEASED_WEB);
+}
+
+#[test]
+#[ignore = "release: measures for a minute; needs root, iproute2 and iptables"]
+fn leased_limit_applies_to_each_side_of_a_partition() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
-    let mut testbed = Testbed::start(3, &[WEB]);
+    let mut testbed = Testbed::start(3, &[LEASED_WEB]);
+    let (overshoot, _) = testbed.run_partition_above_limit();
+    report(&format!("partition at 3x: each side {:+.2}%", overshoot * 100.0));
+    assert!(overshoot <= 0.02, "{overshoot} above the limit of each side");
+    testbed.wait_converged();
+    let (partitioned, healed) = testbed.run_partition_below_limit();
+    assert!(partitioned.attempted > 7000, "only {} attempts", partitioned.attempted);
+    assert_eq!(partitioned.false_rejections, 0, "during the partition");
+    assert!(healed.false_ratio() <= 0.01, "after the partition: {healed:?}");
+}
+
+/// Accuracy bounds for three real nodes: ±2% in steady state, at most `max_overshoot` over the limit
+/// in any second, and no rejections at 80% of the limit.
+fn check_accuracy(rule: Rule, max_overshoot: f64) {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut testbed = Testbed::start(3, &[rule]);
     // As root, each node can give gossip a higher priority than connections.
     assert!(testbed.nodes.iter().all(|node| node.nice_values("gossip") == [-19]));
     let (admitted_ratio, run) = testbed.run_steady();
@@ -107,7 +147,7 @@ fn three_nodes_meet_accuracy_bounds() {
     ));
     assert!(offered_ratio > 2.0, "only {offered_ratio:.1}x was offered");
     assert!((admitted_ratio - 1.0).abs() <= 0.02, "{admitted_ratio} of the limit");
-    assert!(worst_overshoot <= 0.15, "{worst_overshoot} above the limit in a second");
+    assert!(worst_overshoot <= max_overshoot, "{worst_overshoot} above the limit in a second");
     let lost =
         run.attempts.iter().filter(|attempt| attempt.outcome == generator::Outcome::Failed).count();
     assert_eq!(lost, 0, "neither admitted nor rejected");
@@ -128,11 +168,9 @@ fn three_nodes_meet_accuracy_bounds() {
 
 /// Bounds while nodes are killed, including the key's owner: at most 5% over the limit in 10 s at
 /// twice the limit, and at most 1% rejected below the limit.
-#[test]
-#[ignore = "release: measures for a minute; needs root, iproute2 and iptables"]
-fn limit_stays_accurate_while_each_node_is_killed() {
+fn check_node_kills(rule: Rule) {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
-    let mut testbed = Testbed::start(3, &[WEB]);
+    let mut testbed = Testbed::start(3, &[rule]);
     let ((worst_1s, worst_10s), _) = testbed.run_each_node_killed(2.0);
     report(&format!(
         "each killed in turn at 2x: worst second {:+.2} %, worst ten {:+.2} %",

@@ -13,6 +13,11 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The design's reference limit: 1000/s with a burst of 200.
 pub(crate) const WEB: Rule =
     Rule { name: "web", limit: limit(1000.0, 200.0), extra: ", consistency: optimistic" };
+/// [`WEB`] with the default `consistency`. It has the same name, so it can replace `WEB` in any
+/// scenario.
+pub(crate) const LEASED_WEB: Rule = Rule { extra: "", ..WEB };
+/// A slow limit with the default `consistency`, which gains no token during a scenario.
+pub(crate) const QUOTA: Rule = Rule { name: "quota", limit: limit(0.001, 7500.0), extra: "" };
 /// A lower limit, so that one host can generate 10 or 100 times its rate.
 pub(crate) const MEDIUM: Rule =
     Rule { name: "middle", limit: limit(300.0, 60.0), extra: ", consistency: optimistic" };
@@ -219,6 +224,14 @@ impl Testbed {
         let last = (0..100).rev().find(exceeds_limit);
         let converged = last.map_or(Duration::ZERO, |step| Duration::from_millis(100 * (step + 1)));
         (admitted_in_partition / (20.0 * WEB.limit.rate) - 1.0, converged)
+    }
+
+    /// Offers 120% of [`QUOTA`] across a partition, which heals before the quota is used up. Returns
+    /// the number of admissions.
+    pub(crate) fn run_quota_partition(&mut self) -> usize {
+        let per_second = 1.2 * QUOTA.limit.burst / 30.0;
+        let run = self.run_partition(QUOTA, per_second / QUOTA.limit.rate, 12.0);
+        accuracy::admitted_between(&run.attempts, Duration::ZERO, Duration::MAX)
     }
 
     /// Partitions an overloaded cluster whose sides split the rate limit proportionally. Returns the

@@ -1,0 +1,87 @@
+//! Slow limits with the default `consistency`, whose busy keys reserve tokens in batches.
+
+use std::thread;
+
+use tidegate_test_support::wait::poll_for;
+
+use super::busy_cluster::{ALL_NODES, BusyCluster, KEY_COUNT, SETTLE_TIME};
+use super::scenarios::QUOTA;
+use super::testbed::{REQUIREMENTS, Testbed};
+use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::{Requirement, acquire_permit, binary, paced, report};
+
+#[test]
+#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+fn busy_keys_rarely_query_and_get_their_quota_across_an_upgrade_and_a_full_restart() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let quota = 3000;
+    let mut cluster = BusyCluster::with_quota(&[binary(), binary(), binary()], quota);
+    let query_share = lowest_query_share(&mut cluster, quota / 2);
+
+    // Traffic directly precedes both events, so the nodes have batches and unreported usage.
+    cluster.upgrade_under_load(0, 200);
+    cluster.send_within_quota(&ALL_NODES, 50);
+    cluster.restart_all();
+
+    // A busy host can stall a node, which withholds that node's batch from its peers for a while.
+    // The last tokens may therefore take several attempts.
+    let uncontested = quota * 85 / 100 - cluster.admitted[0];
+    cluster.send_within_quota(&ALL_NODES, uncontested / ALL_NODES.len());
+    let exhaust = paced(|| {
+        cluster.send(&ALL_NODES, 50);
+        cluster.admitted.iter().all(|admitted| *admitted >= quota).then_some(())
+    });
+    assert!(poll_for(DEFAULT_TIMEOUT, exhaust).is_some(), "{:?} of {quota}", cluster.admitted);
+    cluster.assert_exhausted(quota);
+    assert!(query_share < 0.5, "{:.0}% of the requests queried an owner", 100.0 * query_share);
+}
+
+#[test]
+#[ignore = "release: needs an idle host"]
+fn killed_node_costs_busy_keys_no_more_than_the_failure_bounds() {
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
+    for quota in [200, 3000] {
+        let mut cluster = BusyCluster::with_quota(&[binary(), binary(), binary()], quota);
+        cluster.send_within_quota(&ALL_NODES, quota / 8);
+        cluster.kill(2);
+        cluster.send_within_quota(&[0, 1], quota / 8);
+        cluster.respawn(&[2]);
+        cluster.send(&ALL_NODES, quota / 4);
+        thread::sleep(SETTLE_TIME);
+        cluster.send(&ALL_NODES, quota / 20);
+        report(&format!("a node killed: {:?} of {quota} admitted", cluster.admitted));
+        for admitted in cluster.admitted {
+            assert_within_failure_bounds(admitted, quota);
+        }
+    }
+}
+
+#[test]
+#[ignore = "release: measures for half a minute; needs root, iproute2 and iptables"]
+fn healed_partition_sums_the_usage_of_a_busy_key() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let admitted = Testbed::start(3, &[QUOTA]).run_quota_partition();
+    report(&format!("partition: {admitted} of {} admitted", QUOTA.limit.burst));
+    assert_within_failure_bounds(admitted, QUOTA.limit.burst as usize);
+}
+
+/// Spends `tokens` of each key in several rounds, and returns the lowest share of a round's requests
+/// that queried an owner. Other rounds can be worse while batches grow, or if the host stalls.
+fn lowest_query_share(cluster: &mut BusyCluster, tokens: usize) -> f64 {
+    const ROUNDS: usize = 5;
+    let count = tokens / ROUNDS / ALL_NODES.len();
+    let mut fewest_queries = usize::MAX;
+    for _ in 0..ROUNDS {
+        let before = cluster.query_count();
+        cluster.send_within_quota(&ALL_NODES, count);
+        fewest_queries = fewest_queries.min(cluster.query_count() - before);
+    }
+    fewest_queries as f64 / (count * ALL_NODES.len() * KEY_COUNT) as f64
+}
+
+/// A failure may cost a client 5% of its quota, or admit 3% more than the quota.
+#[track_caller]
+fn assert_within_failure_bounds(admitted: usize, quota: usize) {
+    let bounds = quota * 95 / 100..=quota * 103 / 100;
+    assert!(bounds.contains(&admitted), "admitted {admitted} with a quota of {quota}");
+}
