@@ -12,14 +12,20 @@ use std::time::Duration;
 
 use tidegate_cluster::Profile;
 use tidegate_cluster::limits::sync::REPORT_INTERVAL;
-use tidegate_limits::{Algorithm, Consistency, Sharing};
+use tidegate_limits::{Algorithm, Consistency, LimitPlan, OnPartition, Sharing};
 
 use crate::fabric::{LAN, LOSSY, Links};
 use crate::limits::many_keys;
 use crate::scenarios::{Pattern, Topology};
 use crate::size::cases;
 use crate::versions::without_first_release;
-use crate::world::{BURST, RATE};
+use crate::world::{BURST, RATE, World, even_demand, plan};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// A monthly quota, and a demand per second that uses it up in 20 s. Both are large enough for
+/// nodes to reserve batches.
+const QUOTA: f64 = 6000.0;
+const BUSY_DEMAND: f64 = 300.0;
 
 /// A 50 ms round trip with 2% loss.
 const WAN: Links = Links {
@@ -250,6 +256,90 @@ fn leased_limit_stays_accurate_through_failures() {
     assert_at_most("packet loss", (share - 1.0).abs(), 0.02);
 }
 
+#[test]
+#[ignore = "slow without optimization"]
+fn each_partition_enforces_full_or_proportional_leased_limit() {
+    for topology in [lan(4), lan(10)].map(Topology::with_defaults) {
+        without_first_release(|| {
+            let (partitioned, ..) = topology.partition(3.0, Sharing::default());
+            let error = partitioned.admitted as f64 / (20.0 * RATE) - 1.0;
+            assert_at_most("each side", error.abs(), 0.02);
+            assert_at_most("both sides in proportion", topology.proportional_partition(), 0.02);
+        });
+    }
+}
+
+/// Starts a cluster with the default `consistency`, in which one key has been busy for 2 s.
+fn busy_quota(nodes: usize, sharing: Sharing) -> World {
+    let plan = LimitPlan { sharing, ..plan(QUOTA / (30.0 * 86_400.0), QUOTA) };
+    let mut world = without_first_release(|| lan(nodes).with_defaults().world(&plan));
+    world.run(2 * SECOND, &even_demand(nodes, BUSY_DEMAND));
+    world
+}
+
+fn partition_into_halves(world: &mut World) {
+    let nodes = world.fabric.running_hosts();
+    let (side_a, side_b) = nodes.split_at(nodes.len() / 2);
+    world.fabric.partition(side_a, side_b);
+}
+
+/// Asserts that the key has lost at most 5% of its quota, and has exceeded it by at most 3%.
+#[track_caller]
+fn assert_within_failure_bounds(label: &str, world: &mut World) {
+    let error = world.take_counts().admitted as f64 / QUOTA - 1.0;
+    assert_at_most(&format!("{label}, lost quota"), -error, 0.05);
+    assert_at_most(&format!("{label}, extra admissions"), error, 0.03);
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn busy_quota_stays_within_failure_bounds_when_a_node_is_killed() {
+    // On three nodes, the victims are the owner, the backup and a node with neither role.
+    for (nodes, offset) in [(3, 0), (3, 1), (3, 2), (10, 0), (10, 1)] {
+        let mut world = busy_quota(nodes, Sharing::default());
+        let victim = (world.owner() + offset) % nodes;
+        world.fabric.kill(victim);
+        world.run(15 * SECOND, &even_demand(nodes, 3.0 * BUSY_DEMAND));
+        assert_within_failure_bounds(&format!("node {victim} of {nodes} killed"), &mut world);
+    }
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn busy_quota_sums_both_sides_of_a_healed_partition() {
+    for nodes in [3, 10] {
+        let mut world = busy_quota(nodes, Sharing::default());
+        let demand = even_demand(nodes, BUSY_DEMAND);
+        partition_into_halves(&mut world);
+        world.run(10 * SECOND, &demand);
+        world.fabric.heal();
+        world.run(13 * SECOND, &demand);
+        assert_within_failure_bounds(&format!("{nodes} nodes"), &mut world);
+    }
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn busy_quota_is_full_or_proportional_on_each_side_of_a_partition() {
+    let proportional = Sharing { on_partition: OnPartition::Proportional, ..Sharing::default() };
+    for nodes in [4, 10] {
+        for (sharing, side_quota) in [(Sharing::default(), QUOTA), (proportional, QUOTA / 2.0)] {
+            let mut world = busy_quota(nodes, sharing);
+            let used = world.take_counts().admitted as f64;
+            partition_into_halves(&mut world);
+            // The demand rises only after the halves have detected the partition.
+            world.run(8 * SECOND, &even_demand(nodes, BUSY_DEMAND));
+            world.run(8 * SECOND, &even_demand(nodes, 5.0 * BUSY_DEMAND));
+            for side in world.take_counts().by_node.chunks(nodes / 2) {
+                let admitted: u64 = side.iter().map(|(admitted, _)| admitted).sum();
+                let error = (used + admitted as f64 - side_quota) / QUOTA;
+                let label = format!("{nodes} nodes, {side_quota} per side");
+                assert_at_most(&format!("{label}, extra admissions"), error, 0.03);
+            }
+        }
+    }
+}
+
 /// Small limits are strict: each admission waits for the node that owns the key. The decisions
 /// must nearly match a single central bucket, and the mean wait must be about one round trip.
 #[test]
@@ -305,6 +395,32 @@ fn thousand_saturated_keys_stay_under_traffic_cap() {
     println!("{result:?}");
     assert!(result.bytes_per_second < (3 << 20) as f64 * 1.05, "{result:?}");
     assert_at_most("admitted over all keys", result.admitted / result.limit - 1.0, 0.05);
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn thousand_saturated_keys_of_a_leased_limit_stay_accurate_under_traffic_cap() {
+    let result = saturate_thousand_keys(100.0);
+    assert_at_most("error over all keys", (result.admitted / result.limit - 1.0).abs(), 0.02);
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn thousand_saturated_keys_of_a_slow_limit_stay_exact_under_traffic_cap() {
+    let result = saturate_thousand_keys(200.0);
+    // A token of each key can refill while the last requests wait for their owners.
+    assert!((result.admitted - result.limit).abs() <= 1000.0, "{result:?}");
+}
+
+/// Overloads a limit of 20 per second with the default `consistency`, and checks the gossip traffic.
+fn saturate_thousand_keys(burst: f64) -> many_keys::LoadResult {
+    let traffic_cap = 3 << 20;
+    let result = without_first_release(|| {
+        many_keys::run_saturated_keys_with_defaults(1000, 10, burst, traffic_cap)
+    });
+    println!("{result:?}");
+    assert!(result.bytes_per_second < traffic_cap as f64 * 1.05, "{result:?}");
+    result
 }
 
 /// 30,000 new clients per second each need a decision from their key's owner. Gossip must stay
