@@ -218,15 +218,9 @@ pub enum Input<'a> {
         /// The request.
         request: OwnerRequest,
     },
-    /// Like [`Input::Request`], for a request with other terms than one token now.
-    WeightedRequest {
-        /// Unique ID chosen by the caller.
-        id: RequestId,
-        /// The request.
-        request: OwnerRequest,
-        /// The terms have no effect on a request for permits.
-        terms: TokenTerms,
-    },
+    /// Like [`Input::Request`], for any number of requests and their terms. The terms have no effect
+    /// on a request for permits.
+    Requests(&'a [(RequestId, OwnerRequest, TokenTerms)]),
     /// The seeds' addresses, requested by [`Output::ResolveSeeds`].
     Seeds(Vec<SocketAddr>),
     /// Error messages for seeds that did not resolve. Precedes the addresses of the other seeds.

@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::LeaseSizes;
 use super::limiter::meter::Meter;
 use super::plan::{Algorithm, Quota};
+use super::{BatchHandle, LeaseSizes};
 use tidegate_base::common::{KeyHash, LimitId};
 #[doc(inline)]
 pub use tidegate_base::pacing::UsageReport;
@@ -59,6 +60,11 @@ pub trait UsageSource: Send + Sync {
     /// so it must be quick. Without it, the next drain notices passed thresholds.
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
 
+    /// Registers `waker` for the outcomes of exact limits, in place of the callback of
+    /// [`UsageSource::on_urgent`]. The worker that queues an outcome wakes it every time.
+    #[doc(hidden)]
+    fn on_outcome(&self, _waker: Waker) {}
+
     /// Moves the outcomes of requests under exact limits to `out`, oldest first. Each outcome
     /// reports whether a token that the key's owner node reserved was used.
     #[doc(hidden)]
@@ -103,6 +109,13 @@ pub trait LevelSink: Send + Sync {
     /// The sizes of the leases of `limit`, or `None` if it uses no leases on this node.
     #[doc(hidden)]
     fn lease_sizes(&self, _limit: LimitId) -> Option<LeaseSizes> {
+        None
+    }
+
+    /// Returns a handle for the batch of a key, or `None` if `limit` uses no batches on this node.
+    /// A key must not have two handles at a time.
+    #[doc(hidden)]
+    fn batch_handle(&self, _limit: LimitId, _key: KeyHash) -> Option<BatchHandle> {
         None
     }
 
@@ -258,6 +271,8 @@ pub struct TokenOutcome {
 pub enum TokenUse {
     /// The request was admitted with a reserved token.
     Taken,
+    /// The request was admitted with a token that was reserved in advance.
+    TakenFromBatch,
     /// The request did not use its reserved token.
     Released,
     /// The request was admitted from the local table, because no owner responded. Metered costs
@@ -277,7 +292,7 @@ pub enum TokenUse {
 impl TokenUse {
     /// Whether the tokens count as used.
     pub fn adds_usage(self) -> bool {
-        matches!(self, TokenUse::Taken | TokenUse::Unreserved)
+        matches!(self, TokenUse::Taken | TokenUse::TakenFromBatch | TokenUse::Unreserved)
     }
 }
 

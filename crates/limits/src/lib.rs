@@ -62,6 +62,8 @@ pub use client_key::{ClientOptions, client_network, client_subnet};
 pub use cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitSpec, NoCluster, UsageReport, UsageSource,
 };
+#[doc(hidden)]
+pub use limiter::cluster::batches::{BatchHandle, OwnerView};
 pub use limiter::cluster::owner_client::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
 #[doc(hidden)]
 pub use limiter::cluster::{lease_sizes::LeaseSizes, owner_client::TokenTerms};

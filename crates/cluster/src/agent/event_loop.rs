@@ -31,8 +31,10 @@ use crate::wire::MAX_DATAGRAM;
 const HANDOVER_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for which a suspension waits for replies to workers and for unsent usage reports.
 const SUSPEND_TIMEOUT: Duration = Duration::from_millis(100);
-/// Maximum number of datagrams or requests read before other events are handled.
+/// Maximum number of datagrams read before other events are handled.
 const MAX_BATCH_SIZE: usize = 64;
+/// The same for the requests of workers.
+const MAX_REQUESTS_PER_RUN: usize = 256;
 /// Interval at which metrics are published.
 const METRICS_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum tolerated difference between the machine's clock and the system clock, in milliseconds.
@@ -79,7 +81,6 @@ enum LoopEvent {
     Urgent,
     Readable,
     Command(Option<AgentCommand>),
-    Request(QueuedRequest),
     Seeds(Seeds),
     QueryResponse(StreamId, Option<Vec<u8>>),
     Stream(StreamId, SocketEvent),
@@ -136,6 +137,7 @@ impl<'a> AgentLoop<'a> {
         requests: &mut Receiver<QueuedRequest>,
     ) -> LoopExit {
         loop {
+            self.start_requests(requests);
             self.apply_outputs();
             self.publish_status();
             self.poll_leave();
@@ -152,13 +154,14 @@ impl<'a> AgentLoop<'a> {
                 _ = self.socket.readable() => LoopEvent::Readable,
                 Some(seeds) = self.seeds.recv() => LoopEvent::Seeds(seeds),
                 Some((stream, response)) = self.responses.recv() => LoopEvent::QueryResponse(stream, response),
-                Some(first) = requests.recv() => LoopEvent::Request(first),
+                () = self.agent.queued_work.notified() => LoopEvent::Tick,
                 (stream, event) = self.streams.next() => LoopEvent::Stream(stream, event),
                 () = self.agent.urgent.notified() => LoopEvent::Urgent,
                 () = sleep_until(deadline.into()) => LoopEvent::Tick,
             };
             match event {
-                LoopEvent::Tick => self.machine.handle(time::now(), Input::Tick),
+                // Every iteration starts with an input, which also runs the timers.
+                LoopEvent::Tick => {}
                 LoopEvent::Urgent => self.machine.handle(time::now(), Input::Urgent),
                 LoopEvent::Readable => self.receive_datagrams(),
                 LoopEvent::Seeds(seeds) => self.handle_seeds(seeds),
@@ -166,10 +169,10 @@ impl<'a> AgentLoop<'a> {
                     let response = response.as_deref();
                     self.machine.handle(time::now(), Input::QueryResponse { stream, response });
                 }
-                LoopEvent::Request(first) => self.handle_requests(first, requests),
                 LoopEvent::Stream(stream, event) => self.handle_stream_event(stream, event),
                 LoopEvent::Command(None | Some(AgentCommand::Exit)) => return LoopExit::Stopped,
                 LoopEvent::Command(Some(AgentCommand::Suspend(sender))) => {
+                    self.machine.return_batches(time::now());
                     self.suspending = Some((time::now() + SUSPEND_TIMEOUT, sender));
                 }
                 LoopEvent::Command(Some(AgentCommand::Resume(_, resumed))) => {
@@ -275,18 +278,22 @@ impl<'a> AgentLoop<'a> {
         self.machine.handle(time::now(), Input::Stream { stream, event });
     }
 
-    /// Passes `first` and further queued worker requests for tokens or permits to the gossip
-    /// machine, up to `MAX_BATCH_SIZE` in total. Each request's reply channel is kept under a new
-    /// ID.
-    fn handle_requests(&mut self, first: QueuedRequest, requests: &mut Receiver<QueuedRequest>) {
-        let queued = std::iter::from_fn(|| requests.try_recv().ok());
-        for ((request, terms), sender) in std::iter::once(first).chain(queued).take(MAX_BATCH_SIZE)
-        {
+    /// Passes the workers' queued requests for tokens or permits to the gossip machine. Each
+    /// request's reply channel is kept under a new ID.
+    fn start_requests(&mut self, queue: &mut Receiver<QueuedRequest>) {
+        self.agent.queued_work.clear();
+        let mut requests = Vec::new();
+        while let Ok(((request, terms), sender)) = queue.try_recv() {
             self.last_request_id += 1;
             let id = RequestId(self.last_request_id);
             self.pending_requests.insert(id, ((request, terms), sender));
-            self.machine.handle(time::now(), Input::WeightedRequest { id, request, terms });
+            requests.push((id, request, terms));
+            if requests.len() == MAX_REQUESTS_PER_RUN {
+                self.agent.queued_work.notify_now();
+                break;
+            }
         }
+        self.machine.handle(time::now(), Input::Requests(&requests));
     }
 
     /// Passes the resolved addresses of the configured peers (seeds) to the gossip machine. After

@@ -34,6 +34,7 @@ pub use self::suspension::{InheritedIdentity, SuspendedState};
 use crate::cache::addresses::advertised_address;
 use crate::calls::PeerResponse;
 use crate::handle::deps::ClusterDeps;
+use crate::limits::deferred_wakeup::WorkSignal;
 use crate::limits::owner_client::{AgentClock, QueuedRequest};
 use crate::limits::usage_store::UsageStore;
 use crate::machine::{GossipMachine, MachineDeps, Setup};
@@ -90,6 +91,8 @@ pub(crate) struct Agent {
     pub(crate) votes: Publisher<PublishedVotes>,
     /// Wakes the agent when workers have something urgent.
     pub(crate) urgent: Arc<Notify>,
+    /// Wakes the agent when workers have queued requests or their outcomes.
+    pub(crate) queued_work: Arc<WorkSignal>,
     pub(crate) node: NodeId,
     /// The last persisted state, from which a restarted agent resumes.
     pub(crate) state: Mutex<State>,

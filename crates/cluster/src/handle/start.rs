@@ -19,6 +19,7 @@ use crate::agent::status::{AgentStatus, PublishedVotes};
 use crate::agent::{Agent, AgentCommand, InheritedIdentity, random_u64, run};
 use crate::calls::MAX_CONCURRENT_CALLS;
 use crate::handle::deps::ClusterDeps;
+use crate::limits::deferred_wakeup::WorkSignal;
 use crate::limits::owner_client::RequestQueue;
 use crate::limits::usage_store::UsageStore;
 use crate::overrides::Overrides;
@@ -93,7 +94,9 @@ impl Cluster {
             started_at,
         });
         let (commands, command_receiver): (_, Receiver<AgentCommand>) = channel(16);
-        let (requests, request_receiver, clock) = RequestQueue::open();
+        let queued_work = Arc::new(WorkSignal::default());
+        deps.machine.usage.on_outcome(queued_work.deferred_waker());
+        let (requests, request_receiver, clock) = RequestQueue::open(queued_work.deferred_waker());
         let (ready, started) = mpsc::sync_channel(1);
         let probe_all_below = plan.probe_all_below;
         let (insecure, encrypted) = (plan.insecure, plan.keys.is_some());
@@ -111,6 +114,7 @@ impl Cluster {
             votes: votes_publisher,
             clock: Arc::clone(&clock),
             urgent,
+            queued_work,
             node,
             state: Mutex::new(state),
             state_writer,

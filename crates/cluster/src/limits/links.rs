@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::Actor;
 
 use super::LimitedKey;
+use super::message_queue::{MAX_DELAY, MessageQueue, Urgency};
 use super::round_trip::RoundTrip;
 use crate::wire::usage::{Body, Relay, Request, Response, UsageMessage, UsageRecords};
 
@@ -22,8 +23,8 @@ const INITIAL_TIMEOUT: Duration = Duration::from_millis(250);
 const MIN_RETRANSMIT: Duration = Duration::from_millis(10);
 /// Retransmission interval for an unresponsive peer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(40);
-/// A relay becomes the preferred route if no direct response has arrived for this long. The direct
-/// route is then tried again at the same interval.
+/// A relay becomes the preferred route if no direct response has arrived for this long and two
+/// round trips. The direct route is then tried again at the same interval.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum requests retransmitted to a silent peer. The others wait until it responds.
 const MAX_BLIND_RETRANSMITS: usize = 3;
@@ -54,6 +55,7 @@ pub(super) struct Requester {
     pub(super) seq: u32,
     sent_at: u32,
     via: Option<Actor>,
+    urgency: Urgency,
 }
 
 /// A received message that the caller must handle.
@@ -73,8 +75,7 @@ pub(super) struct Links {
     /// Rotates through the candidates for relaying.
     next_relay: usize,
     peers: BTreeMap<Actor, Link>,
-    /// Messages and their next hops.
-    outbox: Vec<(Actor, UsageMessage)>,
+    outbox: MessageQueue,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +84,8 @@ struct Link {
     supports_usage: bool,
     /// A message from the peer had an extension.
     supports_extension: bool,
+    /// A message from the peer had the field `batches`.
+    supports_batches: bool,
     /// Any datagram has arrived directly from the peer.
     has_gossiped: bool,
     unresponsive: bool,
@@ -102,11 +105,13 @@ struct Link {
 struct PendingRequest {
     request: Request,
     last_sent: Instant,
+    /// How long both nodes may hold back the request and its response.
+    allowed_delay: Duration,
 }
 
 impl Links {
     pub(super) fn new(local: Actor, now: Instant) -> Self {
-        let (peers, outbox) = (BTreeMap::new(), Vec::new());
+        let (peers, outbox) = (BTreeMap::new(), MessageQueue::default());
         Links { local, started_at: now, epoch: 0, last_seq: 0, next_relay: 0, peers, outbox }
     }
 
@@ -146,6 +151,12 @@ impl Links {
         others.any(|link| link.support() != ProtocolSupport::Unknown).then_some(true)
     }
 
+    /// Whether all peers support batches and concurrent claims. Any peer may become a key's owner,
+    /// or relay a message.
+    pub(super) fn all_support_batches(&self) -> bool {
+        self.peers.values().all(|link| link.supports_batches)
+    }
+
     /// Whether requests to `peer` can be expected to succeed. A legacy peer is never responsive.
     pub(super) fn is_responsive(&self, peer: Actor) -> bool {
         self.peers.get(&peer).is_some_and(|link| !link.unresponsive)
@@ -174,24 +185,37 @@ impl Links {
 
     /// Sends a request to a running peer, and returns its sequence number.
     pub(super) fn send(&mut self, now: Instant, to: Actor, request: Request) -> u32 {
+        self.send_with(now, to, request, Urgency::Immediate)
+    }
+
+    /// Like [`Links::send`], for a request that may be deferrable.
+    pub(super) fn send_with(
+        &mut self,
+        now: Instant,
+        to: Actor,
+        request: Request,
+        urgency: Urgency,
+    ) -> u32 {
         let seq = self.next_seq();
         let Some(link) = self.peers.get_mut(&to) else { return seq };
         link.waiting_since.get_or_insert(now);
-        link.pending.insert(seq, PendingRequest { request, last_sent: now });
+        let allowed_delay = if request.is_report() { 2 * MAX_DELAY } else { Duration::ZERO };
+        link.pending.insert(seq, PendingRequest { request, last_sent: now, allowed_delay });
         let via = link.via;
         // While a relay is in use, check now and then whether the direct route works again.
         let try_direct = via.is_some() && !is_recent(link.last_direct_attempt, now);
-        self.transmit(now, to, seq, via);
+        self.transmit(now, to, seq, via, urgency);
         if try_direct {
-            self.transmit(now, to, seq, None);
+            self.transmit(now, to, seq, None, urgency);
         }
         seq
     }
 
     /// Sends a response on the route by which its request arrived.
-    pub(super) fn respond(&mut self, to: Requester, response: Response) {
-        let Requester { actor, seq, sent_at, via } = to;
-        self.queue_message(actor, via, (seq, sent_at), Body::Response(response));
+    pub(super) fn respond(&mut self, now: Instant, to: Requester, response: Response) {
+        let Requester { actor, seq, sent_at, via, urgency } = to;
+        let message = self.message(actor, via, (seq, sent_at), Body::Response(response));
+        self.outbox.push(now, via.unwrap_or(actor), message, urgency);
     }
 
     /// Handles a message from the peer `sender`, and returns the request or response that the
@@ -209,20 +233,29 @@ impl Links {
             Some(Relay { from, to }) => {
                 // Only the first hop relays, so a message cannot loop.
                 if from == sender && self.peers.contains_key(&to) {
-                    self.outbox.push((to, message));
+                    self.outbox.push(now, to, message, Urgency::Immediate);
                 }
                 return None;
             }
         };
+        let mut urgency = Urgency::Immediate;
         if let Some(link) = self.peers.get_mut(&actor) {
             link.supports_usage = true;
             link.supports_extension |= message.extension.is_some();
+            link.supports_batches |= message.batches.is_some();
             link.epoch = link.epoch.max(message.epoch);
+            // An older peer would hold back its next report until it has the response.
+            if link.supports_batches
+                && matches!(&message.body, Body::Request(request) if request.is_report())
+            {
+                urgency = Urgency::Deferrable;
+            }
         }
-        let requester = Requester { actor, seq: message.seq, sent_at: message.sent_at, via };
+        let requester =
+            Requester { actor, seq: message.seq, sent_at: message.sent_at, via, urgency };
         match message.body {
             Body::Request(_) if message.peer_epoch != self.epoch => {
-                self.respond(requester, Response::Stale);
+                self.respond(now, requester, Response::Stale);
                 None
             }
             Body::Request(request) => Some(Incoming::Request(requester, request)),
@@ -242,29 +275,29 @@ impl Links {
             overdue.extend(expired.map(|(seq, _)| (*peer, seq, link.via)));
         }
         for (peer, seq, via) in overdue {
-            self.transmit(now, peer, seq, None);
+            self.transmit(now, peer, seq, None, Urgency::Immediate);
             // Try the known relay once in two attempts, because it may be the one that has failed.
             let known_relay = if self.next_relay.is_multiple_of(2) { via } else { None };
             let relay = self.pick_relay(peer);
             if let Some(relay) = known_relay.or(relay) {
-                self.transmit(now, peer, seq, Some(relay));
+                self.transmit(now, peer, seq, Some(relay), Urgency::Immediate);
             }
         }
         failed
     }
 
-    /// Returns when [`Links::poll`] next has work to do.
+    /// Returns when [`Links::poll`] or [`Links::take_output`] next has work to do.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let link_deadline =
             |link: &Link| link.retransmissions().map(|(_, at)| at).chain(link.deadline()).min();
-        self.peers.values().filter_map(link_deadline).min()
+        self.peers.values().filter_map(link_deadline).chain(self.outbox.next_deadline()).min()
     }
 
     /// Starts a new epoch after this node stalled. Requests that waited in its socket become stale.
     /// Returns this node's pending requests, which are outdated as well.
     pub(super) fn resume(&mut self) -> Vec<SentRequest> {
         self.epoch += 1;
-        self.outbox.clear();
+        self.outbox = MessageQueue::default();
         self.peers.iter_mut().flat_map(|(peer, link)| link.take_pending(*peer)).collect()
     }
 
@@ -280,7 +313,7 @@ impl Links {
                 drop_key(records);
             }
         }
-        for (_, message) in &mut self.outbox {
+        for message in self.outbox.iter_mut() {
             if let Body::Request(Request::Store(records))
             | Body::Response(Response::Fetched(_, Some(records))) = &mut message.body
             {
@@ -289,14 +322,15 @@ impl Links {
         }
     }
 
-    pub(super) fn has_output(&self) -> bool {
-        !self.outbox.is_empty()
+    /// Makes the deferred messages due.
+    pub(super) fn flush(&mut self) {
+        self.outbox.flush();
     }
 
-    /// Takes the messages to send, each with its next hop. The caller sets their `owners_digest`,
-    /// `has_backlog`, `extension`, `recent` and `terms` fields.
-    pub(super) fn take_output(&mut self) -> Vec<(Actor, UsageMessage)> {
-        std::mem::take(&mut self.outbox)
+    /// Takes the messages to send, each with its next hop. The caller sets their `owners_digest`
+    /// and `has_backlog`, and the fields after `body`.
+    pub(super) fn take_output(&mut self, now: Instant) -> Vec<(Actor, UsageMessage)> {
+        self.outbox.take_due(now)
     }
 
     /// Marks the responding peer as responsive, and updates its route and round-trip time. Returns
@@ -308,14 +342,17 @@ impl Links {
         from: Requester,
         response: Response,
     ) -> Option<Incoming> {
-        let Requester { actor, seq, sent_at, via } = from;
+        let Requester { actor, seq, sent_at, via, .. } = from;
         let rtt = Duration::from_micros(self.timestamp(now).wrapping_sub(sent_at).into());
         let link = self.peers.get_mut(&actor)?;
         if via.is_none() {
             link.last_direct_response = Some(now);
         }
-        // A relay is not needed while the direct path works.
-        link.via = if is_recent(link.last_direct_response, now) { None } else { via };
+        // A relay is not needed while the direct path works. Between distant nodes, the relayed
+        // response to a retransmission arrives a whole round trip after the direct one.
+        let grace = DIRECT_RETRY_INTERVAL + 2 * link.rtt.map_or(Duration::ZERO, |rtt| rtt.smoothed);
+        let is_direct_working = link.last_direct_response.is_some_and(|at| now < at + grace);
+        link.via = if is_direct_working { None } else { via };
         let had_timed_out = std::mem::take(&mut link.unresponsive);
         link.last_response = Some(now);
         let is_stale = response == Response::Stale;
@@ -328,14 +365,21 @@ impl Links {
         }
         if is_stale {
             // The peer is back, and its new epoch is known.
-            self.transmit(now, actor, seq, via);
+            self.transmit(now, actor, seq, via, Urgency::Immediate);
         }
         let PendingRequest { request, .. } = pending?;
         Some(Incoming::Response(SentRequest { to: actor, seq, request }, response))
     }
 
     /// Sends or resends the pending request `seq` to `to`, directly or through the relay `via`.
-    fn transmit(&mut self, now: Instant, to: Actor, seq: u32, via: Option<Actor>) {
+    fn transmit(
+        &mut self,
+        now: Instant,
+        to: Actor,
+        seq: u32,
+        via: Option<Actor>,
+        urgency: Urgency,
+    ) {
         let Some(link) = self.peers.get_mut(&to) else { return };
         let Some(pending) = link.pending.get_mut(&seq) else { return };
         pending.last_sent = now;
@@ -343,19 +387,20 @@ impl Links {
             link.last_direct_attempt = Some(now);
         }
         let body = Body::Request(pending.request.clone());
-        self.queue_message(to, via, (seq, self.timestamp(now)), body);
+        let message = self.message(to, via, (seq, self.timestamp(now)), body);
+        self.outbox.push(now, via.unwrap_or(to), message, urgency);
     }
 
-    /// Adds the message header to `body`, and queues it for `to` or for the relay `via`.
-    fn queue_message(
-        &mut self,
+    /// Adds the message header to `body`, which goes to `to` directly or through the relay `via`.
+    fn message(
+        &self,
         to: Actor,
         via: Option<Actor>,
         (seq, sent_at): (u32, u32),
         body: Body,
-    ) {
+    ) -> UsageMessage {
         let link = self.peers.get(&to);
-        let message = UsageMessage {
+        UsageMessage {
             relay: via.map(|_| Relay { from: self.local, to }),
             seq,
             sent_at,
@@ -368,8 +413,8 @@ impl Links {
             extension: None,
             recent: Vec::new(),
             terms: Vec::new(),
-        };
-        self.outbox.push((via.unwrap_or(to), message));
+            batches: None,
+        }
     }
 
     /// Picks a responsive peer to relay a message to `to`. The choice rotates every second call.
@@ -422,7 +467,9 @@ impl Link {
         let eligible = self.pending.iter().enumerate().filter(|(index, (_, pending))| {
             *index < MAX_BLIND_RETRANSMITS || self.last_response > Some(pending.last_sent)
         });
-        eligible.map(move |(_, (seq, pending))| (*seq, pending.last_sent + interval))
+        eligible.map(move |(_, (seq, pending))| {
+            (*seq, pending.last_sent + interval + pending.allowed_delay)
+        })
     }
 
     /// Removes and returns all requests to the peer `to` that await a response.

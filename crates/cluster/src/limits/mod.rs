@@ -3,9 +3,13 @@
 //! request. Leased limits do the former within a lease, and the latter beyond it.
 
 mod announcement;
+mod batch_sizes;
 pub(crate) mod bf16;
+mod busy_keys;
 mod claim;
+pub(crate) mod deferred_wakeup;
 mod links;
+mod message_queue;
 pub mod newcomers;
 pub(crate) mod owner_client;
 pub mod owner_link;
@@ -21,7 +25,25 @@ pub mod sync;
 pub mod usage_file;
 pub mod usage_store;
 
+use std::collections::HashMap;
+use std::hash::Hash;
+
+use foldhash::fast::FixedState;
 use tidegate_base::common::{KeyHash, LimitId};
 
 /// One key of one limit.
 type LimitedKey = (LimitId, KeyHash);
+
+/// A map for the state that every query visits. Its order depends only on its seed, which keeps
+/// simulations deterministic.
+type SeededMap<K, V> = HashMap<K, V, FixedState>;
+
+/// Creates an empty map. `seed` is private to this node, so that clients cannot cause collisions.
+fn seeded_map<K, V>(seed: u64) -> SeededMap<K, V> {
+    HashMap::with_hasher(FixedState::with_seed(seed))
+}
+
+/// Shrinks a map that a flood has enlarged, because a scan visits its whole capacity.
+fn release_spare_capacity<K: Eq + Hash, V>(map: &mut SeededMap<K, V>) {
+    map.shrink_to((4 * map.len()).max(256));
+}

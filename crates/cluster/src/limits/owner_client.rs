@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
@@ -25,6 +26,8 @@ pub(crate) type QueuedRequest = ((OwnerRequest, TokenTerms), oneshot::Sender<Own
 /// The workers' side of the channel.
 pub(crate) struct RequestQueue {
     requests: Sender<QueuedRequest>,
+    /// The agent does not wait on the channel, which would wake it for each request.
+    agent: Waker,
     clock: Arc<AgentClock>,
 }
 
@@ -45,7 +48,7 @@ pub(crate) struct AgentClock {
 impl RequestQueue {
     /// Creates the channel. Returns the workers' side, the gossip agent's receiver, and the clock
     /// on which the agent records that it is running.
-    pub(crate) fn open() -> (RequestQueue, Receiver<QueuedRequest>, Arc<AgentClock>) {
+    pub(crate) fn open(agent: Waker) -> (RequestQueue, Receiver<QueuedRequest>, Arc<AgentClock>) {
         let (requests, receiver) = channel(MAX_QUEUED_REQUESTS);
         let clock = Arc::new(AgentClock {
             started_at: time::now(),
@@ -54,7 +57,7 @@ impl RequestQueue {
             queue_full_failures: AtomicU64::new(0),
             stall_failures: AtomicU64::new(0),
         });
-        (RequestQueue { requests, clock: Arc::clone(&clock) }, receiver, clock)
+        (RequestQueue { requests, agent, clock: Arc::clone(&clock) }, receiver, clock)
     }
 }
 
@@ -71,6 +74,7 @@ impl OwnerClient for RequestQueue {
             self.clock.queue_full_failures.fetch_add(1, Ordering::Relaxed);
             return Box::pin(std::future::ready(OwnerReply::Nobody));
         }
+        self.agent.wake_by_ref();
         let expected_wait =
             Duration::from_micros(self.clock.expected_wait_us.load(Ordering::Relaxed));
         Box::pin(async move {
@@ -143,7 +147,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reply_reaches_requesting_worker() {
-        let (queue, mut requests, clock) = RequestQueue::open();
+        let (queue, mut requests, clock) = RequestQueue::open(Waker::noop().clone());
         clock.record_run(Duration::from_millis(20));
         let (reply, ()) = tokio::join!(queue.ask(PERMITS), async {
             let (request, reply_tx) = requests.recv().await.unwrap();
@@ -157,7 +161,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn request_waits_for_slow_agent() {
         for request in [PERMITS, TOKEN] {
-            let (queue, mut requests, clock) = RequestQueue::open();
+            let (queue, mut requests, clock) = RequestQueue::open(Waker::noop().clone());
             clock.record_run(Duration::from_millis(20));
             let (reply, ()) = tokio::join!(queue.ask(request), async {
                 let (_, reply_tx) = requests.recv().await.unwrap();
@@ -171,7 +175,7 @@ mod tests {
     /// Backdating the clock makes the gossip agent appear not to have run for `STALL_TIMEOUT`.
     #[tokio::test(start_paused = true)]
     async fn request_fails_when_agent_is_stalled() {
-        let (mut queue, _receiver, clock) = RequestQueue::open();
+        let (mut queue, _receiver, clock) = RequestQueue::open(Waker::noop().clone());
         drop(clock);
         let clock = Arc::get_mut(&mut queue.clock).unwrap();
         clock.started_at = clock.started_at.checked_sub(STALL_TIMEOUT).unwrap();
@@ -180,7 +184,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dropped_request_fails_immediately() {
-        let (queue, mut requests, clock) = RequestQueue::open();
+        let (queue, mut requests, clock) = RequestQueue::open(Waker::noop().clone());
         clock.record_run(Duration::from_secs(9));
         let started_at = tokio::time::Instant::now();
         let (reply, ()) = tokio::join!(queue.ask(PERMITS), async {
@@ -191,7 +195,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn request_fails_immediately_when_channel_is_full() {
-        let (queue, _receiver, clock) = RequestQueue::open();
+        let (queue, _receiver, clock) = RequestQueue::open(Waker::noop().clone());
         let waiting: Vec<_> = (0..MAX_QUEUED_REQUESTS).map(|_| queue.ask(PERMITS)).collect();
         let started_at = tokio::time::Instant::now();
         assert_eq!(queue.ask(PERMITS).await, OwnerReply::Nobody);

@@ -3,18 +3,19 @@
 //! Reservations are kept apart from usage. A request that another limit rejects therefore consumes
 //! nothing, and copies of a key's usage contain only real admissions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
 
-use super::LimitedKey;
+use super::{LimitedKey, SeededMap, release_spare_capacity, seeded_map};
+use crate::wire::usage::Holdings;
 
 /// How long a node's last claim is remembered, so that a delayed duplicate reserves nothing.
 const FINISHED_RETENTION: Duration = Duration::from_secs(1);
 
 /// One node's last claim on one key.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Reservation {
     /// The claim's sequence number.
     pub(super) seq: u32,
@@ -22,97 +23,180 @@ pub(super) struct Reservation {
     pub(super) total: u32,
     /// All tokens reserved for the node.
     pub(super) tokens: u32,
-    /// The part of `tokens` that this claim added.
+    /// The part of `tokens` that this claim added for requests.
     pub(super) granted: u32,
+    /// The sequence numbers and grants of earlier claims whose responses the node had not received.
+    pub(super) in_flight: Vec<(u32, u32)>,
+    pub(super) batch: Option<ReservedBatch>,
     pub(super) renewed_at: Instant,
     /// The tokens may belong to delayed requests.
     pub(super) is_booking: bool,
+    /// The requests will use their tokens, unless their clients leave.
+    pub(super) is_certain: bool,
 }
 
-#[derive(Debug, Default)]
+/// The part of a reservation that its holder spends without a query.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReservedBatch {
+    pub(super) tokens: u32,
+    /// The part of `tokens` that the last claim added.
+    pub(super) granted: u16,
+    pub(super) follows_grants: bool,
+    /// This node is the backup, and the key's current owner has the same reservation.
+    pub(super) is_copy: bool,
+    pub(super) recalled_at: Option<Instant>,
+}
+
+#[derive(Debug)]
 pub(super) struct Reservations {
     /// Claims that reserve tokens.
-    active: BTreeMap<LimitedKey, BTreeMap<Actor, Reservation>>,
+    active: SeededMap<LimitedKey, Vec<(Actor, Reservation)>>,
     /// Sequence numbers of claims that reserve nothing.
-    finished: BTreeMap<(LimitedKey, Actor), u32>,
+    finished: SeededMap<(LimitedKey, Actor), u32>,
     /// The entries of `finished` in order of expiry.
     expiry: VecDeque<(Instant, (LimitedKey, Actor), u32)>,
 }
 
-impl Reservations {
-    pub(super) fn get(&self, key: LimitedKey, holder: Actor) -> Option<&Reservation> {
-        self.active.get(&key)?.get(&holder)
+impl Reservation {
+    pub(super) fn batch_tokens(&self) -> u32 {
+        self.batch.map_or(0, |batch| batch.tokens)
     }
 
-    /// Detects a repeated or outdated token request from `holder`. Returns the tokens already
-    /// granted if `seq` is its latest request, `Some(0)` if `seq` is older, and `None` if `seq` is
-    /// new.
+    /// The grants that were on their way to the holder when it sent claim `seq` with `holdings`.
+    pub(super) fn grants_in_flight(&self, seq: u32, holdings: Holdings) -> Vec<(u32, u32)> {
+        if holdings.in_flight == 0 {
+            return Vec::new();
+        }
+        let since = holdings.in_flight_since;
+        let is_in_flight = |earlier: u32| earlier.wrapping_sub(since) < seq.wrapping_sub(since);
+        self.grants().filter(|(earlier, granted)| *granted > 0 && is_in_flight(*earlier)).collect()
+    }
+
+    fn grants(&self) -> impl Iterator<Item = (u32, u32)> {
+        self.in_flight.iter().copied().chain([(self.seq, self.granted)])
+    }
+}
+
+impl Reservations {
+    pub(super) fn new(seed: u64) -> Self {
+        Reservations {
+            active: seeded_map(seed),
+            finished: seeded_map(seed),
+            expiry: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.active.is_empty()
+    }
+
+    /// The reservations of `key`, each with its holder.
+    pub(super) fn of(&self, key: LimitedKey) -> &[(Actor, Reservation)] {
+        self.active.get(&key).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn get(&self, key: LimitedKey, holder: Actor) -> Option<&Reservation> {
+        self.of(key).iter().find(|(actor, _)| *actor == holder).map(|(_, reservation)| reservation)
+    }
+
+    /// Detects a repeated or outdated token request from `holder`. Returns `None` if `seq` is new,
+    /// and otherwise the tokens that it was granted and that are still reserved.
     pub(super) fn granted_if_duplicate(
         &self,
         key: LimitedKey,
         holder: Actor,
         seq: u32,
     ) -> Option<u32> {
-        let (last_seq, granted) = match self.get(key, holder) {
-            Some(reservation) => (reservation.seq, reservation.granted),
-            None => (*self.finished.get(&(key, holder))?, 0),
+        let reservation = self.get(key, holder);
+        let last_seq = match reservation {
+            Some(reservation) => reservation.seq,
+            None => *self.finished.get(&(key, holder))?,
         };
-        match seq.wrapping_sub(last_seq).cast_signed() {
-            0 => Some(granted),
-            ..0 => Some(0),
-            1.. => None,
+        if seq.wrapping_sub(last_seq).cast_signed() > 0 {
+            return None;
         }
+        let mut grants = reservation.into_iter().flat_map(Reservation::grants);
+        Some(grants.find(|grant| grant.0 == seq).map_or(0, |(_, granted)| granted))
     }
 
     /// Replaces the reservation of `holder`. A reservation of zero tokens is removed, but its
     /// sequence number is remembered briefly so that delayed duplicates are recognized.
     pub(super) fn set(&mut self, key: LimitedKey, holder: Actor, reservation: Reservation) {
-        if reservation.tokens > 0 {
-            self.active.entry(key).or_default().insert(holder, reservation);
-            return;
+        if reservation.tokens == 0 {
+            return self.finish(reservation.renewed_at, key, holder, reservation.seq);
         }
-        if let Some(holders) = self.active.get_mut(&key) {
-            holders.remove(&holder);
-            if holders.is_empty() {
-                self.active.remove(&key);
+        let holders = self.active.entry(key).or_default();
+        match holders.iter_mut().find(|(actor, _)| *actor == holder) {
+            Some((_, previous)) => *previous = reservation,
+            None => holders.push((holder, reservation)),
+        }
+    }
+
+    /// Ends the reservation of `holder` without a claim.
+    pub(super) fn release(&mut self, now: Instant, key: LimitedKey, holder: Actor) {
+        if let Some(reservation) = self.get(key, holder) {
+            self.finish(now, key, holder, reservation.seq);
+        }
+    }
+
+    /// Marks the batches of `key` as recalled. Returns the holder and the last claim of each batch
+    /// that has not been recalled within `interval`.
+    pub(super) fn recall(
+        &mut self,
+        now: Instant,
+        key: LimitedKey,
+        interval: Duration,
+    ) -> Vec<(Actor, u32)> {
+        let mut recalled = Vec::new();
+        for (holder, reservation) in self.active.get_mut(&key).into_iter().flatten() {
+            if let Some(batch) = &mut reservation.batch
+                && batch.recalled_at.is_none_or(|at| now >= at + interval)
+            {
+                batch.recalled_at = Some(now);
+                recalled.push((*holder, reservation.seq));
             }
         }
-        self.finished.insert((key, holder), reservation.seq);
-        self.expiry.push_back((
-            reservation.renewed_at + FINISHED_RETENTION,
-            (key, holder),
-            reservation.seq,
-        ));
+        recalled
+    }
+
+    /// Records that keys may have new owners, which lack the batches that this node has copies of.
+    pub(super) fn promote_copies(&mut self) {
+        let batches = self.active.values_mut().flatten().flat_map(|(_, held)| &mut held.batch);
+        batches.for_each(|batch| batch.is_copy = false);
     }
 
     /// Ends the reservation of the tokens that a report with the cumulative `total` has counted
-    /// ahead of the holder's next claim.
+    /// ahead of the holder's next claim. The entry stays even without tokens, because that claim may
+    /// refer to its grants.
     pub(super) fn settle(&mut self, key: LimitedKey, holder: Actor, total: u32) {
-        let Some(&reservation) = self.get(key, holder) else { return };
+        let mut holders = self.active.get_mut(&key).into_iter().flatten();
+        let Some((_, reservation)) = holders.find(|(actor, _)| *actor == holder) else { return };
         if let Ok(counted) = total.wrapping_sub(reservation.total).cast_signed().try_into() {
-            let tokens = reservation.tokens.saturating_sub(counted);
-            self.set(key, holder, Reservation { total, tokens, ..reservation });
+            reservation.tokens = reservation.tokens.saturating_sub(counted);
+            reservation.total = total;
         }
     }
 
     /// Tokens of `key` that are reserved for nodes other than `except`.
     pub(super) fn reserved(&self, key: LimitedKey, except: Option<Actor>) -> u32 {
-        let holders = self.active.get(&key).into_iter().flatten();
-        let others = holders.filter(|(holder, _)| Some(**holder) != except);
+        let others = self.of(key).iter().filter(|(holder, _)| Some(*holder) != except);
         others.map(|(_, reservation)| reservation.tokens).fold(0, u32::saturating_add)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (LimitedKey, Actor, Reservation)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (LimitedKey, Actor, &Reservation)> {
         self.active.iter().flat_map(|(key, holders)| {
-            holders.iter().map(|(holder, reservation)| (*key, *holder, *reservation))
+            holders.iter().map(|(holder, reservation)| (*key, *holder, reservation))
         })
     }
 
     /// Restarts the age of all reservations. Their holders could not renew them while this node
     /// stalled.
     pub(super) fn renew_all(&mut self, now: Instant) {
-        let reservations = self.active.values_mut().flat_map(BTreeMap::values_mut);
-        reservations.for_each(|reservation| reservation.renewed_at = now);
+        for (_, reservation) in self.active.values_mut().flatten() {
+            reservation.renewed_at = now;
+            // The holder may have reported the same tokens to a stand-in.
+            reservation.is_certain = false;
+        }
     }
 
     /// Forgets finished claims that are too old to be duplicated.
@@ -125,6 +209,19 @@ impl Reservations {
                 self.finished.remove(&id);
             }
         }
+        release_spare_capacity(&mut self.finished);
+        release_spare_capacity(&mut self.active);
+    }
+
+    fn finish(&mut self, now: Instant, key: LimitedKey, holder: Actor, seq: u32) {
+        if let Some(holders) = self.active.get_mut(&key) {
+            holders.retain(|(actor, _)| *actor != holder);
+            if holders.is_empty() {
+                self.active.remove(&key);
+            }
+        }
+        self.finished.insert((key, holder), seq);
+        self.expiry.push_back((now + FINISHED_RETENTION, (key, holder), seq));
     }
 }
 
@@ -139,16 +236,19 @@ mod tests {
     #[test]
     fn claim_arriving_after_release_reserves_nothing() {
         let (now, holder) = (time::now(), Actor { node: NodeId(1), boot: BootId::new(1) });
-        let mut reservations = Reservations::default();
+        let mut reservations = Reservations::new(1);
         let claim = Reservation {
             seq: u32::MAX,
             total: 0,
             tokens: 2,
             granted: 2,
+            in_flight: Vec::new(),
+            batch: None,
             renewed_at: now,
             is_booking: false,
+            is_certain: false,
         };
-        reservations.set(KEY, holder, claim);
+        reservations.set(KEY, holder, claim.clone());
         assert_eq!(reservations.granted_if_duplicate(KEY, holder, u32::MAX), Some(2));
         assert_eq!(
             reservations.granted_if_duplicate(KEY, holder, 0),

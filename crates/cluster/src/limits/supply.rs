@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use tidegate_limits::limiter::meter::Meter;
 
+use super::batch_sizes::max_batch;
 use crate::wire::usage::{ClaimRow, GrantRow};
 
 /// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
 pub(super) const ROUNDING_TOLERANCE: f64 = 1e-4;
-/// From this many tokens per second, some tokens are always reserved under overload. Waiting to see
-/// whether one is released would take about as long as waiting for the next.
-const FAST_RATE: f64 = 50.0;
 /// A reservation normally ends within this time and two round trips.
 const REPORT_TIME: Duration = Duration::from_millis(20);
 
@@ -21,6 +19,11 @@ pub(super) struct Supply<'a> {
     pub(super) level: f64,
     /// The part of `level` that requests have reserved.
     pub(super) reserved: f64,
+    /// The reserved tokens, including the claim's grant, whose requests no other limit can reject.
+    /// A single node would have admitted those requests already.
+    pub(super) certain: f64,
+    /// The part of `level` that is in batches. It never justifies a rejection, because it can be recalled.
+    pub(super) batched: f64,
     /// The part of `level` that nodes may spend from their leases.
     pub(super) leased: f64,
     pub(super) window_left: Duration,
@@ -33,7 +36,22 @@ impl Supply<'_> {
     pub(super) fn grantable(&self, claim: &ClaimRow) -> u32 {
         // The time of a booking is known only when all leases have ended.
         let extra = if self.leased > 0.0 { -self.leased } else { self.bookable(claim) };
-        ((self.level - self.reserved + extra + ROUNDING_TOLERANCE) as u32).min(claim.wanted)
+        ((self.level - self.reserved - self.batched + extra + ROUNDING_TOLERANCE) as u32)
+            .min(claim.wanted)
+    }
+
+    /// How many tokens can be added to the batch of a claim that has got `granted` tokens for its
+    /// requests. Returns `None` if too few tokens are free for a batch on each of the `nodes`.
+    pub(super) fn batch_grantable(
+        &self,
+        claim: &ClaimRow,
+        granted: u32,
+        nodes: usize,
+    ) -> Option<u16> {
+        let held = claim.holdings.batch;
+        let free = self.level - self.reserved - self.batched - self.leased - f64::from(granted);
+        let max_size = max_batch(self.meter, free + f64::from(held), nodes);
+        (max_size > 0).then(|| max_size.saturating_sub(held).min(claim.holdings.batch_wanted))
     }
 
     /// The response to a claim that has got `granted` tokens. Without `may_reject`, the requester
@@ -43,7 +61,7 @@ impl Supply<'_> {
         if self.is_metered {
             // Holds last too long to wait for, but they are not usage.
             let used = (self.meter.burst() - self.level) as f32;
-            return GrantRow { granted, used, retry: is_short && !may_reject };
+            return GrantRow { granted, used, retry: is_short && !may_reject, batch: None };
         }
         let left = self.level - self.counted_as_used(claim, self.reserved + f64::from(granted));
         let is_rejected = may_reject && left + self.bookable(claim) + ROUNDING_TOLERANCE < 1.0;
@@ -52,6 +70,7 @@ impl Supply<'_> {
             granted,
             used: (self.meter.burst() - level) as f32,
             retry: is_short && !is_rejected,
+            batch: None,
         }
     }
 
@@ -59,12 +78,13 @@ impl Supply<'_> {
     fn counted_as_used(&self, claim: &ClaimRow, reserved: f64) -> f64 {
         if claim.terms.max_delay_ms > 0 {
             // Bookings last too long to wait for.
-            reserved
-        } else if self.meter.rate() >= FAST_RATE {
-            reserved.min(self.meter.rate() * (REPORT_TIME + 2 * self.round_trip).as_secs_f64())
-        } else {
-            0.0
+            return reserved;
         }
+        // Under overload, the tokens that refill during one reservation are always reserved. If that
+        // is a whole token, waiting for a release would take as long as waiting for the next token.
+        let refill = self.meter.rate() * (REPORT_TIME + 2 * self.round_trip).as_secs_f64();
+        let in_turnover = if refill + ROUNDING_TOLERANCE >= 1.0 { refill } else { 0.0 };
+        reserved.min(in_turnover.max(self.certain))
     }
 
     /// The tokens that refill within the delay that the claim accepts.

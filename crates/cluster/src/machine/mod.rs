@@ -224,8 +224,10 @@ impl GossipMachine {
             Input::Request { id, request } => {
                 self.start_request(now, id, request, TokenTerms::immediate(1))
             }
-            Input::WeightedRequest { id, request, terms } => {
-                self.start_request(now, id, request, terms)
+            Input::Requests(requests) => {
+                for &(id, request, terms) in requests {
+                    self.start_request(now, id, request, terms);
+                }
             }
             Input::Seeds(addresses) => {
                 self.own_address.seeds.clone_from(&addresses);

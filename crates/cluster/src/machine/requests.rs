@@ -12,7 +12,8 @@ use crate::limits::usage_file::UsageFileError;
 
 impl GossipMachine {
     /// Returns the tokens used by each of `keys` according to this node's owner tables. With
-    /// `reset`, their buckets are refilled afterward.
+    /// `reset`, their buckets are refilled afterward. This node also returns its batches of the keys,
+    /// so that the owners soon have all of its usage.
     pub fn key_usage(
         &mut self,
         now: Instant,
@@ -20,6 +21,7 @@ impl GossipMachine {
         reset: bool,
     ) -> Vec<f64> {
         let levels = &*self.deps.levels;
+        keys.iter().for_each(|key| self.limit_sync.return_batch(now, *key));
         keys.iter().for_each(|key| self.limit_sync.merge_siblings(now, *key, levels));
         let used = keys.iter().map(|key| self.limit_sync.tokens_used(now, *key, levels)).collect();
         if reset {
@@ -31,6 +33,11 @@ impl GossipMachine {
     /// Resets `keys` in their limits and tiers, also on the nodes that miss the command `id`.
     pub fn reset_keys(&mut self, now: Instant, id: u64, keys: &[(LimitId, KeyHash)]) {
         keys.iter().for_each(|key| self.limit_sync.reset(now, id, *key, &*self.deps.levels));
+    }
+
+    /// Starts to return all batches, which [`GossipMachine::limits_synced`] waits for.
+    pub fn return_batches(&mut self, now: Instant) {
+        self.limit_sync.return_batches(now);
     }
 
     /// Prepares the owner tables for a snapshot from which another process continues.

@@ -35,6 +35,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use cluster::batches::Batches;
 use cluster::exact::ExactChannel;
 use cluster::owner_client::{OwnerClient, OwnerReply, OwnerRequest};
 use cluster::rate_share::FULL_RATE;
@@ -134,6 +135,8 @@ pub struct Limiter {
     queue: Queue,
     /// Whether some keys count the failed logins of an address.
     counts_logins: bool,
+    /// Whether responses to admitted requests state the remaining quota.
+    advertises_quota: bool,
     /// Keys whose usage this limiter takes over when it is registered.
     incoming: Mutex<IncomingKeys>,
     /// Set for a tier: the limit that has the override.
@@ -184,6 +187,7 @@ struct LimiterState {
     /// Until when, in ticks, the limit is reported as having a full table.
     full_until: AtomicU64,
     bookings: Bookings,
+    batches: Batches,
     waiting_lines: WaitingLines,
     /// Recently rejected clients.
     refusals: Refusals,
@@ -235,6 +239,7 @@ impl Limiter {
             counts: Arc::default(),
             full_until: AtomicU64::new(0),
             bookings: Bookings::default(),
+            batches: Batches::default(),
             waiting_lines: WaitingLines::default(),
             refusals: Refusals::default(),
             charges: AtomicU64::new(0),
@@ -283,6 +288,7 @@ impl Limiter {
     pub(super) fn with_parent(self, parent: &Limiter) -> Self {
         Limiter { parent: Some(parent.plan.id), ..self }
             .with_accounting(parent.accounting)
+            .advertising_quota(parent.advertises_quota)
             .with_clients(parent.clients.clone())
     }
 
@@ -312,6 +318,14 @@ impl Limiter {
 
     pub(super) fn counting_logins(self, counts_logins: bool) -> Self {
         Limiter { counts_logins, ..self }
+    }
+
+    pub(super) fn advertising_quota(self, advertises_quota: bool) -> Self {
+        Limiter { advertises_quota, ..self }
+    }
+
+    pub(super) fn advertises_quota(&self) -> bool {
+        self.advertises_quota
     }
 
     /// Builds a limiter around `state`, which is either new or shared with the limiter it replaces.
@@ -344,6 +358,7 @@ impl Limiter {
             alternate_ids: OnceLock::new(),
             queue: Queue::new(queue_size),
             counts_logins: false,
+            advertises_quota: false,
             incoming: Mutex::default(),
             parent: None,
             tier_index: Mutex::default(),

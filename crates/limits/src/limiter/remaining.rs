@@ -20,7 +20,8 @@ pub(crate) struct Remaining {
 }
 
 impl Limiter {
-    /// The remaining quota of `key` according to the local table.
+    /// The remaining quota of `key` according to the local table. It omits the batches of other
+    /// nodes, which may be spent already.
     pub(crate) fn remaining(&self, key: TableKey, now: Instant) -> Remaining {
         let (now, table) = (self.ticks(now), &self.state.table);
         let location = table.locate(key);
@@ -28,12 +29,14 @@ impl Limiter {
         let meter = *shard.meter();
         let used =
             shard.find(location, key).map_or_else(|| meter.full(now), |entry| entry.slot.used);
+        let elsewhere = self.state.batches.get(key).map_or(0, |batch| batch.reserved_elsewhere);
         drop(shard);
+        let tokens = meter.tokens_left(used, now).saturating_sub(elsewhere.into());
         let rejects_all = self.active_meter(&meter).is_none();
         Remaining {
             quota: meter.tokens_left(meter.full(now), now),
             window: duration(meter.period_at(now)),
-            tokens: if rejects_all { 0 } else { meter.tokens_left(used, now) },
+            tokens: if rejects_all { 0 } else { tokens },
             reset: duration(meter.until_full(used, now)),
         }
     }

@@ -116,7 +116,7 @@ impl<'a> PendingAdmission<'a> {
     pub fn record_reply(&mut self, query: &OwnerQuery, reply: OwnerReply, now: Instant) {
         self.now = now;
         let Some(mut key) = self.lock(query.limit) else { return };
-        let TokenTerms { cost, max_delay, is_tentative } = query.terms;
+        let TokenTerms { cost, max_delay, is_tentative, .. } = query.terms;
         let progress = &mut self.progress[query.limit];
         match reply {
             OwnerReply::Granted { level } => {
@@ -136,13 +136,18 @@ impl<'a> PendingAdmission<'a> {
     /// Returns the queries to send now: all of them tentatively, or else only the first.
     fn take_queries(&mut self) -> Vec<OwnerQuery> {
         let (limits, keys) = (self.limits, self.keys);
+        let is_certain = keys.hashes.iter().flatten().count() == 1;
         let mut queries = Vec::new();
         for (limit, progress) in self.progress.iter_mut().enumerate() {
             if let TokenState::NeedsQuery(request) = progress.tokens {
                 progress.tokens = TokenState::Unchecked;
                 let max_delay = limits.get(limit).limiter().max_booking();
-                let terms =
-                    TokenTerms { cost: limits.cost_of(limit), max_delay, is_tentative: true };
+                let terms = TokenTerms {
+                    cost: limits.cost_of(limit),
+                    max_delay,
+                    is_tentative: true,
+                    is_certain,
+                };
                 queries.push(OwnerQuery { limit, request, terms });
             }
         }

@@ -62,6 +62,10 @@ impl LimitKeys {
         let mut usage = KeyUsage { limits: Vec::new(), missing: self.failed_members() };
         for chunk in buckets.chunks(BUCKETS_PER_QUERY) {
             let buckets = || chunk.iter().map(|bucket| bucket.id).collect();
+            if !reset && self.cluster.is_some() {
+                // The query makes each node report the tokens that it has spent from a batch.
+                self.query_usage(buckets(), false, None).await;
+            }
             let mut responses = self.query_usage(buckets(), reset, None).await;
             if reset && self.cluster.is_some() {
                 // During the first round, a node that was not reset yet may have sent the old usage

@@ -137,6 +137,7 @@ fn reset_batch() -> Vec<u8> {
         extension: Some(usage::Extension { resets_logged: 1, resets, ..Default::default() }),
         recent: vec![1],
         terms: vec![usage::ClaimTerms { max_delay_ms: 1000, refunded: 1 }],
+        batches: None,
     };
     Record::Usage(message).to_bytes()
 }

@@ -56,6 +56,7 @@ impl LimitSync {
         self.adopt_node_usage(now, levels);
         self.move_keys(now, levels);
         self.claims.rename_limits(&catalog.aliases);
+        self.return_batches(now);
         self.sweep(now, levels);
         self.restore_former_usage(now, levels);
         self.follow_resizes(now, levels);

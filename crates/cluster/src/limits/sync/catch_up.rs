@@ -212,10 +212,6 @@ impl CatchUp {
         }
     }
 
-    pub(super) fn is_in_sync(&self, peer: Actor) -> bool {
-        self.peers.get(&peer).is_none_or(|status| status.missing == Missing::Nothing)
-    }
-
     /// Whether this node joined so recently that it may not know all members.
     pub(super) fn has_just_joined(&self, now: Instant) -> bool {
         self.joined_at.is_none_or(|at| now < at + Duration::from_secs(2))
@@ -256,6 +252,13 @@ impl LimitSync {
             !self.peers.is_responsive(*peer) || status.owners_digest == Some(self.owners.digest())
         };
         !self.is_active() || self.catch_up.peers.iter().all(agrees)
+    }
+
+    /// Whether no responsive peer may have usage that this node lacks.
+    pub(super) fn has_caught_up(&self) -> bool {
+        let mut ahead =
+            self.catch_up.peers.iter().filter(|(_, status)| status.missing != Missing::Nothing);
+        !ahead.any(|(peer, _)| self.peers.is_responsive(*peer))
     }
 
     /// Fetches the usage of `key` from the peers that may have newer usage than this node. Returns

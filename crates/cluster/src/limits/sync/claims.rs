@@ -7,26 +7,33 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
 use tidegate_limits::limiter::meter::Meter;
-use tidegate_limits::{LevelSink, OwnerReply, TokenTerms, UsageReport, UsageSource};
+use tidegate_limits::{LevelSink, LimitSpec, OwnerReply, TokenTerms, UsageReport, UsageSource};
 
 use super::LimitSync;
 use super::open_claims::key_of;
 use crate::limits::LimitedKey;
-use crate::limits::claim::Targets;
+use crate::limits::batch_sizes::max_tokens_at_risk;
+use crate::limits::claim::{RowContext, Targets};
 use crate::limits::links::ProtocolSupport;
+use crate::limits::message_queue::Urgency;
 use crate::limits::owners::KeyOwners;
 use crate::limits::requests::RequestId;
-use crate::wire::usage::{
-    ClaimRow, GrantRow, LimitInfo, MAX_CLAIMS, MAX_CLAIMS_WITH_TERMS, Request, Response,
-};
+use crate::wire::usage::{ClaimRow, GrantRow, LimitInfo, Request, Response};
 
-/// How long admissions are collected before they are reported. Their reservations cover them
-/// meanwhile.
-const REPORT_DELAY: Duration = Duration::from_millis(2);
 /// Maximum wait for a token. After that, the worker decides from its local table.
 const MAX_WAIT: Duration = Duration::from_millis(2500);
 /// The same for a leased limit, to which four round trips are added. It covers one failover.
 const MAX_LEASED_WAIT: Duration = Duration::from_millis(200);
+
+/// The facts that all claims on one limit share.
+struct ClaimedLimit {
+    spec: LimitSpec,
+    is_leased: bool,
+    allows_concurrent_rows: bool,
+}
+
+/// The rows for each recipient and limit, and the highest urgency among them.
+type Outgoing = BTreeMap<(Actor, LimitId), (Vec<ClaimRow>, Urgency)>;
 
 impl LimitSync {
     /// Requests tokens for a worker. The reply appears in [`LimitSync::take_replies`].
@@ -51,12 +58,13 @@ impl LimitSync {
         }
         report.limit = self.resolve_limit_id(report.limit.0);
         self.claims.get_or_create(now, report).enqueue_request(now, (id, terms), report);
+        self.start_batch_if_busy(now, report, terms.cost, levels);
     }
 
     /// Releases the tokens that were granted to a request which no longer waits for it.
     pub fn release_token(&mut self, now: Instant, report: UsageReport, cost: u32) {
         let outcome = TokenOutcome { token: TokenUse::Released, cost, report };
-        self.claims.get_or_create(now, report).record_outcome(outcome, now);
+        self.claims.record_outcome(now, outcome);
     }
 
     /// Counts usage in this node's own tables, so that a snapshot includes it: the latest admissions
@@ -106,44 +114,39 @@ impl LimitSync {
         usage.take_outcomes(&mut outcomes);
         for mut outcome in outcomes {
             outcome.report.limit = self.resolve_limit_id(outcome.report.limit.0);
-            let key = (outcome.report.limit, outcome.report.key);
-            let grantor = self.token_grantor(now, key);
-            // An admission that only this node knows about would be lost with it.
-            let reserved_on_peer = outcome.token == TokenUse::Taken && grantor != Some(self.local);
-            let next_batch_at =
-                self.claims.next_report.filter(|at| *at > now).unwrap_or(now + REPORT_DELAY);
-            self.claims.next_report = Some(next_batch_at);
-            // Requests on other nodes may be waiting for the outcome of the last token.
-            let was_last = outcome.report.level.is_some_and(|level| level < outcome.cost as f32);
-            let report_at = if reserved_on_peer && !was_last { next_batch_at } else { now };
-            self.claims.get_or_create(now, outcome.report).record_outcome(outcome, report_at);
-            if outcome.token.adds_usage() {
-                self.totals.reported += 1;
+            self.claims.record_outcome(now, outcome);
+            // No key has a batch while a legacy node is running.
+            if outcome.token.adds_usage() && outcome.token != TokenUse::TakenFromBatch {
+                let grantor = self.token_grantor(now, (outcome.report.limit, outcome.report.key));
                 self.report_to_legacy_owners(now, &outcome.report, grantor, levels);
             }
+            self.totals.reported += u64::from(outcome.token.adds_usage());
         }
     }
 
     /// Sends the pending token requests and admission counts of every key that has changed or whose
-    /// timer has expired, batched by recipient and limit.
+    /// timer has expired, grouped by recipient and limit.
     pub(super) fn advance_claims(&mut self, now: Instant, levels: &dyn LevelSink) {
         self.expire_legacy_requests(now);
-        let expired = self.claims.timers.iter().take_while(|(at, _)| *at <= now);
-        self.claims.changed.extend(expired.map(|(_, key)| *key));
+        self.claims.fire_timers(now);
         // Claims on this node's own keys are served immediately, and then need another pass.
         while !self.claims.changed.is_empty() {
-            let mut batches: BTreeMap<(Actor, LimitId), Vec<ClaimRow>> = BTreeMap::new();
-            for key in std::mem::take(&mut self.claims.changed) {
-                for (to, row) in self.advance_claim(now, key, levels) {
-                    batches.entry((to, key.0)).or_default().push(row);
+            let mut keys = std::mem::take(&mut self.claims.changed);
+            keys.sort_unstable();
+            keys.dedup();
+            let mut outgoing = Outgoing::new();
+            for keys in keys.chunk_by(|a, b| a.0 == b.0) {
+                let limit = self.claimed_limit(keys[0].0, levels);
+                for &key in keys {
+                    self.advance_claim(now, key, limit.as_ref(), &mut outgoing);
+                    self.claims.reschedule(now, key);
                 }
-                self.claims.reschedule(now, key);
             }
-            for ((to, limit), rows) in batches {
+            for ((to, limit), (rows, urgency)) in outgoing {
                 let Some(info) = self.limit_info(now, limit, levels) else { continue };
-                let has_terms = rows.iter().any(ClaimRow::has_terms);
-                rows.chunks(if has_terms { MAX_CLAIMS_WITH_TERMS } else { MAX_CLAIMS })
-                    .for_each(|rows| self.send_claims(now, to, &info, rows, levels));
+                for rows in rows.chunks(ClaimRow::max_per_message(&rows)) {
+                    self.send_claims(now, (to, urgency), &info, rows, levels);
+                }
             }
         }
     }
@@ -175,13 +178,16 @@ impl LimitSync {
                 levels.raise_usage(now, key.0, key.1, grant.used.into());
             }
             let Some((claim, _)) = self.claims.open.get_mut(&key) else { continue };
+            let Some(sent) = claim.record_response(request.0, request.1, grant.granted) else {
+                continue;
+            };
             let is_booking = row.terms.max_delay_ms > 0;
             // Usage from another window must not be cached for this node's window, but a booking
             // must wait for the owner's window to end.
             let used = if same_window || is_booking { f64::from(grant.used) } else { 0.0 };
             let level = meter.burst() - used;
             let bookable = meter.refill_within(row.terms.max_delay(), owner_window_left);
-            let replies = claim.record_grant(now, request, grant, level, bookable);
+            let replies = claim.assign_tokens(now, &sent, grant, level, bookable);
             // The owner has recalled leases for the other requests, which takes one round trip.
             if is_leased && !replies.is_empty() {
                 claim.retry_at = now;
@@ -195,6 +201,17 @@ impl LimitSync {
             {
                 levels.correct_level(now, key, level, row.total);
             }
+            if sent.to_grantor {
+                let is_current = same_window && !self.is_outdated(request.0, key.1);
+                let batch = if is_current { grant.batch } else { None };
+                self.apply_batch_grant(
+                    now,
+                    (key, &sent),
+                    batch,
+                    (&meter, owner_window_left),
+                    levels,
+                );
+            }
             self.claims.replies.extend(replies.into_iter().map(|(id, reply)| match reply {
                 // The granted tokens will only be held, so they do not lower the level.
                 OwnerReply::Granted { .. } if is_metered => (id, OwnerReply::Granted { level }),
@@ -206,40 +223,56 @@ impl LimitSync {
                 }
                 _ => (id, reply),
             }));
-            self.claims.changed.insert(key);
+            self.claims.changed.push(key);
         }
     }
 
-    /// Fails the timed-out token requests for `key`, and returns the messages to send for it, each
-    /// with its recipient. If the granting node runs an older version, the waiting requests are
-    /// sent to it individually instead.
+    fn claimed_limit(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<ClaimedLimit> {
+        Some(ClaimedLimit {
+            spec: levels.limit_spec(limit, self.started_at)?,
+            is_leased: levels.lease_sizes(limit).is_some(),
+            allows_concurrent_rows: self.peers.all_support_batches(),
+        })
+    }
+
+    /// Fails the timed-out token requests for `key`, and adds its rows to `outgoing`. If the
+    /// granting node runs an older version, the waiting requests are sent to it individually instead.
     fn advance_claim(
         &mut self,
         now: Instant,
         key: LimitedKey,
-        levels: &dyn LevelSink,
-    ) -> Vec<(Actor, ClaimRow)> {
-        let spec = levels.limit_spec(key.0, self.started_at);
+        limit: Option<&ClaimedLimit>,
+        outgoing: &mut Outgoing,
+    ) {
         let grantor = self.token_grantor(now, key);
         let targets = self.owners.for_key(key.0, key.1).map(|owners| self.targets(owners, grantor));
-        let max_wait = match levels.lease_sizes(key.0).and(grantor) {
-            Some(grantor) => MAX_LEASED_WAIT + 4 * self.peers.rtt(grantor),
-            None => MAX_WAIT,
-        };
-        let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return Vec::new() };
-        let (Some(spec), Some(targets)) = (spec, targets) else {
+        let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return };
+        let (Some(limit), Some(targets)) = (limit, targets) else {
             // A reload has removed the limit.
             self.claims
                 .replies
                 .extend(claim.waiting.drain(..).map(|waiter| (waiter.id, OwnerReply::Nobody)));
             timer.map(|at| self.claims.timers.remove(&(at, key)));
             self.claims.open.remove(&key);
-            return Vec::new();
+            return;
         };
+        let ClaimedLimit { spec, is_leased, allows_concurrent_rows } = limit;
+        let round_trip = grantor.map_or(Duration::ZERO, |grantor| self.peers.rtt(grantor));
+        let max_wait = if *is_leased { MAX_LEASED_WAIT + 4 * round_trip } else { MAX_WAIT };
         self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
-        let cached = claim.report.level.map_or(0.0, |level| spec.meter.burst() as f32 - level);
+        let context = RowContext {
+            targets,
+            cached: claim.report.level.map_or(0.0, |level| spec.meter.burst() as f32 - level),
+            allows_concurrent_rows: *allows_concurrent_rows,
+            round_trip,
+            max_unreported: (grantor == Some(self.local)).then(|| max_tokens_at_risk(&spec.meter)),
+        };
         let is_responsive = |node| node == self.local || self.peers.is_responsive(node);
-        let rows = claim.rows_to_send(now, &targets, is_responsive, cached);
+        claim.send_rows(now, &context, is_responsive, |to, row, urgency| {
+            let (rows, highest) = outgoing.entry((to, key.0)).or_default();
+            rows.push(row);
+            *highest = urgency.max(*highest);
+        });
         if targets.grantor.is_none() {
             let (report, waiting) = (claim.report, std::mem::take(&mut claim.waiting));
             for waiter in waiting {
@@ -256,7 +289,6 @@ impl LimitSync {
                 );
             }
         }
-        rows
     }
 
     /// Sends token requests and admission counts to the owner `to`. If that is this node, they are
@@ -264,7 +296,7 @@ impl LimitSync {
     fn send_claims(
         &mut self,
         now: Instant,
-        to: Actor,
+        (to, urgency): (Actor, Urgency),
         info: &LimitInfo,
         rows: &[ClaimRow],
         levels: &dyn LevelSink,
@@ -272,7 +304,7 @@ impl LimitSync {
         let seq = if to == self.local {
             self.peers.next_seq()
         } else {
-            self.peers.send(now, to, Request::Claims(*info, rows.to_vec()))
+            self.peers.send_with(now, to, Request::Claims(*info, rows.to_vec()), urgency)
         };
         for row in rows {
             if let Some((claim, _)) = self.claims.open.get_mut(&key_of(info, row)) {
@@ -288,7 +320,7 @@ impl LimitSync {
     }
 
     /// The node that grants the tokens of `key`: the highest-ranked member that is responsive.
-    fn token_grantor(&self, now: Instant, (limit, key): LimitedKey) -> Option<Actor> {
+    pub(super) fn token_grantor(&self, now: Instant, (limit, key): LimitedKey) -> Option<Actor> {
         self.owners
             .first_usable(limit, key, |member| self.is_usable_grantor(now, member, (limit, key)))
     }
@@ -313,7 +345,7 @@ impl LimitSync {
 
     /// Returns the nodes to contact about a key: the node that grants its tokens, unless that node
     /// runs an older version, and the key's responsive owners.
-    fn targets(&self, owners: KeyOwners, grantor: Option<Actor>) -> Targets {
+    pub(super) fn targets(&self, owners: KeyOwners, grantor: Option<Actor>) -> Targets {
         let is_legacy = |node: &Actor| self.peers.support(*node) == ProtocolSupport::Legacy;
         let is_responsive = |node: &Actor| *node == self.local || self.peers.is_responsive(*node);
         Targets {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::{Actor, KeyHash};
+use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::{LevelSink, UsageSource};
 
 use super::LimitSync;
@@ -60,7 +60,7 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         self.detect_stall(now);
-        message.unpack_claims();
+        message.unpack_rows();
         let origin = match message.relay {
             None => Some(sender),
             Some(relay) if relay.to == self.local => Some(relay.from),
@@ -96,11 +96,10 @@ impl LimitSync {
                     ),
                     Request::Fetch(limit, keys) => {
                         for key in &keys {
-                            self.merge_siblings(
-                                now,
-                                (self.resolve_limit_id(limit), KeyHash::from_be_bytes(*key)),
-                                levels,
-                            );
+                            let key = (self.resolve_limit_id(limit), KeyHash::from_be_bytes(*key));
+                            self.merge_siblings(now, key, levels);
+                            // The requester cannot recall the batches that it must set aside.
+                            self.recall_batches(now, key);
                         }
                         self.serve_fetch(now, limit, &keys, levels)
                     }
@@ -114,8 +113,15 @@ impl LimitSync {
                         self.merge_records(now, &records, forward.then_some(from.actor), levels);
                         Response::Stored
                     }
+                    Request::Notices(limit, rows) => {
+                        let has_claims = rows.into_iter().map(|(key, notice)| {
+                            let key = (LimitId(limit), KeyHash::from_be_bytes(key));
+                            self.apply_notice(now, from.actor, key, notice)
+                        });
+                        Response::Noticed(has_claims.collect())
+                    }
                 };
-                self.peers.respond(from, response);
+                self.peers.respond(now, from, response);
             }
             Some(Incoming::Response(sent, response)) => {
                 self.handle_response(now, sent, response, levels)
@@ -157,6 +163,7 @@ impl LimitSync {
         }
         self.update_placement(now);
         self.advance_claims(now, levels);
+        self.send_notices(now);
         self.send_fetches(now);
         self.send_status_requests(now);
         let payloads = self.pack_messages(now);
@@ -166,7 +173,7 @@ impl LimitSync {
 
     /// Returns when [`LimitSync::run_exchange`] next has work to do.
     pub(super) fn next_exchange_deadline(&self) -> Option<Instant> {
-        let immediately = self.peers.has_output() || self.claims.has_work();
+        let immediately = self.claims.has_work() || !self.notices.is_empty();
         let periodic = self.is_active() && self.peers.peers().next().is_some();
         let deadlines = [
             immediately.then_some(self.last_run),
@@ -197,7 +204,8 @@ impl LimitSync {
         for sent in self.peers.resume() {
             self.handle_failure(sent);
         }
-        self.last_stall = Some(now - gap..now);
+        self.resumed_at = Some(now);
+        self.return_batches(now);
         self.claims.postpone(gap);
         self.reservations.renew_all(now);
         self.catch_up.record_interruption(now, None);
@@ -241,6 +249,14 @@ impl LimitSync {
                 self.catch_up.record_fetched(now, (to, seq), limit, &keys, &rows);
             }
             (Request::Store(_), Response::Stored) => self.handover.record_stored(now, to),
+            (Request::Notices(limit, rows), Response::Noticed(has_claims)) => {
+                for ((key, notice), has_claim) in rows.into_iter().zip(has_claims) {
+                    if !has_claim {
+                        let key = (LimitId(limit), KeyHash::from_be_bytes(key));
+                        self.release_abandoned(now, to, key, notice);
+                    }
+                }
+            }
             (request, _) => self.handle_failure(SentRequest { to, seq, request }),
         }
     }
@@ -252,6 +268,8 @@ impl LimitSync {
             Request::Claims(limit, rows) => self.claims.record_failure((to, seq), &limit, &rows),
             Request::Fetch(limit, keys) => self.catch_up.cancel_fetches(limit, &keys),
             Request::Store(records) => self.handover.requeue(to, &records),
+            // A request that still needs the tokens repeats the recall.
+            Request::Notices(..) => {}
         }
     }
 
@@ -259,12 +277,12 @@ impl LimitSync {
     /// that this node created, rather than relays, first get their remaining header fields.
     fn pack_messages(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
         let mut by_hop: BTreeMap<Actor, Vec<Vec<u8>>> = BTreeMap::new();
-        for (hop, mut message) in self.peers.take_output() {
+        for (hop, mut message) in self.peers.take_output(now) {
             if message.relay.is_none_or(|relay| relay.from == self.local) {
                 message.owners_digest = self.owners.digest();
                 let peer = message.relay.map_or(hop, |relay| relay.to);
                 message.extension = Some(self.extension_for(now, peer, &message.body));
-                message.pack_claims();
+                message.pack_rows();
                 message.has_backlog = self.handover.has_queued(peer);
             }
             by_hop.entry(hop).or_default().push(Record::Usage(message).to_bytes());

@@ -1,23 +1,16 @@
-//! The owner's side of an exact limit: counts reported admissions and reserves tokens.
+//! The owner's side of an exact limit: serves claims, and counts the admissions that they report.
 
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::{Actor, KeyHash, LimitId};
+use tidegate_base::common::{Actor, KeyHash};
 use tidegate_limits::LevelSink;
 use tidegate_limits::limiter::meter::Meter;
 
 use super::LimitSync;
-use super::leases::LeasedKey;
 use super::levels::Audience;
 use crate::crdt::CounterReport;
 use crate::limits::LimitedKey;
-use crate::limits::owner_table::KeyCopy;
-use crate::limits::reservations::Reservation;
-use crate::limits::supply::Supply;
 use crate::wire::usage::{ClaimRow, GrantRow, LimitInfo, Response};
-
-/// The holds of a metered limit end if their node has not renewed them for this long.
-const METERED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl LimitSync {
     /// Serves token request `seq` as the keys' owner: counts the admissions that `from` reports,
@@ -62,6 +55,11 @@ impl LimitSync {
             let claim = ClaimRow { unacked, recent, cached, force, ..*claim };
             // A delayed duplicate would undo a refund that has followed it.
             let is_new = self.reservations.granted_if_duplicate(key, from, seq).is_none();
+            if claim.forward {
+                // A stand-in for both owners can first learn of a key from a report.
+                let earlier = f64::from(claim.cached) - f64::from(claim.unacked);
+                self.adopt_cached_usage(now, &meter, key, earlier);
+            }
             let added = is_new
                 && claim.unacked > 0
                 && self.count_claim(now, &meter, (key, from), &claim, levels);
@@ -79,47 +77,6 @@ impl LimitSync {
         Response::Grants { window_left_ms: meter.window_left(ticks).as_millis() as u64, rows }
     }
 
-    /// Ends reservations that their holders no longer renew. If the holder is gone, its tokens
-    /// count as used, because it has probably admitted the requests. The holds of a metered limit
-    /// never count as used, because only a settlement knows the cost.
-    pub(super) fn expire_reservations(&mut self, now: Instant, levels: &dyn LevelSink) {
-        self.reservations.forget_finished(now);
-        let overdue = |(key, holder, reservation): &(LimitedKey, Actor, Reservation)| {
-            let timeout = if self.is_metered(key.0) {
-                METERED_HOLD_TIMEOUT
-            } else {
-                self.peers.timeout(*holder)
-            };
-            now >= reservation.renewed_at + timeout
-        };
-        let overdue: Vec<_> = self.reservations.iter().filter(overdue).collect();
-        for (key, holder, reservation) in overdue {
-            let Reservation { total, tokens, renewed_at, .. } = reservation;
-            if !self.is_metered(key.0) && holder != self.local && !self.peers.is_responsive(holder)
-            {
-                if let Some(meter) = self.meter(key.0, levels) {
-                    self.count_admissions(
-                        now,
-                        &meter,
-                        (key, holder),
-                        (total.wrapping_add(tokens), tokens),
-                        levels,
-                    );
-                    self.forward_to_owners(key, None);
-                }
-            } else if now < renewed_at + 6 * self.peers.timeout(holder) {
-                // The holder may only be slow, so check that it responds and keep waiting.
-                self.catch_up.ping(now, holder);
-                continue;
-            }
-            self.reservations.set(
-                key,
-                holder,
-                Reservation { tokens: 0, granted: 0, renewed_at: now, ..reservation },
-            );
-        }
-    }
-
     /// Debits the last `fresh` requests that `node` admitted, out of its cumulative `total`.
     /// Returns whether any had not been counted yet.
     pub(super) fn count_admissions(
@@ -134,6 +91,10 @@ impl LimitSync {
         let granted_at = match self.reservations.get(key, node) {
             // A booking for the next window is renewed in the current one.
             Some(reservation) if reservation.is_booking && !meter.refills() => now,
+            // A batch may have been idle since its reservation. Its holder reports in time for the refill.
+            Some(reservation) if reservation.batch.is_some() && meter.refills() => {
+                now.checked_sub(self.peers.rtt(node) / 2).unwrap_or(now)
+            }
             Some(reservation) if !self.is_metered(key.0) => reservation.renewed_at,
             _ => now,
         };
@@ -204,137 +165,5 @@ impl LimitSync {
             table.keys.attribute_usage(table_time, meter, (key.1, reporter), recent);
         }
         added
-    }
-
-    /// Decides how many of the tokens that `node` wants are granted, and reserves them together
-    /// with the tokens that it still holds. A repeated request `seq` gets its earlier result. The
-    /// reply says to retry if tokens are missing but may still become available.
-    fn reserve(
-        &mut self,
-        now: Instant,
-        meter: &Meter,
-        (key, node): (LimitedKey, Actor),
-        (seq, same_view): (u32, bool),
-        claim: &ClaimRow,
-        levels: &dyn LevelSink,
-    ) -> GrantRow {
-        let duplicate = self.reservations.granted_if_duplicate(key, node, seq);
-        let needs_decision = claim.wanted > 0 && duplicate.is_none();
-        // This is `None` if no decision is needed, or if this node may not grant tokens yet.
-        let reserved_elsewhere = needs_decision
-            .then(|| self.prepare_to_grant(now, key, claim.force, same_view))
-            .flatten();
-        let leased = levels.lease_sizes(key.0).map(|sizes| LeasedKey { key, meter, sizes });
-        if reserved_elsewhere.is_some() {
-            self.adopt_cached_usage(now, meter, key, claim.cached.into());
-            if let Some(leased) = leased {
-                self.reservations.settle(key, node, claim.total);
-                self.fit_leases(now, leased, claim.wanted, levels);
-            }
-        }
-        // The report of a lease can overtake a claim, whose lower total then proves no prepayment.
-        let credit = match leased {
-            Some(_) => self.lag_credit(now, key),
-            None => self.prepaid_tokens(now, key, node, claim.total).into(),
-        };
-        let reserved = [
-            self.reservations.reserved(key, Some(node)),
-            self.siblings(key)
-                .map(|tier| self.reservations.reserved((tier, key.1), None))
-                .fold(0, u32::saturating_add),
-            claim.held,
-        ];
-        let here: f64 = reserved.into_iter().map(f64::from).sum();
-        let elsewhere = f64::from(reserved_elsewhere.unwrap_or(0));
-        let is_booking = claim.terms.max_delay_ms > 0;
-        let supply = Supply {
-            meter,
-            level: self.level(now, key.0, key.1, meter).unwrap_or(meter.burst()) + credit,
-            // Bookings move with the key, so a former grantor reports the same ones.
-            reserved: if is_booking { here.max(elsewhere) } else { here + elsewhere },
-            leased: leased.map_or(0, |leased| self.leased_tokens(now, leased)).into(),
-            window_left: meter.window_left(self.table_time(now).ticks),
-            round_trip: self.peers.rtt(node),
-            is_metered: self.is_metered(key.0),
-        };
-        let granted = match (duplicate, reserved_elsewhere) {
-            (Some(granted), _) => granted,
-            (None, Some(_)) => supply.grantable(claim),
-            (None, None) => 0,
-        };
-        let must_not_repeat = claim.wanted > 0 || claim.held > 0 || claim.terms.refunded > 0;
-        if duplicate.is_none() && (must_not_repeat || self.reservations.get(key, node).is_some()) {
-            let reservation = Reservation {
-                seq,
-                total: claim.total,
-                tokens: claim.held.saturating_add(granted),
-                granted,
-                renewed_at: now,
-                is_booking,
-            };
-            self.reservations.set(key, node, reservation);
-        }
-        supply.response(claim, granted, reserved_elsewhere.is_some())
-    }
-
-    /// Checks that this node may grant tokens of `key`, and returns the tokens reserved on other
-    /// nodes. Returns `None` while peers' usage is being fetched, and, without `force`, while
-    /// ownership of the key is uncertain. `same_view` is whether the requester selects the same key
-    /// owners.
-    fn prepare_to_grant(
-        &mut self,
-        now: Instant,
-        key: LimitedKey,
-        force: bool,
-        same_view: bool,
-    ) -> Option<u32> {
-        let may_miss_members = !same_view && self.catch_up.has_just_joined(now);
-        if !force && (may_miss_members || self.has_unread_resets() || !self.is_primary(key)) {
-            return None;
-        }
-        // While nodes disagree about the owners, another node may have granted tokens too.
-        if force && !same_view {
-            self.catch_up.mark_peers_out_of_sync(now);
-        }
-        self.fetch(now, key)
-            .filter(|fetched| force || !fetched.contested)
-            .map(|fetched| fetched.reserved)
-    }
-
-    /// Initializes an unknown key with the `used` tokens that the requester has cached. If no owner
-    /// has a record of the key, both owners were lost, and that cache is the best source.
-    fn adopt_cached_usage(
-        &mut self,
-        now: Instant,
-        meter: &Meter,
-        (limit, key): LimitedKey,
-        used: f64,
-    ) {
-        let table_time = self.table_time(now);
-        let Some(table) = self.tables.get_mut(&limit) else { return };
-        if used > 0.0 && used.is_finite() && table.keys.level_of(table_time, meter, key).is_none() {
-            table.keys.merge_copy(table_time, meter, &KeyCopy { key, used, totals: Vec::new() });
-            self.forward_to_owners((limit, key), None);
-        }
-    }
-
-    /// Returns the tokens debited for `node` beyond the `total` that it reports. They were assumed
-    /// used while the node was unresponsive, so it may still use them.
-    fn prepaid_tokens(
-        &mut self,
-        now: Instant,
-        (limit, key): (LimitId, KeyHash),
-        node: Actor,
-        total: u32,
-    ) -> u32 {
-        if self.is_metered(limit) {
-            return 0;
-        }
-        let table = self.tables.get(&limit).zip(self.reporters.get_or_assign(now, node));
-        table.map_or(0, |(table, reporter)| table.keys.prepaid_tokens(key, reporter, total))
-    }
-
-    pub(super) fn is_primary(&self, (limit, key): LimitedKey) -> bool {
-        self.owners.for_key(limit, key).is_some_and(|owners| owners.primary == self.local)
     }
 }

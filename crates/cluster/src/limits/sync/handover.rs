@@ -14,6 +14,7 @@ use super::LimitSync;
 use crate::limits::LimitedKey;
 use crate::limits::links::ProtocolSupport;
 use crate::limits::owners::Owners;
+use crate::limits::reservations::Reservation;
 use crate::wire::MAX_DATAGRAM;
 use crate::wire::usage::{MAX_RECORD_BYTES, RecordsBuilder, Request, UsageRecords};
 
@@ -174,8 +175,9 @@ impl LimitSync {
     /// Whether `peer` has all usage that this node knows for the peer's keys: the handover to it
     /// has finished, and this node has no tokens reserved for those keys.
     pub(super) fn is_synced_to(&self, peer: Actor) -> bool {
-        let is_owned_by_peer = |(key, ..): (LimitedKey, _, _)| {
-            self.owners.for_key(key.0, key.1).is_some_and(|owners| owners.primary == peer)
+        let is_owned_by_peer = |(key, _, reservation): (LimitedKey, _, &Reservation)| {
+            reservation.batch.is_none_or(|batch| !batch.is_copy)
+                && self.owners.for_key(key.0, key.1).is_some_and(|owners| owners.primary == peer)
         };
         self.handover.unscanned.is_empty()
             && !self.handover.has_queued(peer)

@@ -16,7 +16,7 @@ use tidegate_limits::limiter::meter::Meter;
 use tidegate_limits::{LeaseSizes, LevelSink};
 
 use super::LimitSync;
-use crate::crdt::CounterReport;
+use super::levels::ReportSource;
 use crate::limits::LimitedKey;
 use crate::limits::announcement::{ANNOUNCEMENT_TTL, Announcement};
 use crate::limits::owner_table::{KeySlot, ReportedRate};
@@ -24,10 +24,8 @@ use crate::wire::limits::LowKeyRow;
 
 /// The owner waits for confirmations for this time or three round trips, whichever is longer.
 const MIN_RECALL_TIMEOUT: Duration = Duration::from_millis(50);
-/// After a stall, the reports that have waited in the socket are read within this time.
-const MAX_BACKLOG_TIME: Duration = Duration::from_secs(1);
-/// After a stall, all peers report to this node again within this time.
-const REJOIN_TIME: Duration = Duration::from_secs(3);
+/// After a stall, reports are ignored for at most this time.
+const MAX_CATCH_UP_TIME: Duration = Duration::from_secs(1);
 /// A key is busy if its reports exceed this part of the rate. Unreported usage can add another half.
 const BUSY_SHARE: f64 = 0.25;
 /// Traffic is steady if it leaves this part of the burst.
@@ -112,38 +110,43 @@ impl LimitSync {
     }
 
     /// Records that `node` has shrunk its lease. The freed tokens can serve local requests that wait.
-    pub(super) fn confirm_lease(&mut self, now: Instant, key: LimitedKey, node: Actor) {
+    fn confirm_lease(&mut self, now: Instant, key: LimitedKey, node: Actor) {
         if self.announcements.get_mut(&key).is_some_and(|last| last.confirm(node)) {
             self.claims.retry_now(now, key);
         }
     }
 
-    /// The start of a stall whose reports are being read. If they were all debited now, they would
-    /// empty the bucket of a client that stayed within its rate.
-    pub(super) fn backlog_start(&self, now: Instant, reporter: Actor) -> Option<Instant> {
-        let stall = self.last_stall.as_ref()?;
-        // The response that ends the catch-up arrives after all of the reporter's earlier datagrams.
-        (now < stall.end + MAX_BACKLOG_TIME && !self.catch_up.is_in_sync(reporter))
-            .then_some(stall.start)
-    }
-
-    /// Removes the tokens that this node has missed during a stall from a `report`. They arrive in
-    /// the copy of its stand-in, which knows how many have refilled.
-    pub(super) fn without_missed_tokens(
+    /// Whether this node has stalled, and has not yet received the copies of its stand-ins. Reports
+    /// carry no times, so only those copies show how many of the missed tokens have refilled.
+    /// Reports are cumulative, so ignoring some loses nothing.
+    pub(super) fn must_ignore_reports(
         &self,
         now: Instant,
-        leased: LeasedKey<'_>,
-        reporter: Actor,
-        report: CounterReport,
-    ) -> CounterReport {
-        let has_stalled =
-            self.last_stall.as_ref().is_some_and(|stall| now < stall.end + REJOIN_TIME);
-        if !has_stalled || !leased.meter.refills() {
-            return report;
+        limit: LimitId,
+        meter: &Meter,
+        levels: &dyn LevelSink,
+    ) -> bool {
+        self.resumed_at.is_some_and(|at| now < at + MAX_CATCH_UP_TIME)
+            && meter.refills()
+            && levels.lease_sizes(limit).is_some()
+            && !self.has_caught_up()
+    }
+
+    /// Completes the report of a lease, after its tokens are counted.
+    pub(super) fn settle_lease(
+        &mut self,
+        now: Instant,
+        key: LimitedKey,
+        source: &ReportSource,
+        total: u32,
+    ) {
+        self.reservations.settle(key, source.actor, total);
+        if !source.wants_response {
+            self.confirm_lease(now, key, source.actor);
+        } else if !self.is_primary(key) {
+            // As for a claim, a stand-in copies the key to the owner that the reporter has bypassed.
+            self.forward_to_owners(key, None);
         }
-        let reserved = self.reservations.get(leased.key, reporter).map_or(0, |held| held.tokens);
-        let current = report.recent.max(leased.sizes.lease(0)).saturating_add(reserved);
-        CounterReport { tenure: report.tenure.min(current), ..report }
     }
 
     /// The tokens of a key that are neither used nor reserved.

@@ -47,23 +47,12 @@ impl LimitSync {
         let has_plans = self.prepare_plans(now, (limit, key), levels);
         let leased =
             levels.lease_sizes(limit).map(|sizes| LeasedKey { key: (limit, key), meter, sizes });
-        let counter = leased.map_or(counter, |leased| {
-            self.without_missed_tokens(now, leased, source.actor, counter)
-        });
         let table_time = self.table_time(now);
-        let backlog_start =
-            self.backlog_start(now, source.actor).map(|start| self.table_time(start));
         let Some(reporter) = self.reporters.get_or_assign(now, source.actor) else { return };
         let Some(table) = self.tables.get_mut(&limit) else { return };
         // The new tokens also count in the limit's other plans. They must be determined before the
         // report is merged, because they are no longer new afterward.
         let fresh = if has_plans { table.keys.unseen_tokens(key, reporter, counter) } else { 0 };
-        if leased.is_some()
-            && let Some(start) = backlog_start
-        {
-            let counts = (counter.total, table.keys.unseen_tokens(key, reporter, counter));
-            table.keys.count_admissions((table_time, start), meter, (key, reporter), counts);
-        }
         // A node with a lease reports no level, and needs no updates between announcements.
         let subscribes = source.wants_response && (leased.is_none() || reporter_level.is_some());
         let Some(slot) = table.keys.apply_report(
@@ -84,13 +73,7 @@ impl LimitSync {
         }
         self.follow_move(now, (limit, key), levels);
         if leased.is_some() {
-            self.reservations.settle((limit, key), source.actor, counter.total);
-            if !source.wants_response {
-                self.confirm_lease(now, (limit, key), source.actor);
-            } else if !self.is_primary((limit, key)) {
-                // A stalled owner cannot tell from late reports how much has refilled meanwhile.
-                self.forward_to_owners((limit, key), None);
-            }
+            self.settle_lease(now, (limit, key), source, counter.total);
         }
         if let Some(response) = response {
             if let Some(mut message) = response {

@@ -19,6 +19,7 @@
 //! configurations still agree.
 
 mod alignment;
+mod batches;
 mod catalog;
 mod catch_up;
 mod claims;
@@ -31,18 +32,19 @@ mod legacy;
 mod levels;
 mod limit_tables;
 mod moves;
+mod notices;
 mod open_claims;
 mod outbox;
 mod plans;
 mod rate_shares;
 mod records;
+mod reserving;
 mod resets;
 mod resizes;
 mod tiers;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -59,6 +61,7 @@ use self::legacy::LegacyRequest;
 use self::levels::{Audience, ReportSource};
 use self::limit_tables::{ForeignLimits, LimitTable};
 use self::moves::Moves;
+use self::notices::Notices;
 use self::open_claims::Claims;
 use self::outbox::{Outbox, PeerQueue};
 pub use self::records::Snapshot;
@@ -66,6 +69,7 @@ use self::resets::Resets;
 use self::tiers::TierKeys;
 use super::LimitedKey;
 use super::announcement::Announcement;
+use super::busy_keys::BusyKeys;
 use super::links::Links;
 use super::newcomers::Newcomers;
 use super::owner_link::OwnerLink;
@@ -129,6 +133,8 @@ pub struct LimitSync {
     /// Links of the usage protocol.
     peers: Links,
     claims: Claims,
+    busy_keys: BusyKeys,
+    notices: Notices,
     moves: Moves,
     resets: Resets,
     tier_keys: TierKeys,
@@ -138,10 +144,11 @@ pub struct LimitSync {
     complete_plans: BTreeSet<LimitId>,
     legacy_requests: BTreeMap<RequestId, LegacyRequest>,
     reservations: Reservations,
+    next_expiry: Instant,
     catch_up: CatchUp,
     last_run: Instant,
-    /// The start and the end of this node's last stall.
-    last_stall: Option<Range<Instant>>,
+    /// The end of this node's last stall.
+    resumed_at: Option<Instant>,
     /// When the datagrams sent so far would have been sent at the sustained rate.
     paced_until: Instant,
     /// The largest send budget seen, in bytes. Handover uses only the upper half of it.
@@ -196,17 +203,20 @@ impl LimitSync {
             catalog: None,
             placed_for_legacy: None,
             peers: Links::new(local, now),
-            claims: Claims::default(),
+            claims: Claims::new(hash_seed),
+            busy_keys: BusyKeys::new(hash_seed),
+            notices: Notices::new(),
             moves: Moves::default(),
             resets: Resets::default(),
             tier_keys: TierKeys::default(),
             plans_since: BTreeMap::new(),
             complete_plans: BTreeSet::new(),
             legacy_requests: BTreeMap::new(),
-            reservations: Reservations::default(),
+            reservations: Reservations::new(hash_seed),
+            next_expiry: now,
             catch_up: CatchUp::default(),
             last_run: now,
-            last_stall: None,
+            resumed_at: None,
             paced_until: now,
             full_budget: 0,
             change_count: 0,
@@ -270,12 +280,20 @@ impl LimitSync {
         let former = std::mem::replace(&mut self.owners, owners);
         self.handover.start_scan(former, self.tables.keys().copied());
         self.catch_up.mark_all_out_of_sync(now);
+        self.reservations.promote_copies();
+        self.return_batches(now);
         self.schedule_full_report(now);
     }
 
     /// Whether all usage has been reported and the owner tables handed over, so this node may
     /// leave.
     pub fn has_sent_all(&self) -> bool {
+        // The new owners learn of the batches that this node has granted only by fetching from it.
+        let has_granted_batches =
+            self.is_leaving() && self.reservations.iter().any(|(.., held)| held.batch.is_some());
+        if has_granted_batches || self.claims.has_batches() {
+            return false;
+        }
         !self.has_peers()
             || !self.has_backlog
                 && self.handover.is_done()
@@ -287,6 +305,11 @@ impl LimitSync {
     /// Schedules an immediate poll that reports all outstanding usage.
     pub fn schedule_full_report(&mut self, now: Instant) {
         (self.next_poll, self.next_interval) = (self.next_poll.min(now), now);
+        self.peers.flush();
+    }
+
+    fn is_leaving(&self) -> bool {
+        !self.owners.members().contains(&self.local)
     }
 
     /// Whether other nodes share the limits.
@@ -350,13 +373,17 @@ impl LimitSync {
             self.realign_windows(now, levels);
             self.send_periodic_levels(now, levels);
             self.announcements.retain(|_, last| now < last.expires_at);
+            self.busy_keys.forget_idle(now);
+            super::release_spare_capacity(&mut self.claims.open);
             self.sweep(now, levels);
         }
         let busy = self.last_traffic.is_some_and(|at| now.duration_since(at) < IDLE_AFTER)
             || self.owner_links.values().any(OwnerLink::is_waiting)
             || !self.handover.is_done()
             || !self.moves.is_done()
-            || self.reservations.iter().next().is_some();
+            || !self.reservations.is_empty()
+            // Workers do not wake this thread when they spend from a batch.
+            || self.claims.has_batches();
         self.next_poll = now + if busy { BUSY_POLL_INTERVAL } else { self.interval };
         has_more
     }
@@ -375,6 +402,9 @@ impl LimitSync {
         let Some(meter) = self.ensure_table(now, limit, Some(reports.algorithm), levels) else {
             return;
         };
+        if self.must_ignore_reports(now, limit, &meter, levels) {
+            return;
+        }
         // This node sends levels to busy peers, so it must poll frequently too.
         self.last_traffic = Some(now);
         let source =

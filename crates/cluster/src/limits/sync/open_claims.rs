@@ -4,29 +4,41 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
+use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
 use tidegate_limits::{OwnerReply, UsageReport};
 
-use crate::limits::LimitedKey;
 use crate::limits::claim::Claim;
 use crate::limits::requests::RequestId;
+use crate::limits::{LimitedKey, SeededMap, seeded_map};
 use crate::wire::usage::{ClaimRow, LimitInfo};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Claims {
     /// Each claim, and its entry in `timers`.
-    pub(super) open: BTreeMap<LimitedKey, (Claim, Option<Instant>)>,
-    /// Claims that have changed since they were last advanced.
-    pub(super) changed: BTreeSet<LimitedKey>,
+    pub(super) open: SeededMap<LimitedKey, (Box<Claim>, Option<Instant>)>,
+    /// Claims that have changed since they were last advanced, possibly with duplicates.
+    pub(super) changed: Vec<LimitedKey>,
     pub(super) timers: BTreeSet<(Instant, LimitedKey)>,
-    /// When the next batch of admissions is reported.
-    pub(super) next_report: Option<Instant>,
     pub(super) replies: Vec<(RequestId, OwnerReply)>,
 }
 
 impl Claims {
+    pub(super) fn new(seed: u64) -> Self {
+        Claims {
+            open: seeded_map(seed),
+            changed: Vec::new(),
+            timers: BTreeSet::new(),
+            replies: Vec::new(),
+        }
+    }
+
+    pub(super) fn has_batches(&self) -> bool {
+        self.open.values().any(|(claim, _)| claim.has_batch())
+    }
+
     /// Whether all requests are decided, and the owners have all usage.
     pub(super) fn are_reported(&self) -> bool {
-        self.open.values().all(|(claim, _)| claim.has_only_holds())
+        self.open.values().all(|(claim, _)| claim.is_reported())
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -40,15 +52,42 @@ impl Claims {
     /// Returns the claim on the key of `report`, which is created if needed, and schedules it.
     pub(super) fn get_or_create(&mut self, now: Instant, report: UsageReport) -> &mut Claim {
         let key = (report.limit, report.key);
-        self.changed.insert(key);
-        &mut self.open.entry(key).or_insert_with(|| (Claim::new(now, report), None)).0
+        self.changed.push(key);
+        &mut self.open.entry(key).or_insert_with(|| (Box::new(Claim::new(now, report)), None)).0
+    }
+
+    /// Adds an outcome to its claim. A token from a batch only moves the claim's timer.
+    pub(super) fn record_outcome(&mut self, now: Instant, outcome: TokenOutcome) {
+        let key = (outcome.report.limit, outcome.report.key);
+        if outcome.token == TokenUse::TakenFromBatch
+            && let Some((claim, _)) = self.open.get_mut(&key)
+            && claim.has_batch()
+        {
+            claim.record_outcome(now, outcome);
+            self.reschedule(now, key);
+        } else {
+            self.get_or_create(now, outcome.report).record_outcome(now, outcome);
+        }
+    }
+
+    /// Marks the claims whose timers have expired as changed.
+    pub(super) fn fire_timers(&mut self, now: Instant) {
+        while let Some(&(at, key)) = self.timers.first()
+            && at <= now
+        {
+            self.timers.pop_first();
+            self.changed.push(key);
+            if let Some((_, timer)) = self.open.get_mut(&key) {
+                *timer = None;
+            }
+        }
     }
 
     /// Lets the waiting requests for `key` try again without a pause.
     pub(super) fn retry_now(&mut self, now: Instant, key: LimitedKey) {
         if let Some((claim, _)) = self.open.get_mut(&key) {
             claim.retry_at = now;
-            self.changed.insert(key);
+            self.changed.push(key);
         }
     }
 
@@ -62,7 +101,7 @@ impl Claims {
                 timer.map(|at| self.timers.remove(&(at, old)));
                 claim.set_limit_id(new.0);
                 self.open.insert(new, (claim, None));
-                self.changed.insert(new);
+                self.changed.push(new);
             }
         }
     }
@@ -90,7 +129,7 @@ impl Claims {
         for key in rows.iter().map(|row| key_of(limit, row)) {
             if let Some((claim, _)) = self.open.get_mut(&key) {
                 claim.record_failure(to, seq);
-                self.changed.insert(key);
+                self.changed.push(key);
             }
         }
     }
@@ -99,6 +138,10 @@ impl Claims {
     pub(super) fn reschedule(&mut self, now: Instant, key: LimitedKey) {
         let Some((claim, timer)) = self.open.get_mut(&key) else { return };
         let deadline = claim.next_deadline(now);
+        // An early timer is harmless, and cheaper than moving it after every message.
+        if timer.is_some() && *timer <= deadline {
+            return;
+        }
         if let Some(at) = std::mem::replace(timer, deadline) {
             self.timers.remove(&(at, key));
         }

@@ -158,6 +158,7 @@ impl LimitSync {
         let limit = self.resolve_limit_id(limit.0);
         let mut period = levels.reset_key(now, limit, key);
         self.former.forget(key);
+        self.return_batch(now, (limit, key));
         for key in self.family_keys((limit, key)) {
             self.reset_key(now, key, levels);
             self.peers.drop_usage(key);

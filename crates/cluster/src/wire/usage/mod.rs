@@ -2,14 +2,19 @@
 //!
 //! Nodes that predate this protocol skip its record. See `docs/internals/limits.md`.
 
+mod batches;
 mod row;
 
 use std::time::Duration;
 
 use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidegate_base::common::Actor;
 
+pub use self::batches::{
+    BatchFields, BatchGrant, Holdings, MAX_CLAIMS_WITH_HOLDINGS, MAX_NOTICES, Notice,
+};
 pub use self::row::UsageRow;
 use super::encoding::Undecodable;
 use super::limits::WireAlgorithm;
@@ -27,7 +32,7 @@ pub const MAX_FETCH_KEYS: usize = 32;
 pub const MAX_RECORD_BYTES: usize = 1020;
 
 /// A request or a response.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct UsageMessage {
     /// Set if the message travels through a third node.
     pub relay: Option<Relay>,
@@ -48,41 +53,102 @@ pub struct UsageMessage {
     /// The content.
     pub body: Body,
     /// Older nodes omit this field, and drop it when they relay a message.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "require_some")]
+    #[serde(default, deserialize_with = "require_some")]
     pub extension: Option<Extension>,
     /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions.
     /// A message with entries here must have an `extension`, because fields are encoded by position.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub recent: Vec<u32>,
     /// [`ClaimRow::terms`] of each row in a [`Request::Claims`]. Empty if all rows have the default.
     /// A message with entries here must have entries in `recent`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub terms: Vec<ClaimTerms>,
+    /// [`ClaimRow::holdings`] or [`GrantRow::batch`] of each row. A message with this field must have
+    /// an `extension`. Nodes before 0.6.0 omit it, and drop it when they relay a message.
+    #[serde(default)]
+    pub batches: Option<BatchFields>,
+}
+
+impl Serialize for UsageMessage {
+    /// Fields are encoded by position, so an empty field is omitted only if no other follows it.
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        let writes_terms = self.batches.is_some() || !self.terms.is_empty();
+        let mut fields = output.serialize_struct("UsageMessage", 13)?;
+        fields.serialize_field("relay", &self.relay)?;
+        fields.serialize_field("seq", &self.seq)?;
+        fields.serialize_field("sent_at", &self.sent_at)?;
+        fields.serialize_field("epoch", &self.epoch)?;
+        fields.serialize_field("peer_epoch", &self.peer_epoch)?;
+        fields.serialize_field("owners_digest", &self.owners_digest)?;
+        fields.serialize_field("has_backlog", &self.has_backlog)?;
+        fields.serialize_field("bypassed", &self.bypassed)?;
+        fields.serialize_field("body", &self.body)?;
+        if self.extension.is_some() {
+            fields.serialize_field("extension", &self.extension)?;
+        }
+        if writes_terms || !self.recent.is_empty() {
+            fields.serialize_field("recent", &self.recent)?;
+        }
+        if writes_terms {
+            fields.serialize_field("terms", &self.terms)?;
+        }
+        if self.batches.is_some() {
+            fields.serialize_field("batches", &self.batches)?;
+        }
+        fields.end()
+    }
 }
 
 impl UsageMessage {
-    /// Rejects `terms` without `recent`, which a relay could not encode again.
+    /// Rejects `terms` without `recent`, which an older relay could not encode again.
     pub(super) fn checked(self) -> Result<Self, Undecodable> {
         if self.recent.is_empty() && !self.terms.is_empty() { Err(Undecodable) } else { Ok(self) }
     }
 
-    /// Copies each claim's `recent` count and `terms` to the end of the message, where older nodes
-    /// ignore them. Call this before encoding. Fields that no claim needs are omitted.
-    pub fn pack_claims(&mut self) {
-        let Body::Request(Request::Claims(_, rows)) = &self.body else { return };
-        if rows.iter().any(ClaimRow::has_terms) {
-            self.terms = rows.iter().map(|row| row.terms).collect();
-        }
-        if !self.terms.is_empty() || rows.iter().any(|row| row.unacked > 0) {
-            self.recent = rows.iter().map(|row| row.recent).collect();
+    /// Copies the fields that were added to rows to the end of the message, where older nodes
+    /// ignore them. Call this before encoding. Fields that no row needs are omitted.
+    pub fn pack_rows(&mut self) {
+        match &self.body {
+            Body::Request(Request::Claims(_, rows)) => {
+                if rows.iter().any(ClaimRow::has_terms) {
+                    self.terms = rows.iter().map(|row| row.terms).collect();
+                }
+                if !self.terms.is_empty() || rows.iter().any(|row| row.unacked > 0) {
+                    self.recent = rows.iter().map(|row| row.recent).collect();
+                }
+                if rows.iter().any(ClaimRow::has_holdings) {
+                    let claims = rows.iter().map(|row| row.holdings).collect();
+                    self.batches = Some(BatchFields { claims, grants: Vec::new() });
+                }
+            }
+            Body::Response(Response::Grants { rows, .. })
+                if rows.iter().any(|row| row.batch.is_some()) =>
+            {
+                let grants = rows.iter().map(|row| row.batch).collect();
+                self.batches = Some(BatchFields { claims: Vec::new(), grants });
+            }
+            // All nodes exchange these messages after a membership change.
+            Body::Request(Request::Status) | Body::Response(Response::Status { .. }) => {
+                self.batches = Some(BatchFields::default());
+            }
+            _ => {}
         }
     }
 
-    /// Reverses [`UsageMessage::pack_claims`], after decoding.
-    pub fn unpack_claims(&mut self) {
-        if let Body::Request(Request::Claims(_, rows)) = &mut self.body {
-            rows.iter_mut().zip(&self.recent).for_each(|(row, recent)| row.recent = *recent);
-            rows.iter_mut().zip(&self.terms).for_each(|(row, terms)| row.terms = *terms);
+    /// Reverses [`UsageMessage::pack_rows`], after decoding.
+    pub fn unpack_rows(&mut self) {
+        match &mut self.body {
+            Body::Request(Request::Claims(_, rows)) => {
+                rows.iter_mut().zip(&self.recent).for_each(|(row, recent)| row.recent = *recent);
+                rows.iter_mut().zip(&self.terms).for_each(|(row, terms)| row.terms = *terms);
+                let holdings = self.batches.iter().flat_map(|fields| &fields.claims);
+                rows.iter_mut().zip(holdings).for_each(|(row, holdings)| row.holdings = *holdings);
+            }
+            Body::Response(Response::Grants { rows, .. }) => {
+                let batches = self.batches.iter().flat_map(|fields| &fields.grants);
+                rows.iter_mut().zip(batches).for_each(|(row, batch)| row.batch = *batch);
+            }
+            _ => {}
         }
     }
 }
@@ -153,6 +219,20 @@ pub enum Request {
     Fetch(u64, Vec<[u8; 8]>),
     /// Delivers usage to an owner.
     Store(UsageRecords),
+    /// Informs the holder of batches about some keys of a limit. A repeated [`Notice::Granted`] only
+    /// makes response headers more cautious.
+    Notices(u64, Vec<([u8; 8], Notice)>),
+}
+
+impl Request {
+    /// Whether the response is only an acknowledgment, which no client waits for.
+    pub fn is_report(&self) -> bool {
+        match self {
+            Request::Claims(_, rows) => rows.iter().all(ClaimRow::is_report),
+            Request::Notices(_, rows) => rows.iter().all(|row| matches!(row.1, Notice::Granted(_))),
+            Request::Status | Request::Fetch(..) | Request::Store(_) => false,
+        }
+    }
 }
 
 /// A response.
@@ -176,6 +256,9 @@ pub enum Response {
     Fetched(Vec<FetchedRow>, Option<UsageRecords>),
     /// The response to [`Request::Store`].
     Stored,
+    /// The response to [`Request::Notices`]. For each row: whether the responder still sends its
+    /// claims on the key to the requester.
+    Noticed(Vec<bool>),
 }
 
 /// A limit as the sender has it, for a recipient that may not have it.
@@ -207,7 +290,7 @@ pub struct ClaimRow {
     pub recent: u32,
     /// The cluster's usage as the sender last saw it. It is used if no owner has a record.
     pub cached: f32,
-    /// Granted tokens whose requests are still undecided.
+    /// Granted tokens whose requests are still undecided, and the tokens in `holdings`.
     pub held: u32,
     /// Additional tokens to reserve.
     pub wanted: u32,
@@ -218,11 +301,35 @@ pub struct ClaimRow {
     /// The value is sent in [`UsageMessage::terms`], which nodes before 0.5.0 ignore and do not relay.
     #[serde(skip)]
     pub terms: ClaimTerms,
+    /// The value is sent in [`UsageMessage::batches`].
+    #[serde(skip)]
+    pub holdings: Holdings,
 }
 
 impl ClaimRow {
+    /// How many of `rows` fit in one message.
+    pub fn max_per_message(rows: &[ClaimRow]) -> usize {
+        if rows.iter().any(ClaimRow::has_holdings) {
+            MAX_CLAIMS_WITH_HOLDINGS
+        } else if rows.iter().any(ClaimRow::has_terms) {
+            MAX_CLAIMS_WITH_TERMS
+        } else {
+            MAX_CLAIMS
+        }
+    }
+
+    /// Whether the row only reports admissions or a batch, so that no request waits for the response.
+    pub fn is_report(&self) -> bool {
+        let wants_tokens = self.wanted > 0 || self.holdings.batch_wanted > 0;
+        !wants_tokens && (self.unacked > 0 || self.holdings.batch > 0)
+    }
+
+    fn has_holdings(&self) -> bool {
+        self.holdings != Holdings::default()
+    }
+
     /// Whether the row needs an entry in [`UsageMessage::terms`].
-    pub fn has_terms(&self) -> bool {
+    fn has_terms(&self) -> bool {
         self.terms != ClaimTerms::default()
     }
 }
@@ -248,10 +355,14 @@ impl ClaimTerms {
 pub struct GrantRow {
     /// How many of the wanted tokens are reserved.
     pub granted: u32,
-    /// Tokens used across the cluster. If tokens were granted, earlier reservations are included.
+    /// Tokens used across the cluster. If tokens were granted, earlier reservations are included,
+    /// apart from batches.
     pub used: f32,
     /// The remaining tokens are not denied. The requester should claim them again shortly.
     pub retry: bool,
+    /// The value is sent in [`UsageMessage::batches`].
+    #[serde(skip)]
+    pub batch: Option<BatchGrant>,
 }
 
 /// A node's part in a key that another node is taking over.
@@ -366,17 +477,44 @@ mod tests {
 
     #[test]
     fn largest_messages_fit_in_datagram_and_round_trip() {
-        let row =
-            ClaimRow { total: MAX, unacked: MAX, held: MAX, wanted: MAX, ..ClaimRow::default() };
+        let plain = ClaimRow {
+            total: MAX,
+            unacked: MAX,
+            recent: MAX,
+            held: MAX,
+            wanted: MAX,
+            ..ClaimRow::default()
+        };
+        let with_terms =
+            ClaimRow { terms: ClaimTerms { max_delay_ms: MAX, refunded: MAX }, ..plain };
+        let holdings = Holdings {
+            in_flight: MAX,
+            in_flight_since: MAX,
+            batch: u16::MAX,
+            batch_wanted: u16::MAX,
+            follows_grants: true,
+            is_certain: true,
+        };
+        let claims = [plain, with_terms, ClaimRow { holdings, ..with_terms }]
+            .map(|row| Request::Claims(LIMIT, vec![row; ClaimRow::max_per_message(&[row])]));
         let stores = [0, 1, RecordsBuilder::MAX_TOTALS as u64].into_iter().flat_map(|actors| {
             [1.0, 4_000_000_001.0].map(|tokens| Request::Store(full_records(actors, tokens)))
         });
-        let claims =
-            [MAX_CLAIMS, MAX_CLAIMS_WITH_TERMS].map(|rows| Request::Claims(LIMIT, vec![row; rows]));
-        for request in stores.chain(claims) {
-            let rows = if let Request::Claims(_, rows) = &request { rows.len() } else { 0 };
-            let terms = ClaimTerms { max_delay_ms: MAX, refunded: MAX };
-            let record = Record::Usage(UsageMessage {
+        let notices = Request::Notices(u64::MAX, vec![([0; 8], Notice::Granted(MAX)); MAX_NOTICES]);
+        let batch =
+            Some(BatchGrant { granted: Some(u16::MAX), used: 1.0, reserved_elsewhere: MAX });
+        let rows = vec![GrantRow { granted: MAX, used: 1.0, retry: true, batch }; MAX_CLAIMS];
+        let responses = [
+            Response::Grants { window_left_ms: u64::MAX, rows },
+            Response::Status { in_sync: true },
+        ];
+        let requests = stores.chain(claims).chain([notices]).map(Body::Request);
+        for body in requests.chain(responses.map(Body::Response)) {
+            let reset = ResetRow { id: u64::MAX, limit: u64::MAX, key: [0; 8], ttl_secs: MAX };
+            let resets = matches!(body, Body::Response(Response::Status { .. })).then(|| {
+                ResetBatch { after: MAX, through: MAX, rows: vec![reset; MAX_RESET_ROWS] }
+            });
+            let mut message = UsageMessage {
                 relay: Some(Relay { from: actor(0), to: actor(1) }),
                 seq: MAX,
                 sent_at: MAX,
@@ -385,18 +523,24 @@ mod tests {
                 owners_digest: MAX,
                 has_backlog: true,
                 bypassed: true,
-                body: Body::Request(request),
+                body,
                 extension: Some(Extension {
                     resets_logged: MAX,
                     resets_applied: MAX,
+                    resets,
                     ..Extension::default()
                 }),
-                recent: vec![MAX; rows],
-                terms: vec![terms; if rows == MAX_CLAIMS { 0 } else { rows }],
-            });
-            let bytes = record.to_bytes();
+                recent: Vec::new(),
+                terms: Vec::new(),
+                batches: None,
+            };
+            message.pack_rows();
+            let bytes = Record::Usage(message.clone()).to_bytes();
             assert!(bytes.len() <= MAX_PAYLOAD, "{} bytes", bytes.len());
-            assert_eq!(decode_records(&bytes).unwrap(), [record]);
+            let mut records = decode_records(&bytes).unwrap();
+            let [Record::Usage(decoded)] = &mut records[..] else { panic!("{records:?}") };
+            decoded.unpack_rows();
+            assert_eq!(*decoded, message);
         }
     }
 
@@ -415,7 +559,7 @@ mod tests {
             let bytes = [&[0; 10][..], &[1, 0, 0, 0, 0], lists].concat();
             decode::<UsageMessage>(&bytes).is_ok_and(|message| message.checked().is_ok())
         };
-        assert!(decodes(&[0, 0, 99]));
+        assert!(decodes(&[0, 0, 0, 99]));
         assert!(!decodes(&[0, 1, 5, 5]));
     }
 }

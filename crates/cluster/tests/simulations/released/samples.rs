@@ -27,8 +27,8 @@ use tidegate_cluster::wire::records::{
     ViewDigest, ViewPart,
 };
 use tidegate_cluster::wire::usage::{
-    Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, LimitInfo, Relay, Request, Response,
-    UsageMessage, UsageRecords, UsageRow,
+    Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, Holdings, LimitInfo, Relay, Request,
+    Response, UsageMessage, UsageRecords, UsageRow,
 };
 
 /// The year 2096.
@@ -399,8 +399,16 @@ const CLAIM: ClaimRow = ClaimRow {
     force: true,
     forward: false,
     terms: ClaimTerms { max_delay_ms: 0, refunded: 0 },
+    holdings: Holdings {
+        in_flight: 0,
+        in_flight_since: 0,
+        batch: 0,
+        batch_wanted: 0,
+        follows_grants: false,
+        is_certain: false,
+    },
 };
-const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true };
+const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true, batch: None };
 const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
 
 const ORIGIN: PurgeOrigin = PurgeOrigin { generation: 3, process: 0x0102_0304_0506_0708 };
@@ -448,6 +456,7 @@ fn usage(body: Body) -> Record {
         extension: None,
         recent: Vec::new(),
         terms: Vec::new(),
+        batches: None,
     })
 }
 

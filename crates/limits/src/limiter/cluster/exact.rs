@@ -1,6 +1,8 @@
 //! The state that all exact limits of a node share with the cluster thread.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
 
 use parking_lot::Mutex;
 
@@ -13,7 +15,9 @@ const MAX_OUTCOMES: usize = 1 << 16;
 #[derive(Debug, Default)]
 pub(in crate::limiter) struct ExactChannel {
     outcomes: Mutex<Vec<TokenOutcome>>,
-    /// Notified when an outcome is queued.
+    /// Woken when an outcome is queued.
+    pub(in crate::limiter) outcome_waker: OnceLock<Waker>,
+    /// Notified when the limits change, and in place of a missing `outcome_waker`.
     pub(in crate::limiter) wakeup: CoalescedWakeup,
     has_peers: AtomicBool,
 }
@@ -31,7 +35,13 @@ impl ExactChannel {
             }
             outcomes.push(outcome);
         }
-        self.wakeup.notify();
+        // The cluster thread polls while a key has a batch.
+        if outcome.token != TokenUse::TakenFromBatch {
+            match self.outcome_waker.get() {
+                Some(waker) => waker.wake_by_ref(),
+                None => self.wakeup.notify(),
+            }
+        }
         true
     }
 

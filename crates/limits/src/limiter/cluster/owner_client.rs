@@ -46,12 +46,14 @@ pub struct TokenTerms {
     /// The request must not wait for tokens that other requests have reserved, because they may be
     /// waiting for its tokens of another limit.
     pub is_tentative: bool,
+    /// The request has no other limit, so it uses the tokens unless its client leaves.
+    pub is_certain: bool,
 }
 
 impl TokenTerms {
-    /// The terms of a request that needs `cost` tokens now.
+    /// The terms of a request that needs `cost` tokens now, and nothing else.
     pub fn immediate(cost: u32) -> Self {
-        TokenTerms { cost, max_delay: Duration::ZERO, is_tentative: false }
+        TokenTerms { cost, max_delay: Duration::ZERO, is_tentative: false, is_certain: true }
     }
 }
 

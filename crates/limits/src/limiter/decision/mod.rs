@@ -79,6 +79,8 @@ enum Source {
     /// The local table if the node's lease covers the request, and otherwise the owner.
     Lease,
     Owner,
+    /// Tokens that the owner has reserved in advance.
+    Batch,
     /// The local table of an exact limit, because no owner has responded.
     Fallback,
 }
@@ -159,7 +161,7 @@ impl LockedKey<'_> {
             let is_covered = Lease { sizes, meter: &meter, now }.covers(entry.as_ref(), self.cost);
             self.source = if is_covered { Source::LocalTable } else { Source::Owner };
         }
-        if self.source == Source::Owner {
+        if matches!(self.source, Source::Owner | Source::Batch) {
             return self.check_with_owner(&meter);
         }
         let used = entry.map_or_else(|| meter.full(now), |entry| entry.slot.used);
@@ -196,6 +198,8 @@ impl LockedKey<'_> {
         };
         if source == Source::Fallback {
             self.report_admission(TokenUse::Unreserved);
+        } else if source == Source::Batch {
+            self.spend_from_batch();
         } else {
             entry.record_local_usage(&meter, now, limiter.rate_divisor(leases), cost);
             let lease = leases.map(|sizes| Lease { sizes, meter: &meter, now });
@@ -207,7 +211,7 @@ impl LockedKey<'_> {
     /// Makes the local table decide, whatever the limit's consistency.
     pub(crate) fn skip_owner(&mut self) -> &mut Self {
         self.source = match (self.source, self.leases) {
-            (Source::Owner | Source::Fallback, None) => Source::Fallback,
+            (Source::Owner | Source::Batch | Source::Fallback, None) => Source::Fallback,
             _ => Source::LocalTable,
         };
         self

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::KeyHash;
 
-use super::{Decision, HOLD_RETRY, ISOLATED, LockedKey, Verdict};
+use super::{Decision, HOLD_RETRY, ISOLATED, LockedKey, Source, Verdict};
 use crate::cluster_api::{TokenOutcome, TokenUse, UsageReport};
 use crate::limiter::counts::add;
 use crate::limiter::meter::{BucketState, Meter};
 use crate::limiter::table::{Entry, Insertion, TableKey};
 use crate::limiter::ticks::{Ticks, duration, wrapping_millis};
-use crate::{Limiter, OwnerReply, OwnerRequest};
+use crate::{Limiter, OwnerReply, OwnerRequest, OwnerView};
 
 /// How long an owner's rejection is repeated without another query. The cached level can be too
 /// low, for example after a partition heals, so it is not trusted for a whole window.
@@ -73,10 +73,16 @@ impl Limiter {
 }
 
 impl LockedKey<'_> {
-    /// Returns a query for the key's owner, unless the owner has just rejected a request and the
-    /// bucket is still empty.
+    /// Admits a request that the key's batch covers. Otherwise, returns a query for the key's owner,
+    /// unless the owner has just rejected a request and the bucket is still empty.
     #[inline(never)]
     pub(super) fn check_with_owner(&mut self, meter: &Meter) -> Verdict {
+        if self.limiter.allows_batches()
+            && self.limiter.state.batches.covers(self.key, self.cost, self.now)
+        {
+            self.source = Source::Batch;
+            return Verdict::Admit;
+        }
         if let Some(Entry { slot, reports }) = self.shard.find(self.location, self.key)
             && reports.rejected_at != 0
             && timestamp(self.now).wrapping_sub(reports.rejected_at)
@@ -86,6 +92,22 @@ impl LockedKey<'_> {
             return Verdict::Reject(duration(wait));
         }
         Verdict::QueryOwner(OwnerRequest::Token(self.current_report()))
+    }
+
+    #[inline(never)]
+    pub(super) fn spend_from_batch(&mut self) {
+        self.limiter.state.batches.spend(self.key, self.cost);
+        self.report_admission(TokenUse::TakenFromBatch);
+    }
+
+    /// Overwrites the local bucket with the owner's level, minus the admissions since then.
+    pub(in crate::limiter) fn cache_owner_view(&mut self, view: OwnerView) {
+        let report = self.current_report();
+        let unseen = (report.total as u32).wrapping_sub(view.acked).cast_signed().max(0);
+        let level = finite_or_zero(view.level) - f64::from(unseen).min(report.tenure.into());
+        // No request takes tokens here, so any difference is the usage of other nodes.
+        self.cost = 0;
+        self.cache_level(self.shard.meter().at_level(level, self.now));
     }
 
     /// Interprets the `level` of a grant, for a request that may wait up to `max_delay`.
@@ -106,14 +128,12 @@ impl LockedKey<'_> {
             self.release();
             return ISOLATED;
         }
-        let mut used = self.granted_state(grant);
-        if let Some(entry) = self.shard.find(self.location, self.key)
-            && Some(entry.slot.used) != grant.cached
-        {
-            // A later reply has arrived while this request waited for another limit.
-            used = used.max(entry.slot.used);
+        if self.limiter.allows_batches() && self.limiter.state.batches.get(self.key).is_some() {
+            // The agent has applied the owner's level, and other requests may have lowered it since.
+            self.debit();
+        } else {
+            self.cache_grant(grant);
         }
-        self.cache_level(used);
         self.reopen_queue();
         self.report_admission(TokenUse::Taken);
         // A delegate has already counted the admission.
@@ -214,6 +234,17 @@ impl LockedKey<'_> {
         add(&counts.remote_tokens, remote_tokens.max(0.0).round() as u64);
         entry.slot.used = used;
         entry
+    }
+
+    fn cache_grant(&mut self, grant: &Grant) {
+        let mut used = self.granted_state(grant);
+        if let Some(entry) = self.shard.find(self.location, self.key)
+            && Some(entry.slot.used) != grant.cached
+        {
+            // A later reply has arrived while this request waited for another limit.
+            used = used.max(entry.slot.used);
+        }
+        self.cache_level(used);
     }
 
     /// Forgets a cached rejection when a booking ends, because the next request can book again.

@@ -4,10 +4,12 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::cluster::batches::BatchHandle;
 use super::cluster::exact::ExactChannel;
 use super::cluster::lease_sizes::LeaseSizes;
 use super::cluster::owner_client::OwnerClient;
@@ -336,6 +338,10 @@ impl UsageSource for LimiterRegistry {
         }
     }
 
+    fn on_outcome(&self, waker: Waker) {
+        let _ = self.exact.outcome_waker.set(waker);
+    }
+
     fn take_outcomes(&self, out: &mut Vec<TokenOutcome>) {
         self.exact.take(out);
     }
@@ -374,6 +380,10 @@ impl LevelSink for LimiterRegistry {
         let shared = self.shared.current();
         let limiter = shared.get(&limit)?;
         limiter.lease_sizes(&limiter.scale_to_share(limiter.spec.meter))
+    }
+
+    fn batch_handle(&self, limit: LimitId, key: KeyHash) -> Option<BatchHandle> {
+        self.shared.current().get(&limit)?.batch_handle(key)
     }
 
     fn apply_announcement(

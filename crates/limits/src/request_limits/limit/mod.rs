@@ -160,7 +160,10 @@ impl RequestLimit {
     fn with_limiter(plan: RequestLimitPlan, limiter: Limiter) -> Self {
         let accounting =
             Accounting { is_metered: plan.charge.is_some(), has_plans: plan.plans.is_some() };
-        let limiter = limiter.with_accounting(accounting).counting_logins(plan.needs_auth());
+        let limiter = limiter
+            .with_accounting(accounting)
+            .counting_logins(plan.needs_auth())
+            .advertising_quota(plan.advertise_quota);
         RequestLimit::wrapping(plan, Arc::new(limiter))
     }
 

@@ -40,6 +40,12 @@ pub(super) struct Harness {
     /// For each client and limit of its route: the tokens used, and when.
     reference: BTreeMap<Client, Vec<(f64, Instant)>>,
     pub(super) totals: Totals,
+    /// The time until the decision about each request that has had to wait.
+    pub(super) waits: Vec<Duration>,
+    /// If set, a reload makes every limit advertise its quota.
+    pub(super) advertises_quota: bool,
+    /// The remaining quota in the response to the last admitted request.
+    pub(super) advertised: Option<u64>,
     /// The costs that requests have in turn.
     pub(super) costs: &'static [u32],
     /// The number of requests so far.
@@ -125,6 +131,9 @@ impl Harness {
             last_id: 0,
             reference,
             totals,
+            waits: Vec::new(),
+            advertises_quota: false,
+            advertised: None,
             costs: &[1],
             requests: 0,
             has_outage: false,
@@ -194,6 +203,16 @@ impl Harness {
         });
     }
 
+    /// Prepares `node` for [`Harness::upgrade`], as its agent does before it is suspended.
+    pub(super) fn suspend(&mut self, node: usize) {
+        let machine = self.fabric.hosts[node].machine.as_mut().expect("a running node");
+        machine.return_batches(self.fabric.now);
+        self.fabric.input(node, Input::Tick);
+        self.run_until("the usage is reported", |harness| {
+            harness.fabric.machine(node).limits_synced()
+        });
+    }
+
     fn replace_registry(&mut self, node: usize) -> Arc<LimiterRegistry> {
         let registry = Arc::new(LimiterRegistry::new());
         // This marks the node as a cluster member. The harness sends the queries itself.
@@ -201,7 +220,7 @@ impl Harness {
         Arc::clone(self.fabric.hosts[node].registry.insert(registry))
     }
 
-    fn unix_ms(&self, node: usize) -> u64 {
+    pub(super) fn unix_ms(&self, node: usize) -> u64 {
         (EPOCH_MS + (self.fabric.now - self.fabric.started_at).as_millis() as u64)
             .saturating_add_signed(self.fabric.hosts[node].clock_offset_ms)
     }
@@ -231,7 +250,7 @@ impl Harness {
                 clients: Default::default(),
                 plans: self.plans.clone(),
                 charge: self.charge.clone(),
-                advertise_quota: false,
+                advertise_quota: self.advertises_quota,
                 status: 429,
             };
             let plans: Vec<_> = limits.into_iter().enumerate().map(plan).collect();
@@ -502,6 +521,8 @@ impl Harness {
             return self.fabric.wake_if_urgent(node);
         }
         if is_admitted {
+            let mut quotas = request.limits.quotas(&request.keys, self.fabric.now);
+            self.advertised = quotas.next().map(|quota| quota.remaining);
             let ends_at = self.fabric.now + self.request_duration;
             for reservation in request.limits.take_reservations(&request.keys) {
                 self.unsettled.push(Unsettled { node, client, cost, ends_at, reservation });
@@ -511,7 +532,8 @@ impl Harness {
         self.fabric.wake_if_urgent(node);
         // A request that was frozen with its node was decided for an earlier time.
         let was_frozen = self.nodes[node].is_paused(since);
-        if !was_frozen {
+        if !was_frozen && self.fabric.now > since {
+            self.waits.push(self.fabric.now - since);
             self.totals.longest_wait = self.totals.longest_wait.max(self.fabric.now - since);
         }
         self.check_against_reference(node, (client, cost), (is_admitted, was_frozen));
@@ -524,7 +546,7 @@ impl Harness {
                 let id = RequestId(self.last_id);
                 waiting.queries.insert(id, query);
                 let OwnerQuery { request, terms, .. } = query;
-                self.fabric.input(waiting.node, Input::WeightedRequest { id, request, terms });
+                self.fabric.input(waiting.node, Input::Requests(&[(id, request, terms)]));
             }
         } else if let AdmissionStep::WaitUntil(ready_at) = step {
             waiting.ready_at = Some(ready_at);

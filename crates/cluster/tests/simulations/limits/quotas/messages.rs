@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn settled(links: Links, nodes: usize, limits: Vec<LimitPlan>) -> Harness {
+pub(super) fn settled(links: Links, nodes: usize, limits: Vec<LimitPlan>) -> Harness {
     let mut harness = Harness::new(1, links, nodes, vec![limits]);
     (0..4000).for_each(|_| harness.step());
     harness
 }
 
 /// The datagrams that `action` causes, without those of an idle cluster.
-fn datagrams(harness: &mut Harness, action: impl FnOnce(&mut Harness)) -> f64 {
+pub(super) fn datagrams(harness: &mut Harness, action: impl FnOnce(&mut Harness)) -> f64 {
     let start = harness.fabric.now;
     harness.fabric.captured = Some(Vec::new());
     action(harness);
@@ -27,6 +27,47 @@ fn limits_of_a_request_share_one_round_trip() {
     harness.finish_requests();
     assert_eq!(harness.totals.admitted, 30);
     assert!(harness.totals.longest_wait < 90 * STEP, "{:?}", harness.totals.longest_wait);
+}
+
+/// Nodes with a round trip of 150 ms.
+fn distant(limit: LimitPlan) -> Harness {
+    let mut harness = settled(Links { latency: 75 * STEP, ..LAN }, 3, vec![limit]);
+    (0..6).for_each(|client| harness.request(0, (0, 100 + client)));
+    (0..4000).for_each(|_| harness.step());
+    harness.waits.clear();
+    harness.totals = Default::default();
+    harness
+}
+
+#[test]
+fn parallel_requests_wait_for_one_round_trip() {
+    let mut harness = distant(bucket(100.0, 60.0));
+    for _ in 0..15 {
+        (0..6).for_each(|client| harness.request(0, (0, client)));
+        harness.step();
+    }
+    harness.finish_requests();
+    assert_eq!(harness.totals.rejected, 0);
+    assert!(harness.waits.iter().all(|wait| *wait < 170 * STEP), "{:?}", harness.waits);
+}
+
+#[test]
+fn client_over_its_limit_normally_waits_for_one_round_trip() {
+    for (rate, burst, nodes) in
+        cases([(10.0, 10.0, 1), (10.0, 20.0, 1), (2.0, 30.0, 1), (2.0, 30.0, 3), (10.0, 100.0, 3)])
+    {
+        let mut harness = distant(plan(rate, burst));
+        for round in 0..400 {
+            (0..6).for_each(|client| harness.request(round % nodes, (0, client)));
+            (0..55).for_each(|_| harness.step());
+        }
+        harness.finish_requests();
+        let slow = harness.waits.iter().filter(|wait| **wait > 170 * STEP).count();
+        let admitted = harness.totals.admitted as f64 / 6.0;
+        println!("{rate}/s, burst {burst}: {slow} slow, {admitted} admitted");
+        assert!(slow < 2400 / 20, "{slow}");
+        assert!((admitted / (burst + 22.0 * rate) - 1.0).abs() < 0.02, "{admitted}");
+    }
 }
 
 #[test]

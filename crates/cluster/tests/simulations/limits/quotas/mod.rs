@@ -1,10 +1,12 @@
 //! The two invariants of exact limits under failures: a client with quota left is not rejected, and
 //! used quota is not handed out again. `QUOTA_SEEDS=100` runs more random schedules.
 
+mod batches;
 mod changes;
 mod clocks;
 mod costs;
 mod delays;
+mod full_load;
 mod harness;
 mod many_limits;
 mod messages;
@@ -69,12 +71,11 @@ struct Workload {
     /// Each client, and the requests that it has left to send.
     clients: Vec<(Client, u32)>,
     last_client: u32,
+    /// The requests per client of each route.
+    requests: [u32; 4],
 }
 
 impl Workload {
-    /// Requests per client of each route.
-    const REQUESTS: [u32; 4] = [150, 55, 90, 1];
-
     fn new(seed: u64, links: Links, nodes: usize) -> Self {
         let routes = vec![
             vec![bucket(100.0, DAY), bucket(50.0, 10.0)],
@@ -87,7 +88,12 @@ impl Workload {
 
     fn with_routes(seed: u64, links: Links, nodes: usize, routes: Vec<Vec<LimitPlan>>) -> Self {
         let clients = (0..16).map(|n| ((n % routes.len(), 0), 0)).collect();
-        Workload { harness: Harness::new(seed, links, nodes, routes), clients, last_client: 0 }
+        Workload {
+            harness: Harness::new(seed, links, nodes, routes),
+            clients,
+            last_client: 0,
+            requests: [150, 55, 90, 1],
+        }
     }
 
     /// Sends about 250 requests per second. Clients with an even number stay on one node.
@@ -95,10 +101,11 @@ impl Workload {
         for _ in 0..duration.as_millis() / STEP.as_millis() {
             let (nodes, rng) = (self.harness.serving_nodes(), &mut self.harness.fabric.rng);
             if rng.random_bool(0.25) && !nodes.is_empty() {
-                let (client, remaining) = &mut self.clients[rng.random_range(0..16)];
+                let index = rng.random_range(0..self.clients.len());
+                let (client, remaining) = &mut self.clients[index];
                 if *remaining == 0 {
                     self.last_client += 1;
-                    (client.1, *remaining) = (self.last_client, Self::REQUESTS[client.0]);
+                    (client.1, *remaining) = (self.last_client, self.requests[client.0]);
                 }
                 *remaining -= 1;
                 let choice = if client.1 % 2 == 0 { client.1 / 2 } else { rng.random() };

@@ -28,11 +28,14 @@ fn exhaust(harness: &mut Harness) -> Vec<i64> {
 
 /// Cuts off a random minority. Short freezes vary the order in which the nodes meet again.
 fn run_schedule(seed: u64, size: usize, limit: LimitPlan) -> Vec<i64> {
+    let uses_batches = limit.sharing.consistency == Consistency::Auto;
     let mut harness = Harness::new(seed, LAN, size, vec![vec![limit]]);
     let mut nodes: Vec<_> = (0..size).collect();
     nodes.shuffle(&mut harness.fabric.rng);
     let (minority, majority) = nodes.split_at(size / 2);
     let upgrade_at = harness.fabric.rng.random_range(CUT_AT..2 * HEAL_AT);
+    // A process that ends while it is cut off with an unspent batch loses it, as after a kill.
+    let upgrade_at = if uses_batches { upgrade_at.max(CUT_AT + 2000) } else { upgrade_at };
     let mut resumes_at = vec![0; size];
     for ms in 0..END {
         match ms {
@@ -62,8 +65,15 @@ fn claims_that_overtake_the_copies_lose_no_usage() {
     // In the last schedule, a claim reaches both owners before the minority's copy of the key.
     for seed in (0..4).chain([31]) {
         let limit = [daily_window(QUOTA), bucket(QUOTA.into(), 30.0 * DAY)];
-        let extra = run_schedule(seed, 2 + seed as usize % 4, limit[seed as usize % 2].clone());
-        assert!(extra.iter().all(|extra| extra.abs() <= 1), "seed {seed}: {extra:?}");
+        for consistency in [Consistency::Auto, Consistency::Strict] {
+            let mut limit = limit[seed as usize % 2].clone();
+            limit.sharing.consistency = consistency;
+            let extra = run_schedule(seed, 2 + seed as usize % 4, limit);
+            assert!(
+                extra.iter().all(|extra| extra.abs() <= 1),
+                "seed {seed}, {consistency:?}: {extra:?}"
+            );
+        }
     }
 }
 

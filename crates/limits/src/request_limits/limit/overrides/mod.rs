@@ -232,6 +232,7 @@ impl Overrides {
                 Some(old)
                     if *old.plan() == plan
                         && old.accounting() == base.accounting()
+                        && old.advertises_quota() == base.advertises_quota()
                         && old.clients() == base.clients() =>
                 {
                     Arc::clone(old)

@@ -1,0 +1,81 @@
+//! Finds the keys whose traffic on this node justifies a batch.
+
+use std::time::{Duration, Instant};
+
+use super::{LimitedKey, SeededMap, seeded_map};
+
+/// A key is busy if it has this many requests within `BUSY_PERIOD`. A client that sends two
+/// requests per second never has.
+const BUSY_REQUESTS: u32 = 3;
+const BUSY_PERIOD: Duration = Duration::from_millis(750);
+/// How long a key gets no batch after its owner has denied or recalled one.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Demand is measured over at most about this time.
+const MAX_DEMAND_PERIOD: Duration = Duration::from_secs(2);
+/// A batch is at most this many times the measured tokens, so that a short burst reserves little.
+const MAX_GROWTH: f64 = 4.0;
+
+#[derive(Debug)]
+pub(super) struct BusyKeys {
+    /// The start of each key's period, and its requests since then. A pause starts in the future.
+    counts: SeededMap<LimitedKey, (Instant, u32)>,
+}
+
+/// The tokens that a key has recently needed on this node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    since: Instant,
+    tokens: f64,
+}
+
+impl BusyKeys {
+    pub(super) fn new(seed: u64) -> Self {
+        BusyKeys { counts: seeded_map(seed) }
+    }
+
+    /// Counts a request that needs `cost` tokens. Returns the key's demand if the key is busy.
+    pub(super) fn record(&mut self, now: Instant, key: LimitedKey, cost: u32) -> Option<Demand> {
+        let (since, requests) = self.counts.entry(key).or_insert((now, 0));
+        if now < *since {
+            return None;
+        }
+        if now > *since + BUSY_PERIOD {
+            *since = now;
+            *requests = 0;
+        }
+        *requests += 1;
+        let tokens = f64::from(*requests) * f64::from(cost);
+        (*requests >= BUSY_REQUESTS).then_some(Demand { since: *since, tokens })
+    }
+
+    pub(super) fn pause(&mut self, now: Instant, key: LimitedKey) {
+        self.counts.insert(key, (now + PAUSE, 0));
+    }
+
+    pub(super) fn forget_idle(&mut self, now: Instant) {
+        self.counts.retain(|_, (since, _)| now <= *since + BUSY_PERIOD);
+        super::release_spare_capacity(&mut self.counts);
+    }
+}
+
+impl Demand {
+    pub(super) fn add(&mut self, now: Instant, tokens: u32) {
+        let elapsed = now.saturating_duration_since(self.since);
+        if elapsed > MAX_DEMAND_PERIOD {
+            self.since += elapsed / 2;
+            self.tokens /= 2.0;
+        }
+        self.tokens += f64::from(tokens);
+    }
+
+    /// Tokens per second.
+    pub(super) fn rate(self, now: Instant) -> f64 {
+        let elapsed = now.saturating_duration_since(self.since).max(Duration::from_millis(1));
+        self.tokens / elapsed.as_secs_f64()
+    }
+
+    /// The tokens that the key will probably need in the next second.
+    pub(super) fn batch_size(self, now: Instant) -> u16 {
+        self.rate(now).min(MAX_GROWTH * self.tokens).ceil() as u16
+    }
+}

@@ -1,0 +1,228 @@
+//! Decides which nodes need a row about a claim, and builds those rows.
+
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::Actor;
+
+use super::replica::{InFlight, Replica};
+use super::{Claim, RENEW_INTERVAL};
+use crate::limits::message_queue::Urgency;
+use crate::wire::usage::{ClaimRow, ClaimTerms, Holdings};
+
+/// A request that has waited this long makes the chosen node decide, even if nodes still disagree
+/// about who owns the key.
+const FORCE_AFTER: Duration = Duration::from_millis(400);
+/// Like `RENEW_INTERVAL`, for the holds of metered requests, which last much longer.
+const METERED_RENEW_INTERVAL: Duration = Duration::from_millis(500);
+/// From this round trip on, other requests should not wait for the outcome of a token that will be
+/// used. At a shorter distance, that wait is cheaper than the larger rows.
+const DISTANT: Duration = Duration::from_millis(10);
+
+/// The nodes that a claim deals with at the moment.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::limits) struct Targets {
+    /// The node that grants tokens, or `None` if that is a legacy node.
+    pub(in crate::limits) grantor: Option<Actor>,
+    /// The grantor is standing in for the key's owner.
+    pub(in crate::limits) failover: bool,
+    /// The key's owner and backup, if they are responsive.
+    pub(in crate::limits) owners: [Option<Actor>; 2],
+    /// The owner or the backup is unresponsive.
+    pub(in crate::limits) owner_missing: bool,
+}
+
+/// The circumstances in which rows are sent.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::limits) struct RowContext {
+    pub(in crate::limits) targets: Targets,
+    /// The tokens used according to the local table.
+    pub(in crate::limits) cached: f32,
+    /// All nodes understand a row that follows an unanswered request for tokens.
+    pub(in crate::limits) allows_concurrent_rows: bool,
+    pub(in crate::limits) round_trip: Duration,
+    /// Set if this node is the grantor, so that no peer's reservation covers its admissions. It
+    /// reports them immediately beyond this number.
+    pub(in crate::limits) max_unreported: Option<u16>,
+}
+
+impl Targets {
+    /// Whether the owner grants the tokens, and a backup can record a batch.
+    pub(in crate::limits) fn allow_batch(&self) -> bool {
+        !self.failover && self.owners.iter().all(Option::is_some)
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = Actor> {
+        [self.grantor].into_iter().chain(self.owners).flatten()
+    }
+}
+
+impl Claim {
+    /// Passes the rows that are due to `send`, each with its recipient. The granting node is sent
+    /// the number of tokens wanted, and each owner is sent the admissions that it has not
+    /// acknowledged.
+    pub(in crate::limits) fn send_rows(
+        &mut self,
+        now: Instant,
+        context: &RowContext,
+        is_responsive: impl Fn(Actor) -> bool,
+        mut send: impl FnMut(Actor, ClaimRow, Urgency),
+    ) {
+        self.advance_batch(now, &context.targets);
+        self.update_replicas(now, &context.targets, is_responsive);
+        // After a partial grant, one message (the probe) releases that part and requests nothing,
+        // so that two nodes do not block each other with their parts.
+        self.is_probing &= !self.waiting.is_empty();
+        if let Some(max_delay) = self.waiting.iter().map(|waiter| waiter.terms.max_delay).min() {
+            self.max_delay = max_delay;
+        }
+        self.owes_refund = context.targets.owner_missing && self.refunded > 0;
+        self.paced_until = None;
+        for index in 0..self.replicas.len() {
+            if let Some(row) = self.next_row(now, index, context) {
+                send(self.replicas[index].node, row, self.urgency_of(&row, context));
+            }
+        }
+        if self.replicas.iter().all(|replica| !replica.is_outdated) {
+            self.urgency = Urgency::Deferrable;
+        }
+    }
+
+    /// Builds and records the row for the replica at `index`, if it needs one and may get it now.
+    fn next_row(&mut self, now: Instant, index: usize, context: &RowContext) -> Option<ClaimRow> {
+        let targets = &context.targets;
+        let replica = &self.replicas[index];
+        let is_grantor = Some(replica.node) == targets.grantor;
+        let wanted = if is_grantor { self.unrequested_tokens(now) } else { 0 };
+        let held = self.tokens_to_reserve(replica, is_grantor);
+        let forward = is_grantor && targets.owner_missing && self.replicated < self.admitted;
+        let renew_interval =
+            if self.held.is_empty() { METERED_RENEW_INTERVAL } else { RENEW_INTERVAL };
+        let needs_renewal = held > 0 && now >= replica.updated_at + renew_interval;
+        let has_changed = wanted > 0 || replica.is_outdated || held != replica.reserved;
+        let needs_exchange = forward || needs_renewal || (is_grantor && self.is_probing);
+        if !(has_changed || (needs_exchange && replica.is_idle())) {
+            return None;
+        }
+        let holdings = replica.holdings();
+        if holdings.in_flight > 0 && !context.allows_concurrent_rows {
+            return None;
+        }
+        let send_at = replica.next_row_at(context.round_trip)?;
+        if send_at > now {
+            self.paced_until = Some(self.paced_until.map_or(send_at, |at| at.min(send_at)));
+            return None;
+        }
+
+        self.last_row.0 += 1;
+        let mut holdings = self.add_batch(now, holdings, is_grantor);
+        holdings.is_certain = self.is_certain && is_grantor && context.round_trip >= DISTANT;
+        if wanted > 0 {
+            self.waiting.iter_mut().for_each(|waiter| _ = waiter.row.get_or_insert(self.last_row));
+        }
+        let replica = &mut self.replicas[index];
+        let is_overdue =
+            self.waiting.front().is_some_and(|waiter| now >= waiter.since + FORCE_AFTER);
+        let row = ClaimRow {
+            key: self.report.key.0.to_be_bytes(),
+            total: self.report.total as u32,
+            unacked: (self.admitted - replica.admitted) as u32,
+            recent: self.report.recent.min(self.report.tenure),
+            cached: context.cached,
+            held: held.saturating_add(holdings.in_flight).saturating_add(holdings.batch.into()),
+            wanted,
+            force: targets.failover || is_overdue,
+            forward,
+            terms: ClaimTerms {
+                max_delay_ms: self.max_delay.as_millis().try_into().unwrap_or(u32::MAX),
+                refunded: self.refunded - replica.refunded,
+            },
+            holdings,
+        };
+        let sent = InFlight {
+            id: self.last_row,
+            seq: None,
+            sent_at: now,
+            admitted: self.admitted,
+            refunded: self.refunded,
+            row,
+            to_grantor: is_grantor,
+        };
+        replica.record_row(sent, held);
+        Some(row)
+    }
+
+    /// The tokens of the waiting requests that no row in flight covers.
+    fn unrequested_tokens(&self, now: Instant) -> u32 {
+        if now < self.retry_at || self.is_probing {
+            return 0;
+        }
+        let unrequested = self.waiting.iter().filter(|waiter| waiter.row.is_none());
+        unrequested.map(|waiter| waiter.terms.cost).fold(0, u32::saturating_add)
+    }
+
+    /// The tokens that `replica` must reserve for requests.
+    fn tokens_to_reserve(&self, replica: &Replica, is_grantor: bool) -> u32 {
+        let held = self.held.iter().map(|(_, cost)| *cost).fold(0, u32::saturating_add);
+        if is_grantor {
+            return held.saturating_add(self.unsettled.try_into().unwrap_or(u32::MAX));
+        }
+        // A former grantor must keep its reservation while the tokens are still held. The bookings
+        // of a busy key never end, so they move to the new grantor instead.
+        if replica.reserved > 0 && self.max_delay.is_zero() { held } else { 0 }
+    }
+
+    /// Adds the batch to the `holdings` of a new row.
+    fn add_batch(&mut self, now: Instant, mut holdings: Holdings, is_grantor: bool) -> Holdings {
+        let Some(batch) = &mut self.batch else { return holdings };
+        holdings.batch = batch.reserved();
+        holdings.follows_grants =
+            self.handle.as_ref().is_some_and(|handle| handle.advertises_quota());
+        if is_grantor {
+            holdings.batch_wanted = batch.request_tokens(now, self.last_row);
+            if batch.take_report(now, true) || holdings.batch_wanted > 0 {
+                // The grantor is the first replica, so the backup gets its row in the same pass.
+                self.mark_outdated();
+            }
+        }
+        holdings
+    }
+
+    fn urgency_of(&self, row: &ClaimRow, context: &RowContext) -> Urgency {
+        let is_at_risk = context.max_unreported.is_some_and(|max| row.unacked > max.into());
+        if row.is_report() && !is_at_risk { self.urgency } else { Urgency::Immediate }
+    }
+
+    /// Updates the nodes for which this claim keeps state: the `targets`, and any other responsive
+    /// node that may reserve tokens. If no owner is missing, it also advances the count of admissions
+    /// that all of those nodes have acknowledged.
+    fn update_replicas(
+        &mut self,
+        now: Instant,
+        targets: &Targets,
+        is_responsive: impl Fn(Actor) -> bool,
+    ) {
+        let has_batch = self.batch.is_some();
+        self.replicas.retain(|replica| {
+            let is_needed =
+                replica.may_reserve() || targets.nodes().any(|node| node == replica.node);
+            let is_kept = is_needed && is_responsive(replica.node);
+            if !is_kept {
+                for waiter in &mut self.waiting {
+                    waiter.row.take_if(|row| replica.has_in_flight(*row));
+                }
+            }
+            is_kept
+        });
+        for node in targets.nodes() {
+            if self.replicas.iter().all(|replica| replica.node != node) {
+                let is_outdated = has_batch || self.replicated < self.admitted || self.refunded > 0;
+                self.replicas.push(Replica::new(now, node, self.replicated, is_outdated));
+            }
+        }
+        self.replicas.sort_by_key(|replica| Some(replica.node) != targets.grantor);
+        if !targets.owner_missing {
+            let acknowledged = self.replicas.iter().map(|replica| replica.admitted).min();
+            self.replicated = self.replicated.max(acknowledged.unwrap_or(self.admitted));
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The usage messages that are ready to send. Reports and their acknowledgments wait briefly for
+//! another message to the same peer, because a datagram costs much more than a message.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::Actor;
+
+use crate::wire::usage::UsageMessage;
+
+/// How long a message that no request waits for can be delayed.
+pub(super) const MAX_DELAY: Duration = Duration::from_millis(2);
+
+/// When a message must leave.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Urgency {
+    /// With the next datagram to the same peer, or after [`MAX_DELAY`].
+    #[default]
+    Deferrable,
+    Immediate,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct MessageQueue {
+    /// Oldest first.
+    messages: Vec<QueuedMessage>,
+    urgent_hops: BTreeSet<Actor>,
+}
+
+#[derive(Debug)]
+struct QueuedMessage {
+    hop: Actor,
+    message: UsageMessage,
+    queued_at: Instant,
+    urgency: Urgency,
+}
+
+impl MessageQueue {
+    pub(super) fn push(
+        &mut self,
+        now: Instant,
+        hop: Actor,
+        message: UsageMessage,
+        urgency: Urgency,
+    ) {
+        if urgency == Urgency::Immediate {
+            self.urgent_hops.insert(hop);
+        }
+        self.messages.push(QueuedMessage { hop, message, queued_at: now, urgency });
+    }
+
+    /// Makes all queued messages due.
+    pub(super) fn flush(&mut self) {
+        self.urgent_hops.extend(self.messages.iter().map(|queued| queued.hop));
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut UsageMessage> {
+        self.messages.iter_mut().map(|queued| &mut queued.message)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let oldest = self.messages.first()?.queued_at;
+        Some(if self.urgent_hops.is_empty() { oldest + MAX_DELAY } else { oldest })
+    }
+
+    /// Takes all messages to the peers for which any message is due, each with its next hop.
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<(Actor, UsageMessage)> {
+        let mut hops = std::mem::take(&mut self.urgent_hops);
+        let overdue = self.messages.iter().take_while(|queued| now >= queued.queued_at + MAX_DELAY);
+        hops.extend(overdue.map(|queued| queued.hop));
+        let mut due = Vec::new();
+        for mut queued in self.messages.extract_if(.., |queued| hops.contains(&queued.hop)) {
+            if queued.urgency == Urgency::Deferrable {
+                // The requester must not measure the delay as part of the round trip.
+                let delay = now.saturating_duration_since(queued.queued_at).min(MAX_DELAY);
+                queued.message.sent_at =
+                    queued.message.sent_at.wrapping_add(delay.as_micros() as u32);
+            }
+            due.push((queued.hop, queued.message));
+        }
+        due
+    }
+}

@@ -1,0 +1,160 @@
+//! The holder's side of batches. A busy key reserves tokens in advance, which the workers spend
+//! without a query. This is the escrow method (O'Neil, 1986).
+//!
+//! Batches exist only while a key's owner and backup are responsive and unchanged. In any other
+//! state they are returned, and each request claims its own tokens again.
+
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::Actor;
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::{LevelSink, OwnerView, UsageReport};
+
+use super::LimitSync;
+use crate::limits::LimitedKey;
+use crate::limits::batch_sizes::{BATCH_TTL, max_batch};
+use crate::limits::claim::{BatchTerms, InFlight, Refill};
+use crate::wire::usage::{BatchGrant, Notice};
+
+/// No further batch starts while this many claims are open.
+const MAX_OPEN_CLAIMS: usize = 32_768;
+/// When all batches are returned, they follow each other at this interval to avoid a flood.
+const RETURN_SPACING: Duration = Duration::from_micros(20);
+/// A batch ends this long before its fixed window, so that its report counts in that window.
+const WINDOW_MARGIN: Duration = Duration::from_millis(100);
+
+impl LimitSync {
+    /// Starts to return all batches of this node.
+    pub fn return_batches(&mut self, now: Instant) {
+        let mut keys = Vec::new();
+        for (key, (claim, _)) in self.claims.open.iter_mut().filter(|(_, open)| open.0.has_batch())
+        {
+            claim.return_batch_by(now + RETURN_SPACING * keys.len() as u32);
+            keys.push(*key);
+        }
+        keys.into_iter().for_each(|key| self.claims.reschedule(now, key));
+    }
+
+    /// Returns this node's batches of a key, in its limit and all plans of that limit.
+    pub fn return_batch(&mut self, now: Instant, (limit, key): LimitedKey) {
+        let plans = self.plan_tiers(limit).unwrap_or_default();
+        for tier in plans.iter().chain([&limit]) {
+            if let Some((claim, _)) = self.claims.open.get_mut(&(*tier, key)) {
+                claim.return_batch_by(now);
+                self.claims.changed.push((*tier, key));
+            }
+        }
+    }
+
+    /// Counts a request that has to query the owner, and requests a batch along with it if the key
+    /// is busy and far from its limit.
+    pub(super) fn start_batch_if_busy(
+        &mut self,
+        now: Instant,
+        report: UsageReport,
+        cost: u32,
+        levels: &dyn LevelSink,
+    ) {
+        let key = (report.limit, report.key);
+        let Some(demand) = self.busy_keys.record(now, key, cost) else { return };
+        let Some(meter) = self.meter(key.0, levels) else { return };
+        let level = report.level.map_or(meter.burst(), f64::from);
+        let max_size = max_batch(&meter, level, self.owners.members().len());
+        if u32::from(max_size) / 2 < cost || !self.may_start_batch(now, key) {
+            return;
+        }
+        let Some((claim, _)) = self.claims.open.get_mut(&key) else { return };
+        // A reload may have replaced the limiter of an earlier handle.
+        claim.handle = None;
+        claim.handle = levels.batch_handle(key.0, key.1);
+        if claim.handle.is_some() {
+            claim.start_batch(now, self.started_at, demand, max_size);
+            self.poll_soon(now);
+        } else {
+            self.busy_keys.pause(now, key);
+        }
+    }
+
+    /// Applies the part of the grantor's response to `sent` that concerns batches. `window_left` is
+    /// the rest of the grantor's fixed window.
+    pub(super) fn apply_batch_grant(
+        &mut self,
+        now: Instant,
+        (key, sent): (LimitedKey, &InFlight),
+        grant: Option<BatchGrant>,
+        (meter, window_left): (&Meter, Duration),
+        levels: &dyn LevelSink,
+    ) {
+        let Some((claim, _)) = self.claims.open.get_mut(&key) else { return };
+        let view = grant.map(|grant| OwnerView {
+            level: meter.burst() - f64::from(grant.used),
+            acked: sent.row.total,
+            reserved_elsewhere: grant.reserved_elsewhere,
+        });
+        if view.is_some() && claim.handle.is_none() {
+            claim.handle = levels.batch_handle(key.0, key.1);
+        }
+        claim.apply_view(now, sent, view);
+        if !sent.row.holdings.has_batch() {
+            return;
+        }
+        let Some(BatchGrant { granted: Some(granted), used, reserved_elsewhere }) = grant else {
+            claim.return_batch_by(now);
+            return self.busy_keys.pause(now, key);
+        };
+        let free = meter.burst() - f64::from(used) - f64::from(reserved_elsewhere);
+        // The owner has handled the row after `sent_at`, so all times err on the early side.
+        let mut terms = BatchTerms {
+            max_size: max_batch(meter, free, self.owners.members().len()),
+            expires_at: sent.sent_at + BATCH_TTL,
+            refill: None,
+        };
+        if meter.refills() {
+            terms.refill = Some(Refill {
+                full_at: sent.sent_at + meter.time_to_refill(used.into(), window_left),
+                token_interval: meter.time_to_refill(1.0, window_left),
+            });
+        } else {
+            terms.expires_at =
+                sent.sent_at + BATCH_TTL.min(window_left.saturating_sub(WINDOW_MARGIN));
+        }
+        claim.extend_batch(sent, granted, terms);
+    }
+
+    /// Applies a notice of the owner `from`, which may be this node. Returns whether that node
+    /// still receives this node's rows about the key.
+    pub(super) fn apply_notice(
+        &mut self,
+        now: Instant,
+        from: Actor,
+        key: LimitedKey,
+        notice: Notice,
+    ) -> bool {
+        let Some((claim, _)) = self.claims.open.get_mut(&key) else { return false };
+        match notice {
+            Notice::Recall { .. } => {
+                claim.return_batch_by(now);
+                self.claims.changed.push(key);
+                self.busy_keys.pause(now, key);
+            }
+            Notice::Granted(tokens) => {
+                claim.handle.iter().for_each(|handle| handle.add_reserved_elsewhere(tokens));
+            }
+        }
+        claim.has_replica(from)
+    }
+
+    fn may_start_batch(&self, now: Instant, key: LimitedKey) -> bool {
+        let Some(owners) = self.owners.for_key(key.0, key.1) else { return false };
+        // The plans of a key share their usage, so a failure would cost the sum of their batches.
+        let plans = self.plan_tiers(key.0).unwrap_or_default();
+        let has_batch = plans.iter().chain([&key.0]).any(|tier| {
+            self.claims.open.get(&(*tier, key.1)).is_some_and(|(claim, _)| claim.has_batch())
+        });
+        !has_batch
+            && self.claims.open.len() < MAX_OPEN_CLAIMS
+            && self.peers.all_support_batches()
+            && !self.is_leaving()
+            && self.targets(owners, self.token_grantor(now, key)).allow_batch()
+    }
+}

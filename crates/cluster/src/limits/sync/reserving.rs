@@ -1,0 +1,317 @@
+//! The owner's side of an exact limit: reserves tokens, and ends the reservations of lost nodes.
+
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::{Actor, KeyHash, LimitId};
+use tidegate_limits::LevelSink;
+use tidegate_limits::limiter::meter::Meter;
+
+use super::LimitSync;
+use super::leases::LeasedKey;
+use crate::limits::LimitedKey;
+use crate::limits::batch_sizes::BATCH_TTL;
+use crate::limits::links::MIN_TIMEOUT;
+use crate::limits::message_queue::Urgency;
+use crate::limits::owner_table::KeyCopy;
+use crate::limits::reservations::{Reservation, ReservedBatch};
+use crate::limits::supply::Supply;
+use crate::wire::usage::{BatchGrant, ClaimRow, GrantRow};
+
+/// The holds of a metered limit end if their node has not renewed them for this long.
+const METERED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between searches for overdue reservations, each of which visits all of them.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The reservations that a claim competes with.
+#[derive(Clone, Copy, Default)]
+struct Competing {
+    for_requests: u32,
+    /// The part of `for_requests` that will be used.
+    certain: u32,
+    in_batches: u32,
+}
+
+impl LimitSync {
+    /// Decides how many of the tokens that `node` wants are granted, and reserves them together
+    /// with the tokens that it still holds. A repeated request `seq` gets its earlier result. The
+    /// reply says to retry if tokens are missing but may still become available.
+    pub(super) fn reserve(
+        &mut self,
+        now: Instant,
+        meter: &Meter,
+        (key, node): (LimitedKey, Actor),
+        (seq, same_view): (u32, bool),
+        claim: &ClaimRow,
+        levels: &dyn LevelSink,
+    ) -> GrantRow {
+        let duplicate = self.reservations.granted_if_duplicate(key, node, seq);
+        let previous = self.reservations.get(key, node);
+        let previous_batch = previous.and_then(|previous| previous.batch);
+        let is_latest = previous.is_some_and(|previous| previous.seq == seq);
+        let in_flight = previous
+            .map_or_else(Vec::new, |previous| previous.grants_in_flight(seq, claim.holdings));
+        let must_be_remembered = previous.is_some()
+            || claim.wanted > 0
+            || claim.held > 0
+            || claim.holdings.has_batch()
+            || claim.terms.refunded > 0;
+        let needs_decision = claim.wanted > 0 && duplicate.is_none();
+        // This is `None` if no decision is needed, or if this node may not grant tokens yet.
+        let on_peers = needs_decision
+            .then(|| self.prepare_to_grant(now, key, claim.force, same_view))
+            .flatten();
+        let mut supply = self.supply(now, meter, (key, node), claim, on_peers.is_some(), levels);
+        let competing = self.competing_reservations(key, node);
+        let held = held_by_requests(claim, &in_flight);
+        let here = f64::from(competing.for_requests) + f64::from(held);
+        let elsewhere = f64::from(on_peers.unwrap_or(0));
+        let is_booking = claim.terms.max_delay_ms > 0;
+        // Bookings move with the key, so a former grantor reports the same ones.
+        supply.reserved = if is_booking { here.max(elsewhere) } else { here + elsewhere };
+        supply.batched = f64::from(competing.in_batches) + f64::from(claim.holdings.batch);
+        let granted = match (duplicate, on_peers) {
+            (Some(granted), _) => granted,
+            (None, Some(_)) => supply.grantable(claim),
+            (None, None) => 0,
+        };
+        supply.certain = competing.certain.into();
+        if claim.holdings.is_certain {
+            supply.certain += f64::from(held) + f64::from(granted);
+        }
+        let mut response = supply.response(claim, granted, on_peers.is_some());
+
+        let room = supply.batch_grantable(claim, granted, self.owners.members().len());
+        let recalled_at = previous_batch.and_then(|batch| batch.recalled_at);
+        let keeps_batch = claim.holdings.has_batch()
+            && same_view
+            && recalled_at.is_none()
+            && self.may_grant_batch(key);
+        let added = match duplicate {
+            _ if !keeps_batch => None,
+            None => room,
+            Some(_) => previous_batch.map(|batch| if is_latest { batch.granted } else { 0 }),
+        };
+        if claim.holdings.has_batch() || competing.in_batches > 0 {
+            response.batch = Some(BatchGrant {
+                granted: added,
+                used: (meter.burst() - supply.level) as f32,
+                reserved_elsewhere: competing.for_requests.saturating_add(competing.in_batches),
+            });
+        }
+        if duplicate.is_some() || !must_be_remembered {
+            return response;
+        }
+
+        let added = added.unwrap_or(0);
+        let for_requests = held.saturating_add(granted);
+        let in_batch = u32::from(claim.holdings.batch) + u32::from(added);
+        let batch = (in_batch > 0).then(|| ReservedBatch {
+            tokens: in_batch,
+            granted: added,
+            follows_grants: claim.holdings.follows_grants,
+            is_copy: same_view && for_requests == 0 && !self.is_primary(key),
+            recalled_at,
+        });
+        let tokens = for_requests.saturating_add(in_batch);
+        let reservation = Reservation {
+            seq,
+            total: claim.total,
+            tokens,
+            granted,
+            in_flight,
+            batch,
+            renewed_at: now,
+            is_booking,
+            is_certain: claim.holdings.is_certain,
+        };
+        self.reservations.set(key, node, reservation);
+
+        // A recall starts as soon as the bucket is low, so that it rarely delays a request.
+        if supply.batched > 0.0 && (response.retry || (granted > 0 && room.is_none())) {
+            self.recall_batches(now, key);
+        } else if competing.in_batches > 0 && (granted > 0 || added > 0) {
+            // Tokens that only refill a batch are not spent immediately.
+            let urgency = if granted > 0 { Urgency::Immediate } else { Urgency::Deferrable };
+            self.publish_grant(now, (key, node), granted.saturating_add(added.into()), urgency);
+        }
+        response
+    }
+
+    /// Ends reservations that their holders no longer renew. If the holder is gone, its tokens
+    /// count as used, because it may have admitted the requests. The holds of a metered limit
+    /// never count as used, because only a settlement knows the cost.
+    pub(super) fn expire_reservations(&mut self, now: Instant, levels: &dyn LevelSink) {
+        if now < self.next_expiry {
+            return;
+        }
+        self.next_expiry = now + EXPIRY_INTERVAL;
+        self.reservations.forget_finished(now);
+        let mut overdue = Vec::new();
+        for (key, holder, reservation) in self.reservations.iter() {
+            if self.is_overdue(now, key.0, holder, reservation) {
+                overdue.push((key, holder, reservation.clone()));
+            }
+        }
+        for (key, holder, Reservation { total, tokens, renewed_at, batch, .. }) in overdue {
+            let usable_until = if batch.is_some() { renewed_at + BATCH_TTL } else { renewed_at };
+            if !self.is_metered(key.0) && holder != self.local && !self.peers.is_responsive(holder)
+            {
+                if let Some(meter) = self.meter(key.0, levels) {
+                    let counts = (total.wrapping_add(tokens), tokens);
+                    self.count_admissions(now, &meter, (key, holder), counts, levels);
+                    self.forward_to_owners(key, None);
+                }
+            } else if now < usable_until + 6 * self.peers.timeout(holder) {
+                // The holder may only be slow, so check that it responds and keep waiting.
+                self.catch_up.ping(now, holder);
+                continue;
+            }
+            self.reservations.release(now, key, holder);
+        }
+    }
+
+    /// Whether `holder` should have renewed or ended its reservation by now.
+    fn is_overdue(
+        &self,
+        now: Instant,
+        limit: LimitId,
+        holder: Actor,
+        reservation: &Reservation,
+    ) -> bool {
+        let age = now.saturating_duration_since(reservation.renewed_at);
+        match reservation.batch {
+            // Until the tokens are needed, a brief silence of the holder costs the client nothing.
+            Some(batch) if batch.recalled_at.is_none() => age >= BATCH_TTL + MIN_TIMEOUT,
+            _ if self.is_metered(limit) => age >= METERED_HOLD_TIMEOUT,
+            _ => age >= self.peers.timeout(holder),
+        }
+    }
+
+    /// The tokens of `key` for a claim of `node`, without reservations. If this node `is_deciding`,
+    /// it first adopts the usage of an unknown key and shrinks the leases.
+    fn supply<'a>(
+        &mut self,
+        now: Instant,
+        meter: &'a Meter,
+        (key, node): (LimitedKey, Actor),
+        claim: &ClaimRow,
+        is_deciding: bool,
+        levels: &dyn LevelSink,
+    ) -> Supply<'a> {
+        let leased = levels.lease_sizes(key.0).map(|sizes| LeasedKey { key, meter, sizes });
+        if is_deciding {
+            self.adopt_cached_usage(now, meter, key, claim.cached.into());
+            if let Some(leased) = leased {
+                self.reservations.settle(key, node, claim.total);
+                self.fit_leases(now, leased, claim.wanted, levels);
+            }
+        }
+        // The report of a lease can overtake a claim, whose lower total then proves no prepayment.
+        let credit = match leased {
+            Some(_) => self.lag_credit(now, key),
+            None => self.prepaid_tokens(now, key, node, claim.total).into(),
+        };
+        let holders = self.reservations.of(key).iter().map(|(holder, _)| self.peers.rtt(*holder));
+        Supply {
+            meter,
+            level: self.level(now, key.0, key.1, meter).unwrap_or(meter.burst()) + credit,
+            reserved: 0.0,
+            batched: 0.0,
+            certain: 0.0,
+            leased: leased.map_or(0, |leased| self.leased_tokens(now, leased)).into(),
+            window_left: meter.window_left(self.table_time(now).ticks),
+            round_trip: holders.fold(self.peers.rtt(node), Duration::max),
+            is_metered: self.is_metered(key.0),
+        }
+    }
+
+    /// The reservations of `key` for other nodes than `node`, and in other tiers.
+    fn competing_reservations(&self, key: LimitedKey, node: Actor) -> Competing {
+        let others = self.reservations.of(key).iter().filter(|(holder, _)| *holder != node);
+        let in_tiers = self.siblings(key).flat_map(|tier| self.reservations.of((tier, key.1)));
+        let mut sum = Competing::default();
+        for (_, reservation) in others.chain(in_tiers) {
+            let in_batch = reservation.batch_tokens().min(reservation.tokens);
+            sum.in_batches = sum.in_batches.saturating_add(in_batch);
+            sum.for_requests = sum.for_requests.saturating_add(reservation.tokens - in_batch);
+            if reservation.is_certain {
+                sum.certain = sum.certain.saturating_add(reservation.tokens - in_batch);
+            }
+        }
+        sum
+    }
+
+    /// Whether this node owns `key`, and no responsive peer has usage or resets that it lacks.
+    fn may_grant_batch(&self, key: LimitedKey) -> bool {
+        self.is_primary(key) && !self.has_unread_resets() && self.has_caught_up()
+    }
+
+    /// Checks that this node may grant tokens of `key`, and returns the tokens reserved on other
+    /// nodes. Returns `None` while peers' usage is being fetched, and, without `force`, while
+    /// ownership of the key is uncertain. `same_view` is whether the requester selects the same key
+    /// owners.
+    fn prepare_to_grant(
+        &mut self,
+        now: Instant,
+        key: LimitedKey,
+        force: bool,
+        same_view: bool,
+    ) -> Option<u32> {
+        let may_miss_members = !same_view && self.catch_up.has_just_joined(now);
+        if !force && (may_miss_members || self.has_unread_resets() || !self.is_primary(key)) {
+            return None;
+        }
+        // While nodes disagree about the owners, another node may have granted tokens too.
+        if force && !same_view {
+            self.catch_up.mark_peers_out_of_sync(now);
+        }
+        self.fetch(now, key)
+            .filter(|fetched| force || !fetched.contested)
+            .map(|fetched| fetched.reserved)
+    }
+
+    /// Initializes an unknown key with the `used` tokens that the requester has cached. If no owner
+    /// has a record of the key, both owners were lost, and that cache is the best source.
+    pub(super) fn adopt_cached_usage(
+        &mut self,
+        now: Instant,
+        meter: &Meter,
+        (limit, key): LimitedKey,
+        used: f64,
+    ) {
+        let table_time = self.table_time(now);
+        let Some(table) = self.tables.get_mut(&limit) else { return };
+        if used > 0.0 && used.is_finite() && table.keys.level_of(table_time, meter, key).is_none() {
+            table.keys.merge_copy(table_time, meter, &KeyCopy { key, used, totals: Vec::new() });
+            self.forward_to_owners((limit, key), None);
+        }
+    }
+
+    /// Returns the tokens debited for `node` beyond the `total` that it reports. They were assumed
+    /// used while the node was unresponsive, so it may still use them.
+    fn prepaid_tokens(
+        &mut self,
+        now: Instant,
+        (limit, key): (LimitId, KeyHash),
+        node: Actor,
+        total: u32,
+    ) -> u32 {
+        if self.is_metered(limit) {
+            return 0;
+        }
+        let table = self.tables.get(&limit).zip(self.reporters.get_or_assign(now, node));
+        table.map_or(0, |(table, reporter)| table.keys.prepaid_tokens(key, reporter, total))
+    }
+
+    pub(super) fn is_primary(&self, (limit, key): LimitedKey) -> bool {
+        self.owners.for_key(limit, key).is_some_and(|owners| owners.primary == self.local)
+    }
+}
+
+/// The tokens of `claim` that belong to requests. Of the tokens that its earlier claims wanted, only
+/// the grants that are still `in_flight` count.
+fn held_by_requests(claim: &ClaimRow, in_flight: &[(u32, u32)]) -> u32 {
+    let granted = in_flight.iter().map(|(_, granted)| *granted).fold(0, u32::saturating_add);
+    let denied = claim.holdings.in_flight.saturating_sub(granted);
+    claim.held.saturating_sub(denied).saturating_sub(claim.holdings.batch.into())
+}

@@ -1,0 +1,206 @@
+//! Busy keys, which reserve tokens in advance, get exactly their quota.
+
+use super::changes::start;
+use super::messages::settled;
+use super::*;
+
+const CLIENTS: u32 = 6;
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// Sends `count` requests for each client, to `nodes` in turn. Returns the admissions per client.
+fn send(harness: &mut Harness, nodes: &[usize], count: usize) -> f64 {
+    let before = harness.totals.admitted;
+    for node in nodes.iter().cycle().take(count) {
+        (0..CLIENTS).for_each(|client| harness.request(*node, (0, client)));
+        harness.step();
+    }
+    harness.finish_requests();
+    (harness.totals.admitted - before) as f64 / f64::from(CLIENTS)
+}
+
+/// A cluster in which each client has used 300 of 1,000 tokens, and has a batch on every node.
+fn with_batches(nodes: usize) -> Harness {
+    let mut harness = settled(LAN, nodes, vec![daily_window(1000)]);
+    assert_eq!(send(&mut harness, &Vec::from_iter(0..nodes), 300), 300.0);
+    assert!(harness.waits.len() < 300, "{} of 1,800 requests have waited", harness.waits.len());
+    harness
+}
+
+/// Four busy clients, whose quotas are large enough for batches.
+fn busy_workload(seed: u64, links: Links, nodes: usize) -> Workload {
+    let routes = vec![
+        vec![bucket(600.0, DAY), bucket(400.0, 20.0)],
+        vec![daily_window(400)],
+        vec![bucket(300.0, 60.0)],
+        vec![daily_window(200)],
+    ];
+    let mut workload = Workload::with_routes(seed, links, nodes, routes);
+    workload.clients.truncate(4);
+    workload.requests = [700, 450, 400, 230];
+    workload
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn failures_keep_both_invariants() {
+    run_workloads(&FAILURES, |seed, nodes| busy_workload(seed, LAN, nodes));
+    run_workloads(&[&FAILURES[..], &GRACEFUL].concat(), |seed, nodes| {
+        busy_workload(seed, LOSSY, nodes)
+    });
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn graceful_changes_are_exact() {
+    for totals in run_workloads(&GRACEFUL, |seed, nodes| busy_workload(seed, LAN, nodes)) {
+        assert_eq!((totals.over_admitted, totals.falsely_rejected), (0, 0));
+    }
+}
+
+#[test]
+fn burst_on_one_node_gets_the_tokens_of_all_batches() {
+    let mut harness = with_batches(3);
+    for client in 0..CLIENTS {
+        (0..750).for_each(|_| harness.request(0, (0, client)));
+        harness.finish_requests();
+    }
+    assert_eq!((harness.totals.admitted, harness.totals.over_admitted), (6000, 0));
+    assert!(harness.totals.longest_wait < 30 * STEP, "{:?}", harness.totals.longest_wait);
+}
+
+#[test]
+fn requests_with_costs_get_exactly_the_quota() {
+    let mut harness = with_batches(3);
+    harness.costs = &[1, 7, 2, 40, 3];
+    send(&mut harness, &ALL, 200);
+    assert_eq!((harness.totals.over_admitted, harness.totals.falsely_rejected), (0, 0));
+    assert_eq!(harness.usage((0, 0)), 1000.0);
+}
+
+/// The backup must know the batches of the surviving nodes, which together exceed the bound.
+#[test]
+fn burst_after_a_kill_stays_within_the_bounds() {
+    for victim in cases(0..5) {
+        let mut harness = with_batches(5);
+        harness.kill(victim);
+        let survivors = harness.serving_nodes();
+        for client in 0..CLIENTS {
+            (0..750).for_each(|_| harness.request(survivors[0], (0, client)));
+        }
+        harness.finish_requests();
+        send(&mut harness, &survivors, 150);
+        assert_eq!(harness.totals.violations, [""; 0]);
+        assert!(harness.totals.longest_wait < 400 * STEP, "{:?}", harness.totals.longest_wait);
+    }
+}
+
+#[test]
+fn idle_batch_is_returned_before_a_failure_can_lose_it() {
+    let mut harness = with_batches(3);
+    (0..1100).for_each(|_| harness.step());
+    harness.kill(2);
+    assert_eq!(send(&mut harness, &[0, 1], 750), 700.0);
+}
+
+#[test]
+fn brief_freeze_costs_nothing() {
+    let mut harness = with_batches(3);
+    harness.freeze(2, 500 * STEP);
+    assert_eq!(send(&mut harness, &[0, 1], 100), 100.0);
+    (0..1000).for_each(|_| harness.step());
+    assert_eq!(send(&mut harness, &[0], 650), 600.0);
+}
+
+#[test]
+fn upgrade_and_full_restart_keep_the_exact_usage() {
+    let mut harness = with_batches(3);
+    harness.suspend(0);
+    harness.upgrade(0);
+    harness.run_until("the node is back", |harness| harness.is_fully_serving());
+    assert_eq!(send(&mut harness, &ALL, 100), 100.0);
+    (0..3000).for_each(|_| harness.step());
+    assert_eq!(send(&mut harness, &ALL, 200), 200.0);
+    stop(&mut harness, &ALL);
+    start(&mut harness, &ALL);
+    assert_eq!(send(&mut harness, &ALL, 450), 400.0);
+}
+
+#[test]
+fn lowered_quota_applies_to_existing_batches() {
+    let mut harness = with_batches(3);
+    harness.routes[0][0] = daily_window(305);
+    harness.reload_all();
+    assert_eq!(send(&mut harness, &ALL, 100), 5.0);
+}
+
+#[test]
+fn refunds_return_tokens_from_a_batch() {
+    let mut harness = with_batches(3);
+    harness.has_outage = true;
+    send(&mut harness, &ALL, 100);
+    harness.has_outage = false;
+    assert_eq!(send(&mut harness, &ALL, 750), 700.0);
+}
+
+/// A late report would debit tokens that have refilled, and a backdated one would refill too many.
+#[test]
+fn burst_after_steady_traffic_gets_exactly_the_bucket() {
+    for pause in [40, 700] {
+        let mut harness = settled(LAN, 3, vec![bucket(600.0, 12.0)]);
+        for node in ALL.into_iter().cycle().take(100) {
+            (0..25).for_each(|_| harness.step());
+            harness.request(node, (0, 0));
+        }
+        assert!(harness.waits.len() < 15);
+        (0..pause).for_each(|_| harness.step());
+        (0..700).for_each(|n| harness.request(n % 3, (0, 0)));
+        harness.finish_requests();
+        assert_eq!(harness.totals.admitted, 700, "after {pause} ms");
+    }
+}
+
+#[test]
+fn usage_counts_in_the_window_of_its_request() {
+    let window = 10 * SECOND;
+    let algorithm = Algorithm::FixedWindow { limit: NonZeroU32::new(1000).unwrap(), window };
+    let mut harness = settled(LAN, 3, vec![LimitPlan { algorithm, ..daily_window(1) }]);
+    while harness.unix_ms(0) % 10_000 != 9700 {
+        harness.step();
+    }
+    assert_eq!(send(&mut harness, &ALL, 280), 280.0);
+    (0..25).for_each(|_| harness.step());
+    assert_eq!(send(&mut harness, &ALL, 1050), 1000.0);
+}
+
+/// Sends sequential requests at `interval`, most of them to one node. Returns the lowest and the
+/// highest difference between the advertised and the real remaining quota.
+fn header_errors(requests: i64, interval: Duration) -> (i64, i64) {
+    let mut harness = settled(LAN, 3, vec![daily_window(1000)]);
+    harness.advertises_quota = true;
+    harness.reload_all();
+    let (mut lowest, mut highest) = (0, 0);
+    for sent in 1..=requests {
+        let node = match harness.fabric.rng.random_range(0..100) {
+            0 => 0,
+            1..10 => 1,
+            _ => 2,
+        };
+        harness.request(node, (0, 0));
+        (0..interval.as_millis()).for_each(|_| harness.step());
+        harness.finish_requests();
+        let error = harness.advertised.unwrap() as i64 - (1000 - sent);
+        (lowest, highest) = (lowest.min(error), highest.max(error));
+    }
+    (lowest, highest)
+}
+
+#[test]
+fn headers_never_promise_more_than_is_left() {
+    let (lowest, highest) = header_errors(1000, 4 * STEP);
+    assert!((-70..0).contains(&lowest) && highest == 0, "{lowest} to {highest}");
+}
+
+#[test]
+fn slow_client_sees_an_exact_countdown() {
+    assert_eq!(header_errors(40, 500 * STEP), (0, 0));
+}
