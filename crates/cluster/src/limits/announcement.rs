@@ -79,6 +79,12 @@ impl Announcement {
         lease * sizes.nodes() + recalled
     }
 
+    /// The leases of the nodes that have not confirmed a smaller one.
+    pub(super) fn unconfirmed(&self, now: Instant, sizes: LeaseSizes) -> u32 {
+        let Some(recall) = self.open_recall(now) else { return 0 };
+        sizes.lease(recall.stage) * recall.unconfirmed.len() as u32
+    }
+
     fn open_recall(&self, now: Instant) -> Option<&Recall> {
         self.recall
             .as_ref()

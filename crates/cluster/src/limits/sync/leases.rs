@@ -149,8 +149,25 @@ impl LimitSync {
         }
     }
 
+    /// The level with which the lease of `reporter` is renewed. The owner renews its own lease without
+    /// a round trip, so it could otherwise spend the leases that it is still recalling.
+    pub(super) fn renewal_level(
+        &self,
+        now: Instant,
+        leased: LeasedKey<'_>,
+        reporter: Actor,
+    ) -> f64 {
+        let level = self.unreserved_level(now, leased);
+        match self.announcement(now, leased.key) {
+            Some(last) if reporter == self.local => {
+                level - f64::from(last.unconfirmed(now, leased.sizes))
+            }
+            _ => level,
+        }
+    }
+
     /// The tokens of a key that are neither used nor reserved.
-    pub(super) fn unreserved_level(&self, now: Instant, leased: LeasedKey<'_>) -> f64 {
+    fn unreserved_level(&self, now: Instant, leased: LeasedKey<'_>) -> f64 {
         let LeasedKey { key, meter, .. } = leased;
         let level = self.level(now, key.0, key.1, meter).unwrap_or(meter.burst());
         level + self.lag_credit(now, key) - f64::from(self.reservations.reserved(key, None))

@@ -78,7 +78,7 @@ impl LimitSync {
         if let Some(response) = response {
             if let Some(mut message) = response {
                 if let Some(leased) = leased {
-                    message.level = self.unreserved_level(now, leased) as f32;
+                    message.level = self.renewal_level(now, leased, source.actor) as f32;
                 }
                 self.send_level(now, limit, source.actor, source.seq, message, levels);
             }
