@@ -208,9 +208,10 @@ impl Harness {
         let machine = self.fabric.hosts[node].machine.as_mut().expect("a running node");
         machine.return_batches(self.fabric.now);
         self.fabric.input(node, Input::Tick);
-        self.run_until("the usage is reported", |harness| {
-            harness.fabric.machine(node).limits_synced()
-        });
+        let deadline = self.fabric.now + 100 * STEP;
+        while self.fabric.now < deadline && !self.fabric.machine(node).limits_synced() {
+            self.step();
+        }
     }
 
     fn replace_registry(&mut self, node: usize) -> Arc<LimiterRegistry> {

@@ -41,7 +41,12 @@ fn run_schedule(seed: u64, size: usize, limit: LimitPlan) -> Vec<i64> {
         match ms {
             CUT_AT => harness.fabric.partition(minority, majority),
             HEAL_AT => harness.fabric.heal(),
-            _ if ms == upgrade_at && ms < HEAL_AT => harness.upgrade(minority[0]),
+            _ if ms == upgrade_at && ms < HEAL_AT => {
+                if uses_batches {
+                    harness.suspend(minority[0]);
+                }
+                harness.upgrade(minority[0]);
+            }
             _ => {}
         }
         for (node, resumes_at) in resumes_at.iter_mut().enumerate().filter(|(_, at)| **at <= ms) {
