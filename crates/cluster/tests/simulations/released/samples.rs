@@ -27,8 +27,8 @@ use tidegate_cluster::wire::records::{
     ViewDigest, ViewPart,
 };
 use tidegate_cluster::wire::usage::{
-    Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, Holdings, LimitInfo, Relay, Request,
-    Response, UsageMessage, UsageRecords, UsageRow,
+    BatchFields, BatchGrant, Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, Holdings, LimitInfo,
+    Notice, Relay, Request, Response, UsageMessage, UsageRecords, UsageRow,
 };
 
 /// The year 2096.
@@ -379,6 +379,16 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             usage(Body::Response(Response::Fetched(vec![FETCHED], Some(usage_records())))),
         ),
         ("usage-stored", usage(Body::Response(Response::Stored))),
+        ("usage-batch-claims", with_batches(Body::Request(Request::Claims(LIMIT, vec![CLAIM])))),
+        (
+            "usage-batch-grants",
+            with_batches(Body::Response(Response::Grants {
+                window_left_ms: 500,
+                rows: vec![GRANT],
+            })),
+        ),
+        ("usage-notices", usage(Body::Request(Request::Notices(9, NOTICES.into())))),
+        ("usage-noticed", usage(Body::Response(Response::Noticed(vec![true, false])))),
     ]
 }
 
@@ -409,6 +419,8 @@ const CLAIM: ClaimRow = ClaimRow {
     },
 };
 const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true, batch: None };
+const NOTICES: [([u8; 8], Notice); 2] =
+    [(KEY, Notice::Recall { seq: 300 }), (KEY, Notice::Granted(7))];
 const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
 
 const ORIGIN: PurgeOrigin = PurgeOrigin { generation: 3, process: 0x0102_0304_0506_0708 };
@@ -458,6 +470,22 @@ fn usage(body: Body) -> Record {
         terms: Vec::new(),
         batches: None,
     })
+}
+
+/// Like [`usage`], with the fields for batches.
+fn with_batches(body: Body) -> Record {
+    let Record::Usage(message) = usage(body) else { unreachable!() };
+    let holdings = Holdings {
+        in_flight: 1,
+        in_flight_since: 300,
+        batch: 1,
+        batch_wanted: 9,
+        follows_grants: true,
+        is_certain: false,
+    };
+    let grant = BatchGrant { granted: Some(9), used: 1.5, reserved_elsewhere: 4 };
+    let batches = Some(BatchFields { claims: vec![holdings], grants: vec![Some(grant)] });
+    Record::Usage(UsageMessage { extension: Some(Default::default()), batches, ..message })
 }
 
 fn usage_records() -> UsageRecords {
