@@ -173,12 +173,13 @@ impl LimitSync {
 
     /// Returns when [`LimitSync::run_exchange`] next has work to do.
     pub(super) fn next_exchange_deadline(&self) -> Option<Instant> {
-        let immediately = self.claims.has_work() || !self.notices.is_empty();
+        let immediately = self.claims.has_work();
         let periodic = self.is_active() && self.peers.peers().next().is_some();
         let deadlines = [
             immediately.then_some(self.last_run),
             self.peers.next_deadline(),
             self.claims.next_deadline(),
+            self.notices.next_deadline(self.last_run),
             if periodic { self.catch_up.next_deadline() } else { None },
             periodic.then_some(self.last_run + HEARTBEAT_INTERVAL),
         ];

@@ -205,7 +205,7 @@ impl LimitSync {
             peers: Links::new(local, now),
             claims: Claims::new(hash_seed),
             busy_keys: BusyKeys::new(hash_seed),
-            notices: Notices::new(),
+            notices: Notices::new(now),
             moves: Moves::default(),
             resets: Resets::default(),
             tier_keys: TierKeys::default(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::{Actor, KeyHash, LimitId};
+use tidegate_base::common::{Actor, LimitId};
 
 use super::LimitSync;
 use crate::limits::LimitedKey;
@@ -12,9 +12,68 @@ use crate::wire::usage::{MAX_NOTICES, Notice, Request};
 
 /// A recall is repeated after this time if the tokens are still needed.
 const RECALL_INTERVAL: Duration = Duration::from_millis(100);
+/// Every grant concerns all holders, so the messages about grants are limited to one per this
+/// interval. Beyond that rate, the grants are summed and sent later.
+const GRANT_MESSAGE_INTERVAL: Duration = Duration::from_millis(1);
+/// How far those messages may run ahead of their interval.
+const GRANT_MESSAGE_BURST: Duration = Duration::from_millis(10);
 
-/// The unsent notices for each holder and limit, and the highest urgency among them.
-pub(super) type Notices = BTreeMap<(Actor, LimitId), (Vec<([u8; 8], Notice)>, Urgency)>;
+type NoticeRows = Vec<([u8; 8], Notice)>;
+
+/// The unsent notices for each holder and limit.
+#[derive(Debug)]
+pub(super) struct Notices {
+    recalls: BTreeMap<(Actor, LimitId), NoticeRows>,
+    grants: BTreeMap<(Actor, LimitId), BTreeMap<[u8; 8], u32>>,
+    /// The highest urgency among the `grants`.
+    urgency: Urgency,
+    grants_due_at: Instant,
+}
+
+impl Notices {
+    pub(super) fn new(now: Instant) -> Self {
+        Notices {
+            recalls: BTreeMap::new(),
+            grants: BTreeMap::new(),
+            urgency: Urgency::Deferrable,
+            grants_due_at: now,
+        }
+    }
+
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        if !self.recalls.is_empty() {
+            return Some(now);
+        }
+        (!self.grants.is_empty()).then(|| self.grants_due_at.max(now))
+    }
+
+    fn push(&mut self, holder: Actor, (limit, key): LimitedKey, notice: Notice, urgency: Urgency) {
+        let key = key.0.to_be_bytes();
+        let Notice::Granted(tokens) = notice else {
+            return self.recalls.entry((holder, limit)).or_default().push((key, notice));
+        };
+        let sum = self.grants.entry((holder, limit)).or_default().entry(key).or_default();
+        *sum = sum.saturating_add(tokens);
+        self.urgency = self.urgency.max(urgency);
+    }
+
+    fn take_due(&mut self, now: Instant) -> Vec<((Actor, LimitId), NoticeRows, Urgency)> {
+        let recalls = std::mem::take(&mut self.recalls).into_iter();
+        let mut due: Vec<_> = recalls.map(|(to, rows)| (to, rows, Urgency::Immediate)).collect();
+        if now < self.grants_due_at {
+            return due;
+        }
+        self.grants_due_at =
+            self.grants_due_at.max(now.checked_sub(GRANT_MESSAGE_BURST).unwrap_or(now));
+        let urgency = std::mem::take(&mut self.urgency);
+        for (to, sums) in std::mem::take(&mut self.grants) {
+            self.grants_due_at += GRANT_MESSAGE_INTERVAL * sums.len().div_ceil(MAX_NOTICES) as u32;
+            let rows = sums.into_iter().map(|(key, sum)| (key, Notice::Granted(sum)));
+            due.push((to, rows.collect(), urgency));
+        }
+        due
+    }
+}
 
 impl LimitSync {
     /// Requests all batches of `key` back, in its limit and the other tiers.
@@ -51,7 +110,7 @@ impl LimitSync {
     }
 
     pub(super) fn send_notices(&mut self, now: Instant) {
-        for ((holder, limit), (rows, urgency)) in std::mem::take(&mut self.notices) {
+        for ((holder, limit), rows, urgency) in self.notices.take_due(now) {
             for rows in rows.chunks(MAX_NOTICES) {
                 self.peers.send_with(
                     now,
@@ -88,12 +147,34 @@ impl LimitSync {
         urgency: Urgency,
     ) {
         if holder != self.local {
-            let (limit, KeyHash(hash)) = key;
-            let (rows, highest) = self.notices.entry((holder, limit)).or_default();
-            rows.push((hash.to_be_bytes(), notice));
-            *highest = urgency.max(*highest);
+            self.notices.push(holder, key, notice, urgency);
         } else if !self.apply_notice(now, holder, key, notice) {
             self.release_abandoned(now, holder, key, notice);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_base::common::{BootId, KeyHash, NodeId, time};
+
+    use super::*;
+
+    #[test]
+    fn grants_for_many_holders_are_summed_but_recalls_are_not_delayed() {
+        let (now, key) = (time::now(), (LimitId(1), KeyHash(0)));
+        let holder = |n| Actor { node: NodeId(n), boot: BootId::new(n) };
+        let mut notices = Notices::new(now);
+        for messages in [100, 0, 0] {
+            (0..100)
+                .for_each(|n| notices.push(holder(n), key, Notice::Granted(5), Urgency::Immediate));
+            assert_eq!(notices.take_due(now).len(), messages);
+        }
+        notices.push(holder(0), key, Notice::Recall { seq: 1 }, Urgency::Immediate);
+        assert_eq!(notices.take_due(now).len(), 1);
+
+        let due_at = notices.next_deadline(now).unwrap();
+        assert_eq!(due_at - now, 100 * GRANT_MESSAGE_INTERVAL);
+        assert_eq!(notices.take_due(due_at)[0].1, [([0; 8], Notice::Granted(10))]);
     }
 }
