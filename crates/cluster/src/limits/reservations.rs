@@ -58,8 +58,14 @@ pub(super) struct Reservations {
 }
 
 impl Reservation {
-    pub(super) fn batch_tokens(&self) -> u32 {
-        self.batch.map_or(0, |batch| batch.tokens)
+    /// The tokens that are not part of a batch.
+    pub(super) fn request_tokens(&self) -> u32 {
+        self.tokens.saturating_sub(self.batch.map_or(0, |batch| batch.tokens))
+    }
+
+    /// The tokens that the repeated claim `seq` may add to its batch, or `None` if that has ended.
+    pub(super) fn added_to_batch(&self, seq: u32) -> Option<u16> {
+        self.batch.map(|batch| if seq == self.seq { batch.granted } else { 0 })
     }
 
     /// The grants that were on their way to the holder when it sent claim `seq` with `holdings`.

@@ -35,9 +35,10 @@ impl GossipMachine {
         keys.iter().for_each(|key| self.limit_sync.reset(now, id, *key, &*self.deps.levels));
     }
 
-    /// Starts to return all batches, which [`GossipMachine::limits_synced`] waits for.
-    pub fn return_batches(&mut self, now: Instant) {
-        self.limit_sync.return_batches(now);
+    /// Starts to return all batches, which [`GossipMachine::limits_synced`] waits for. Returns when
+    /// the last of them is due.
+    pub fn return_batches(&mut self, now: Instant) -> Instant {
+        self.limit_sync.return_batches(now)
     }
 
     /// Prepares the owner tables for a snapshot from which another process continues.

@@ -20,7 +20,6 @@ fn busy_keys_get_exactly_their_quota_beside_a_release_without_batches() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let quota = 1200;
     for programs in mixed_clusters(RELEASE_WITHOUT_BATCHES) {
-        // If only one node uses the second half of the quota, it needs its peers' unused batches.
         for last_nodes in [&ALL_NODES[..], &[0], &[2]] {
             println!("{programs:?}, ending on the nodes {last_nodes:?}");
             let mut cluster = BusyCluster::with_quota(&programs, quota);

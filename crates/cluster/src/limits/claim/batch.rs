@@ -92,7 +92,7 @@ impl Batch {
     pub(super) fn request_tokens(&mut self, now: Instant, row: RowId) -> u16 {
         let size = self.size(now);
         let missing = size.saturating_sub(self.tokens);
-        if self.is_withdrawn
+        if self.is_ending()
             || self.requested.is_some()
             || !self.has_new_demand
             || missing <= size / 4
@@ -120,6 +120,10 @@ impl Batch {
 
     pub(super) fn return_by(&mut self, at: Instant) {
         self.return_at = Some(self.return_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.is_withdrawn || self.return_at.is_some()
     }
 
     pub(super) fn must_be_withdrawn(&self, now: Instant) -> bool {

@@ -36,6 +36,12 @@ impl Claim {
         }
     }
 
+    /// Keeps the workers from spending any more of the batch, and returns it by `return_at`.
+    pub(in crate::limits) fn stop_batch(&mut self, now: Instant, return_at: Instant) {
+        self.handle.iter().for_each(|handle| handle.extend(0, now));
+        self.return_batch_by(return_at);
+    }
+
     /// Extends the batch, after the grantor has accepted it in its response to `sent`.
     pub(in crate::limits) fn extend_batch(
         &mut self,
@@ -44,6 +50,9 @@ impl Claim {
         terms: BatchTerms,
     ) {
         let (Some(batch), Some(handle)) = (&mut self.batch, &self.handle) else { return };
+        if batch.is_ending() {
+            return;
+        }
         handle.extend(batch.record_grant(sent.id, granted, terms).into(), terms.expires_at);
         if granted < sent.row.holdings.batch_wanted {
             // The backup has reserved all of the requested tokens.

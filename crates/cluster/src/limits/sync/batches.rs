@@ -24,15 +24,16 @@ const RETURN_SPACING: Duration = Duration::from_micros(20);
 const WINDOW_MARGIN: Duration = Duration::from_millis(100);
 
 impl LimitSync {
-    /// Starts to return all batches of this node.
-    pub fn return_batches(&mut self, now: Instant) {
+    /// Stops all batches of this node, and starts to return them. Returns when the last is due.
+    pub fn return_batches(&mut self, now: Instant) -> Instant {
         let mut keys = Vec::new();
         for (key, (claim, _)) in self.claims.open.iter_mut().filter(|(_, open)| open.0.has_batch())
         {
-            claim.return_batch_by(now + RETURN_SPACING * keys.len() as u32);
+            claim.stop_batch(now, now + RETURN_SPACING * keys.len() as u32);
             keys.push(*key);
         }
-        keys.into_iter().for_each(|key| self.claims.reschedule(now, key));
+        keys.iter().for_each(|key| self.claims.reschedule(now, *key));
+        now + RETURN_SPACING * keys.len() as u32
     }
 
     /// Returns this node's batches of a key, in its limit and all plans of that limit.
@@ -57,14 +58,18 @@ impl LimitSync {
     ) {
         let key = (report.limit, report.key);
         let Some(demand) = self.busy_keys.record(now, key, cost) else { return };
-        let Some(meter) = self.meter(key.0, levels) else { return };
+        // The table describes the limit in the batch's last report, even if a reload has removed it.
+        let Some(meter) = self.ensure_table(now, key.0, None, levels) else { return };
+        if !meter.refills() && meter.window_left(self.table_time(now).ticks) < 2 * WINDOW_MARGIN {
+            return;
+        }
         let level = report.level.map_or(meter.burst(), f64::from);
         let max_size = max_batch(&meter, level, self.owners.members().len());
         if u32::from(max_size) / 2 < cost || !self.may_start_batch(now, key) {
             return;
         }
         let Some((claim, _)) = self.claims.open.get_mut(&key) else { return };
-        // A reload may have replaced the limiter of an earlier handle.
+        // An earlier handle may belong to a replaced limiter. Dropping it removes the key's entry.
         claim.handle = None;
         claim.handle = levels.batch_handle(key.0, key.1);
         if claim.handle.is_some() {

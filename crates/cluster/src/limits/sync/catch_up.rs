@@ -200,7 +200,8 @@ impl CatchUp {
             };
             fetch.pending.remove(&from);
             fetch.result.reserved += u32::from(row.reserved);
-            fetch.result.contested |= row.is_owner;
+            // The maximum stands for any larger number, which only batches reach. They are being recalled.
+            fetch.result.contested |= row.is_owner || row.reserved == u16::MAX;
             fetch.updated_at = now;
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
 use tidegate_limits::limiter::meter::Meter;
-use tidegate_limits::{LevelSink, LimitSpec, OwnerReply, TokenTerms, UsageReport, UsageSource};
+use tidegate_limits::{Algorithm, LevelSink, OwnerReply, TokenTerms, UsageReport, UsageSource};
 
 use super::LimitSync;
 use super::open_claims::key_of;
@@ -27,7 +27,9 @@ const MAX_LEASED_WAIT: Duration = Duration::from_millis(200);
 
 /// The facts that all claims on one limit share.
 struct ClaimedLimit {
-    spec: LimitSpec,
+    meter: Meter,
+    /// `None` if a reload has removed the limit.
+    algorithm: Option<Algorithm>,
     is_leased: bool,
     allows_concurrent_rows: bool,
 }
@@ -46,6 +48,8 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         self.detect_stall(now);
+        // An open claim must get its new ID before a request can open a second one under that ID.
+        self.refresh_catalog(now, levels);
         if levels.lease_sizes(report.limit).is_none() {
             // Other requests may have been admitted while this one was queued. With its older
             // total, the owner would take those admissions for tokens that are still unused.
@@ -228,8 +232,10 @@ impl LimitSync {
     }
 
     fn claimed_limit(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<ClaimedLimit> {
+        let spec = levels.limit_spec(limit, self.started_at);
         Some(ClaimedLimit {
-            spec: levels.limit_spec(limit, self.started_at)?,
+            meter: spec.map(|spec| spec.meter).or_else(|| self.meter(limit, levels))?,
+            algorithm: spec.map(|spec| spec.algorithm),
             is_leased: levels.lease_sizes(limit).is_some(),
             allows_concurrent_rows: self.peers.all_support_batches(),
         })
@@ -247,25 +253,29 @@ impl LimitSync {
         let grantor = self.token_grantor(now, key);
         let targets = self.owners.for_key(key.0, key.1).map(|owners| self.targets(owners, grantor));
         let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return };
-        let (Some(limit), Some(targets)) = (limit, targets) else {
-            // A reload has removed the limit.
-            self.claims
-                .replies
-                .extend(claim.waiting.drain(..).map(|waiter| (waiter.id, OwnerReply::Nobody)));
+        let is_removed = targets.is_none() || limit.is_none_or(|limit| limit.algorithm.is_none());
+        if is_removed {
+            let waiting = claim.waiting.drain(..);
+            self.claims.replies.extend(waiting.map(|waiter| (waiter.id, OwnerReply::Nobody)));
+            claim.return_batch_by(now);
+        }
+        // The last report of a batch must still reach the owners, because the limit may return.
+        let is_needed = !is_removed || claim.handle.is_some();
+        let (Some(limit), Some(targets), true) = (limit, targets, is_needed) else {
             timer.map(|at| self.claims.timers.remove(&(at, key)));
             self.claims.open.remove(&key);
             return;
         };
-        let ClaimedLimit { spec, is_leased, allows_concurrent_rows } = limit;
+        let ClaimedLimit { meter, algorithm, is_leased, allows_concurrent_rows } = limit;
         let round_trip = grantor.map_or(Duration::ZERO, |grantor| self.peers.rtt(grantor));
         let max_wait = if *is_leased { MAX_LEASED_WAIT + 4 * round_trip } else { MAX_WAIT };
         self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
         let context = RowContext {
             targets,
-            cached: claim.report.level.map_or(0.0, |level| spec.meter.burst() as f32 - level),
+            cached: claim.report.level.map_or(0.0, |level| meter.burst() as f32 - level),
             allows_concurrent_rows: *allows_concurrent_rows,
             round_trip,
-            max_unreported: (grantor == Some(self.local)).then(|| max_tokens_at_risk(&spec.meter)),
+            max_unreported: (grantor == Some(self.local)).then(|| max_tokens_at_risk(meter)),
         };
         let is_responsive = |node| node == self.local || self.peers.is_responsive(node);
         claim.send_rows(now, &context, is_responsive, |to, row, urgency| {
@@ -273,7 +283,9 @@ impl LimitSync {
             rows.push(row);
             *highest = urgency.max(*highest);
         });
-        if targets.grantor.is_none() {
+        if targets.grantor.is_none()
+            && let Some(algorithm) = *algorithm
+        {
             let (report, waiting) = (claim.report, std::mem::take(&mut claim.waiting));
             for waiter in waiting {
                 // A legacy owner cannot take back a token that proves unnecessary.
@@ -285,7 +297,7 @@ impl LimitSync {
                     now,
                     (waiter.id, grantor),
                     (report, waiter.terms.cost),
-                    spec.algorithm.into(),
+                    algorithm.into(),
                 );
             }
         }

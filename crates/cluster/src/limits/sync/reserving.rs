@@ -46,15 +46,10 @@ impl LimitSync {
     ) -> GrantRow {
         let duplicate = self.reservations.granted_if_duplicate(key, node, seq);
         let previous = self.reservations.get(key, node);
-        let previous_batch = previous.and_then(|previous| previous.batch);
-        let is_latest = previous.is_some_and(|previous| previous.seq == seq);
+        let recalled_at = previous.and_then(|previous| previous.batch?.recalled_at);
         let in_flight = previous
             .map_or_else(Vec::new, |previous| previous.grants_in_flight(seq, claim.holdings));
-        let must_be_remembered = previous.is_some()
-            || claim.wanted > 0
-            || claim.held > 0
-            || claim.holdings.has_batch()
-            || claim.terms.refunded > 0;
+        let must_be_remembered = previous.is_some() || must_not_repeat(claim);
         let needs_decision = claim.wanted > 0 && duplicate.is_none();
         // This is `None` if no decision is needed, or if this node may not grant tokens yet.
         let on_peers = needs_decision
@@ -81,7 +76,6 @@ impl LimitSync {
         let mut response = supply.response(claim, granted, on_peers.is_some());
 
         let room = supply.batch_grantable(claim, granted, self.owners.members().len());
-        let recalled_at = previous_batch.and_then(|batch| batch.recalled_at);
         let keeps_batch = claim.holdings.has_batch()
             && same_view
             && recalled_at.is_none()
@@ -89,7 +83,7 @@ impl LimitSync {
         let added = match duplicate {
             _ if !keeps_batch => None,
             None => room,
-            Some(_) => previous_batch.map(|batch| if is_latest { batch.granted } else { 0 }),
+            Some(_) => self.reservations.get(key, node).and_then(|last| last.added_to_batch(seq)),
         };
         if claim.holdings.has_batch() || competing.in_batches > 0 {
             response.batch = Some(BatchGrant {
@@ -231,11 +225,11 @@ impl LimitSync {
         let in_tiers = self.siblings(key).flat_map(|tier| self.reservations.of((tier, key.1)));
         let mut sum = Competing::default();
         for (_, reservation) in others.chain(in_tiers) {
-            let in_batch = reservation.batch_tokens().min(reservation.tokens);
-            sum.in_batches = sum.in_batches.saturating_add(in_batch);
-            sum.for_requests = sum.for_requests.saturating_add(reservation.tokens - in_batch);
+            let for_requests = reservation.request_tokens();
+            sum.for_requests = sum.for_requests.saturating_add(for_requests);
+            sum.in_batches = sum.in_batches.saturating_add(reservation.tokens - for_requests);
             if reservation.is_certain {
-                sum.certain = sum.certain.saturating_add(reservation.tokens - in_batch);
+                sum.certain = sum.certain.saturating_add(for_requests);
             }
         }
         sum
@@ -279,6 +273,10 @@ impl LimitSync {
         (limit, key): LimitedKey,
         used: f64,
     ) {
+        // The cache can include the requests in flight on other nodes, which will be reported.
+        let reservations = self.reservations.of((limit, key)).iter();
+        let used =
+            used - reservations.map(|(_, held)| f64::from(held.request_tokens())).sum::<f64>();
         let table_time = self.table_time(now);
         let Some(table) = self.tables.get_mut(&limit) else { return };
         if used > 0.0 && used.is_finite() && table.keys.level_of(table_time, meter, key).is_none() {
@@ -306,6 +304,11 @@ impl LimitSync {
     pub(super) fn is_primary(&self, (limit, key): LimitedKey) -> bool {
         self.owners.for_key(limit, key).is_some_and(|owners| owners.primary == self.local)
     }
+}
+
+/// Whether a delayed duplicate of `claim` would reserve or refund tokens.
+fn must_not_repeat(claim: &ClaimRow) -> bool {
+    claim.wanted > 0 || claim.held > 0 || claim.holdings.has_batch() || claim.terms.refunded > 0
 }
 
 /// The tokens of `claim` that belong to requests. Of the tokens that its earlier claims wanted, only

@@ -335,6 +335,7 @@ fn busy_quota_is_full_or_proportional_on_each_side_of_a_partition() {
                 let error = (used + admitted as f64 - side_quota) / QUOTA;
                 let label = format!("{nodes} nodes, {side_quota} per side");
                 assert_at_most(&format!("{label}, extra admissions"), error, 0.03);
+                assert_at_most(&format!("{label}, lost quota"), -error, 0.05);
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use super::changes::start;
 use super::messages::settled;
+use super::plans::set_plans;
 use super::*;
 
 const CLIENTS: u32 = 6;
@@ -131,6 +132,57 @@ fn lowered_quota_applies_to_existing_batches() {
     harness.routes[0][0] = daily_window(305);
     harness.reload_all();
     assert_eq!(send(&mut harness, &ALL, 100), 5.0);
+}
+
+#[test]
+fn limit_that_is_removed_and_restored_keeps_the_unreported_usage() {
+    let mut harness = with_batches(3);
+    let routes = std::mem::take(&mut harness.routes);
+    harness.reload_all();
+    (0..3000).for_each(|_| harness.step());
+    harness.routes = routes;
+    harness.reload_all();
+    assert_eq!(send(&mut harness, &[0], 750), 700.0);
+}
+
+/// Another period changes the ID of the limit, and the IDs of its plans.
+#[test]
+fn reload_that_changes_the_id_of_a_plan_keeps_the_unreported_usage() {
+    let mut harness = settled(LAN, 3, vec![daily_window(1000)]);
+    harness.request_plans = &["pro"];
+    set_plans(&mut harness, &[("pro", daily_window(1000))]);
+    assert_eq!(send(&mut harness, &ALL, 300), 300.0);
+    harness.routes[0][0] = bucket(1000.0, 30.0 * DAY);
+    harness.reload_all();
+    assert_eq!(send(&mut harness, &[0], 750), 700.0);
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn upgrade_returns_thousands_of_batches() {
+    const KEYS: u32 = 7000;
+    let mut harness = settled(LAN, 3, vec![daily_window(1000)]);
+    // Each round starts a third of the batches, and keeps the earlier ones in use.
+    for round in 0..3 {
+        for client in 0..KEYS {
+            let requests = if client % 3 == round { 3 } else { 1 };
+            (0..requests).for_each(|_| harness.request(0, (0, client)));
+            if client % 8 == 0 {
+                harness.step();
+            }
+        }
+    }
+    harness.finish_requests();
+    let start = harness.fabric.now;
+    harness.suspend(0);
+    assert!(
+        harness.fabric.now - start > 110 * STEP,
+        "too few batches: {:?}",
+        harness.fabric.now - start
+    );
+    harness.upgrade(0);
+    (0..3000).for_each(|_| harness.step());
+    assert_eq!((0..KEYS).filter(|client| harness.usage((0, *client)) != 5.0).count(), 0);
 }
 
 #[test]

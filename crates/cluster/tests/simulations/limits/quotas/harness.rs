@@ -206,9 +206,8 @@ impl Harness {
     /// Prepares `node` for [`Harness::upgrade`], as its agent does before it is suspended.
     pub(super) fn suspend(&mut self, node: usize) {
         let machine = self.fabric.hosts[node].machine.as_mut().expect("a running node");
-        machine.return_batches(self.fabric.now);
+        let deadline = machine.return_batches(self.fabric.now) + 100 * STEP;
         self.fabric.input(node, Input::Tick);
-        let deadline = self.fabric.now + 100 * STEP;
         while self.fabric.now < deadline && !self.fabric.machine(node).limits_synced() {
             self.step();
         }
