@@ -13,7 +13,7 @@ stage_packages() {
         varnishtest:varnish htpasswd:apache2-utils promtool:prometheus goaccess:goaccess \
         iperf3:iperf3 wrk:wrk h2load:nghttp2-client slowhttptest:slowhttptest \
         pebble:pebble knotd:knot kdig:knot-dnsutils named:bind9 caddy:caddy faketime:faketime \
-        git:git jq:jq lighttpd:lighttpd /usr/share/tomcat10/bin/catalina.sh:tomcat10-common /usr/bin/django-admin:python3-django \
+        git:git jq:jq \
         chromium:chromium chromedriver:chromium-driver strace:strace valgrind:valgrind systemd-analyze:systemd \
         /usr/lib/python3/dist-packages/jwt:python3-jwt /usr/lib/python3/dist-packages/cryptography:python3-cryptography \
         /usr/lib/python3/dist-packages/jsonschema:python3-jsonschema /usr/lib/python3/dist-packages/yaml:python3-yaml
@@ -23,10 +23,6 @@ stage_packages() {
         { echo 'install Vault, or micromamba to download it'; return 1; }
     install_python_packages aioquic aioquic==1.10.0
     install_python_packages otlp opentelemetry-proto==1.46.2 grpcio==1.86.1
-    # An S3 server, and a client that verifies checksums, which Debian 12's boto3 does not do by default.
-    command -v minio || micromamba create --yes --quiet --prefix "$tools/minio" --channel conda-forge minio-server=2025.01 ||
-        { echo 'install MinIO, or micromamba to download it'; return 1; }
-    install_python_packages boto3 boto3==1.45.10 botocore==1.45.10
     # Service discovery APIs. Debian has packages for only some of them.
     hash consul etcd kube-apiserver kubectl 2>/dev/null ||
         micromamba create --yes --quiet --prefix "$tools/discovery" --channel conda-forge \
@@ -37,7 +33,12 @@ stage_packages() {
 # The additional tools of the release tier.
 stage_release_packages() {
     install_missing docker:docker.io docker-compose:docker-compose debootstrap:debootstrap lintian:lintian \
-        testssl:testssl.sh sslscan:sslscan spin:spin nft:nftables dnsperf:dnsperf sockperf:sockperf
+        testssl:testssl.sh sslscan:sslscan spin:spin nft:nftables dnsperf:dnsperf sockperf:sockperf \
+        lighttpd:lighttpd /usr/share/tomcat10/bin/catalina.sh:tomcat10-common /usr/bin/django-admin:python3-django
+    # An S3 server, and a client that verifies checksums, which Debian 12's boto3 does not do by default.
+    command -v minio || micromamba create --yes --quiet --prefix "$tools/minio" --channel conda-forge minio-server=2025.01 ||
+        { echo 'install MinIO, or micromamba to download it'; return 1; }
+    install_python_packages boto3 boto3==1.45.10 botocore==1.45.10
     docker info >/dev/null 2>&1 || start_docker
     # For deploy/package. It runs for a second, so it is not worth optimizing.
     cargo deb --version 2>/dev/null || cargo install --locked --debug --no-default-features cargo-deb

@@ -22,7 +22,7 @@ const TOOLS: [Requirement; 3] = [
 ];
 
 #[test]
-#[ignore = "needs root, Pebble, nginx and certbot"]
+#[ignore = "release: needs root, Pebble, nginx and certbot"]
 fn certbot_renews_after_the_steps_of_the_migration_guide() {
     scenario(&TOOLS, || {
         let mut site = Site::new(1);

@@ -66,7 +66,7 @@ fn failure_under_a_fast_clock_is_retried_after_the_correction() {
 }
 
 #[test]
-#[ignore = "needs root, Pebble and faketime"]
+#[ignore = "release: needs root, Pebble and faketime, and waits for a renewal"]
 fn node_with_a_slow_clock_renews_by_the_clock_of_the_ca() {
     scenario(&FAKETIME, || {
         let mut site = Site::new(1);

@@ -80,7 +80,7 @@ fn successor_finalizes_a_ready_order() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: needs root and Pebble"]
 fn successor_downloads_the_certificate_of_a_valid_order() {
     scenario(&[], || successor_finishes_the_order(CERTIFICATE));
 }

@@ -42,7 +42,7 @@ const REQUIREMENTS: &[Requirement] = &[
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
-#[ignore = "needs root, Chromium and five applications: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: starts five third-party applications and Chromium"]
 fn real_applications_work_behind_one_rule() {
     let Some(_permit) = acquire_permit(&[REQUIREMENTS, &CHROMIUM[..]].concat()) else { return };
     isolated(|| {

@@ -22,7 +22,7 @@ const FLOOD_SECONDS: u32 = 10;
 const BATCH_SIZE: u32 = 20;
 
 #[test]
-#[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: measures for 40 s"]
 fn idle_node_sends_less_than_1_kb_per_second() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let cluster = TestCluster::start(&["rate_limit: { requests_per_second: 1000 }"]);

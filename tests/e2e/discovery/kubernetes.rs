@@ -58,7 +58,7 @@ fn apply_slice(dir: &Path, octet: u8, conditions: &Value) {
 }
 
 #[test]
-#[ignore = "needs root, kube-apiserver, etcd and nginx"]
+#[ignore = "release: needs etcd and kube-apiserver, and restarts the API server"]
 fn follows_a_rollout_a_restart_a_rotated_token_and_an_expired_watch() {
     let requirements = [&TOOLS[..], &NGINX, &[Requirement::Root, CURL, IP]].concat();
     let Some(_permit) = acquire_permit(&requirements) else { return };

@@ -90,7 +90,7 @@ fn curl_downloads_and_uploads_large_bodies() {
 }
 
 #[test]
-#[ignore = "needs iperf3: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs iperf3 and an idle host"]
 fn iperf3_transfers_in_both_directions() {
     let Some(_permit) =
         acquire_permit(&[Requirement::Tool("iperf3", "iperf3"), Requirement::IdleHost])

@@ -53,7 +53,7 @@ fn rotation_fails_no_request_and_keeps_sessions_and_state() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: needs root, and repeats the rotation for every step"]
 fn killing_any_node_at_any_step_leaves_one_cluster() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);

@@ -69,7 +69,7 @@ fn replacing_every_host_in_turn_needs_no_force() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: needs root, and starts ten nodes"]
 fn scaling_from_3_to_10_nodes_and_back_needs_no_force() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);

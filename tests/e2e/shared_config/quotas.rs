@@ -25,10 +25,22 @@ fn admitted(nodes: &[Member]) -> usize {
 #[test]
 #[ignore = "needs root"]
 fn bundled_overrides_apply_on_every_node_and_stay_secret() {
+    check_bundled_overrides(1000);
+}
+
+#[test]
+#[ignore = "release: needs root, and loads 100,000 overrides on three nodes"]
+fn a_hundred_thousand_bundled_overrides_apply_on_every_node() {
+    check_bundled_overrides(100_000);
+}
+
+/// Applies a file of `count` overrides, of which the last is for [`KEY`].
+fn check_bundled_overrides(count: u32) {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);
     let apply = |quota: u32| {
-        let file: String = (0..100_000).map(|n| format!("customer-{n} {quota}\n")).collect();
+        let file: String =
+            (100_000 - count..100_000).map(|n| format!("customer-{n} {quota}\n")).collect();
         site.write("plans.txt", &file);
         let limit = format!(
             "    rate_limit: {{ key: \"header:K\", limit: 1, window: 30d, overrides_file: plans.txt, \

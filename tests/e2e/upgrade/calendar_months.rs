@@ -17,7 +17,7 @@ const QUOTA: usize = 12;
 const HOUR: i64 = 3600;
 
 #[test]
-#[ignore = "needs faketime"]
+#[ignore = "release: needs faketime, and repeats the test of December"]
 fn quotas_stay_exact_across_the_end_of_february() {
     cross_month_end("2028-03-01T00:00:00Z", 29);
 }

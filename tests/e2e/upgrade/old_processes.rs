@@ -129,7 +129,7 @@ fn old_process_closes_its_connections_after_upgrade_timeout() {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: upgrades a node seventeen times"]
 fn oldest_of_seventeen_old_processes_is_stopped_even_if_it_is_frozen() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let backend = Backend::echo("b");

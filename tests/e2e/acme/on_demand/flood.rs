@@ -45,7 +45,7 @@ fn denials_are_cached_and_a_scanner_blocks_no_other_client() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: needs root and Pebble"]
 fn a_thousand_random_names_leave_no_trace() {
     scenario(&[], || flood(1000));
 }

@@ -142,7 +142,7 @@ fn names_survive_outages_restarts_and_upgrades_and_reach_a_new_node() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: needs root and Pebble, and waits for a renewal"]
 fn name_moves_to_a_new_ca_with_its_next_renewal() {
     scenario(&[], || {
         let (mut site, ca, ask) = start(&CaOptions::default(), "");

@@ -30,7 +30,7 @@ fn open_manual(backend: &Backend) -> (Node, Browser, String) {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: renders every page in Chromium"]
 fn no_table_or_page_overflows_on_desktop_or_phone() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let backend = Backend::http("b1");

@@ -113,7 +113,7 @@ fn shows_traffic_breakdown_and_merges_duplicate_failures() {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium"]
 fn detail_view_shows_settings_and_charts_with_keyboard_access() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let backend = Backend::http("b1");

@@ -175,7 +175,7 @@ fn windows_load_when_the_first_update_is_slow() {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs chromium, and waits for a timeout"]
 fn page_reconnects_after_silent_connection_loss() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let (_backend, node) = start_node();

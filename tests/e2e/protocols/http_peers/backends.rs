@@ -117,7 +117,7 @@ fn check_transfers(case: &str, web: SocketAddr, site: &Site, lines: &[u8], uploa
 }
 
 #[test]
-#[ignore = "needs nginx and haproxy: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs nginx and haproxy, and sends large bodies over every protocol"]
 fn uploads_and_downloads_pass_unchanged() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let certs = Certs::generate();

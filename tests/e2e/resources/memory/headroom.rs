@@ -7,7 +7,7 @@ const SERVICES: usize = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
-#[ignore = "loads 10,000 services: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: loads 10,000 services"]
 fn reload_and_config_show_need_bounded_memory() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let config = services(free_address(), SERVICES);
