@@ -66,7 +66,8 @@ stage_earlier_releases() (
 # The unit and integration tests that only measure, or that need an idle host.
 stage_measurements() { run_tests "$dev_tests" --tier release --exclude-target simulations --threads 1; }
 
-stage_long_simulations() { run_simulations --tier release; }
+# The default tier supplies the large simulations that the stage `simulations` omits.
+stage_long_simulations() { run_simulations --tier release --tier default; }
 
 # Repeats the simulations with several versions in each cluster.
 stage_mixed_versions() { SIM_VERSIONS=1 run_simulations --tier default --tier slow; }

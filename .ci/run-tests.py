@@ -69,7 +69,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--tier", action="append", required=True, choices=get_args(Tier), help="run this tier")
     parser.add_argument("--exclude-target", action="append", default=[], metavar="NAME", help="skip this binary")
     parser.add_argument("--filter", default="", metavar="REGEX", help="run only the tests whose name matches")
-    parser.add_argument("--skip-default", metavar="REGEX", help="skip the matching tests of the default tier")
+    parser.add_argument(
+        "--skip-default", action="append", default=[], metavar="REGEX", help="skip these tests of the default tier"
+    )
     parser.add_argument("--threads", type=int, default=8, help="run this many tests concurrently")
     parser.add_argument("--durations", type=Path, metavar="FILE", help="write the durations to this file")
     parser.add_argument("--list", action="store_true", help="print the tests instead of running them")
@@ -108,7 +110,7 @@ def tier_of(reason: str) -> Tier:
 
 
 def is_selected(name: str, tier: Tier, args: argparse.Namespace) -> bool:
-    if tier == "default" and args.skip_default and re.search(args.skip_default, name):
+    if tier == "default" and any(re.search(pattern, name) for pattern in args.skip_default):
         return False
     return tier in args.tier and re.search(args.filter, name) is not None
 
