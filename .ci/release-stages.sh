@@ -12,6 +12,8 @@ from cyclonedx.validation.json import JsonStrictValidator
 sys.exit(JsonStrictValidator(SchemaVersion.V1_6).validate_str(sys.stdin.read()))'
 }
 
+stage_doc() { RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps; }
+
 # Builds each crate from its archive, with only its own features, as `cargo publish` does.
 stage_crates() { CARGO_PROFILE_DEV_DEBUG=false cargo package --locked --workspace --exclude 'tidegate-test-*' --allow-dirty; }
 

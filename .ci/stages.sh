@@ -91,8 +91,6 @@ stage_clippy() {
     cargo clippy --locked --package tidegate --no-default-features --lib -- -D warnings
 }
 
-stage_doc() { RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps; }
-
 # Instructions and system calls per request must stay within 3% of the recorded values.
 stage_cost() { benches/cost/check.py "$optimized_binary"; }
 
