@@ -85,9 +85,14 @@ stage_release_e2e() {
     TIDEGATE_STATIC_BIN=$image_binary TIDEGATE_RELEASES=$earlier_binaries OVERVIEW_COST=1 run_e2e "${tiers[@]}"
 }
 
-# The default schedules contain every kind of fault. The second run adds the remaining features.
+# The schedules of the default seed contain every kind of fault. The other runs use a new seed unless FAULT_SEED is set, and
+# the last run adds the remaining features.
 stage_faults() {
-    local test='^faults::cluster_keeps_its_invariants$'
+    local test='^faults::cluster_keeps_its_invariants$' seed=${FAULT_SEED:-$SRANDOM}
+    echo "NOTE: to repeat these schedules, run: FAULT_SEED=$seed .ci/run faults"
+    unset FAULT_SEED
+    TEST_FILTER=$test run_e2e --tier slow
+    export FAULT_SEED=$seed
     TEST_FILTER=$test run_e2e --tier slow
     TEST_FILTER=$test FAULT_ALL_FEATURES=1 FAULT_NODES=3 FAULT_SECONDS=${FAULT_SECONDS:-600} run_e2e --tier slow
 }
