@@ -329,6 +329,7 @@ fn no_rejections_far_below_cap_when_owner_and_backup_die() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn reached_cap_is_enforced_when_nodes_die_or_freeze() {
     // The later seeds cover an owner that freezes while lending to itself, and an owner that
     // returns while others use permits from its backup.

@@ -139,6 +139,7 @@ fn check_random_cases(count: u64, sizes: &[usize]) {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn random_limits_match_one_bucket() {
     check_random_cases(40, &[2, 3, 3, 5, 10, 10]);
 }

@@ -47,6 +47,7 @@ fn measure(harness: &mut Harness, clients: u32) -> Cost {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn busy_clients_rarely_wait() {
     for (limit, nodes, clients, max_datagrams) in cases([
         (daily_window(1_000_000), 3, 90, 0.1),

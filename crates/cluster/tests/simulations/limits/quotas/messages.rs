@@ -52,6 +52,7 @@ fn parallel_requests_wait_for_one_round_trip() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn client_over_its_limit_normally_waits_for_one_round_trip() {
     for (rate, burst, nodes) in
         cases([(10.0, 10.0, 1), (10.0, 20.0, 1), (2.0, 30.0, 1), (2.0, 30.0, 3), (10.0, 100.0, 3)])

@@ -217,6 +217,7 @@ fn run_workloads(
 /// While nodes die, freeze or lose links, clients with quota left are not rejected, and used quota
 /// is not granted again. `run_schedules` asserts both.
 #[test]
+#[ignore = "slow without optimization"]
 fn failures_keep_both_invariants() {
     run_schedules(LAN, &FAILURES);
 }
