@@ -4,6 +4,8 @@ use std::io;
 
 /// A nice value near the highest priority that normal time-sharing scheduling allows.
 const HIGH_PRIORITY_NICE: i32 = -19;
+/// A nice value that gives a thread about twice the CPU share of a worker.
+const MODERATE_PRIORITY_NICE: i32 = -3;
 /// A nice value that still gives a thread about 10% of a saturated CPU.
 const LOW_PRIORITY_NICE: i32 = 10;
 
@@ -14,16 +16,26 @@ const LOW_PRIORITY_NICE: i32 = 10;
 /// # Errors
 /// The process lacks `CAP_SYS_NICE` and `RLIMIT_NICE` is too low. The priority is unchanged.
 pub fn raise_thread_priority() -> io::Result<()> {
-    // SAFETY: `setpriority` takes no pointers. On Linux, 0 selects the calling thread.
-    let result = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, HIGH_PRIORITY_NICE) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    set_nice(HIGH_PRIORITY_NICE)
+}
+
+/// Gives the calling thread a priority slightly above that of the workers, if it is allowed to.
+#[doc(hidden)]
+pub fn moderate_thread_priority() {
+    let _ = set_nice(MODERATE_PRIORITY_NICE);
 }
 
 /// Lowers the priority of the calling thread, so that background work does not delay traffic.
 #[doc(hidden)]
 pub fn lower_thread_priority() {
-    // SAFETY: `setpriority` takes no pointers. Lowering the priority needs no privileges.
-    let _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, LOW_PRIORITY_NICE) };
+    // Lowering the priority needs no privileges.
+    let _ = set_nice(LOW_PRIORITY_NICE);
+}
+
+fn set_nice(nice: i32) -> io::Result<()> {
+    // SAFETY: `setpriority` takes no pointers. On Linux, 0 selects the calling thread.
+    let result = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 #[cfg(test)]

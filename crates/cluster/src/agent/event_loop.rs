@@ -14,12 +14,14 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
+use super::priority::PriorityControl;
 use super::usage_saver::UsageSaver;
 use super::{Agent, AgentCommand, HANDOVER_TIMEOUT, LOG, SuspendedState};
 use crate::agent::seeds::{RESOLVE_TIMEOUT, SLOW_RESOLVE_TIMEOUT, Seeds, resolve_seeds};
 use crate::agent::status::PublishedVotes;
 use crate::calls::PeerResponse;
 use crate::limits::owner_client::QueuedRequest;
+use crate::limits::replies::Replies;
 use crate::limits::requests::RequestId;
 use crate::machine::{CallId, GossipMachine, Input, Output, StartupSync, StreamEvent};
 use crate::transport::keyring::Keyring;
@@ -65,6 +67,7 @@ pub(super) struct AgentLoop<'a> {
     /// While a suspension is pending: its deadline, and where to send the state.
     suspending: Option<(Instant, oneshot::Sender<SuspendedState>)>,
     next_metrics_at: Instant,
+    priority: PriorityControl,
 }
 
 /// Why the event loop ended.
@@ -80,6 +83,7 @@ type LocalQueryResponse = (StreamId, Option<Vec<u8>>);
 enum LoopEvent {
     Tick,
     Urgent,
+    QueuedWork,
     Readable,
     Command(Option<AgentCommand>),
     Seeds(Seeds),
@@ -115,6 +119,7 @@ impl<'a> AgentLoop<'a> {
             leaving: None,
             suspending: None,
             next_metrics_at: time::now(),
+            priority: PriorityControl::new(time::now()),
         })
     }
 
@@ -141,6 +146,7 @@ impl<'a> AgentLoop<'a> {
             self.start_requests(requests);
             self.apply_outputs();
             self.publish_status();
+            self.priority.update(time::now(), self.machine.limit_sync().totals.claimed);
             self.poll_leave();
             if self.poll_suspend() {
                 return LoopExit::Suspended;
@@ -155,14 +161,15 @@ impl<'a> AgentLoop<'a> {
                 _ = self.socket.readable() => LoopEvent::Readable,
                 Some(seeds) = self.seeds.recv() => LoopEvent::Seeds(seeds),
                 Some((stream, response)) = self.responses.recv() => LoopEvent::QueryResponse(stream, response),
-                () = self.agent.queued_work.notified() => LoopEvent::Tick,
+                () = self.agent.queued_work.notified() => LoopEvent::QueuedWork,
                 (stream, event) = self.streams.next() => LoopEvent::Stream(stream, event),
                 () = self.agent.urgent.notified() => LoopEvent::Urgent,
                 () = sleep_until(deadline.into()) => LoopEvent::Tick,
             };
             match event {
-                // Every iteration starts with an input, which also runs the timers.
-                LoopEvent::Tick => {}
+                // Every iteration takes that work.
+                LoopEvent::QueuedWork => {}
+                LoopEvent::Tick => self.machine.handle(time::now(), Input::Tick),
                 LoopEvent::Urgent => self.machine.handle(time::now(), Input::Urgent),
                 LoopEvent::Readable => self.receive_datagrams(),
                 LoopEvent::Seeds(seeds) => self.handle_seeds(seeds),
@@ -320,6 +327,7 @@ impl<'a> AgentLoop<'a> {
             self.machine.handle(time::now(), Input::Keys(keyring));
         }
         let (mut members_changed, mut votes_changed, mut persist) = (false, false, false);
+        let mut replies = Replies::default();
         while let Some(output) = self.machine.poll_output() {
             match output {
                 Output::Send { to, bytes } => self.send_datagram(to, &bytes),
@@ -334,11 +342,13 @@ impl<'a> AgentLoop<'a> {
                         continue;
                     };
                     // If the worker has stopped waiting, release the tokens that it was granted.
-                    if let (Err(OwnerReply::Granted { .. }), OwnerRequest::Token(report)) =
-                        (sender.send(reply), request)
+                    if sender.is_closed()
+                        && let (OwnerReply::Granted { .. }, OwnerRequest::Token(report)) =
+                            (reply, request)
                     {
                         self.machine.release_token(time::now(), report, terms.cost);
                     }
+                    replies.push(sender, reply);
                 }
                 Output::Query { stream, query } => self.forward_query(stream, query),
                 Output::CallResults { call, results } => {
@@ -349,6 +359,7 @@ impl<'a> AgentLoop<'a> {
                 Output::Persist => persist = true,
             }
         }
+        replies.deliver();
         if persist {
             self.persist();
         }

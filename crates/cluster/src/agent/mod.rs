@@ -4,6 +4,7 @@
 mod advertise;
 mod event_loop;
 pub(crate) mod interfaces;
+mod priority;
 pub(crate) mod seeds;
 pub(crate) mod status;
 mod suspension;

@@ -69,7 +69,7 @@ impl Agent {
         loop {
             tokio::select! {
                 // A suspended agent cannot reach any key owner, so the worker must not wait.
-                Some((_, reply)) = requests.recv() => drop(reply.send(OwnerReply::Nobody)),
+                Some((_, reply)) = requests.recv() => reply.send(OwnerReply::Nobody),
                 command = commands.recv() => match command? {
                     AgentCommand::Resume(SuspendedState { state, usage }, resumed) => {
                         *self.state.lock() = state;

@@ -4,16 +4,14 @@ use std::time::{Duration, Instant};
 
 use super::{LimitedKey, SeededMap, seeded_map};
 
-/// A key is busy if it has this many requests within `BUSY_PERIOD`. A client that sends two
-/// requests per second never has.
-const BUSY_REQUESTS: u32 = 3;
+/// A key is busy if it has three requests within this time, or two within half of it.
 const BUSY_PERIOD: Duration = Duration::from_millis(750);
 /// How long a key gets no batch after its owner has denied or recalled one.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Demand is measured over at most about this time.
 const MAX_DEMAND_PERIOD: Duration = Duration::from_secs(2);
 /// A batch is at most this many times the measured tokens, so that a short burst reserves little.
-const MAX_GROWTH: f64 = 4.0;
+const MAX_GROWTH: f64 = 8.0;
 
 #[derive(Debug)]
 pub(super) struct BusyKeys {
@@ -33,8 +31,14 @@ impl BusyKeys {
         BusyKeys { counts: seeded_map(seed) }
     }
 
-    /// Counts a request that needs `cost` tokens. Returns the key's demand if the key is busy.
-    pub(super) fn record(&mut self, now: Instant, key: LimitedKey, cost: u32) -> Option<Demand> {
+    /// Counts a request that needs `cost` tokens. If the key is busy, returns its recent requests and
+    /// its demand.
+    pub(super) fn record(
+        &mut self,
+        now: Instant,
+        key: LimitedKey,
+        cost: u32,
+    ) -> Option<(u32, Demand)> {
         let (since, requests) = self.counts.entry(key).or_insert((now, 0));
         if now < *since {
             return None;
@@ -45,7 +49,8 @@ impl BusyKeys {
         }
         *requests += 1;
         let tokens = f64::from(*requests) * f64::from(cost);
-        (*requests >= BUSY_REQUESTS).then_some(Demand { since: *since, tokens })
+        let is_busy = *requests > 2 || (*requests == 2 && now <= *since + BUSY_PERIOD / 2);
+        is_busy.then_some((*requests, Demand { since: *since, tokens }))
     }
 
     pub(super) fn pause(&mut self, now: Instant, key: LimitedKey) {

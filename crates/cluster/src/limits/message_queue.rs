@@ -25,6 +25,7 @@ pub(super) struct MessageQueue {
     /// Oldest first.
     messages: Vec<QueuedMessage>,
     urgent_hops: BTreeSet<Actor>,
+    last_sent_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -43,7 +44,9 @@ impl MessageQueue {
         message: UsageMessage,
         urgency: Urgency,
     ) {
-        if urgency == Urgency::Immediate {
+        // On a quiet node, no other message would arrive in time, and the timer would cost a wakeup.
+        let is_quiet = self.last_sent_at.is_none_or(|at| now > at + MAX_DELAY);
+        if urgency == Urgency::Immediate || is_quiet {
             self.urgent_hops.insert(hop);
         }
         self.messages.push(QueuedMessage { hop, message, queued_at: now, urgency });
@@ -76,6 +79,7 @@ impl MessageQueue {
                 queued.message.sent_at =
                     queued.message.sent_at.wrapping_add(delay.as_micros() as u32);
             }
+            self.last_sent_at = Some(now);
             due.push((queued.hop, queued.message));
         }
         due

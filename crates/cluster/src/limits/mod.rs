@@ -15,6 +15,7 @@ pub(crate) mod owner_client;
 pub mod owner_link;
 pub mod owner_table;
 pub mod owners;
+pub(crate) mod replies;
 pub mod reporters;
 pub mod requests;
 mod reservations;

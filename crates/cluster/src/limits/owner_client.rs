@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::time;
 use tidegate_limits::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest, TokenTerms};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio::sync::oneshot;
 use tokio::time::timeout;
+
+use super::replies::ReplySender;
 
 /// Maximum number of requests queued for the agent.
 const MAX_QUEUED_REQUESTS: usize = 16_384;
@@ -21,7 +22,7 @@ const GRACE_PERIOD: Duration = Duration::from_millis(10);
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request, its terms, and the channel for its reply.
-pub(crate) type QueuedRequest = ((OwnerRequest, TokenTerms), oneshot::Sender<OwnerReply>);
+pub(crate) type QueuedRequest = ((OwnerRequest, TokenTerms), ReplySender);
 
 /// The workers' side of the channel.
 pub(crate) struct RequestQueue {
@@ -69,7 +70,7 @@ impl OwnerClient for RequestQueue {
     /// Passes a worker's request to the gossip agent, and waits for the reply of the key's owner.
     /// Resolves to `OwnerReply::Nobody` if the queue is full, or the agent stalls or restarts.
     fn ask_tokens(&self, request: OwnerRequest, terms: TokenTerms) -> OwnerFuture<'_> {
-        let (reply_tx, mut reply_rx) = oneshot::channel();
+        let (reply_tx, mut reply_rx) = ReplySender::channel();
         if self.requests.try_send(((request, terms), reply_tx)).is_err() {
             self.clock.queue_full_failures.fetch_add(1, Ordering::Relaxed);
             return Box::pin(std::future::ready(OwnerReply::Nobody));
@@ -152,7 +153,7 @@ mod tests {
         let (reply, ()) = tokio::join!(queue.ask(PERMITS), async {
             let (request, reply_tx) = requests.recv().await.unwrap();
             assert_eq!(request, (PERMITS, TokenTerms::immediate(1)));
-            reply_tx.send(OwnerReply::Granted { level: 3.0 }).unwrap();
+            reply_tx.send(OwnerReply::Granted { level: 3.0 });
         });
         assert_eq!(reply, OwnerReply::Granted { level: 3.0 });
         assert_eq!(clock.failures(), (0, 0));
@@ -166,7 +167,7 @@ mod tests {
             let (reply, ()) = tokio::join!(queue.ask(request), async {
                 let (_, reply_tx) = requests.recv().await.unwrap();
                 sleep(Duration::from_millis(200)).await;
-                reply_tx.send(OwnerReply::Granted { level: 0.0 }).unwrap();
+                reply_tx.send(OwnerReply::Granted { level: 0.0 });
             });
             assert_eq!((reply, clock.failures()), (OwnerReply::Granted { level: 0.0 }, (0, 0)));
         }

@@ -30,7 +30,7 @@ use rand::{Rng, SeedableRng};
 use tidegate_base::common::{Actor, NodeId};
 use tidegate_base::health::Vote;
 use tidegate_limits::ClusterSize;
-use tidegate_limits::TokenTerms;
+use tidegate_limits::{OwnerRequest, TokenTerms};
 
 use crate::calls::pending::PendingCalls;
 use crate::limits::requests::PendingRequests;
@@ -68,6 +68,8 @@ pub struct GossipMachine {
     clock: clock::Clock,
     /// Time of the last input.
     last_input_at: Instant,
+    /// The `outputs` already include the messages about limits.
+    has_packed: bool,
     secret: u64,
     rng: StdRng,
     plain_codec: PlainCodec,
@@ -152,6 +154,7 @@ impl GossipMachine {
             started_at: now,
             clock: clock::Clock::new(now, setup.unix_ms),
             last_input_at: now,
+            has_packed: false,
             secret,
             rng,
             driver,
@@ -198,10 +201,20 @@ impl GossipMachine {
     /// Handles an input. Afterwards poll the outputs, then the timeout.
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {
         self.last_input_at = now;
+        self.has_packed = false;
         if self.ownership.detect_pause(now) {
             self.notify_protocols(now, MemberEvent::Resumed);
         }
-        self.driver.run_timers(now);
+        // Requests for tokens are frequent, and concern no other protocol.
+        let needs_tick = match &input {
+            Input::Requests(requests) => {
+                requests.iter().any(|request| !matches!(request.1, OwnerRequest::Token(_)))
+            }
+            _ => true,
+        };
+        if needs_tick {
+            self.driver.run_timers(now);
+        }
         match input {
             Input::Tick => {}
             Input::Urgent => {
@@ -267,15 +280,18 @@ impl GossipMachine {
                 self.has_left = true;
             }
         }
-        self.tick(now);
+        if needs_tick {
+            self.tick(now);
+        }
     }
 
     /// Returns the next action to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         // Messages about limits are packed last, so that they share as few datagrams as possible.
-        if self.outputs.is_empty() {
+        if self.outputs.is_empty() && !std::mem::take(&mut self.has_packed) {
             self.send_rate_limit_messages(self.last_input_at);
             self.send_owner_batches(self.last_input_at);
+            self.has_packed = !self.outputs.is_empty();
         }
         self.outputs.pop_front()
     }

@@ -9,9 +9,9 @@ use crate::limits::busy_keys::Demand;
 /// A batch is returned after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Spent tokens are reported within this time.
-const MAX_REPORT_DELAY: Duration = Duration::from_millis(250);
+const MAX_REPORT_DELAY: Duration = Duration::from_millis(450);
 /// Deadlines are multiples of this interval if possible, so that many keys share a datagram.
-const SEND_INTERVAL: Duration = Duration::from_millis(20);
+const SEND_INTERVAL: Duration = Duration::from_millis(50);
 /// The same for the deadlines that are too close for `SEND_INTERVAL`.
 const SHORT_SEND_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -122,6 +122,16 @@ impl Batch {
         self.return_at = Some(self.return_at.map_or(at, |earlier| earlier.min(at)));
     }
 
+    /// Whether a further `delay` neither empties the batch nor costs the client a token's refill.
+    pub(super) fn can_wait(&self, now: Instant, delay: Duration) -> bool {
+        let BatchTerms { max_size, expires_at, refill } = self.terms;
+        let needed = f64::from(self.demand.batch_size(now)) * delay.as_secs_f64();
+        needed < f64::from(max_size) / 4.0
+            && refill.is_none_or(|refill| {
+                refill.full_at > expires_at || refill.token_interval > 2 * delay
+            })
+    }
+
     pub(super) fn is_ending(&self) -> bool {
         self.is_withdrawn || self.return_at.is_some()
     }
@@ -166,7 +176,7 @@ impl Batch {
         if self.requested.is_none() && self.tokens <= self.size(now) / 2 {
             // The report also refills the batch, which should happen long before it is empty.
             let seconds_left = f64::from(self.tokens + 1) / self.demand.rate(now);
-            delay = Duration::from_secs_f64((seconds_left / 4.0).min(SEND_INTERVAL.as_secs_f64()));
+            delay = Duration::from_secs_f64((seconds_left / 3.0).min(SEND_INTERVAL.as_secs_f64()));
         }
         // A full bucket stops refilling. A late report is therefore exact until the owner's bucket
         // is full, and from then on it costs the client the refill during the delay.
@@ -180,7 +190,7 @@ impl Batch {
     /// Rounds `deadline` down to a multiple of a send interval, but not below `earliest`.
     fn align(&self, earliest: Instant, deadline: Instant) -> Instant {
         let elapsed = deadline.saturating_duration_since(self.origin).as_nanos() as u64;
-        for interval in [SEND_INTERVAL, SHORT_SEND_INTERVAL] {
+        for interval in [SEND_INTERVAL, SEND_INTERVAL / 2, SHORT_SEND_INTERVAL] {
             let aligned = deadline - Duration::from_nanos(elapsed % interval.as_nanos() as u64);
             if aligned >= earliest {
                 return aligned;

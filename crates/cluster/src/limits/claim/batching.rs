@@ -18,6 +18,11 @@ impl Claim {
         self.batch.is_some()
     }
 
+    /// Whether it is harmless to notice the spending of the batch only after `delay`.
+    pub(in crate::limits) fn batch_can_wait(&self, now: Instant, delay: Duration) -> bool {
+        self.batch.as_ref().is_none_or(|batch| batch.can_wait(now, delay))
+    }
+
     /// Makes the next row request a batch. The claim must have a `handle`.
     pub(in crate::limits) fn start_batch(
         &mut self,

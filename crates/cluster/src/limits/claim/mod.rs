@@ -66,11 +66,12 @@ pub(super) struct Claim {
     admitted: u64,
     /// The admissions that both owners have, or that the grantor will forward to them.
     replicated: u64,
+    /// The grantor comes first.
     replicas: Vec<Replica>,
     /// Tokens refunded since the claim was created.
     refunded: u32,
-    /// An unresponsive owner has yet to learn of the refunds.
-    owes_refund: bool,
+    /// The owner or the backup is unresponsive, and has yet to learn of any refunds.
+    is_owner_missing: bool,
     /// The delay that all of the last waiting requests accepted.
     max_delay: Duration,
     /// The local table may count tokens that were only reserved, or that were refunded.
@@ -104,7 +105,7 @@ impl Claim {
             replicated: 0,
             replicas: Vec::new(),
             refunded: 0,
-            owes_refund: false,
+            is_owner_missing: false,
             max_delay: Duration::ZERO,
             has_stale_level: false,
             retry_at: now,
@@ -265,6 +266,7 @@ impl Claim {
         if sent.row.forward {
             self.replicated = self.replicated.max(sent.admitted);
         }
+        self.update_replicated();
         if sent.to_grantor && sent.row.wanted == 0 {
             self.is_probing = false;
         }
@@ -338,7 +340,7 @@ impl Claim {
         !self.waiting.is_empty()
             || !self.held.is_empty()
             || self.unsettled > 0
-            || self.owes_refund
+            || (self.is_owner_missing && self.refunded > 0)
             || !self.replicas.iter().all(Replica::is_settled)
     }
 

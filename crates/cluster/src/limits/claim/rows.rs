@@ -75,7 +75,6 @@ impl Claim {
         if let Some(max_delay) = self.waiting.iter().map(|waiter| waiter.terms.max_delay).min() {
             self.max_delay = max_delay;
         }
-        self.owes_refund = context.targets.owner_missing && self.refunded > 0;
         self.paced_until = None;
         for index in 0..self.replicas.len() {
             if let Some(row) = self.next_row(now, index, context) {
@@ -85,6 +84,18 @@ impl Claim {
         if self.replicas.iter().all(|replica| !replica.is_outdated) {
             self.urgency = Urgency::Deferrable;
         }
+    }
+
+    /// Whether [`Claim::send_rows`] may have work after a response. It usually has none.
+    pub(in crate::limits) fn may_need_rows(&self, now: Instant) -> bool {
+        let needs_row = |(index, replica): (usize, &Replica)| {
+            replica.is_outdated
+                || replica.reserved != self.tokens_to_reserve(replica, index == 0)
+                || (replica.reserved > 0 && now >= replica.updated_at + RENEW_INTERVAL)
+        };
+        self.is_owner_missing
+            || !self.waiting.is_empty()
+            || self.replicas.iter().enumerate().any(needs_row)
     }
 
     /// Builds and records the row for the replica at `index`, if it needs one and may get it now.
@@ -193,8 +204,7 @@ impl Claim {
     }
 
     /// Updates the nodes for which this claim keeps state: the `targets`, and any other responsive
-    /// node that may reserve tokens. If no owner is missing, it also advances the count of admissions
-    /// that all of those nodes have acknowledged.
+    /// node that may reserve tokens.
     fn update_replicas(
         &mut self,
         now: Instant,
@@ -220,7 +230,13 @@ impl Claim {
             }
         }
         self.replicas.sort_by_key(|replica| Some(replica.node) != targets.grantor);
-        if !targets.owner_missing {
+        self.is_owner_missing = targets.owner_missing;
+        self.update_replicated();
+    }
+
+    /// Advances the count of admissions that all replicas have acknowledged, if no owner is missing.
+    pub(super) fn update_replicated(&mut self) {
+        if !self.is_owner_missing {
             let acknowledged = self.replicas.iter().map(|replica| replica.admitted).min();
             self.replicated = self.replicated.max(acknowledged.unwrap_or(self.admitted));
         }

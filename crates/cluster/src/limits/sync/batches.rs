@@ -10,12 +10,15 @@ use tidegate_base::common::Actor;
 use tidegate_limits::limiter::meter::Meter;
 use tidegate_limits::{LevelSink, OwnerView, UsageReport};
 
-use super::LimitSync;
+use super::{LimitSync, RESERVATION_POLL_INTERVAL};
 use crate::limits::LimitedKey;
 use crate::limits::batch_sizes::{BATCH_TTL, max_batch};
 use crate::limits::claim::{BatchTerms, InFlight, Refill};
 use crate::wire::usage::{BatchGrant, Notice};
 
+/// A client that sends two requests per second must see an exact countdown, even if it sends them
+/// together.
+const MIN_REQUESTS_WITH_HEADERS: u32 = 3;
 /// No further batch starts while this many claims are open.
 const MAX_OPEN_CLAIMS: usize = 32_768;
 /// When all batches are returned, they follow each other at this interval to avoid a flood.
@@ -57,7 +60,7 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         let key = (report.limit, report.key);
-        let Some(demand) = self.busy_keys.record(now, key, cost) else { return };
+        let Some((requests, demand)) = self.busy_keys.record(now, key, cost) else { return };
         // The table describes the limit in the batch's last report, even if a reload has removed it.
         let Some(meter) = self.ensure_table(now, key.0, None, levels) else { return };
         if !meter.refills() && meter.window_left(self.table_time(now).ticks) < 2 * WINDOW_MARGIN {
@@ -72,11 +75,10 @@ impl LimitSync {
         // An earlier handle may belong to a replaced limiter. Dropping it removes the key's entry.
         claim.handle = None;
         claim.handle = levels.batch_handle(key.0, key.1);
-        if claim.handle.is_some() {
+        let Some(handle) = &claim.handle else { return self.busy_keys.pause(now, key) };
+        if requests >= MIN_REQUESTS_WITH_HEADERS || !handle.advertises_quota() {
             claim.start_batch(now, self.started_at, demand, max_size);
-            self.poll_soon(now);
-        } else {
-            self.busy_keys.pause(now, key);
+            self.next_poll = self.next_poll.min(now + RESERVATION_POLL_INTERVAL);
         }
     }
 
@@ -124,6 +126,10 @@ impl LimitSync {
                 sent.sent_at + BATCH_TTL.min(window_left.saturating_sub(WINDOW_MARGIN));
         }
         claim.extend_batch(sent, granted, terms);
+        if !claim.batch_can_wait(now, RESERVATION_POLL_INTERVAL) {
+            self.watch_batches_until = now + BATCH_TTL;
+            self.poll_soon(now);
+        }
     }
 
     /// Applies a notice of the owner `from`, which may be this node. Returns whether that node

@@ -116,15 +116,16 @@ impl LimitSync {
     ) {
         let mut outcomes = Vec::new();
         usage.take_outcomes(&mut outcomes);
+        let may_have_legacy_peer = !outcomes.is_empty() && !self.peers.all_support_batches();
         for mut outcome in outcomes {
             outcome.report.limit = self.resolve_limit_id(outcome.report.limit.0);
             self.claims.record_outcome(now, outcome);
-            // No key has a batch while a legacy node is running.
-            if outcome.token.adds_usage() && outcome.token != TokenUse::TakenFromBatch {
+            if outcome.token.adds_usage() && may_have_legacy_peer {
                 let grantor = self.token_grantor(now, (outcome.report.limit, outcome.report.key));
                 self.report_to_legacy_owners(now, &outcome.report, grantor, levels);
             }
             self.totals.reported += u64::from(outcome.token.adds_usage());
+            self.totals.claimed += u64::from(outcome.token.adds_usage());
         }
     }
 
@@ -227,7 +228,7 @@ impl LimitSync {
                 }
                 _ => (id, reply),
             }));
-            self.claims.changed.push(key);
+            self.claims.finish_response(now, key);
         }
     }
 
@@ -250,8 +251,14 @@ impl LimitSync {
         limit: Option<&ClaimedLimit>,
         outgoing: &mut Outgoing,
     ) {
-        let grantor = self.token_grantor(now, key);
-        let targets = self.owners.for_key(key.0, key.1).map(|owners| self.targets(owners, grantor));
+        let owners = self.owners.for_key(key.0, key.1);
+        let grantor = match owners {
+            Some(owners) if self.is_usable_grantor(now, owners.primary, key) => {
+                Some(owners.primary)
+            }
+            _ => self.token_grantor(now, key),
+        };
+        let targets = owners.map(|owners| self.targets(owners, grantor));
         let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return };
         let is_removed = targets.is_none() || limit.is_none_or(|limit| limit.algorithm.is_none());
         if is_removed {

@@ -87,6 +87,8 @@ use crate::wire::limits::{
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between polls for urgent reports while there is traffic.
 pub const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Interval between polls for spent batches and overdue reservations.
+const RESERVATION_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// After this long without traffic, usage is polled only once per interval, or when it is urgent.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// A poll that is this late indicates that this node stalled.
@@ -105,6 +107,8 @@ pub struct LimitSyncCounts {
     pub resent: u64,
     /// Reports sent, whether acknowledged or not.
     pub reported: u64,
+    /// Admissions that were reported in claims.
+    pub claimed: u64,
     /// Levels sent.
     pub levels: u64,
     /// Warnings sent that a key runs low.
@@ -134,6 +138,8 @@ pub struct LimitSync {
     peers: Links,
     claims: Claims,
     busy_keys: BusyKeys,
+    /// Until then, a batch cannot wait for the `RESERVATION_POLL_INTERVAL`.
+    watch_batches_until: Instant,
     notices: Notices,
     moves: Moves,
     resets: Resets,
@@ -205,6 +211,7 @@ impl LimitSync {
             peers: Links::new(local, now),
             claims: Claims::new(hash_seed),
             busy_keys: BusyKeys::new(hash_seed),
+            watch_batches_until: now,
             notices: Notices::new(now),
             moves: Moves::default(),
             resets: Resets::default(),
@@ -381,10 +388,15 @@ impl LimitSync {
             || self.owner_links.values().any(OwnerLink::is_waiting)
             || !self.handover.is_done()
             || !self.moves.is_done()
-            || !self.reservations.is_empty()
+            || now < self.watch_batches_until;
+        self.next_poll = if busy {
+            now + BUSY_POLL_INTERVAL
+        } else if !self.reservations.is_empty() || self.claims.has_batches() {
             // Workers do not wake this thread when they spend from a batch.
-            || self.claims.has_batches();
-        self.next_poll = now + if busy { BUSY_POLL_INTERVAL } else { self.interval };
+            now + RESERVATION_POLL_INTERVAL
+        } else {
+            now + self.interval
+        };
         has_more
     }
 

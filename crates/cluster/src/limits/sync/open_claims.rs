@@ -70,6 +70,14 @@ impl Claims {
         }
     }
 
+    /// Schedules the claim on `key` after a response.
+    pub(super) fn finish_response(&mut self, now: Instant, key: LimitedKey) {
+        match self.open.get(&key) {
+            Some((claim, _)) if claim.may_need_rows(now) => self.changed.push(key),
+            _ => self.reschedule(now, key),
+        }
+    }
+
     /// Marks the claims whose timers have expired as changed.
     pub(super) fn fire_timers(&mut self, now: Instant) {
         while let Some(&(at, key)) = self.timers.first()

@@ -6,8 +6,8 @@ use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::LevelSink;
 use tidegate_limits::limiter::meter::Meter;
 
-use super::LimitSync;
 use super::leases::LeasedKey;
+use super::{LimitSync, RESERVATION_POLL_INTERVAL};
 use crate::limits::LimitedKey;
 use crate::limits::batch_sizes::BATCH_TTL;
 use crate::limits::links::MIN_TIMEOUT;
@@ -19,8 +19,6 @@ use crate::wire::usage::{BatchGrant, ClaimRow, GrantRow};
 
 /// The holds of a metered limit end if their node has not renewed them for this long.
 const METERED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between searches for overdue reservations, each of which visits all of them.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The reservations that a claim competes with.
 #[derive(Clone, Copy, Default)]
@@ -138,7 +136,7 @@ impl LimitSync {
         if now < self.next_expiry {
             return;
         }
-        self.next_expiry = now + EXPIRY_INTERVAL;
+        self.next_expiry = now + RESERVATION_POLL_INTERVAL;
         self.reservations.forget_finished(now);
         let mut overdue = Vec::new();
         for (key, holder, reservation) in self.reservations.iter() {

@@ -1,0 +1,87 @@
+//! Moderates the gossip thread's priority while exact limits keep the thread busy.
+//!
+//! Linux divides the CPU share of a cgroup or session among the CPUs by the weight of the threads
+//! that run there. A busy thread at nice -19 would thus starve the workers on other CPUs.
+
+use std::time::{Duration, Instant};
+
+use tidegate_net::priority::{moderate_thread_priority, raise_thread_priority};
+
+/// The load is measured over at least this time.
+const MIN_PERIOD: Duration = Duration::from_millis(20);
+/// The thread is busy from this many admissions per second.
+const BUSY_RATE: f64 = 1000.0;
+/// The high priority returns after this long without such a load.
+const HOLD_TIME: Duration = Duration::from_secs(1);
+
+/// Sets the priority of the thread that owns it. Dropping it restores the high priority.
+pub(super) struct PriorityControl {
+    /// Without the permission, a lower priority could not be raised again.
+    is_permitted: bool,
+    is_moderate: bool,
+    load: Load,
+}
+
+struct Load {
+    since: Instant,
+    admissions: u64,
+    busy_until: Instant,
+}
+
+impl PriorityControl {
+    pub(super) fn new(now: Instant) -> Self {
+        let load = Load { since: now, admissions: 0, busy_until: now };
+        PriorityControl { is_permitted: raise_thread_priority().is_ok(), is_moderate: false, load }
+    }
+
+    /// Adjusts the priority to the cumulative `admissions` that have passed through the thread.
+    pub(super) fn update(&mut self, now: Instant, admissions: u64) {
+        let is_busy = self.load.is_busy(now, admissions);
+        self.set_moderate(is_busy && self.is_permitted);
+    }
+
+    fn set_moderate(&mut self, is_moderate: bool) {
+        match (std::mem::replace(&mut self.is_moderate, is_moderate), is_moderate) {
+            (false, true) => moderate_thread_priority(),
+            (true, false) => _ = raise_thread_priority(),
+            _ => {}
+        }
+    }
+}
+
+impl Drop for PriorityControl {
+    fn drop(&mut self) {
+        self.set_moderate(false);
+    }
+}
+
+impl Load {
+    fn is_busy(&mut self, now: Instant, admissions: u64) -> bool {
+        let elapsed = now.saturating_duration_since(self.since);
+        if elapsed >= MIN_PERIOD {
+            if (admissions - self.admissions) as f64 >= BUSY_RATE * elapsed.as_secs_f64() {
+                self.busy_until = now + HOLD_TIME;
+            }
+            self.since = now;
+            self.admissions = admissions;
+        }
+        now < self.busy_until
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_base::common::time;
+
+    use super::*;
+
+    #[test]
+    fn thread_is_busy_until_a_second_after_a_high_rate() {
+        let start = time::now();
+        let mut load = Load { since: start, admissions: 0, busy_until: start };
+        let samples = [(1, 10), (100, 50), (200, 200), (1100, 210), (1200, 220)];
+        let busy =
+            samples.map(|(ms, total)| load.is_busy(start + Duration::from_millis(ms), total));
+        assert_eq!(busy, [false, false, true, true, false]);
+    }
+}
