@@ -4,8 +4,12 @@ use std::time::{Duration, Instant};
 
 use super::{LimitedKey, SeededMap, seeded_map};
 
-/// A key is busy if it has three requests within this time, or two within half of it.
-const BUSY_PERIOD: Duration = Duration::from_millis(750);
+/// A key is busy if it has this many requests within `BUSY_PERIOD`.
+const BUSY_REQUESTS: u32 = 4;
+const BUSY_PERIOD: Duration = Duration::from_millis(900);
+/// Fewer requests suffice if they arrive at this average interval. A batch that is hardly used
+/// costs more than it saves, so requests that are close only by chance should not qualify.
+const BURST_INTERVAL: Duration = Duration::from_millis(180);
 /// How long a key gets no batch after its owner has denied or recalled one.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Demand is measured over at most about this time.
@@ -49,7 +53,8 @@ impl BusyKeys {
         }
         *requests += 1;
         let tokens = f64::from(*requests) * f64::from(cost);
-        let is_busy = *requests > 2 || (*requests == 2 && now <= *since + BUSY_PERIOD / 2);
+        let is_burst = *requests > 1 && now <= *since + (*requests - 1) * BURST_INTERVAL;
+        let is_busy = is_burst || *requests >= BUSY_REQUESTS;
         is_busy.then_some((*requests, Demand { since: *since, tokens }))
     }
 

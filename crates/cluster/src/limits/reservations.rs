@@ -92,8 +92,8 @@ impl Reservations {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.active.is_empty()
+    pub(super) fn key_count(&self) -> usize {
+        self.active.len()
     }
 
     /// The reservations of `key`, each with its holder.
@@ -131,7 +131,7 @@ impl Reservations {
         if reservation.tokens == 0 {
             return self.finish(reservation.renewed_at, key, holder, reservation.seq);
         }
-        let holders = self.active.entry(key).or_default();
+        let holders = self.active.entry(key).or_insert_with(|| Vec::with_capacity(1));
         match holders.iter_mut().find(|(actor, _)| *actor == holder) {
             Some((_, previous)) => *previous = reservation,
             None => holders.push((holder, reservation)),

@@ -30,7 +30,8 @@ pub(super) struct Batch {
     terms: BatchTerms,
     /// Set if the batch must end although the owner would extend it.
     return_at: Option<Instant>,
-    report_at: Option<Instant>,
+    /// When the spent tokens must be reported.
+    pub(super) report_at: Option<Instant>,
     /// The time from which all batches count their `SEND_INTERVAL`.
     origin: Instant,
 }

@@ -18,6 +18,10 @@ impl Claim {
         self.batch.is_some()
     }
 
+    pub(in crate::limits) fn batch_report_at(&self) -> Option<Instant> {
+        self.batch.as_ref()?.report_at
+    }
+
     /// Whether it is harmless to notice the spending of the batch only after `delay`.
     pub(in crate::limits) fn batch_can_wait(&self, now: Instant, delay: Duration) -> bool {
         self.batch.as_ref().is_none_or(|batch| batch.can_wait(now, delay))

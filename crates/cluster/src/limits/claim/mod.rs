@@ -103,7 +103,7 @@ impl Claim {
             is_certain: true,
             admitted: 0,
             replicated: 0,
-            replicas: Vec::new(),
+            replicas: Vec::with_capacity(2),
             refunded: 0,
             is_owner_missing: false,
             max_delay: Duration::ZERO,

@@ -60,7 +60,7 @@ impl Replica {
             updated_at: now,
             has_batch: false,
             last_row: RowId::default(),
-            in_flight: Vec::new(),
+            in_flight: Vec::with_capacity(1),
         }
     }
 

@@ -391,7 +391,7 @@ impl LimitSync {
             || now < self.watch_batches_until;
         self.next_poll = if busy {
             now + BUSY_POLL_INTERVAL
-        } else if !self.reservations.is_empty() || self.claims.has_batches() {
+        } else if self.reservations.key_count() > 0 || self.claims.has_batches() {
             // Workers do not wake this thread when they spend from a batch.
             now + RESERVATION_POLL_INTERVAL
         } else {

@@ -60,11 +60,13 @@ impl Claims {
     pub(super) fn record_outcome(&mut self, now: Instant, outcome: TokenOutcome) {
         let key = (outcome.report.limit, outcome.report.key);
         if outcome.token == TokenUse::TakenFromBatch
-            && let Some((claim, _)) = self.open.get_mut(&key)
+            && let Some((claim, timer)) = self.open.get_mut(&key)
             && claim.has_batch()
         {
             claim.record_outcome(now, outcome);
-            self.reschedule(now, key);
+            if timer.is_none() || claim.batch_report_at() < *timer {
+                self.reschedule(now, key);
+            }
         } else {
             self.get_or_create(now, outcome.report).record_outcome(now, outcome);
         }

@@ -19,6 +19,8 @@ use crate::wire::usage::{BatchGrant, ClaimRow, GrantRow};
 
 /// The holds of a metered limit end if their node has not renewed them for this long.
 const METERED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
+/// The keys with reservations for which one poll interval passes between searches for overdue ones.
+const KEYS_PER_POLL: usize = 200;
 
 /// The reservations that a claim competes with.
 #[derive(Clone, Copy, Default)]
@@ -136,7 +138,9 @@ impl LimitSync {
         if now < self.next_expiry {
             return;
         }
-        self.next_expiry = now + RESERVATION_POLL_INTERVAL;
+        // The search visits every reservation, so it runs less often if there are many.
+        let steps = (self.reservations.key_count() / KEYS_PER_POLL).clamp(1, 4) as u32;
+        self.next_expiry = now + steps * RESERVATION_POLL_INTERVAL;
         self.reservations.forget_finished(now);
         let mut overdue = Vec::new();
         for (key, holder, reservation) in self.reservations.iter() {

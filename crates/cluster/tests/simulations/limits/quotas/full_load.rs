@@ -50,11 +50,11 @@ fn measure(harness: &mut Harness, clients: u32) -> Cost {
 #[ignore = "slow without optimization"]
 fn busy_clients_rarely_wait() {
     for (limit, nodes, clients, max_datagrams) in cases([
-        (daily_window(1_000_000), 3, 90, 0.1),
-        (bucket(1_000_000.0, DAY), 3, 90, 0.1),
-        (bucket(600.0, 60.0), 3, 300, 0.15),
+        (daily_window(1_000_000), 3, 90, 0.05),
+        (bucket(1_000_000.0, DAY), 3, 90, 0.05),
+        (bucket(600.0, 60.0), 3, 300, 0.06),
         (bucket(6000.0, 60.0), 3, 180, 0.35),
-        (daily_window(1_000_000), 6, 90, 0.45),
+        (daily_window(1_000_000), 6, 90, 0.22),
     ]) {
         let cost = measure(&mut settled(LAN, nodes, vec![limit]), clients);
         assert!(cost.waiting < 0.01 && cost.datagrams_per_request < max_datagrams, "{cost:?}");
@@ -71,7 +71,7 @@ fn busy_clients_of_a_plan_with_headers_rarely_wait() {
     // The reference counter knows only this quota.
     harness.routes[0][0] = daily_window(1_000_000);
     let cost = measure(&mut harness, 90);
-    assert!(cost.waiting < 0.01 && cost.datagrams_per_request < 0.15, "{cost:?}");
+    assert!(cost.waiting < 0.01 && cost.datagrams_per_request < 0.07, "{cost:?}");
 }
 
 /// Two of three requests need a query and a response. The harness hands over each request by
@@ -83,6 +83,6 @@ fn reports_share_the_datagrams_of_queries() {
     strict.sharing.consistency = Consistency::Strict;
     for (limit, clients) in [(strict, 90), (bucket(100.0, 60.0), 8000)] {
         let cost = measure(&mut settled(LAN, 3, vec![limit]), clients);
-        assert!(cost.waiting > 0.95 && cost.datagrams_per_request < 1.45, "{cost:?}");
+        assert!(cost.waiting > 0.9 && cost.datagrams_per_request < 1.45, "{cost:?}");
     }
 }
