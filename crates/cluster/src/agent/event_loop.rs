@@ -38,6 +38,8 @@ const SUSPEND_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_BATCH_SIZE: usize = 64;
 /// The same for the requests of workers.
 const MAX_REQUESTS_PER_RUN: usize = 256;
+/// The runtime polls the sockets and timers at least once in this many wakeups by workers.
+const MAX_WAKEUPS_WITHOUT_IO: u32 = 4;
 /// Interval at which metrics are published.
 const METRICS_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum tolerated difference between the machine's clock and the system clock, in milliseconds.
@@ -142,6 +144,7 @@ impl<'a> AgentLoop<'a> {
         commands: &mut Receiver<AgentCommand>,
         requests: &mut Receiver<QueuedRequest>,
     ) -> LoopExit {
+        let mut wakeups = 0;
         loop {
             self.start_requests(requests);
             self.apply_outputs();
@@ -166,6 +169,12 @@ impl<'a> AgentLoop<'a> {
                 () = self.agent.urgent.notified() => LoopEvent::Urgent,
                 () = sleep_until(deadline.into()) => LoopEvent::Tick,
             };
+            // Workers can keep their signals ready, and the runtime polls only while this task waits.
+            wakeups += u32::from(matches!(event, LoopEvent::QueuedWork | LoopEvent::Urgent));
+            if wakeups == MAX_WAKEUPS_WITHOUT_IO {
+                wakeups = 0;
+                tokio::task::yield_now().await;
+            }
             match event {
                 // Every iteration takes that work.
                 LoopEvent::QueuedWork => {}

@@ -2,15 +2,20 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use tidegate_base::balance::LoadTable;
-use tidegate_base::common::{BackendKey, Endpoint, Publisher, RuleName, publish_and_view};
+use tidegate_base::common::{
+    BackendKey, Endpoint, KeyHash, LimitId, Publisher, RuleName, publish_and_view,
+};
 use tidegate_base::health::{LocalVerdicts, Verdict};
 use tidegate_cluster::machine::MachineDeps;
 use tidegate_cluster::{Cluster, ClusterDeps, ClusterError, ClusterPlan, MemberState};
+use tidegate_limits::cluster_api::TokenOutcome;
+use tidegate_limits::{UsageReport, UsageSource};
 use tidegate_net::Resolver;
 use tidegate_net::tls::TicketKeys;
 use tidegate_test_support::wait::{TEST_TIMEOUT, block_until};
@@ -334,4 +339,36 @@ fn node_with_duplicate_address_reports_its_rejection() {
     });
     assert_eq!(duplicate.cluster.members().len(), 1);
     assert!(nodes.iter().all(|node| member_states(node) == all_alive(&["n1", "n2", "n3"])));
+}
+
+/// Workers that signal further outcomes whenever the agent has taken the previous ones.
+#[derive(Default)]
+struct SaturatingWorkers(OnceLock<Waker>);
+
+impl UsageSource for SaturatingWorkers {
+    fn drain(&self, _: Instant, _: bool, _: usize, _: &mut Vec<UsageReport>) {}
+
+    fn report(&self, _: Instant, _: LimitId, _: KeyHash) -> Option<UsageReport> {
+        None
+    }
+
+    fn on_outcome(&self, waker: Waker) {
+        self.0.set(waker).unwrap();
+    }
+
+    fn take_outcomes(&self, _: &mut Vec<TokenOutcome>) {
+        let waker = self.0.get().unwrap().clone();
+        std::thread::spawn(|| waker.wake()).join().unwrap();
+    }
+}
+
+#[test]
+fn agent_that_workers_saturate_still_gossips() {
+    let (_digest, config_digest) = publish_and_view("d1".to_owned());
+    let machine =
+        MachineDeps { usage: Arc::new(SaturatingWorkers::default()), ..MachineDeps::empty() };
+    let deps = ClusterDeps { machine, ..ClusterDeps::empty(config_digest, no_dns()) };
+    let busy = Cluster::start(plan("n1", "127.0.0.1:0", &[]), deps).unwrap();
+    let other = start(plan("n2", "127.0.0.1:0", &[busy.address().0.into()]), no_dns());
+    block_until("the nodes meet", || member_states(&other) == all_alive(&["n1", "n2"]));
 }
