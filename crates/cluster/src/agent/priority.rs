@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use tidegate_net::priority::{moderate_thread_priority, raise_thread_priority};
 
-/// The load is measured over at least this time.
-const MIN_PERIOD: Duration = Duration::from_millis(20);
-/// The thread is busy from this many admissions per second.
-const BUSY_RATE: f64 = 1000.0;
+/// The thread is busy if this many admissions pass through it within `PERIOD`.
+const BUSY_ADMISSIONS: u64 = 200;
+const PERIOD: Duration = Duration::from_millis(200);
 /// The high priority returns after this long without such a load.
 const HOLD_TIME: Duration = Duration::from_secs(1);
 
@@ -57,11 +56,11 @@ impl Drop for PriorityControl {
 
 impl Load {
     fn is_busy(&mut self, now: Instant, admissions: u64) -> bool {
-        let elapsed = now.saturating_duration_since(self.since);
-        if elapsed >= MIN_PERIOD {
-            if (admissions - self.admissions) as f64 >= BUSY_RATE * elapsed.as_secs_f64() {
-                self.busy_until = now + HOLD_TIME;
-            }
+        let is_reached = admissions - self.admissions >= BUSY_ADMISSIONS;
+        if is_reached {
+            self.busy_until = now + HOLD_TIME;
+        }
+        if is_reached || now >= self.since + PERIOD {
             self.since = now;
             self.admissions = admissions;
         }
@@ -79,9 +78,9 @@ mod tests {
     fn thread_is_busy_until_a_second_after_a_high_rate() {
         let start = time::now();
         let mut load = Load { since: start, admissions: 0, busy_until: start };
-        let samples = [(1, 10), (100, 50), (200, 200), (1100, 210), (1200, 220)];
+        let samples = [(20, 100), (200, 150), (220, 300), (230, 350), (1200, 360), (1230, 370)];
         let busy =
             samples.map(|(ms, total)| load.is_busy(start + Duration::from_millis(ms), total));
-        assert_eq!(busy, [false, false, true, true, false]);
+        assert_eq!(busy, [false, false, false, true, true, false]);
     }
 }
