@@ -13,7 +13,7 @@ use crate::harness::{Requirement, acquire_permit, binary, paced, report};
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn busy_keys_rarely_query_and_get_their_quota_across_an_upgrade_and_a_full_restart() {
-    let Some(_permit) = acquire_permit(&[]) else { return };
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let quota = 3000;
     let mut cluster = BusyCluster::with_quota(&[binary(), binary(), binary()], quota);
     let query_share = lowest_query_share(&mut cluster, quota / 2);

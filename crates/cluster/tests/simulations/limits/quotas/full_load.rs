@@ -83,6 +83,6 @@ fn reports_share_the_datagrams_of_queries() {
     strict.sharing.consistency = Consistency::Strict;
     for (limit, clients) in [(strict, 90), (bucket(100.0, 60.0), 8000)] {
         let cost = measure(&mut settled(LAN, 3, vec![limit]), clients);
-        assert!(cost.waiting > 0.9 && cost.datagrams_per_request < 1.45, "{cost:?}");
+        assert!(cost.waiting > 0.95 && cost.datagrams_per_request < 1.45, "{cost:?}");
     }
 }
