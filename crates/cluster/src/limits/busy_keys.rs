@@ -14,8 +14,9 @@ const BURST_INTERVAL: Duration = Duration::from_millis(180);
 const PAUSE: Duration = Duration::from_secs(1);
 /// Demand is measured over at most about this time.
 const MAX_DEMAND_PERIOD: Duration = Duration::from_secs(2);
-/// A batch is at most this many times the measured tokens, so that a short burst reserves little.
-const MAX_GROWTH: f64 = 8.0;
+/// A batch covers at most this many requests, unless the key has recently needed more. The rate of a
+/// short burst would otherwise reserve far more tokens than the client uses.
+const MAX_FIRST_REQUESTS: f64 = 16.0;
 
 #[derive(Debug)]
 pub(super) struct BusyKeys {
@@ -28,6 +29,8 @@ pub(super) struct BusyKeys {
 pub(super) struct Demand {
     since: Instant,
     tokens: f64,
+    /// The cost of the request that made the key busy.
+    cost: u32,
 }
 
 impl BusyKeys {
@@ -55,7 +58,7 @@ impl BusyKeys {
         let tokens = f64::from(*requests) * f64::from(cost);
         let is_burst = *requests > 1 && now <= *since + (*requests - 1) * BURST_INTERVAL;
         let is_busy = is_burst || *requests >= BUSY_REQUESTS;
-        is_busy.then_some((*requests, Demand { since: *since, tokens }))
+        is_busy.then_some((*requests, Demand { since: *since, tokens, cost }))
     }
 
     pub(super) fn pause(&mut self, now: Instant, key: LimitedKey) {
@@ -86,6 +89,7 @@ impl Demand {
 
     /// The tokens that the key will probably need in the next second.
     pub(super) fn batch_size(self, now: Instant) -> u16 {
-        self.rate(now).min(MAX_GROWTH * self.tokens).ceil() as u16
+        let max_size = self.tokens.max(MAX_FIRST_REQUESTS * f64::from(self.cost));
+        self.rate(now).min(max_size).ceil() as u16
     }
 }

@@ -96,6 +96,17 @@ fn burst_after_a_kill_stays_within_the_bounds() {
 }
 
 #[test]
+fn kill_after_a_short_burst_costs_at_most_that_burst() {
+    let mut harness = settled(LAN, 3, vec![daily_window(1_000_000)]);
+    assert_eq!(send(&mut harness, &[2], 30), 30.0);
+    (0..200).for_each(|_| harness.step());
+    harness.kill(2);
+    (0..3000).for_each(|_| harness.step());
+    let usage = Vec::from_iter((0..CLIENTS).map(|client| harness.usage((0, client))));
+    assert!(usage.iter().all(|used| (30.0..=60.0).contains(used)), "{usage:?}");
+}
+
+#[test]
 fn idle_batch_is_returned_before_a_failure_can_lose_it() {
     let mut harness = with_batches(3);
     (0..1100).for_each(|_| harness.step());
