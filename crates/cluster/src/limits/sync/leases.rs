@@ -16,7 +16,6 @@ use tidegate_limits::limiter::meter::Meter;
 use tidegate_limits::{LeaseSizes, LevelSink};
 
 use super::LimitSync;
-use super::levels::ReportSource;
 use crate::limits::LimitedKey;
 use crate::limits::announcement::{ANNOUNCEMENT_TTL, Announcement};
 use crate::limits::owner_table::{KeySlot, ReportedRate};
@@ -137,12 +136,13 @@ impl LimitSync {
         &mut self,
         now: Instant,
         key: LimitedKey,
-        source: &ReportSource,
+        reporter: Actor,
+        wants_response: bool,
         total: u32,
     ) {
-        self.reservations.settle(key, source.actor, total);
-        if !source.wants_response {
-            self.confirm_lease(now, key, source.actor);
+        self.reservations.settle(key, reporter, total);
+        if !wants_response {
+            self.confirm_lease(now, key, reporter);
         } else if !self.is_primary(key) {
             // As for a claim, a stand-in copies the key to the owner that the reporter has bypassed.
             self.forward_to_owners(key, None);

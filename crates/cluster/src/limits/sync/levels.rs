@@ -73,7 +73,13 @@ impl LimitSync {
         }
         self.follow_move(now, (limit, key), levels);
         if leased.is_some() {
-            self.settle_lease(now, (limit, key), source, counter.total);
+            self.settle_lease(
+                now,
+                (limit, key),
+                source.actor,
+                source.wants_response,
+                counter.total,
+            );
         }
         if let Some(response) = response {
             if let Some(mut message) = response {
