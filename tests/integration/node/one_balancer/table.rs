@@ -33,7 +33,14 @@ pub(super) fn quick_rows() -> Vec<Row> {
             Countdown { quota: 5000 },
             Route,
             "rate_limit",
-            "limit: 5000, window: 30d, headers: true",
+            "limit: 5000, window: 30d, headers: true, consistency: strict",
+        ),
+        // By default, the headers of a larger quota would omit the batches of this busy client.
+        Row::new(
+            Countdown { quota: 50 },
+            Route,
+            "rate_limit",
+            "limit: 50, window: 30d, headers: true",
         ),
         Row::new(Outage { quota: 5 }, Route, "rate_limit", "limit: 5, window: 30d")
             .with("backend_connection_limit: 1"),
