@@ -161,9 +161,13 @@ async fn presents_client_certificate_to_backend() {
             &mut plan,
         );
         let proxy = Proxy::start(plan).await;
-        let mut client = proxy.connect().await;
-        client.write_all(b"x").await.unwrap();
-        assert_eq!(matches!(client.read_u8().await, Ok(b'x')), is_accepted);
+        // On a busy host, the reset can arrive before the client has noticed its connection.
+        let echoed = async {
+            let mut client = TcpStream::connect(proxy.address).await?;
+            client.write_all(b"x").await?;
+            client.read_u8().await
+        };
+        assert_eq!(matches!(echoed.await, Ok(b'x')), is_accepted);
     }
 }
 
