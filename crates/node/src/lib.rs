@@ -42,4 +42,5 @@ pub use lifecycle::run::run;
 pub use lifecycle::service_manager::{NotifyAddress, NotifyAddressError};
 pub use lifecycle::signals::StopSignals;
 pub use services::memory::{MemorySample, MemorySource};
+pub use storage::registry;
 pub use storage::state_owner::INVITED_MARKER;

@@ -1,6 +1,7 @@
 //! The files in `state_dir`: how they are saved, and which cluster they belong to.
 
 pub(crate) mod disk_writes;
+pub mod registry;
 pub(crate) mod state_file;
 pub(crate) mod state_owner;
 

@@ -1,0 +1,252 @@
+//! The table of items.
+
+use super::{Backup, Damage, Item, Repair, Scope};
+
+/// Everything that tidegate stores in `state_dir`.
+pub const ITEMS: &[Item] = &[
+    NODE_STATE,
+    USAGE,
+    POOLS,
+    PURGES,
+    MEMBERS,
+    MAINTENANCE,
+    WEBHOOKS,
+    REVISIONS,
+    REVISION_MARKER,
+    ACME,
+    FALLBACK_CERTIFICATES,
+    CREDENTIALS,
+    REVOKED_KEYS,
+    DISCOVERY,
+    JWT_KEYS,
+    ROTATED_KEYS,
+    QUIC_SECRET,
+    OWNER,
+    OTHER_CLUSTERS,
+    INVITED,
+    LOCK,
+    LAST_GOOD,
+];
+
+const COPY: Backup = Backup::Copy { except: &[] };
+
+/// A backup needs the overrides, but neither the node's identity nor its peers.
+pub const NODE_STATE: Item = Item {
+    name: "state.json",
+    contents: "the node ID, bans and overrides",
+    scope: Scope::Membership,
+    repair: Repair::Store,
+    damage: Damage::SetAside,
+    backup: Backup::Export,
+};
+
+/// In a cluster, each node's file has only a part of the usage.
+pub const USAGE: Item = Item {
+    name: tidegate_cluster::limits::usage_store::FILE_NAME,
+    contents: "the rate limit usage",
+    scope: Scope::Membership,
+    repair: Repair::Store,
+    damage: Damage::SetAside,
+    backup: Backup::Export,
+};
+
+/// The pools that the saved overrides refer to.
+pub const POOLS: Item = Item {
+    name: "pools.json",
+    contents: "the pool layout",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::Discard,
+    backup: COPY,
+};
+
+/// A restored cluster has an empty cache, so it needs no purges.
+pub const PURGES: Item = Item {
+    name: "purges.json",
+    contents: "the purge log",
+    scope: Scope::Membership,
+    repair: Repair::Monitor,
+    damage: Damage::SetAside,
+    backup: Backup::Omit,
+};
+
+/// The register of the nodes that belong to the cluster.
+pub const MEMBERS: Item = Item {
+    name: "members.json",
+    contents: "the expected nodes",
+    scope: Scope::Membership,
+    repair: Repair::Monitor,
+    damage: Damage::SetAside,
+    backup: Backup::Omit,
+};
+
+/// The records of this node and of its peers.
+pub const MAINTENANCE: Item = Item {
+    name: "maintenance.json",
+    contents: "the maintenance state",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::SetAside,
+    backup: Backup::Omit,
+};
+
+/// The reported problems and the queue of each webhook.
+pub const WEBHOOKS: Item = Item {
+    name: "webhooks.json",
+    contents: "the queued webhook messages",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::SetAside,
+    backup: Backup::Omit,
+};
+
+/// Restored votes would break the node's later promises, and `files` is extracted from a revision.
+pub const REVISIONS: Item = Item {
+    name: "shared-config",
+    contents: "the shared configuration",
+    scope: Scope::Membership,
+    repair: Repair::Store,
+    damage: Damage::ReportUntilRecovered,
+    backup: Backup::Copy { except: &["quorum.json", "files", "probe"] },
+};
+
+/// An empty file, which shows that [`REVISIONS`] should contain a revision.
+pub const REVISION_MARKER: Item = Item {
+    name: "shared-config.used",
+    contents: "the marker of the shared configuration",
+    scope: Scope::Membership,
+    repair: Repair::Store,
+    damage: Damage::Discard,
+    backup: COPY,
+};
+
+/// A damaged record is fetched from a peer or ordered again.
+pub const ACME: Item = Item {
+    name: "acme",
+    contents: "the ACME accounts and certificates",
+    scope: Scope::Cluster,
+    repair: Repair::Store,
+    damage: Damage::Discard,
+    backup: COPY,
+};
+
+/// The certificates that the rules last served, with their private keys.
+pub const FALLBACK_CERTIFICATES: Item = Item {
+    name: "fallback-certificates.json",
+    contents: "the fallback certificates",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::SetAside,
+    backup: COPY,
+};
+
+/// A database that is modified in place.
+pub const CREDENTIALS: Item = Item {
+    name: tidegate_credentials::FILE_NAME,
+    contents: "the API keys and admin tokens",
+    scope: Scope::Cluster,
+    repair: Repair::Store,
+    damage: Damage::ReportUntilRecovered,
+    backup: Backup::Export,
+};
+
+/// The revocations from keys files.
+pub const REVOKED_KEYS: Item = Item {
+    name: "revoked-keys.json",
+    contents: "the revoked API keys",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::SetAside,
+    backup: COPY,
+};
+
+/// A service of the same name can have other backends in another cluster.
+pub const DISCOVERY: Item = Item {
+    name: "discovery.json",
+    contents: "the discovered backends",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// A backup could bring back a key that its issuer has removed.
+pub const JWT_KEYS: Item = Item {
+    name: "jwks.json",
+    contents: "the keys of JWT issuers",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// The node needs these keys to find out which cluster it is in, so they cannot be archived. They
+/// apply only to a key file with the same salt.
+pub const ROTATED_KEYS: Item = Item {
+    name: "rotated.keys",
+    contents: "the rotated gossip keys",
+    scope: Scope::Host,
+    repair: Repair::Store,
+    damage: Damage::ReportUntilRecovered,
+    backup: COPY,
+};
+
+/// The secret for stateless resets of this host's connections.
+pub const QUIC_SECRET: Item = Item {
+    name: "quic-reset.key",
+    contents: "the QUIC reset key",
+    scope: Scope::Host,
+    repair: Repair::Monitor,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// Identifies the cluster that the other items belong to. Without it, the node consults its peers.
+pub const OWNER: Item = Item {
+    name: "cluster.json",
+    contents: "the owner of the state",
+    scope: Scope::Host,
+    repair: Repair::Store,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// The archives of the items whose scope is a cluster.
+pub const OTHER_CLUSTERS: Item = Item {
+    name: "other-clusters",
+    contents: "the state of previous clusters",
+    scope: Scope::Host,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// `tidegate join` creates this empty file, and the next start removes it.
+pub const INVITED: Item = Item {
+    name: "invited",
+    contents: "the marker of an invitation",
+    scope: Scope::Host,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// An empty file that a cluster node locks. An upgrade passes on its descriptor.
+pub const LOCK: Item = Item {
+    name: "lock",
+    contents: "the lock of the directory",
+    scope: Scope::Host,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// The packages and the Kubernetes manifests point `--last-good` to this directory.
+pub const LAST_GOOD: Item = Item {
+    name: "last-good",
+    contents: "the last good configuration",
+    scope: Scope::Host,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
