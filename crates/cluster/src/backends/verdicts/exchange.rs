@@ -303,6 +303,9 @@ pub(super) fn is_mostly_down(local: &[(BackendKey, OwnVerdict)]) -> bool {
 /// down, while a majority of its peers find most of those backends up. The peers must have had time
 /// to notice, because one node always detects a backend failure before the others.
 ///
+/// Backends that are down on every node, such as replicas under a check for the primary, say nothing
+/// about this node and are left out of all counts.
+///
 /// A node that shares the checks has a local verdict on only some backends and relies on its peers
 /// for the rest, so it could never find half of all backends down. It therefore becomes uncertain,
 /// and checks every backend, once the condition is true for half of the backends it does check.
@@ -316,27 +319,39 @@ pub(super) fn diagnose(
         return SelfDiagnosis::Healthy;
     }
     let (mut down, mut contradicted, mut contradicted_and_settled) = (0_usize, 0_usize, 0_usize);
+    let mut down_everywhere = 0;
     for (key, own) in local.iter().filter(|(_, own)| own.report.verdict == Verdict::Down) {
+        let votes = votes.get(&key.id()).map_or(&[][..], Vec::as_slice);
+        if !votes.is_empty() && votes.iter().all(|(_, report)| report.verdict == Verdict::Down) {
+            down_everywhere += 1;
+            continue;
+        }
         down += 1;
-        if is_up_for_most_peers(key, votes) {
+        if is_up_for_most_peers(now, votes, Duration::ZERO) {
             contradicted += 1;
-            if own.settled <= now {
-                contradicted_and_settled += 1;
-            }
+        }
+        // This node needs as long to notice a recovery as its peers need to notice a failure.
+        let settling_time = own.settled.saturating_duration_since(own.report.since);
+        if own.settled <= now && is_up_for_most_peers(now, votes, settling_time) {
+            contradicted_and_settled += 1;
         }
     }
-    if down * 2 > backend_count && contradicted_and_settled * 2 > down {
+    let is_majority_of = |total: usize| down * 2 > total.saturating_sub(down_everywhere);
+    if is_majority_of(backend_count) && contradicted_and_settled * 2 > down {
         return SelfDiagnosis::Impaired;
     }
-    if local.len() < backend_count && contradicted * 2 > down {
+    if local.len() < backend_count && is_majority_of(local.len()) && contradicted * 2 > down {
         return SelfDiagnosis::Uncertain;
     }
     SelfDiagnosis::Healthy
 }
 
-fn is_up_for_most_peers(backend: &BackendKey, votes: &VotesByBackend) -> bool {
-    let Some(votes) = votes.get(&backend.id()) else { return false };
-    let up = votes.iter().filter(|(_, report)| report.verdict == Verdict::Up).count();
+/// Whether most of the `votes` on a backend have been "up" for at least `min_age`.
+fn is_up_for_most_peers(now: Instant, votes: &[(Actor, HealthReport)], min_age: Duration) -> bool {
+    let up = votes.iter().filter(|(_, report)| {
+        report.verdict == Verdict::Up && now.saturating_duration_since(report.since) >= min_age
+    });
+    let up = up.count();
     // One peer that disagrees is not "most peers".
     up >= 2 && up * 2 > votes.len()
 }

@@ -125,3 +125,39 @@ fn backend_failure_seen_by_all_impairs_no_node() {
     let received = votes(&fabric, 1, &backend(80));
     assert_eq!(received, to_votes(&[("n0", Down), ("n2", Down), ("n3", Down)]));
 }
+
+/// Three nodes that agree on these verdicts for the backends on port 80 and the following ports.
+fn cluster_with_verdicts(verdicts: &[Verdict]) -> Fabric {
+    let mut fabric = Fabric::cluster(35, LAN, 3);
+    for (port, verdict) in (80..).zip(verdicts) {
+        (0..3).for_each(|host| set_verdict(&fabric, host, port, *verdict));
+    }
+    fabric.run(4 * SECOND);
+    fabric
+}
+
+#[test]
+fn backends_that_are_down_everywhere_do_not_affect_the_diagnosis() {
+    for (verdicts, is_impaired) in
+        [([Up, Down, Down, Down, Down], true), ([Up, Up, Up, Down, Down], false)]
+    {
+        let mut fabric = cluster_with_verdicts(&verdicts);
+        set_verdict(&fabric, 0, 80, Down);
+        fabric.run(4 * SECOND);
+        assert_eq!(fabric.machine(0).is_impaired(), is_impaired, "{verdicts:?}");
+        fabric.kill(1);
+        fabric.kill(2);
+        fabric.run(10 * SECOND);
+        assert!(!fabric.machine(0).is_impaired(), "the last node must stay ready");
+    }
+}
+
+#[test]
+fn node_has_time_to_notice_a_promoted_replica() {
+    let mut fabric = cluster_with_verdicts(&[Down, Down, Down]);
+    (1..3).for_each(|host| set_verdict(&fabric, host, 81, Up));
+    fabric.run(2 * SECOND);
+    assert!(!fabric.machine(0).is_impaired());
+    fabric.run(2 * SECOND);
+    assert!(fabric.machine(0).is_impaired());
+}
