@@ -3,6 +3,7 @@
 mod api_keys;
 mod certificates;
 mod credential_store;
+mod diagnosis;
 mod edits;
 mod failures;
 mod guards;

@@ -55,6 +55,11 @@ impl Member {
         self.namespace.host()
     }
 
+    /// Runs `ip` on the node's host.
+    pub(super) fn ip(&self, arguments: &str) {
+        self.namespace.ip(arguments);
+    }
+
     pub(super) fn start(&mut self) {
         let log =
             File::options().create(true).append(true).open(self.dir.path().join("log")).unwrap();

@@ -151,6 +151,7 @@ fn diagnose_absent_peer(
     let firewall_hint = "the peer is running, so a firewall is the likely cause. This command allows the UDP \
          traffic";
     let status_command = on_peer("systemctl status tidegate");
+    let has_join_error = node.status.gossip.as_ref().is_some_and(|gossip| gossip.fault.is_some());
     let impact = match link {
         Some(AbsentPeerLink { failed: false, .. }) => {
             "this node does not share limits, bans or health status with it"
@@ -181,21 +182,38 @@ fn diagnose_absent_peer(
             format!("its process is hung: {impact}"),
             on_peer("systemctl restart tidegate"),
         ),
-        Some(link) if has_recent_datagrams(link) => {
-            let tcp_status = match &link.fault {
-                None => "TCP connections to it succeed".to_owned(),
-                Some(error) => format!("TCP connections to it fail ({error})"),
-            };
+        Some(link @ AbsentPeerLink { fault: Some(error), .. }) if has_recent_datagrams(link) => {
+            let mut command = on_peer(&allow_command("tcp", local.0, peer.1));
+            let mut needed = "TCP to the peer";
+            // Only a join with shared configuration depends on TCP. Any other peer would be a
+            // member if this node's datagrams reached it.
+            if link.failed || node.status.shared_config.is_none() {
+                command = format!("{command} && {}", on_peer(&allow_command("udp", local.0, peer.1)));
+                needed = "TCP and UDP to the peer";
+            }
             (
-                format!(
-                    ": its UDP datagrams arrive here and {tcp_status}, but it receives no \
-                     datagrams from this node"
-                ),
-                "UDP to the peer",
-                firewall_hint.to_owned(),
-                on_peer(&allow_command("udp", local.0, peer.1)),
+                format!(": its UDP datagrams arrive here, but TCP connections to it fail ({error})"),
+                needed,
+                "the peer is running, so a firewall is the likely cause. This command allows the \
+                 traffic, unless `cluster.sync_addr` sets another TCP port"
+                    .to_owned(),
+                command,
             )
         }
+        Some(link) if has_recent_datagrams(link) && !link.failed && has_join_error => (
+            ": its UDP datagrams arrive here and TCP connections to it succeed".to_owned(),
+            "a successful join",
+            "this node reports why the join fails".to_owned(),
+            "tidegate status".to_owned(),
+        ),
+        Some(link) if has_recent_datagrams(link) => (
+            ": its UDP datagrams arrive here and TCP connections to it succeed, but it receives no \
+             datagrams from this node"
+                .to_owned(),
+            "UDP to the peer",
+            firewall_hint.to_owned(),
+            on_peer(&allow_command("udp", local.0, peer.1)),
+        ),
         // A node does not reply to datagrams that it cannot decrypt.
         Some(AbsentPeerLink { fault: None, failed: false, .. }) => (
             ": TCP connections to it succeed, but no UDP datagrams arrive from it".to_owned(),

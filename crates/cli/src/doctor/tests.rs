@@ -463,6 +463,8 @@ fn absent_peer_is_diagnosed_from_probe_results() {
     let local_firewall_command = "iptables -I INPUT -p udp -s 10.0.0.3 --dport 9090 -j ACCEPT";
     let peer_firewall_command =
         "ssh 10.0.0.3 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT";
+    let both_command =
+        format!("{} && {peer_firewall_command}", peer_firewall_command.replace("udp", "tcp"));
     let keys_command = "ssh 10.0.0.3 tidegate status";
     let log_command = "ssh 10.0.0.3 journalctl -u tidegate -n 50";
     let restart_command = "ssh 10.0.0.3 systemctl restart tidegate";
@@ -474,7 +476,7 @@ fn absent_peer_is_diagnosed_from_probe_results() {
             timed_out,
             None,
             "TCP connections to it fail (no answer within 1.2s)",
-            peer_firewall_command,
+            both_command.as_str(),
         ),
         (Some(1.0), None, Some("sealed by another key"), "sealed by another key", keys_command),
         (None, None, None, "no UDP datagrams arrive from it", local_firewall_command),

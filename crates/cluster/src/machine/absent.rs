@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidegate_base::common::NodeName;
 
@@ -40,6 +40,13 @@ impl AbsentPeers {
         if let Some(last) = self.0.get_mut(&from) {
             *last = Some((now, reject_reason));
         }
+    }
+
+    /// Whether an absent peer with matching keys and label has sent a datagram within `max_age`.
+    pub(super) fn has_valid_sender(&self, now: Instant, max_age: Duration) -> bool {
+        self.0.values().flatten().any(|(received_at, reject_reason)| {
+            reject_reason.is_none() && now.saturating_duration_since(*received_at) < max_age
+        })
     }
 
     /// Returns when the last datagram from `address` arrived, and why it was rejected if its keys

@@ -124,6 +124,15 @@ impl ClusterPlan {
             plaintext_until: None,
         }
     }
+
+    /// The presumed push/pull address of a non-member with the gossip address `peer`. Only members
+    /// advertise that address, so the peer is assumed to arrange its ports as this node does.
+    pub fn presumed_sync_address(&self, mut peer: SocketAddr) -> SocketAddr {
+        if self.sync_bind.port() != self.bind.port() {
+            peer.set_port(self.sync_bind.port());
+        }
+        peer
+    }
 }
 
 #[cfg(test)]

@@ -123,8 +123,13 @@ impl Connectivity {
         let started = time::now();
         ping(cluster, None).await;
         tokio::time::sleep(PING_REPLY_TIMEOUT).await;
-        let absent =
-            cluster.absent_peers().into_iter().take(MAX_QUERIED_PEERS).map(probe_absent_peer);
+        let mut absent = cluster.absent_peers();
+        if let Some(plan) = &self.config.boot_plan.cluster {
+            for seed in absent.iter_mut().filter(|peer| !peer.failed) {
+                seed.sync_address = plan.presumed_sync_address(seed.address);
+            }
+        }
+        let absent = absent.into_iter().take(MAX_QUERIED_PEERS).map(probe_absent_peer);
         let (responses, mut absent, required) = tokio::join!(
             cluster.call_peers(None, query),
             join_all(absent),

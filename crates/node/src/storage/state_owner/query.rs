@@ -23,18 +23,15 @@ pub(super) fn channel(cluster: &ClusterPlan) -> Result<Option<Channel>, rustls::
     open(PROTOCOL, cluster)
 }
 
-/// Queries the node with the gossip address `peer`. Only members advertise their push/pull address, so
-/// the node is assumed to arrange its ports as this node does. With `source`, the node also decides
-/// whether to admit this node.
+/// Queries the node with the gossip address `peer`. With `source`, the node also decides whether to
+/// admit this node.
 pub(super) async fn request(
     cluster: &ClusterPlan,
     channel: &Channel,
-    mut peer: SocketAddr,
+    peer: SocketAddr,
     source: Option<&Evidence>,
 ) -> Option<Evidence> {
-    if cluster.sync_bind.port() != cluster.bind.port() {
-        peer.set_port(cluster.sync_bind.port());
-    }
+    let peer = cluster.presumed_sync_address(peer);
     let is_required = cluster.shared_config && source.is_some();
     let limit = if is_required { ADMISSION_TIMEOUT } else { QUERY_TIMEOUT };
     let query = Box::pin(async move {
