@@ -38,6 +38,10 @@ impl Receiver {
         let mut reader = BufReader::new(stream);
         let lines = (&mut reader).lines().map(Result::unwrap);
         let headers = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        // A sender without a majority first tests the connection.
+        if headers.is_empty() {
+            return self.next();
+        }
         let header = |prefix: &str| {
             headers.iter().find_map(|line| line.strip_prefix(prefix)).unwrap().to_owned()
         };
@@ -119,6 +123,18 @@ fn another_node_repeats_the_message_if_the_sender_is_killed() {
     second.respond(200);
     cluster.backends[0].restart();
     receiver.expect_backend("problem.resolved");
+}
+
+#[test]
+#[ignore = "release: waits for failure detection and an election"]
+fn last_node_reports_a_failure() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let receiver = Receiver::new();
+    let mut cluster = start(3, &receiver, "");
+    cluster.nodes[0].kill();
+    cluster.nodes[1].kill();
+    cluster.backends[0].kill();
+    receiver.expect_backend("problem.started");
 }
 
 #[test]

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::delivery::DeliveryError;
 use super::election::Electorate;
 use super::ledger::Ledger;
-use super::message::Message;
+use super::message::{EventType, Message};
+use super::minority::MinorityGuard;
 use super::observation::Observation;
 use super::tracker::Tracker;
 
@@ -43,6 +44,7 @@ pub(super) enum AttemptOutcome {
 #[derive(Default)]
 pub(super) struct Channel {
     pub(super) ledger: Ledger,
+    pub(super) guard: MinorityGuard,
     /// Present while this node is the sender.
     tracker: Option<Tracker>,
     electorate: Electorate,
@@ -70,6 +72,8 @@ impl Channel {
         let sender = self.ledger.sender();
         if sender != Some(local) {
             self.tracker = None;
+            // Only the sender observes the cluster, so an earlier observation must not linger.
+            self.guard.update(false, now);
         } else if self.tracker.is_none() {
             self.tracker = Some(Tracker::default());
         }
@@ -95,8 +99,14 @@ impl Channel {
         nonce: u64,
     ) -> u64 {
         let Some(tracker) = &mut self.tracker else { return 0 };
+        self.guard.update(observation.is_minority(), now);
         let mut displaced = 0;
         for (event, alerts) in tracker.observe(observation, &self.ledger, after, now) {
+            let may_be_stale = event == EventType::Started && self.guard.is_recovering(now);
+            if may_be_stale || !self.guard.admit(now) {
+                continue;
+            }
+            tracker.mark_reported(&alerts);
             displaced += u64::from(self.ledger.enqueue(event, &alerts, now_ms, nonce));
             self.unreplicated_since.get_or_insert(now);
         }
@@ -141,16 +151,36 @@ impl Channel {
         let mut delay = Duration::from_secs(2_u64.saturating_pow(failures - 1)).min(MAX_BACKOFF);
         if let DeliveryError::Status { retry_after, .. } = error {
             delay = delay.max(MAX_RETRY_AFTER.min(*retry_after));
-        } else if failures.is_multiple_of(ATTEMPTS_PER_NODE)
-            && self.is_sender()
+        } else if failures.is_multiple_of(ATTEMPTS_PER_NODE) {
+            self.hand_over(local, now_ms);
+        }
+        self.retry_at = Some(now + delay);
+        AttemptOutcome::Retrying
+    }
+
+    /// Records the result of a probe that the `guard` has started.
+    pub(super) fn finish_probe(
+        &mut self,
+        local: &str,
+        result: &Result<(), DeliveryError>,
+        now: Instant,
+        now_ms: u64,
+    ) {
+        self.guard.finish_probe(result.as_ref().err().map(ToString::to_string), now);
+        if self.guard.error().is_some() {
+            self.hand_over(local, now_ms);
+        }
+    }
+
+    /// Lets the next node try to reach the receiver.
+    fn hand_over(&mut self, local: &str, now_ms: u64) {
+        if self.is_sender()
             && let Some(next) = self.electorate.next_after(local)
             && next != local
         {
             self.ledger.appoint(next, now_ms);
             self.tracker = None;
         }
-        self.retry_at = Some(now + delay);
-        AttemptOutcome::Retrying
     }
 
     fn merge_reports(&mut self, local: &str, reports: PeerReports) {

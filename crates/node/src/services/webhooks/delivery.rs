@@ -67,6 +67,17 @@ pub(super) async fn send(
     result.map_err(|_| DeliveryError::NoResponse(format!("no response within {TIMEOUT:?}")))?
 }
 
+/// Tests whether the receiver accepts connections, without sending a request.
+pub(super) async fn probe(webhook: &WebhookPlan, resolver: &Resolver) -> Result<(), DeliveryError> {
+    let server = &webhook.url.endpoint;
+    let tls = webhook.tls.as_ref().map(|plan| Originator::new(plan, server));
+    let connector = Connector::new(server, tls.as_ref());
+    let result = timeout(TIMEOUT, Box::pin(connector.connect(resolver))).await;
+    result
+        .map_err(|_| DeliveryError::NoResponse(format!("no connection within {TIMEOUT:?}")))??;
+    Ok(())
+}
+
 /// The value of `webhook-signature`.
 pub(super) fn signature(key: &[u8], id: &str, timestamp: u64, body: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, key);

@@ -62,7 +62,8 @@ impl Service for Arc<Notifier> {
         let channels = self.file.source().lock();
         let error = self.webhooks().iter().find_map(|webhook| {
             let channel = channels.get(&webhook.id).filter(|channel| channel.is_sender())?;
-            Some(format!("{}: {}", webhook.label, channel.ledger.last_error()?))
+            let error = channel.guard.error().or(channel.ledger.last_error())?;
+            Some(format!("{}: {error}", webhook.label))
         });
         vec![(ProblemKind::Other, "cannot deliver a webhook message", error, DELIVERY_HELP)]
     }

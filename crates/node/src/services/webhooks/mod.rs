@@ -15,6 +15,7 @@ mod election;
 mod ledger;
 mod lifecycle;
 mod message;
+mod minority;
 mod notifier;
 mod observation;
 mod store;

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::channel::{AttemptOutcome, Channel, ChannelReport, PeerReports};
-use super::delivery::send;
+use super::delivery::{probe, send};
 use super::message::{EventType, Message, message_id};
 use super::observation::Observation;
 use super::store::{Channels, POLICY};
@@ -77,6 +77,8 @@ pub(crate) async fn report_problems<F: Future<Output = Option<Overview>>>(
         for webhook in webhooks {
             if let Some((id, message)) = notifier.next_message(&webhook, &observation) {
                 attempts.spawn(Arc::clone(&notifier).deliver(webhook, id, message));
+            } else if notifier.with_channel(&webhook.id, |channel| channel.guard.start_probe()) {
+                attempts.spawn(Arc::clone(&notifier).probe_receiver(webhook));
             }
         }
     }
@@ -246,6 +248,17 @@ impl Notifier {
             }
             channel.start_attempt(now)
         })
+    }
+
+    async fn probe_receiver(self: Arc<Self>, webhook: Webhook) {
+        let result = probe(&webhook.plan, &self.resolver).await;
+        self.with_channel(&webhook.id, |channel| {
+            channel.finish_probe(&self.name, &result, time::now(), time::unix_ms());
+        });
+        if let Err(error) = result {
+            self.failed.fetch_add(1, Relaxed);
+            tracing::warn!(target: LOG_TARGET, webhook = %webhook.label, %error, "webhook delivery failed");
+        }
     }
 
     async fn deliver(self: Arc<Self>, webhook: Webhook, id: String, message: Message) {

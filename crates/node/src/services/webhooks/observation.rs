@@ -47,6 +47,12 @@ impl From<Overview> for Observation {
 }
 
 impl Observation {
+    /// Whether at least half of the nodes that should be running did not respond.
+    pub(super) fn is_minority(&self) -> bool {
+        let responding = self.nodes.iter().filter(|node| node.connections.is_some()).count();
+        !self.unknown.is_empty() && self.unknown.len() >= responding
+    }
+
     /// Returns the alert for the final message, if the problem has ended.
     pub(super) fn resolve(&self, alert: &Alert) -> Option<Alert> {
         let key = &alert.key;

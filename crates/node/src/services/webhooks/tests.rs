@@ -66,6 +66,9 @@ impl Simulation {
         let channel = &mut self.channels[node];
         channel.synchronize(NAMES[node], reports, now, now_ms);
         channel.observe(observation, AFTER, now, now_ms, node as u64);
+        if channel.guard.start_probe() {
+            channel.finish_probe(NAMES[node], &(self.receiver)(node), now, now_ms);
+        }
         let (id, message) = channel.start_attempt(now)?;
         let result = (self.receiver)(node);
         channel.finish_attempt(NAMES[node], &id, &result, now, now_ms);
@@ -73,6 +76,17 @@ impl Simulation {
         result.ok()?;
         let keys = Vec::from_iter(message.alerts.iter().map(|alert| alert.key.as_str()));
         Some(format!("{:?} {}", message.event, keys.join(" ")))
+    }
+
+    /// Runs only these nodes, whose overview lists the other nodes as unresponsive.
+    fn set_reachable(&mut self, nodes: &[usize]) {
+        self.running = nodes.to_vec();
+        let row = |node: usize| NodeRow {
+            name: NAMES[node].into(),
+            connections: nodes.contains(&node).then_some(0),
+            ..NodeRow::default()
+        };
+        self.node_rows = (0..NAMES.len()).map(row).collect();
     }
 
     fn reports_for(&self, node: usize) -> PeerReports {
@@ -208,6 +222,35 @@ fn problems_of_both_sides_are_resolved_after_a_partition() {
     assert_eq!(cluster.run(30, "b"), ["Started b"]);
     cluster.running = vec![0, 1, 2];
     assert_eq!(cluster.run(30, ""), ["Resolved a b"]);
+}
+
+#[test]
+fn reconnected_node_reports_only_problems_that_continue() {
+    for (node, seconds) in [0, 2].into_iter().flat_map(|node| (1..45).map(move |s| (node, s))) {
+        let mut cluster = Simulation::new();
+        cluster.set_reachable(&[node]);
+        cluster.receiver = |_| Err(DeliveryError::NoResponse("timeout".into()));
+        let mut messages = cluster.run(seconds, "peers backend disk");
+        // The receiver is reachable first, then the peers, and the health checks recover last.
+        cluster.receiver = |_| Ok(());
+        messages.extend(cluster.run(2, "peers backend disk"));
+        cluster.set_reachable(&[0, 1, 2]);
+        messages.extend(cluster.run(6, "backend disk"));
+        messages.extend(cluster.run(30, "disk"));
+        assert_eq!(messages, ["Started disk"], "node {node} was away for {seconds} s");
+    }
+}
+
+#[test]
+fn last_node_reports_problems_once_it_reaches_the_receiver() {
+    let mut cluster = Simulation::new();
+    cluster.set_reachable(&[2]);
+    cluster.receiver = |_| Err(DeliveryError::NoResponse("timeout".into()));
+    assert_eq!(cluster.run(30, "a"), NOTHING);
+    assert_eq!(cluster.channels[2].guard.error(), Some("timeout"));
+    cluster.receiver = |_| Ok(());
+    assert_eq!(cluster.run(30, "a"), ["Started a"]);
+    assert_eq!(cluster.run(30, ""), ["Resolved a"]);
 }
 
 #[test]

@@ -63,6 +63,15 @@ impl Tracker {
         events.retain(|(_, alerts)| !alerts.is_empty());
         events
     }
+
+    /// Stops the timers of reported problems. Until then, [`Tracker::observe`] repeats the problems.
+    pub(super) fn mark_reported(&mut self, alerts: &[Alert]) {
+        for timers in [&mut self.starting, &mut self.ending, &mut self.settling] {
+            for alert in alerts {
+                timers.0.remove(&alert.key);
+            }
+        }
+    }
 }
 
 impl Timers {
@@ -98,9 +107,6 @@ impl Timers {
             return Vec::new();
         }
         pending.retain(|alert| now - self.0[&alert.key].start >= delay);
-        for alert in &pending {
-            self.0.remove(&alert.key);
-        }
         pending
     }
 }
