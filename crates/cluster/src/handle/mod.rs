@@ -31,6 +31,7 @@ use crate::limits::owner_client::{AgentClock, RequestQueue};
 use crate::machine::{AbsentPeer, StartupSync};
 use crate::membership::roster::{Contact, MemberState, MemberView};
 use crate::metrics::ClusterMetrics;
+use crate::state::State;
 use crate::transport::keyring::{Keyring, KeyringError};
 
 const LOG_TARGET: &str = "tidegate::cluster::handle";
@@ -47,7 +48,7 @@ pub struct Cluster {
     call_slots: Semaphore,
     thread: Option<JoinHandle<()>>,
     node: NodeId,
-    remembered_peers: usize,
+    initial_state: State,
     forgotten_seeds: Mutex<HashSet<SocketAddr>>,
     /// A duplicate of the lock of `state_dir`, for a successor process.
     state_lock: Mutex<Option<File>>,
@@ -83,7 +84,12 @@ impl Cluster {
 
     /// The number of peers that `state_dir` listed at startup, whether or not they have responded.
     pub fn remembered_peers(&self) -> usize {
-        self.remembered_peers
+        self.initial_state.peers.len()
+    }
+
+    /// The state that `state_dir` contained at startup.
+    pub fn initial_state(&self) -> &State {
+        &self.initial_state
     }
 
     /// Whether a peer has responded, or no peers are configured.

@@ -64,7 +64,7 @@ impl Cluster {
         let inherited_address = inherited.as_ref().and_then(|identity| identity.address);
         let LoadedState { node, state, state_writer, state_lock } =
             load_state(&plan, &deps.machine.overrides, inherited)?;
-        let remembered_peers = state.peers.len();
+        let initial_state = state.clone();
         let start_store = |dir| UsageStore::start(dir, Arc::clone(&deps.machine.usage));
         let usage_store =
             plan.state_dir.as_deref().map(start_store).transpose().map_err(ClusterError::Thread)?;
@@ -143,7 +143,7 @@ impl Cluster {
             call_slots,
             thread,
             node,
-            remembered_peers,
+            initial_state,
             forgotten_seeds: Mutex::default(),
             state_lock,
         };

@@ -44,6 +44,8 @@ pub struct ClusterPlan {
     pub probe_all_below: usize,
     /// How long a node may be away before the majority forgets it.
     pub forget_after: Option<Duration>,
+    /// Whether the node is ready although its peers reject its keys.
+    pub ready_when_locked_out: bool,
     /// Gossip encryption keys. Without them, gossip is plaintext.
     pub keys: Option<Keys>,
     /// A node with keys accepts plaintext from nodes without keys until this time, in Unix
@@ -120,6 +122,7 @@ impl ClusterPlan {
             shared_config: false,
             probe_all_below: ALL_BELOW,
             forget_after: None,
+            ready_when_locked_out: false,
             keys: None,
             plaintext_until: None,
         }

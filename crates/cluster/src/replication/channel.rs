@@ -9,6 +9,8 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,11 +18,12 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
+use rustls::{AlertDescription, CertificateError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidegate_base::auth::PeerKeys;
 use tidegate_base::common::NodeId;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -65,6 +68,17 @@ pub enum Error {
     WrongNode(SocketAddr, NodeId),
 }
 
+/// The result of testing this node's keys against a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Authentication {
+    /// Each node accepts the other's key.
+    Succeeded,
+    /// One of the nodes does not know the other's key, or their labels differ.
+    Failed,
+    /// The peer is unreachable, or does not serve the channel.
+    Unknown,
+}
+
 /// One node's end of the channel.
 #[derive(Debug)]
 pub struct Channel {
@@ -72,6 +86,7 @@ pub struct Channel {
     label: String,
     keys: ArcSwap<PeerKeys>,
     source_ip: Option<IpAddr>,
+    is_accepting: AtomicBool,
     /// Authenticated connections that wait for [`Channel::serve`].
     queue: Sender<Box<Accepted>>,
     accepted: Mutex<Receiver<Box<Accepted>>>,
@@ -101,6 +116,7 @@ impl Channel {
             queue,
             accepted: Mutex::new(accepted),
             protocol,
+            is_accepting: AtomicBool::new(true),
             label: label.to_owned(),
             keys: ArcSwap::from_pointee(derive_keys(protocol, label, keyring)?),
             source_ip: Some(local_ip).filter(|ip| !ip.is_unspecified()),
@@ -147,14 +163,7 @@ impl Channel {
                 .map_err(|error| Error::Connect(io::Error::other(error)))?,
             None => to.ip().into(),
         };
-        let source_ip = self.source_ip.filter(|ip| ip.is_ipv4() == to.is_ipv4());
-        let socket = within(HANDSHAKE_TIMEOUT, connect(source_ip, to)).await;
-        let socket = socket.map_err(Error::Connect)?;
-        // TCP_NODELAY only affects latency, so a failure is harmless.
-        let _ = socket.set_nodelay(true);
-        let connector = TlsConnector::from(Arc::clone(&self.keys.load().client));
-        let handshake = Box::pin(connector.connect(name, socket));
-        let mut stream = within(HANDSHAKE_TIMEOUT, handshake).await.map_err(Error::Handshake)?;
+        let mut stream = self.open(name, to).await?;
         let exchange = async {
             message::write(&mut stream, request, payload).await?;
             message::read_unparsed(&mut stream).await
@@ -166,6 +175,30 @@ impl Channel {
         }
         let invalid = |_| Error::Transfer(io::Error::other("its response is invalid"));
         Ok((serde_json::from_slice(&header).map_err(invalid)?, payload))
+    }
+
+    /// Runs only the handshake with the node at `to`.
+    pub async fn test_keys(&self, to: SocketAddr) -> Authentication {
+        let mut stream = match self.open(to.ip().into(), to).await {
+            Ok(stream) => stream,
+            Err(Error::Handshake(error)) if is_unknown_key(&error) => {
+                return Authentication::Failed;
+            }
+            Err(_) => return Authentication::Unknown,
+        };
+        // In TLS 1.3, the server verifies the client's key after the client has finished its
+        // handshake. The server's alert can be read even if the shutdown fails.
+        let _ = stream.shutdown().await;
+        match within(HANDSHAKE_TIMEOUT, stream.read_u8()).await {
+            Err(error) if is_unknown_key(&error) => Authentication::Failed,
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Authentication::Succeeded,
+            _ => Authentication::Unknown,
+        }
+    }
+
+    /// With `false`, incoming connections are closed as if this node did not have the channel.
+    pub fn set_accepting(&self, is_accepting: bool) {
+        self.is_accepting.store(is_accepting, Relaxed);
     }
 
     /// Serves the connections that [`accept`] passes to this channel. `handler` receives each
@@ -189,6 +222,21 @@ impl Channel {
                 Some(_) = requests.join_next() => {}
             }
         }
+    }
+
+    async fn open(
+        &self,
+        name: ServerName<'static>,
+        to: SocketAddr,
+    ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Error> {
+        let source_ip = self.source_ip.filter(|ip| ip.is_ipv4() == to.is_ipv4());
+        let socket = within(HANDSHAKE_TIMEOUT, connect(source_ip, to)).await;
+        let socket = socket.map_err(Error::Connect)?;
+        // TCP_NODELAY only affects latency, so a failure is harmless.
+        let _ = socket.set_nodelay(true);
+        let connector = TlsConnector::from(Arc::clone(&self.keys.load().client));
+        let handshake = Box::pin(connector.connect(name, socket));
+        within(HANDSHAKE_TIMEOUT, handshake).await.map_err(Error::Handshake)
     }
 }
 
@@ -222,6 +270,17 @@ pub async fn accept(
     }
 }
 
+/// Whether this node has rejected the peer's key, or the peer has rejected this node's key.
+fn is_unknown_key(error: &io::Error) -> bool {
+    matches!(
+        error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()),
+        Some(
+            rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)
+                | rustls::Error::AlertReceived(AlertDescription::UnknownCA)
+        )
+    )
+}
+
 fn server_name(node: NodeId) -> String {
     format!("{node}.node.invalid")
 }
@@ -252,7 +311,9 @@ async fn authenticate(
     {
         return Box::pin(join::serve(start, ips, inviter)).await;
     }
-    let channel = channels.iter().find(|channel| is_offered(channel.protocol));
+    let channel = channels
+        .iter()
+        .find(|channel| is_offered(channel.protocol) && channel.is_accepting.load(Relaxed));
     let channel = channel.ok_or(io::ErrorKind::Unsupported)?;
     let config = Arc::clone(&channel.keys.load().server);
     let stream = start.into_stream(config).await?;

@@ -11,7 +11,7 @@
 mod dir;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 pub use dir::{DirLockedError, SavedState, StateDir};
@@ -46,6 +46,20 @@ pub struct DepartedMembers {
 }
 
 impl State {
+    /// The gossip addresses of the `seeds` and of all saved members, unless they were forgotten.
+    pub fn known_peers(&self, seeds: &[SocketAddr]) -> BTreeSet<SocketAddr> {
+        let mut known = BTreeSet::from_iter(seeds.iter().copied());
+        for member in &self.departed.rows {
+            if member.forgotten {
+                known.remove(&member.identity.address);
+            } else {
+                known.insert(member.identity.address);
+            }
+        }
+        known.extend(self.peers.keys());
+        known
+    }
+
     /// Drops expired peers, then the least recently seen peers beyond `MAX_SAVED_PEERS`.
     pub fn prune(&mut self, unix_ms: u64) {
         self.peers.retain(|_, last_seen| unix_ms.saturating_sub(*last_seen) < PEER_RETENTION_MS);

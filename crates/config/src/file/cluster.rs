@@ -26,6 +26,7 @@ section! {
         probe_all_below: u64 = ALL_BELOW as u64 => optional(Int(1, 4096));
         forget_after: Option<Scalar<Duration>>
             => optional(Text(forget_after)).node_specific(), omit_if "Option::is_none";
+        ready_when_locked_out: bool => optional(Bool).node_specific(), omit_if "is_false";
         traffic_cap: Scalar<Size> = Scalar(Size(3 << 20)) => optional(BYTES);
         keys_file: Option<PathBuf>
             => guard(PATH, "gossip is plaintext, and anyone who can reach the port can join")

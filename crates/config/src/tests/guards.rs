@@ -96,7 +96,7 @@ notify.tls.enabled notify.tls.server_name notify.tls.cert notify.tls.key notify.
 floating_ips floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
 cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name
 cluster.advertise_addr cluster.forget_after cluster.label cluster.probe_all_below cluster.shared_config cluster.traffic_cap cluster.insecure
-cluster.profile cluster.accept_plaintext_until
+cluster.profile cluster.accept_plaintext_until cluster.ready_when_locked_out
 ";
 
 /// A key, and the text of a file before and after its value.

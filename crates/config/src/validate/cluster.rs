@@ -104,6 +104,7 @@ pub(super) fn plan(
         shared_config: shared_config(cluster, has_state_dir, diagnostics),
         probe_all_below: cluster.probe_all_below as usize,
         forget_after: cluster.forget_after.as_ref().map(|limit| limit.0),
+        ready_when_locked_out: cluster.ready_when_locked_out,
         plaintext_until: plaintext_until(cluster, diagnostics),
         keys,
         ..ClusterPlan::new(bind, NodeName::from(name.as_str()))

@@ -218,8 +218,9 @@ fn changed_cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
         state_dir,
         shared_config,
         probe_all_below,
-        // A reload applies this key.
+        // A reload applies these keys.
         forget_after: _,
+        ready_when_locked_out: _,
         keys,
         plaintext_until,
     } = old;

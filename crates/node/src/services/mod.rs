@@ -26,6 +26,7 @@ pub(crate) mod tickets;
 pub(crate) mod webhooks;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -90,6 +91,9 @@ pub(crate) struct InheritedState {
     pub(crate) maintenance: Vec<MaintenanceRecord>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) key_marks: Vec<Mark>,
+    /// The peers that have locked this node out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rejecting_peers: Vec<SocketAddr>,
     /// The traffic rate of each pool with `prefer_zone`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) zone_rates: BTreeMap<String, u32>,

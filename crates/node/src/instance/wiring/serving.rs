@@ -12,7 +12,7 @@ use crate::overrides::pools::PoolOverrides;
 use crate::overrides::updates::OverrideUpdates;
 use crate::services::auto_bans::AutoBans;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
-use crate::services::readiness::Readiness;
+use crate::services::readiness::{KeyCheck, Readiness};
 
 pub(crate) struct Serving {
     pub(crate) readiness: Arc<Readiness>,
@@ -37,6 +37,13 @@ impl Serving {
             maintenance: stores.maintenance.clone(),
             discovery: stores.discovery.clone(),
             credentials: stores.credentials.clone(),
+            key_check: Arc::new(KeyCheck::new(
+                core.config.clone(),
+                core.cluster.clone(),
+                stores.keys.channel.clone(),
+                core.rule_deps.resolver.clone(),
+                core.phase.is_successor,
+            )),
         });
         let bans = Arc::new(BanEnforcer::new(core.overrides.clone(), core.workers.clone()));
         let pool_overrides =

@@ -47,7 +47,10 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
             continue;
         }
         let previous = monitor.floating_ips.context.inputs.lock().health;
-        let health = if monitor.maintenance.is_enabled() {
+        let health = if monitor.readiness.key_check.not_ready_reason().is_some() {
+            // A locked-out node cannot read the holder's heartbeats, so it would elect itself.
+            Fitness::Ineligible
+        } else if monitor.maintenance.is_enabled() {
             Fitness::Leaving
         } else if monitor.phase.is_waiting_for_peers(monitor.cluster.as_deref()) {
             // A new node stays ineligible, because it may not have reached the holder yet. A node

@@ -1,10 +1,14 @@
 //! Decides whether the node should receive new traffic.
 
+mod key_check;
+mod key_evidence;
+
 use std::sync::Arc;
 
 use tidegate_cluster::Cluster;
 use tidegate_discovery::Watches;
 
+pub(crate) use self::key_check::KeyCheck;
 use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
 use crate::change::shared_config::SharedConfig;
@@ -21,6 +25,7 @@ pub(crate) struct Readiness {
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) discovery: Arc<Watches>,
     pub(crate) credentials: Arc<CredentialStore>,
+    pub(crate) key_check: Arc<KeyCheck>,
 }
 
 impl Readiness {
@@ -49,6 +54,7 @@ impl Readiness {
                 );
             }
         }
+        reasons.extend(self.key_check.not_ready_reason());
         reasons.extend(self.discovery.not_ready_reason());
         reasons.extend(self.credentials.not_ready_reason(&self.config.plan()));
         let shared = self.shared_config.as_deref();
@@ -73,6 +79,13 @@ mod tests {
             CredentialStore::open(&config.plan(), &Arc::default(), Arc::default(), false).unwrap();
         let readiness = Readiness {
             phase: phase.clone(),
+            key_check: Arc::new(KeyCheck::new(
+                config.clone(),
+                None,
+                None,
+                fixtures::resolver(),
+                false,
+            )),
             config,
             cluster: None,
             state_owner: None,

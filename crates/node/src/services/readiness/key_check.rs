@@ -1,0 +1,177 @@
+//! Detects that a node has started with gossip keys that its cluster no longer accepts.
+//!
+//! Anyone can send a datagram that cannot be decrypted, so a node with rules relies only on the TLS
+//! handshakes that it starts with known peers. The check ends for good when the node finds a peer.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tidegate_base::common::time;
+use tidegate_cluster::replication::channel::{Authentication, Channel};
+use tidegate_cluster::wire::Reason;
+use tidegate_cluster::{Cluster, ClusterPlan, resolve_seeds};
+use tidegate_net::Resolver;
+use tokio::time::{sleep, timeout};
+
+use super::key_evidence::{KeyEvidence, KeyStatus};
+use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
+use crate::state::{ActiveConfig, Tasks};
+
+const LOG_TARGET: &str = "tidegate::node::readiness";
+
+/// Also the delay before the first handshakes, which a node that joins in this time does not need.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// In a larger cluster, this many peers stand for all of them.
+const MAX_TESTED_PEERS: usize = 16;
+
+/// Collects the evidence. It does nothing on a node without gossip keys.
+pub(crate) struct KeyCheck {
+    config: Arc<ActiveConfig>,
+    cluster: Option<Arc<Cluster>>,
+    channel: Option<Arc<Channel>>,
+    resolver: Resolver,
+    is_successor: bool,
+    evidence: Mutex<KeyEvidence>,
+}
+
+impl KeyCheck {
+    pub(crate) fn new(
+        config: Arc<ActiveConfig>,
+        cluster: Option<Arc<Cluster>>,
+        channel: Option<Arc<Channel>>,
+        resolver: Resolver,
+        is_successor: bool,
+    ) -> Self {
+        let has_seeds = config.boot_plan.cluster.iter().any(|plan| !plan.peers.is_empty());
+        let has_saved_peers =
+            cluster.iter().any(|cluster| !cluster.initial_state().known_peers(&[]).is_empty());
+        // The new process of an upgrade inherits the result.
+        let needs_test = channel.is_some() && !is_successor && (has_seeds || has_saved_peers);
+        let evidence = Mutex::new(KeyEvidence::new(needs_test));
+        KeyCheck { config, cluster, channel, resolver, is_successor, evidence }
+    }
+
+    /// Why the node must neither be ready nor hold a floating IP.
+    pub(crate) fn not_ready_reason(&self) -> Option<String> {
+        let plan = self.config.plan();
+        if plan.cluster.as_ref()?.ready_when_locked_out {
+            return None;
+        }
+        let cause = match self.status(time::now()) {
+            KeyStatus::Usable => return None,
+            _ if self.cluster.as_ref()?.has_active_peer() => return None,
+            KeyStatus::Untested => return Some("starting: testing the gossip keys".to_owned()),
+            KeyStatus::Rejected => "most peers reject this node's gossip key or label",
+            KeyStatus::CannotDecrypt => "this node has no rules and cannot decrypt incoming gossip",
+        };
+        Some(format!(
+            "locked out: {cause}; replace its key file with the output of `tidegate keys export` on \
+             a peer, or set `cluster.ready_when_locked_out`"
+        ))
+    }
+
+    fn status(&self, now: Instant) -> KeyStatus {
+        let has_rules = !self.config.plan().rules.is_empty();
+        self.evidence.lock().status(has_rules, now)
+    }
+
+    /// The push/pull addresses of the seeds and of the members that `state_dir` lists.
+    async fn known_peers(&self, cluster: &Cluster, plan: &ClusterPlan) -> Vec<SocketAddr> {
+        let local = cluster.address().0;
+        let mut seeds = resolve_seeds(&self.resolver, &plan.peers, RESOLVE_TIMEOUT).await.addresses;
+        // A host name can also resolve to another address family, or to this host's loopback address.
+        seeds.retain(|seed| {
+            seed.is_ipv4() == local.is_ipv4() && seed.ip().is_loopback() == local.ip().is_loopback()
+        });
+        let mut peers = cluster.initial_state().known_peers(&seeds);
+        peers.retain(|peer| *peer != local && *peer != plan.bind);
+        let tested = peers.into_iter().take(MAX_TESTED_PEERS);
+        tested.map(|peer| plan.presumed_sync_address(peer)).collect()
+    }
+
+    /// Updates the evidence from gossip, and returns the peers to test now. Returns `None` when the
+    /// check has ended.
+    async fn poll(&self, channel: &Channel) -> Option<Vec<SocketAddr>> {
+        let (cluster, plan) = (self.cluster.as_ref()?, self.config.boot_plan.cluster.as_ref()?);
+        let now = time::now();
+        if self.status(now) == KeyStatus::Untested && !cluster.has_active_peer() {
+            return Some(self.known_peers(cluster, plan).await);
+        }
+        let has_rules = !self.config.plan().rules.is_empty();
+        let mut evidence = self.evidence.lock();
+        if cluster.has_active_peer() || has_rules && evidence.rejecting_peers().is_empty() {
+            *evidence = KeyEvidence::default();
+            channel.set_accepting(true);
+            return None;
+        }
+        evidence.record_undecryptable(count_undecryptable(cluster), now);
+        Some(evidence.due_peers(now))
+    }
+
+    fn record(&self, channel: &Channel, results: &[(SocketAddr, Authentication)]) {
+        let now = time::now();
+        let previous = self.status(now);
+        self.evidence.lock().record_handshakes(results, now);
+        let (status, peers) = (self.status(now), self.evidence.lock().rejecting_peers().to_vec());
+        if status == KeyStatus::Rejected && previous != status {
+            tracing::error!(target: LOG_TARGET, ?peers, "peers reject this node's gossip key or label");
+        }
+        // A locked-out node must not lock out a healthy peer that restarts.
+        channel.set_accepting(status == KeyStatus::Usable && peers.is_empty());
+    }
+}
+
+impl Service for Arc<KeyCheck> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        let first_step = if self.is_successor { Startup::Serving } else { Startup::Reachable };
+        if step == first_step
+            && let Some(channel) = self.channel.clone()
+        {
+            tasks.spawn("key check", run(Arc::downgrade(self), channel));
+        }
+        done()
+    }
+
+    fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
+        if let Upgrade::Import(state) = step
+            && self.channel.is_some()
+        {
+            *self.evidence.lock() = KeyEvidence::rejected_by(state.rejecting_peers.clone());
+        }
+        done()
+    }
+
+    fn export(&self, state: &mut InheritedState) {
+        state.rejecting_peers = self.evidence.lock().rejecting_peers().to_vec();
+    }
+}
+
+async fn run(weak: Weak<KeyCheck>, channel: Arc<Channel>) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let Some(check) = weak.upgrade() else { return };
+        let Some(peers) = check.poll(&channel).await else { return };
+        // A silent peer must not keep the node alive.
+        drop(check);
+        let handshakes = Vec::from_iter(peers.into_iter().map(|peer| test_peer(&channel, peer)));
+        let results = join_all(handshakes).await;
+        let Some(check) = weak.upgrade() else { return };
+        check.record(&channel, &results);
+    }
+}
+
+async fn test_peer(channel: &Channel, peer: SocketAddr) -> (SocketAddr, Authentication) {
+    let result = timeout(HANDSHAKE_TIMEOUT, Box::pin(channel.test_keys(peer))).await;
+    (peer, result.unwrap_or(Authentication::Unknown))
+}
+
+fn count_undecryptable(cluster: &Cluster) -> u64 {
+    let labels = [Reason::UnknownKey.label(), Reason::AuthFailed.label()];
+    let dropped = cluster.metrics().dropped;
+    dropped.iter().filter(|(label, _)| labels.contains(label)).map(|(_, count)| count).sum()
+}

@@ -1,0 +1,142 @@
+//! Decides whether a node that has not found a peer yet is locked out of its cluster.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use tidegate_cluster::replication::channel::Authentication;
+
+/// Interval between the handshakes of a locked-out node.
+const RETEST_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many rounds without a response, the node presumes that it is the last one running.
+const MAX_SILENT_ROUNDS: u32 = 3;
+/// How long an undecryptable datagram counts. Nodes contact a missing seed at least once a minute.
+const DATAGRAM_TTL: Duration = Duration::from_secs(90);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeyStatus {
+    /// The handshakes at startup have not finished.
+    Untested,
+    Usable,
+    /// Most peers rejected the keys at startup, and at least one of them still does.
+    Rejected,
+    /// The node has no rules, and receives gossip with other keys.
+    CannotDecrypt,
+}
+
+#[derive(Default)]
+pub(super) struct KeyEvidence {
+    needs_test: bool,
+    /// The peers that locked this node out at startup.
+    rejecting_peers: Vec<SocketAddr>,
+    tested_at: Option<Instant>,
+    silent_rounds: u32,
+    undecryptable_count: u64,
+    undecryptable_at: Option<Instant>,
+}
+
+impl KeyEvidence {
+    pub(super) fn new(needs_test: bool) -> Self {
+        KeyEvidence { needs_test, ..KeyEvidence::default() }
+    }
+
+    /// Continues from the [`KeyEvidence::rejecting_peers`] of the previous process.
+    pub(super) fn rejected_by(rejecting_peers: Vec<SocketAddr>) -> Self {
+        KeyEvidence { rejecting_peers, ..KeyEvidence::default() }
+    }
+
+    pub(super) fn status(&self, has_rules: bool, now: Instant) -> KeyStatus {
+        if self.needs_test {
+            KeyStatus::Untested
+        } else if !self.rejecting_peers.is_empty() && self.silent_rounds < MAX_SILENT_ROUNDS {
+            KeyStatus::Rejected
+        } else if !has_rules && self.undecryptable_at.is_some_and(|at| now < at + DATAGRAM_TTL) {
+            KeyStatus::CannotDecrypt
+        } else {
+            KeyStatus::Usable
+        }
+    }
+
+    pub(super) fn rejecting_peers(&self) -> &[SocketAddr] {
+        &self.rejecting_peers
+    }
+
+    /// The peers to test again now.
+    pub(super) fn due_peers(&self, now: Instant) -> Vec<SocketAddr> {
+        let is_due = self.tested_at.is_none_or(|at| now >= at + RETEST_INTERVAL);
+        if is_due { self.rejecting_peers.clone() } else { Vec::new() }
+    }
+
+    /// Records one round of handshakes. Only the first round can lock the node out.
+    pub(super) fn record_handshakes(
+        &mut self,
+        results: &[(SocketAddr, Authentication)],
+        now: Instant,
+    ) {
+        let is_first_round = std::mem::take(&mut self.needs_test);
+        if results.is_empty() {
+            return;
+        }
+        let failed = results.iter().filter(|(_, result)| *result == Authentication::Failed);
+        let failed = Vec::from_iter(failed.map(|(peer, _)| *peer));
+        self.tested_at = Some(now);
+        self.silent_rounds =
+            if failed.is_empty() { self.silent_rounds.saturating_add(1) } else { 0 };
+        if results.iter().any(|(_, result)| *result == Authentication::Succeeded) {
+            self.rejecting_peers.clear();
+        } else if is_first_round && failed.len() * 2 > results.len() {
+            self.rejecting_peers = failed;
+        }
+    }
+
+    /// Records the total number of datagrams that this process could not decrypt.
+    pub(super) fn record_undecryptable(&mut self, count: u64, now: Instant) {
+        if count > self.undecryptable_count {
+            self.undecryptable_at = Some(now);
+        }
+        self.undecryptable_count = count;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use Authentication::{Failed, Succeeded, Unknown};
+    use KeyStatus::{CannotDecrypt, Rejected, Usable};
+    use tidegate_base::common::time;
+
+    use super::*;
+
+    fn status_after(rounds: &[&[Authentication]]) -> KeyStatus {
+        let (mut evidence, now) = (KeyEvidence::new(true), time::now());
+        for round in rounds {
+            let peers = (1..).map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
+            evidence.record_handshakes(&Vec::from_iter(peers.zip(round.iter().copied())), now);
+        }
+        evidence.status(true, now)
+    }
+
+    #[test]
+    fn lockout_needs_failures_with_most_peers_at_startup_and_no_success() {
+        assert_eq!(status_after(&[&[Failed, Failed, Unknown]]), Rejected);
+        assert_eq!(status_after(&[&[Failed, Failed, Succeeded]]), Usable);
+        assert_eq!(status_after(&[&[Failed, Unknown]]), Usable);
+        assert_eq!(status_after(&[&[Unknown], &[Failed]]), Usable);
+        assert_eq!(status_after(&[&[]]), Usable);
+    }
+
+    #[test]
+    fn lockout_is_suspended_while_no_peer_responds() {
+        let rounds: [&[_]; 5] = [&[Failed], &[Unknown], &[Unknown], &[Unknown], &[Failed]];
+        let statuses = [3, 4, 5].map(|count| status_after(&rounds[..count]));
+        assert_eq!(statuses, [Rejected, Usable, Rejected]);
+    }
+
+    #[test]
+    fn datagrams_affect_only_a_node_without_rules() {
+        let (mut evidence, now) = (KeyEvidence::new(false), time::now());
+        evidence.record_undecryptable(1, now);
+        assert_eq!(evidence.status(true, now), Usable);
+        assert_eq!(evidence.status(false, now), CannotDecrypt);
+        evidence.record_undecryptable(1, now + DATAGRAM_TTL);
+        assert_eq!(evidence.status(false, now + DATAGRAM_TTL), Usable);
+    }
+}
