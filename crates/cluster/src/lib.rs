@@ -33,6 +33,7 @@ pub mod permits;
 pub mod plan;
 mod protocol;
 pub mod replication;
+mod route;
 pub mod state;
 pub mod tickets;
 pub mod transport;

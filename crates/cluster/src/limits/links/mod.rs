@@ -4,41 +4,20 @@
 //! third node, so one broken link does not make a peer look dead. A peer that responds on no route
 //! for [`Links::timeout`] becomes unresponsive, and its pending requests fail.
 
+mod link;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
 
+use self::link::{INITIAL_TIMEOUT, Link, PendingRequest};
+pub(super) use self::link::{MIN_TIMEOUT, ProtocolSupport};
 use super::LimitedKey;
 use super::message_queue::{MAX_DELAY, MessageQueue, Urgency};
 use super::round_trip::RoundTrip;
+use crate::route::RelayRotation;
 use crate::wire::usage::{Body, Relay, Request, Response, UsageMessage, UsageRecords};
-
-/// Minimum silence before a peer is unresponsive. It allows about 15 attempts on two routes.
-pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(150);
-/// Maximum silence before a peer is unresponsive. It leaves a request time to reach the backup.
-const MAX_TIMEOUT: Duration = Duration::from_millis(1200);
-/// Timeout for a peer that has never responded, whose round-trip time is therefore unknown.
-const INITIAL_TIMEOUT: Duration = Duration::from_millis(250);
-const MIN_RETRANSMIT: Duration = Duration::from_millis(10);
-/// Retransmission interval for an unresponsive peer.
-const PROBE_INTERVAL: Duration = Duration::from_millis(40);
-/// A relay becomes the preferred route if no direct response has arrived for this long and two
-/// round trips. The direct route is then tried again at the same interval.
-const DIRECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum requests retransmitted to a silent peer. The others wait until it responds.
-const MAX_BLIND_RETRANSMITS: usize = 3;
-
-/// Whether a peer implements the usage protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ProtocolSupport {
-    /// It has sent a usage message.
-    Current,
-    /// It sends other gossip, but ignores usage requests.
-    Legacy,
-    /// There is no evidence yet.
-    Unknown,
-}
 
 /// A request that this node sent.
 #[derive(Debug)]
@@ -72,47 +51,16 @@ pub(super) struct Links {
     started_at: Instant,
     epoch: u32,
     last_seq: u32,
-    /// Rotates through the candidates for relaying.
-    next_relay: usize,
+    relays: RelayRotation,
     peers: BTreeMap<Actor, Link>,
     outbox: MessageQueue,
-}
-
-#[derive(Debug, Default)]
-struct Link {
-    /// The peer has sent a usage message.
-    supports_usage: bool,
-    /// A message from the peer had an extension.
-    supports_extension: bool,
-    /// A message from the peer had the field `batches`.
-    supports_batches: bool,
-    /// Any datagram has arrived directly from the peer.
-    has_gossiped: bool,
-    unresponsive: bool,
-    epoch: u32,
-    pending: BTreeMap<u32, PendingRequest>,
-    /// Start of the current wait for a response.
-    waiting_since: Option<Instant>,
-    last_response: Option<Instant>,
-    last_direct_response: Option<Instant>,
-    last_direct_attempt: Option<Instant>,
-    /// The relay through which the peer is reached, if the direct route does not work.
-    via: Option<Actor>,
-    rtt: Option<RoundTrip>,
-}
-
-#[derive(Debug)]
-struct PendingRequest {
-    request: Request,
-    last_sent: Instant,
-    /// How long both nodes may hold back the request and its response.
-    allowed_delay: Duration,
 }
 
 impl Links {
     pub(super) fn new(local: Actor, now: Instant) -> Self {
         let (peers, outbox) = (BTreeMap::new(), MessageQueue::default());
-        Links { local, started_at: now, epoch: 0, last_seq: 0, next_relay: 0, peers, outbox }
+        let relays = RelayRotation::default();
+        Links { local, started_at: now, epoch: 0, last_seq: 0, relays, peers, outbox }
     }
 
     /// Sets the running peers, and whether each has sent any datagram directly. Returns the pending
@@ -123,7 +71,7 @@ impl Links {
             if !peers.contains_key(peer) {
                 failed.extend(link.take_pending(*peer));
             }
-            link.via = link.via.filter(|via| peers.contains_key(via));
+            link.route.retain_relay(|relay| peers.contains_key(&relay));
             peers.contains_key(peer)
         });
         for (peer, has_gossiped) in peers {
@@ -201,9 +149,8 @@ impl Links {
         link.waiting_since.get_or_insert(now);
         let allowed_delay = if request.is_report() { 2 * MAX_DELAY } else { Duration::ZERO };
         link.pending.insert(seq, PendingRequest { request, last_sent: now, allowed_delay });
-        let via = link.via;
-        // While a relay is in use, check now and then whether the direct route works again.
-        let try_direct = via.is_some() && !is_recent(link.last_direct_attempt, now);
+        let via = link.route.relay();
+        let try_direct = link.route.is_direct_retry_due(now);
         self.transmit(now, to, seq, via, urgency);
         if try_direct {
             self.transmit(now, to, seq, None, urgency);
@@ -272,14 +219,13 @@ impl Links {
                 failed.extend(link.take_pending(*peer));
             }
             let expired = link.retransmissions().filter(|(_, at)| now >= *at);
-            overdue.extend(expired.map(|(seq, _)| (*peer, seq, link.via)));
+            overdue.extend(expired.map(|(seq, _)| (*peer, seq, link.route.relay())));
         }
         for (peer, seq, via) in overdue {
             self.transmit(now, peer, seq, None, Urgency::Immediate);
-            // Try the known relay once in two attempts, because it may be the one that has failed.
-            let known_relay = if self.next_relay.is_multiple_of(2) { via } else { None };
-            let relay = self.pick_relay(peer);
-            if let Some(relay) = known_relay.or(relay) {
+            let usable =
+                self.peers.iter().filter(|(other, link)| **other != peer && !link.unresponsive);
+            if let Some(relay) = self.relays.pick(via, usable.map(|(other, _)| *other)) {
                 self.transmit(now, peer, seq, Some(relay), Urgency::Immediate);
             }
         }
@@ -345,14 +291,7 @@ impl Links {
         let Requester { actor, seq, sent_at, via, .. } = from;
         let rtt = Duration::from_micros(self.timestamp(now).wrapping_sub(sent_at).into());
         let link = self.peers.get_mut(&actor)?;
-        if via.is_none() {
-            link.last_direct_response = Some(now);
-        }
-        // A relay is not needed while the direct path works. Between distant nodes, the relayed
-        // response to a retransmission arrives a whole round trip after the direct one.
-        let grace = DIRECT_RETRY_INTERVAL + 2 * link.rtt.map_or(Duration::ZERO, |rtt| rtt.smoothed);
-        let is_direct_working = link.last_direct_response.is_some_and(|at| now < at + grace);
-        link.via = if is_direct_working { None } else { via };
+        link.route.record_response(now, via, link.rtt.map_or(Duration::ZERO, |rtt| rtt.smoothed));
         let had_timed_out = std::mem::take(&mut link.unresponsive);
         link.last_response = Some(now);
         let is_stale = response == Response::Stale;
@@ -384,7 +323,7 @@ impl Links {
         let Some(pending) = link.pending.get_mut(&seq) else { return };
         pending.last_sent = now;
         if via.is_none() {
-            link.last_direct_attempt = Some(now);
+            link.route.record_direct_attempt(now);
         }
         let body = Body::Request(pending.request.clone());
         let message = self.message(to, via, (seq, self.timestamp(now)), body);
@@ -417,70 +356,8 @@ impl Links {
         }
     }
 
-    /// Picks a responsive peer to relay a message to `to`. The choice rotates every second call.
-    fn pick_relay(&mut self, to: Actor) -> Option<Actor> {
-        let usable = self.peers.iter().filter(|(peer, link)| **peer != to && !link.unresponsive);
-        let candidates: Vec<Actor> = usable.map(|(peer, _)| *peer).collect();
-        self.next_relay += 1;
-        candidates.get(self.next_relay / 2 % candidates.len().max(1)).copied()
-    }
-
     /// Returns the microseconds since startup, wrapping. Responses echo it to measure round trips.
     fn timestamp(&self, now: Instant) -> u32 {
         now.saturating_duration_since(self.started_at).as_micros() as u32
     }
-}
-
-impl Link {
-    /// Classifies the peer. It runs an older version if it gossips, but has never sent a usage
-    /// message and has let a usage request time out.
-    fn support(&self) -> ProtocolSupport {
-        match (self.supports_usage, self.unresponsive && self.has_gossiped) {
-            (true, _) => ProtocolSupport::Current,
-            (false, true) => ProtocolSupport::Legacy,
-            (false, false) => ProtocolSupport::Unknown,
-        }
-    }
-
-    fn timeout(&self) -> Duration {
-        self.rtt.map_or(INITIAL_TIMEOUT, |rtt| (8 * rtt.smoothed).clamp(MIN_TIMEOUT, MAX_TIMEOUT))
-    }
-
-    /// When the peer becomes unresponsive if it stays silent, or `None` if no response is awaited.
-    fn deadline(&self) -> Option<Instant> {
-        self.waiting_since.map(|since| since + self.timeout())
-    }
-
-    /// Returns the sequence number and next retransmission time of the pending requests. Beyond the
-    /// first few, a request is included only if the peer has responded since it was last sent.
-    fn retransmissions(&self) -> impl Iterator<Item = (u32, Instant)> {
-        let interval = match self.support() {
-            // A legacy peer gets one attempt, in case it was classified wrongly.
-            ProtocolSupport::Legacy => self.timeout(),
-            _ if self.unresponsive => PROBE_INTERVAL,
-            _ => {
-                let timeout =
-                    self.rtt.map_or(2 * MIN_RETRANSMIT, RoundTrip::retransmission_timeout);
-                timeout.clamp(MIN_RETRANSMIT, self.timeout() / 3)
-            }
-        };
-        let eligible = self.pending.iter().enumerate().filter(|(index, (_, pending))| {
-            *index < MAX_BLIND_RETRANSMITS || self.last_response > Some(pending.last_sent)
-        });
-        eligible.map(move |(_, (seq, pending))| {
-            (*seq, pending.last_sent + interval + pending.allowed_delay)
-        })
-    }
-
-    /// Removes and returns all requests to the peer `to` that await a response.
-    fn take_pending(&mut self, to: Actor) -> impl Iterator<Item = SentRequest> + use<> {
-        self.waiting_since = None;
-        let pending = std::mem::take(&mut self.pending).into_iter();
-        pending.map(move |(seq, PendingRequest { request, .. })| SentRequest { to, seq, request })
-    }
-}
-
-/// Whether `at` is less than `DIRECT_RETRY_INTERVAL` ago.
-fn is_recent(at: Option<Instant>, now: Instant) -> bool {
-    at.is_some_and(|at| now.saturating_duration_since(at) < DIRECT_RETRY_INTERVAL)
 }

@@ -1,0 +1,110 @@
+//! The pending requests to one peer, and their timers.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::Actor;
+
+use super::SentRequest;
+use crate::limits::round_trip::RoundTrip;
+use crate::route::{MIN_RETRANSMIT, Route};
+use crate::wire::usage::Request;
+
+/// Minimum silence before a peer is unresponsive. It allows about 15 attempts on two routes.
+pub(in crate::limits) const MIN_TIMEOUT: Duration = Duration::from_millis(150);
+/// Maximum silence before a peer is unresponsive. It leaves a request time to reach the backup.
+const MAX_TIMEOUT: Duration = Duration::from_millis(1200);
+/// Timeout for a peer that has never responded, whose round-trip time is therefore unknown.
+pub(super) const INITIAL_TIMEOUT: Duration = Duration::from_millis(250);
+/// Retransmission interval for an unresponsive peer.
+const PROBE_INTERVAL: Duration = Duration::from_millis(40);
+/// Maximum requests retransmitted to a silent peer. The others wait until it responds.
+const MAX_BLIND_RETRANSMITS: usize = 3;
+
+/// Whether a peer implements the usage protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::limits) enum ProtocolSupport {
+    /// It has sent a usage message.
+    Current,
+    /// It sends other gossip, but ignores usage requests.
+    Legacy,
+    /// There is no evidence yet.
+    Unknown,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    /// The peer has sent a usage message.
+    pub(super) supports_usage: bool,
+    /// A message from the peer had an extension.
+    pub(super) supports_extension: bool,
+    /// A message from the peer had the field `batches`.
+    pub(super) supports_batches: bool,
+    /// Any datagram has arrived directly from the peer.
+    pub(super) has_gossiped: bool,
+    pub(super) unresponsive: bool,
+    pub(super) epoch: u32,
+    pub(super) pending: BTreeMap<u32, PendingRequest>,
+    /// Start of the current wait for a response.
+    pub(super) waiting_since: Option<Instant>,
+    pub(super) last_response: Option<Instant>,
+    pub(super) route: Route,
+    pub(super) rtt: Option<RoundTrip>,
+}
+
+#[derive(Debug)]
+pub(super) struct PendingRequest {
+    pub(super) request: Request,
+    pub(super) last_sent: Instant,
+    /// How long both nodes may hold back the request and its response.
+    pub(super) allowed_delay: Duration,
+}
+
+impl Link {
+    /// Classifies the peer. It runs an older version if it gossips, but has never sent a usage
+    /// message and has let a usage request time out.
+    pub(super) fn support(&self) -> ProtocolSupport {
+        match (self.supports_usage, self.unresponsive && self.has_gossiped) {
+            (true, _) => ProtocolSupport::Current,
+            (false, true) => ProtocolSupport::Legacy,
+            (false, false) => ProtocolSupport::Unknown,
+        }
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.rtt.map_or(INITIAL_TIMEOUT, |rtt| (8 * rtt.smoothed).clamp(MIN_TIMEOUT, MAX_TIMEOUT))
+    }
+
+    /// When the peer becomes unresponsive if it stays silent, or `None` if no response is awaited.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.waiting_since.map(|since| since + self.timeout())
+    }
+
+    /// Returns the sequence number and next retransmission time of the pending requests. Beyond the
+    /// first few, a request is included only if the peer has responded since it was last sent.
+    pub(super) fn retransmissions(&self) -> impl Iterator<Item = (u32, Instant)> {
+        let interval = match self.support() {
+            // A legacy peer gets one attempt, in case it was classified wrongly.
+            ProtocolSupport::Legacy => self.timeout(),
+            _ if self.unresponsive => PROBE_INTERVAL,
+            _ => {
+                let timeout =
+                    self.rtt.map_or(2 * MIN_RETRANSMIT, RoundTrip::retransmission_timeout);
+                timeout.clamp(MIN_RETRANSMIT, self.timeout() / 3)
+            }
+        };
+        let eligible = self.pending.iter().enumerate().filter(|(index, (_, pending))| {
+            *index < MAX_BLIND_RETRANSMITS || self.last_response > Some(pending.last_sent)
+        });
+        eligible.map(move |(_, (seq, pending))| {
+            (*seq, pending.last_sent + interval + pending.allowed_delay)
+        })
+    }
+
+    /// Removes and returns all requests to the peer `to` that await a response.
+    pub(super) fn take_pending(&mut self, to: Actor) -> impl Iterator<Item = SentRequest> + use<> {
+        self.waiting_since = None;
+        let pending = std::mem::take(&mut self.pending).into_iter();
+        pending.map(move |(seq, PendingRequest { request, .. })| SentRequest { to, seq, request })
+    }
+}
