@@ -102,7 +102,7 @@ impl BandwidthProtocol {
                 }
             }
             if owners.primary != local {
-                cx.ownership.unresponsive.record_request(cx.now, owners.primary);
+                cx.ownership.record_request(cx.now, owners.primary);
             }
         }
     }

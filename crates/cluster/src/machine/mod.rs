@@ -17,6 +17,7 @@ mod persisted;
 mod protocols;
 mod push_pull;
 mod receive;
+mod relay;
 mod requests;
 mod startup;
 mod tick;
@@ -303,8 +304,12 @@ impl GossipMachine {
             .min(self.limit_sync.next_deadline())
             .min(self.rejoin.next_deadline())
             .min(self.push_pulls.next_deadline());
-        let optional =
-            [self.driver.next_deadline(), self.requests.next_deadline(), self.protocol_deadline];
+        let optional = [
+            self.driver.next_deadline(),
+            self.requests.next_deadline(),
+            self.protocol_deadline,
+            self.ownership.paths.next_deadline(),
+        ];
         optional.into_iter().flatten().fold(earliest, Instant::min)
     }
 

@@ -10,9 +10,8 @@ use crate::cache::{addresses, purges};
 use crate::limits::requests::RequestId;
 use crate::membership::identity::Identity;
 use crate::protocol::{Context, Datagram, LocalNode, MemberEvent, Outbox, Protocol, Received};
-use crate::transport::budget::Priority;
+use crate::wire::Reason;
 use crate::wire::records::Record;
-use crate::wire::{Kind, Reason};
 use crate::{bandwidth, floating_ips, overrides, permits, tickets};
 
 macro_rules! protocols {
@@ -82,17 +81,6 @@ impl GossipMachine {
             earliest = protocol.poll(cx).into_iter().chain(earliest).min();
         });
         self.protocol_deadline = earliest;
-    }
-
-    /// Sends the permit and bandwidth messages that the protocols have batched.
-    pub(super) fn send_owner_batches(&mut self, now: Instant) {
-        // A batch that exceeds the traffic budget is dropped, and retried like any lost datagram.
-        for (to, batch) in self.ownership.take_batches() {
-            let Ok(peer) = self.active_peer(to) else { continue };
-            for payload in batch.into_payloads() {
-                self.send(now, Kind::Permits, peer, &payload, Priority::Views);
-            }
-        }
     }
 
     /// Starts a worker's request for permits.

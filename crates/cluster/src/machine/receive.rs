@@ -85,6 +85,9 @@ impl GossipMachine {
         if kind == Kind::Swim {
             return self.receive_swim(now, sender, payload);
         }
+        if kind == Kind::Permits {
+            self.ownership.paths.record_direct_message(sender);
+        }
         let mut requested = HashSet::new();
         let mut result = Ok(());
         for record in decode_records(payload).map_err(|_| Reason::Undecodable)? {
@@ -123,6 +126,10 @@ impl GossipMachine {
             && let Some(row) = self.roster.row_mut(peer)
         {
             row.round_trips.record(rtt);
+            self.ownership.paths.set_rtt(peer, row.round_trips.median().unwrap_or(rtt));
+        }
+        if let Some(peer) = self.driver.take_indirect_ack() {
+            self.ownership.paths.record_indirect_message(now, peer);
         }
         if let Err(reason) = received {
             if reason == Reason::FutureGeneration {
@@ -237,7 +244,10 @@ impl GossipMachine {
             }
             Record::ViewDigest(digest) => self.receive_view_digest(now, peer, digest),
             Record::ViewPart(part) => self.receive_view(now, peer, part),
-            Record::PermitPing(ping) => self.ownership.receive_ping(peer.actor, ping),
+            Record::PermitPing(ping) => {
+                self.ownership.paths.receive_ping(now, peer.actor, None, ping.is_reply);
+            }
+            Record::Relayed(relayed) => self.receive_relayed(now, peer.actor, relayed)?,
             record => self.dispatch(now, peer, &record)?,
         }
         Ok(())

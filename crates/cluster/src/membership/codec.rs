@@ -43,6 +43,8 @@ pub struct Observed {
     pub last_probe: Option<Probe>,
     /// The last direct ack received since this field was last taken.
     pub last_ack: Option<Probe>,
+    /// The last member whose ack came through another node, since this field was last taken.
+    pub last_indirect_ack: Option<Actor>,
     /// This node's incarnation as last sent: it grows when foca refutes a suspicion.
     pub incarnation: Incarnation,
 }
@@ -80,6 +82,7 @@ impl Observed {
             acks: 0,
             last_probe: None,
             last_ack: None,
+            last_indirect_ack: None,
             incarnation: 0,
         }
     }
@@ -157,7 +160,11 @@ impl foca::Codec<Identity> for SwimCodec {
                 observed.acks += 1;
                 observed.last_ack = Some((header.src.actor, *number));
             }
-            Message::ForwardedAck { .. } => self.0.lock().acks += 1,
+            Message::ForwardedAck { origin, .. } => {
+                let mut observed = self.0.lock();
+                observed.acks += 1;
+                observed.last_indirect_ack = Some(origin.actor);
+            }
             Message::PingReq { target: other, .. }
             | Message::IndirectPing { origin: other, .. }
             | Message::IndirectAck { target: other, .. } => self.validate_identity(other)?,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use tidegate_limits::{BandwidthDemand, CapKey};
 
 use crate::permits::{Grant, HolderReport, QueueReport, RelativeRank};
-use crate::wire::MAX_PAYLOAD;
 use crate::wire::encoding::encode;
 use crate::wire::permits::{
     BandwidthReport, PermitGrantRow, PermitGrants, PermitReport, PermitReportRow,
@@ -44,9 +43,9 @@ impl Batch {
         self.records.push(record);
     }
 
-    /// Encodes all queued messages, and packs them into datagram payloads.
-    pub(crate) fn into_payloads(self) -> Vec<Vec<u8>> {
-        let mut packer = Packer::default();
+    /// Encodes all queued messages, and packs them into payloads of up to `max_size` bytes.
+    pub(crate) fn into_payloads(self, max_size: usize) -> Vec<Vec<u8>> {
+        let mut packer = Packer { max_size, ..Packer::default() };
         for (limit, rows) in self.reports {
             packer.add_rows(&rows, |rows| Record::PermitReport(PermitReport::new(limit, rows)));
         }
@@ -66,6 +65,7 @@ impl Batch {
 /// Packs records into payloads.
 #[derive(Default)]
 struct Packer {
+    max_size: usize,
     /// The payload that is being filled.
     payload: Vec<u8>,
     completed: Vec<Vec<u8>>,
@@ -73,7 +73,7 @@ struct Packer {
 
 impl Packer {
     fn add(&mut self, record: &[u8]) {
-        if self.payload.len() + record.len() > MAX_PAYLOAD {
+        if self.payload.len() + record.len() > self.max_size {
             self.completed.push(std::mem::take(&mut self.payload));
         }
         self.payload.extend_from_slice(record);
@@ -91,7 +91,7 @@ impl Packer {
         for row in rows {
             let mut encoded = Vec::with_capacity(64);
             encode(row, &mut encoded);
-            if self.payload.len() + record_size + encoded.len() > MAX_PAYLOAD {
+            if self.payload.len() + record_size + encoded.len() > self.max_size {
                 if !record_rows.is_empty() {
                     let encoded = make_record(std::mem::take(&mut record_rows)).to_bytes();
                     self.payload.extend_from_slice(&encoded);

@@ -2,9 +2,10 @@
 //!
 //! Each key has a primary owner and a backup, chosen by rendezvous hashing. The protocols that talk
 //! to owners share one failure detector, which reacts much faster than membership does, and one
-//! batch of messages per peer.
+//! route and one batch of messages per peer.
 
 mod batch;
+pub(crate) mod paths;
 mod unresponsive;
 
 use std::collections::{BTreeMap, HashMap};
@@ -14,6 +15,7 @@ use tidegate_base::common::Actor;
 use tidegate_limits::CapKey;
 
 use self::batch::Batch;
+use self::paths::Paths;
 use self::unresponsive::{MIN_SILENCE, UnresponsivePeers};
 use crate::limits::owners::{KeyOwners, Owners};
 use crate::membership::roster::Roster;
@@ -27,6 +29,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct Ownership {
     owners: Owners,
     pub(crate) unresponsive: UnresponsivePeers,
+    pub(crate) paths: Paths,
     last_ping: HashMap<Actor, Instant>,
     last_run: Instant,
     batches: BTreeMap<Actor, Batch>,
@@ -37,6 +40,7 @@ impl Ownership {
         Ownership {
             owners: Owners::new([local]),
             unresponsive: UnresponsivePeers::default(),
+            paths: Paths::default(),
             last_ping: HashMap::new(),
             last_run: now,
             batches: BTreeMap::new(),
@@ -86,16 +90,21 @@ impl Ownership {
         }
         if self.last_ping.get(&primary).is_none_or(|at| now >= *at + PING_INTERVAL) {
             self.last_ping.insert(primary, now);
-            self.unresponsive.record_request(now, primary);
-            self.batch(primary).push(Record::PermitPing(PermitPing { is_reply: false }));
+            self.ping(now, primary);
         }
         false
     }
 
-    pub(crate) fn receive_ping(&mut self, from: Actor, ping: PermitPing) {
-        if !ping.is_reply {
-            self.batch(from).push(Record::PermitPing(PermitPing { is_reply: true }));
-        }
+    /// Requests a reply from `peer`, in order to learn whether it is running.
+    pub(crate) fn ping(&mut self, now: Instant, peer: Actor) {
+        self.record_request(now, peer);
+        self.batch(peer).push(Record::PermitPing(PermitPing { is_reply: false }));
+    }
+
+    /// Records that `peer` was sent a message that requires a response.
+    pub(crate) fn record_request(&mut self, now: Instant, peer: Actor) {
+        self.unresponsive.record_request(now, peer);
+        self.paths.expect_response(now, peer);
     }
 
     /// Returns the messages that will be sent to `peer` once the pending inputs have been handled.

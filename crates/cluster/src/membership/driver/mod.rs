@@ -493,6 +493,11 @@ impl Driver {
         std::mem::take(&mut self.effects.suspects_to_warn)
     }
 
+    /// Takes the member that last acknowledged a probe through another node.
+    pub fn take_indirect_ack(&mut self) -> Option<Actor> {
+        self.observed.lock().last_indirect_ack.take()
+    }
+
     /// Whether membership changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.effects.changed)

@@ -55,7 +55,7 @@ impl PermitProtocol {
             self.borrower.build_reports(cx.now, key, &usage, owners, round_trip, is_unresponsive);
         for (to, report) in reports.into_iter().flatten() {
             if to != cx.local.actor {
-                cx.ownership.unresponsive.record_request(cx.now, to);
+                cx.ownership.record_request(cx.now, to);
             }
             self.send_report(cx, to, key, report);
         }

@@ -194,6 +194,9 @@ impl PermitProtocol {
         if to == cx.local.actor {
             self.loopback.push_back(LoopbackMessage::Grant(key, grant));
         } else {
+            if grant.recall.is_some() {
+                cx.ownership.paths.expect_response(cx.now, to);
+            }
             cx.ownership.batch(to).push_grant(key, &grant);
         }
     }
@@ -285,7 +288,7 @@ impl PermitProtocol {
             let request = PullPermitRecords { limit: key.limit.0, key: key.key.0 };
             for &(to, _) in &pull.pending {
                 cx.ownership.batch(to).push(Record::PullPermitRecords(request));
-                cx.ownership.unresponsive.record_request(now, to);
+                cx.ownership.record_request(now, to);
             }
         }
         LoanKnowledge::Pulling

@@ -13,6 +13,7 @@ mod circuits;
 mod clock;
 mod floating_ips;
 mod health;
+mod links;
 mod load;
 mod members;
 mod sessions;
@@ -31,6 +32,7 @@ pub use floating_ips::{
     MAX_FLOATING_IPS, MAX_REPORTED_POOLS, Offer, PoolReport, Reach,
 };
 pub use health::{HealthDigest, HealthPart, HealthRow};
+pub use links::{MAX_RELAYED_PAYLOAD, Relayed};
 pub use load::LoadRows;
 pub use members::{
     Challenge, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, Meta, StateDigest,
@@ -169,12 +171,14 @@ table! {
         62 = PullPermitRecords(PullPermitRecords);
         /// Holders of a key's permits.
         63 = PermitRecords(PermitRecords);
-        /// Ping between a backup and its primary.
+        /// Ping that tests a peer or the route to it.
         64 = PermitPing(PermitPing);
         /// A node's demand for shared bandwidth.
         65 = BandwidthReport(BandwidthReport);
         /// A node's shares of shared bandwidth.
         66 = BandwidthShares(BandwidthShares);
+        /// Records that travel through a third node.
+        67 = Relayed(Relayed);
         /// Digest of the sender's session ticket secrets.
         70 = TicketsDigest(TicketsDigest);
         /// A session ticket secret.
@@ -221,6 +225,20 @@ impl Record {
                 | Record::PullPurgeSummary(_)
                 | Record::PullPurges(_)
                 | Record::CacheAddress(_)
+        )
+    }
+
+    /// Whether the record may appear inside [`Relayed`].
+    pub fn is_relayable(&self) -> bool {
+        matches!(
+            self,
+            Record::PermitReport(_)
+                | Record::PermitGrants(_)
+                | Record::PullPermitRecords(_)
+                | Record::PermitRecords(_)
+                | Record::PermitPing(_)
+                | Record::BandwidthReport(_)
+                | Record::BandwidthShares(_)
         )
     }
 

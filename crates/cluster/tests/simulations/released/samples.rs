@@ -22,7 +22,7 @@ use tidegate_cluster::wire::records::{
     DuplicateId, Fitness, HealthDigest, HealthPart, HealthRow, Heartbeat, HeartbeatDetails,
     HeartbeatRow, HookState, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving,
     LoadRows, Meta, Offer, OriginRow, PoolReport, PullPurgeSummary, PullPurges, PurgeBatch,
-    PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Reach, Record,
+    PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Reach, Record, Relayed,
     ResponsePart, RetiredOrigins, SessionChallenge, StateDigest, TicketRow, TicketsDigest,
     ViewDigest, ViewPart,
 };
@@ -247,6 +247,13 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 part: 0,
                 parts: 1,
                 rows: vec![(LOCAL, 2), (PEER, 3)],
+            }),
+        ),
+        (
+            "relayed",
+            Record::Relayed(Relayed {
+                ends: Relay { from: LOCAL, to: PEER },
+                payload: vec![64, 0, 1, 1],
             }),
         ),
         ("lease-ping", Record::PermitPing(PermitPing { is_reply: true })),

@@ -1,6 +1,8 @@
 //! Cluster-wide caps in virtual time, with real gossip machines and permit stores. Every run counts
 //! the permits held by all nodes once per millisecond.
 
+mod broken_links;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -227,6 +229,13 @@ impl Simulation {
     /// The index of the host that owns the key, and therefore grants its permits.
     fn owner(&self) -> usize {
         self.owner_by_rank(0)
+    }
+
+    /// The key's primary, its backup, and a host that is neither.
+    fn roles(&self) -> [usize; 3] {
+        let owners = [self.owner(), self.owner_by_rank(1)];
+        let other = self.fabric.running_hosts().into_iter().find(|host| !owners.contains(host));
+        [owners[0], owners[1], other.unwrap()]
     }
 
     /// The host that is primary (0) or backup (1) for the key.
