@@ -1625,6 +1625,14 @@ components:
 
   schemas:
     # These bodies have no complete type in the admin code, so their schemas are written by hand.
+    BrokenLink:
+      type: "object"
+      required: ["node", "peer"]
+      description: "Two live members that reach each other only through other nodes."
+      properties:
+        node: {type: "string", description: "The name of one node."}
+        peer: {type: "string", description: "The name of the other node."}
+
     Error:
       type: object
       required: [error]
@@ -2385,6 +2393,7 @@ components:
         alive: {type: "integer", description: "Alive members, this node included."}
         alone: {type: ["string", "null"], description: "The likely cause, while this node receives nothing from its peers."}
         authenticated: {type: "boolean", description: "Whether all gossip is encrypted and authenticated."}
+        broken_links: {type: "array", items: {$ref: "#/components/schemas/BrokenLink"}, description: "The broken links between live members; omitted if there are none."}
         cloned: {type: ["string", "null"], description: "A warning and hint while another process uses this node's ID."}
         failed: {type: "integer", description: "Failed members that have not rejoined or expired."}
         fault: {type: ["string", "null"], description: "Why the cluster currently rejects this node, with a hint."}
@@ -2657,6 +2666,7 @@ components:
       description: "`GET /api/v1/members`."
       properties:
         absent: {type: "array", items: {$ref: "#/components/schemas/AbsentMember"}, description: "The expected nodes that have left or never joined; omitted if there are none."}
+        broken_links: {type: "array", items: {$ref: "#/components/schemas/BrokenLink"}, description: "The broken links between live members; omitted if there are none."}
         members: {type: "array", items: {$ref: "#/components/schemas/Member"}, description: "All known nodes, this one included."}
         self: {type: "string", description: "Name of this node. Empty without a cluster."}
 

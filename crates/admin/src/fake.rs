@@ -112,6 +112,7 @@ impl FakeNode {
             },
             members: Members {
                 absent: vec![],
+                broken_links: vec![],
                 own: "n1".into(),
                 members: vec![
                     member("n1", "10.0.0.1:9090", "alive", "ab12cd34ef56", 3_720.0),

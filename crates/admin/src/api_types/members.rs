@@ -1,5 +1,7 @@
 //! The nodes of the cluster.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
@@ -17,6 +19,9 @@ pub struct Members {
     /// The expected nodes that have left or never joined; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentMember>,
+    /// The broken links between live members; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub broken_links: Vec<BrokenLink>,
 }
 
 impl Members {
@@ -42,6 +47,26 @@ pub struct AbsentMember {
     pub since_s: f64,
     /// Whether the node is in maintenance.
     pub maintenance: bool,
+}
+
+/// Two live members that reach each other only through other nodes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct BrokenLink {
+    /// The name of one node.
+    pub node: String,
+    /// The name of the other node.
+    pub peer: String,
+}
+
+impl fmt::Display for BrokenLink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let BrokenLink { node, peer } = self;
+        write!(
+            f,
+            "{node} and {peer} reach each other only through other nodes; check UDP between them"
+        )
+    }
 }
 
 /// One node.

@@ -28,7 +28,7 @@ pub use certificates::{
 pub use events::{Event, Events};
 pub use floating_ips::{FloatingIp, FloatingIpState, FloatingIps};
 pub use limits::{Limit, Limits};
-pub use members::{AbsentMember, Member, Members};
+pub use members::{AbsentMember, BrokenLink, Member, Members};
 pub use overrides::{BackendOverride, Ban, Bans};
 pub use peers::{AbsentPeerLink, PeerLink, PeerLinks};
 pub use requests::{Latency, Requests};

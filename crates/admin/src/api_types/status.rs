@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::certificates::AcmeStatus;
-use super::members::AbsentMember;
+use super::members::{AbsentMember, BrokenLink};
 use super::overrides::BackendOverride;
 use super::upgrade::DrainingProcess;
 #[cfg(test)]
@@ -326,6 +326,9 @@ pub struct GossipStatus {
     /// The expected nodes that have left or never joined; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<AbsentMember>,
+    /// The broken links between live members; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub broken_links: Vec<BrokenLink>,
     /// Describes each node setting that differs on a peer, but probably should not; omitted if there
     /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -51,6 +51,9 @@ pub fn render_members(view: &Members, width: Width) -> String {
         let state = if peer.maintenance { "down for maintenance" } else { "absent" };
         text += &format!("{} is expected, but {state}\n", truncate(&peer.name, usize::MAX));
     }
+    for link in &view.broken_links {
+        text += &format!("broken link: {}\n", truncate(&link.to_string(), usize::MAX));
+    }
     let mut duplicate_names = BTreeMap::new();
     for member in view.members.iter().filter(|member| member.duplicate_name) {
         *duplicate_names.entry(member.name.as_str()).or_insert(0) += 1;

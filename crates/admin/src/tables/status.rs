@@ -151,6 +151,9 @@ fn add_gossip_lines(gossip: &GossipStatus, lines: &mut KeyValueLines) {
         let label = if peer.maintenance { "maintenance" } else { "ABSENT" };
         lines.add(label, &format!("{} is expected, but not in the cluster", peer.name));
     }
+    for link in &gossip.broken_links {
+        lines.add("BROKEN LINK", &link.to_string());
+    }
     for difference in &gossip.setting_differences {
         lines.add("DIFFERS", difference);
     }

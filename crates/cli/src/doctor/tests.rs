@@ -70,6 +70,7 @@ fn healthy_facts() -> Facts {
         own: "lb1".to_owned(),
         members: vec![member("lb1"), member("lb2")],
         absent: vec![],
+        broken_links: vec![],
     };
     let node = NodeViews { status, members, peers, ..NodeViews::default() };
     let (clock_synchronised, file) = (Some(true), ConfigFileState::Valid(Box::new(file)));

@@ -467,6 +467,7 @@ impl<'a> AgentLoop<'a> {
         *status.duplicate_id_error.lock() = self.machine.duplicate_id_error();
         *status.isolation_reason.lock() = self.machine.isolation_reason();
         *status.contacts.lock() = self.machine.contacts();
+        *status.broken_links.lock() = self.machine.broken_links();
         *status.absent_peers.lock() = self.machine.absent_peers();
         *status.metrics.lock() = self.machine.metrics();
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tidegate_base::common::{NodeId, View, time};
+use tidegate_base::common::{NodeId, NodeName, View, time};
 use tidegate_base::health::Vote;
 
 use crate::machine::{AbsentPeer, StartupSync};
@@ -26,6 +26,7 @@ pub(crate) struct AgentStatus {
     pub(crate) isolation_reason: Mutex<Option<String>>,
     /// Connectivity to each active peer.
     pub(crate) contacts: Mutex<Vec<Contact>>,
+    pub(crate) broken_links: Mutex<Vec<[NodeName; 2]>>,
     /// Expected peers that are not members.
     pub(crate) absent_peers: Mutex<Vec<AbsentPeer>>,
     /// The current gossip keys, which a restarted agent also uses.

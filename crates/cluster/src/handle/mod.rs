@@ -135,6 +135,11 @@ impl Cluster {
         self.status.contacts.lock().clone()
     }
 
+    /// Returns the pairs of live members that reach each other only through other nodes.
+    pub fn broken_links(&self) -> Vec<[NodeName; 2]> {
+        self.status.broken_links.lock().clone()
+    }
+
     /// Whether any other node is an active member.
     pub fn has_active_peer(&self) -> bool {
         self.members().iter().any(|member| !member.is_local && member.state.is_active())

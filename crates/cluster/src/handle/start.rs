@@ -81,6 +81,7 @@ impl Cluster {
             duplicate_id_error: Mutex::default(),
             isolation_reason: Mutex::default(),
             contacts: Mutex::default(),
+            broken_links: Mutex::default(),
             absent_peers: Mutex::default(),
             keyring: Mutex::new(plan.keys.as_ref().map(|keys| Arc::clone(&keys.keyring))),
             address: Mutex::new(bound),

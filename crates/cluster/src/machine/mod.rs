@@ -2,6 +2,7 @@
 //! carries its arrival time and outputs are polled, so one test can run a thousand machines.
 
 mod absent;
+mod broken_links;
 mod calls;
 mod challenge;
 mod clock;
@@ -92,6 +93,7 @@ pub struct GossipMachine {
     /// The earliest deadline that a protocol returned when it was last polled.
     protocol_deadline: Option<Instant>,
     ownership: Ownership,
+    link_reports: broken_links::LinkReports,
     send_budget: SendBudget,
     receive_budget: ReceiveBudget,
     traffic: DatagramCounts,
@@ -151,6 +153,7 @@ impl GossipMachine {
             protocols: protocols::Protocols::new(&setup, &deps, now),
             protocol_deadline: None,
             ownership: Ownership::new(now, setup.actor),
+            link_reports: broken_links::LinkReports::default(),
             deps,
             started_at: now,
             clock: clock::Clock::new(now, setup.unix_ms),

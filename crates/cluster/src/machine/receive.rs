@@ -247,6 +247,7 @@ impl GossipMachine {
             Record::PermitPing(ping) => {
                 self.ownership.paths.receive_ping(now, peer.actor, None, ping.is_reply);
             }
+            Record::BrokenLinks(report) => self.link_reports.receive(now, peer.actor, report),
             Record::Relayed(relayed) => self.receive_relayed(now, peer.actor, relayed)?,
             record => self.dispatch(now, peer, &record)?,
         }

@@ -70,6 +70,7 @@ impl GossipMachine {
                 self.sessions.is_none() || self.unix_ms(now) < self.setup.plaintext_until;
             self.maintain_sessions(now);
             self.ownership.paths.retain(|peer| self.roster.is_active(peer));
+            self.report_broken_links(now);
             self.for_each_protocol(now, |protocol, cx| protocol.maintain(cx));
         }
         self.poll_protocols(now);

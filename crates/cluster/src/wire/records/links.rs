@@ -1,6 +1,7 @@
 //! Records that deal with broken links between members.
 
 use serde::{Deserialize, Serialize};
+use tidegate_base::common::Actor;
 
 use crate::wire::MAX_PAYLOAD;
 use crate::wire::usage::Relay;
@@ -16,4 +17,11 @@ pub struct Relayed {
     pub ends: Relay,
     /// The encoded records.
     pub payload: Vec<u8>,
+}
+
+/// The members that the sender reaches only through other nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokenLinks {
+    /// The other end of each link.
+    pub peers: Vec<Actor>,
 }

@@ -32,7 +32,7 @@ pub use floating_ips::{
     MAX_FLOATING_IPS, MAX_REPORTED_POOLS, Offer, PoolReport, Reach,
 };
 pub use health::{HealthDigest, HealthPart, HealthRow};
-pub use links::{MAX_RELAYED_PAYLOAD, Relayed};
+pub use links::{BrokenLinks, MAX_RELAYED_PAYLOAD, Relayed};
 pub use load::LoadRows;
 pub use members::{
     Challenge, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, Meta, StateDigest,
@@ -179,6 +179,8 @@ table! {
         66 = BandwidthShares(BandwidthShares);
         /// Records that travel through a third node.
         67 = Relayed(Relayed);
+        /// The members that the sender reaches only through other nodes.
+        68 = BrokenLinks(BrokenLinks);
         /// Digest of the sender's session ticket secrets.
         70 = TicketsDigest(TicketsDigest);
         /// A session ticket secret.

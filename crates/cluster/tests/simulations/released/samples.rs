@@ -18,12 +18,12 @@ use tidegate_cluster::wire::permits::{
     PermitReport, PermitReportRow, PullPermitRecords,
 };
 use tidegate_cluster::wire::records::{
-    Attachment, CacheAddress, Challenge, CircuitRow, CircuitRows, ClockSkew, Condition,
-    DuplicateId, Fitness, HealthDigest, HealthPart, HealthRow, Heartbeat, HeartbeatDetails,
-    HeartbeatRow, HookState, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving,
-    LoadRows, Meta, Offer, OriginRow, PoolReport, PullPurgeSummary, PullPurges, PurgeBatch,
-    PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Reach, Record, Relayed,
-    ResponsePart, RetiredOrigins, SessionChallenge, StateDigest, TicketRow, TicketsDigest,
+    Attachment, BrokenLinks, CacheAddress, Challenge, CircuitRow, CircuitRows, ClockSkew,
+    Condition, DuplicateId, Fitness, HealthDigest, HealthPart, HealthRow, Heartbeat,
+    HeartbeatDetails, HeartbeatRow, HookState, InactiveDigest, InactiveMember, Join, JoinRejection,
+    Leaving, LoadRows, Meta, Offer, OriginRow, PoolReport, PullPurgeSummary, PullPurges,
+    PurgeBatch, PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Reach, Record,
+    Relayed, ResponsePart, RetiredOrigins, SessionChallenge, StateDigest, TicketRow, TicketsDigest,
     ViewDigest, ViewPart,
 };
 use tidegate_cluster::wire::usage::{
@@ -256,6 +256,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 payload: vec![64, 0, 1, 1],
             }),
         ),
+        ("broken-links", Record::BrokenLinks(BrokenLinks { peers: vec![PEER] })),
         ("lease-ping", Record::PermitPing(PermitPing { is_reply: true })),
         (
             "pace-told",

@@ -83,6 +83,17 @@ impl MemberList {
             own: local_name,
             members: members.iter().map(to_api).collect(),
             absent,
+            broken_links: broken_links(cluster),
         }
     }
+}
+
+pub(super) fn broken_links(cluster: &Cluster) -> Vec<api_types::BrokenLink> {
+    let links = cluster.broken_links().into_iter();
+    links
+        .map(|[node, peer]| api_types::BrokenLink {
+            node: node.to_string(),
+            peer: peer.to_string(),
+        })
+        .collect()
 }

@@ -14,7 +14,7 @@ use tidegate_net::tls::{Expiring, TicketKeys};
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::upstream::{BackendState, PoolMemo, PoolStatus};
 
-use super::members::MemberList;
+use super::members::{MemberList, broken_links};
 use super::problems::ProblemList;
 use crate::admin::limited_clients::full_limit_tables;
 use crate::admin::listed_pools::listed_groups;
@@ -265,6 +265,7 @@ impl StatusView {
             alive: metrics.alive as usize,
             failed: members.filter(|member| member.state == MemberState::Failed).count(),
             absent: self.attendance.absent_members(),
+            broken_links: broken_links(cluster),
             setting_differences: self.attendance.setting_differences(),
             fault: cluster.join_error().or_else(|| self.state_owner.as_deref()?.conflict()),
             alone: cluster.isolation_reason(),

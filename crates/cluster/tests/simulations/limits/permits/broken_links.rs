@@ -6,7 +6,7 @@ use tidegate_cluster::machine::Input;
 use tidegate_limits::{CapKey, OwnerReply};
 
 use super::{MS, SECOND, Simulation};
-use crate::fabric::{Fabric, LAN};
+use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::versions::without_first_release;
 
 fn simulation(nodes: usize) -> Simulation {
@@ -72,4 +72,30 @@ fn full_datagrams_are_relayed() {
         replies.filter(|(.., reply)| matches!(reply, OwnerReply::Granted { .. })).count(),
         600
     );
+}
+
+#[test]
+fn every_idle_node_lists_a_broken_link_until_it_heals() {
+    let mut fabric = without_first_release(|| Fabric::cluster(76, LAN, 3));
+    let link = [0, 1].map(|host| fabric.machine(host).members().remove(0).name);
+    fabric.cut(0, 1);
+    fabric.run_until("all nodes list the link", 5 * SECOND, |fabric| {
+        (0..3).all(|host| fabric.machine(host).broken_links() == std::slice::from_ref(&link))
+    });
+    fabric.heal();
+    fabric.run_until("no node lists the link", 3 * SECOND, |fabric| {
+        (0..3).all(|host| fabric.machine(host).broken_links().is_empty())
+    });
+}
+
+#[test]
+fn packet_loss_and_a_dead_node_are_not_broken_links() {
+    let mut fabric = Fabric::cluster(77, LOSSY, 4);
+    for step in 0..300 {
+        if step == 200 {
+            fabric.kill(3);
+        }
+        fabric.run(100 * MS);
+        assert!((0..3).all(|host| fabric.machine(host).broken_links().is_empty()), "step {step}");
+    }
 }
