@@ -150,6 +150,7 @@ impl FloatingIpProtocol {
             name: NodeName::from(heartbeat.name.as_str()),
             seq: heartbeat.seq,
             heard_at: cx.now,
+            is_upgrading: heartbeat.upgrading,
             sync_address: cx.members.row(from.actor).and_then(|row| row.meta.as_ref()?.sync),
             gossip_address: from.address,
             details,
@@ -162,6 +163,7 @@ impl FloatingIpProtocol {
     fn run(&mut self, cx: &mut Context<'_>) -> Option<Instant> {
         let (shared, now) = (Arc::clone(&self.shared), cx.now);
         let mut state = shared.state.lock();
+        cx.ownership.detected_exits.append(&mut state.exits);
         // Elections require encrypted gossip. After the last address is removed, one more heartbeat
         // is sent so that the peers learn of the removal.
         if cx.sessions.is_none() || (state.elections.is_empty() && self.sent_rows.is_empty()) {

@@ -95,6 +95,8 @@ pub(super) struct State {
     /// The peers that have sent a heartbeat.
     pub(super) senders: BTreeMap<NodeId, Sender>,
     pub(super) is_upgrading: bool,
+    /// The holders whose exit has not been passed on to the permit protocol yet.
+    pub(super) exits: Vec<Actor>,
     /// The sequence number of the last heartbeat.
     seq: u64,
     hosts: Hosts,
@@ -115,6 +117,7 @@ pub(super) struct Sender {
     pub(super) name: NodeName,
     pub(super) seq: u64,
     pub(super) heard_at: Instant,
+    pub(super) is_upgrading: bool,
     pub(super) sync_address: Option<SocketAddr>,
     pub(super) gossip_address: SocketAddr,
     /// Empty for an older version.
@@ -265,10 +268,15 @@ impl FloatingIps {
     }
 
     /// Reports that a holder's process has exited. Unless that `is_certain`, the holder keeps its
-    /// addresses if its next heartbeats arrive.
+    /// addresses if its next heartbeats arrive. It keeps its permits unless its gossip is silent too.
     pub fn report_exit(&self, now: Instant, holder: Actor, is_certain: bool) {
         self.update(|state| {
-            if state.senders.get(&holder.node).is_some_and(|sender| sender.actor == holder) {
+            let sender = state.senders.get(&holder.node);
+            // An upgrade's old process leaves its sockets to the new one, but keeps its connections.
+            if !sender.is_some_and(|sender| sender.is_upgrading || sender.actor != holder) {
+                state.exits.push(holder);
+            }
+            if sender.is_some_and(|sender| sender.actor == holder) {
                 for election in state.elections.values_mut() {
                     if is_certain {
                         election.remove_peer(now, holder.node, Cause::Exited);
@@ -388,6 +396,34 @@ impl FloatingIps {
         self.needs_poll.store(true, SeqCst);
         if let Some((_, _, waker)) = &state.agent {
             waker.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_base::common::{BootId, time};
+
+    use super::*;
+
+    #[test]
+    fn old_process_of_an_upgrade_has_not_exited() {
+        let [old, new] = [1, 2].map(|boot| Actor { node: NodeId(1), boot: BootId::new(boot) });
+        for (actor, is_upgrading, exits) in [(old, false, 1), (old, true, 0), (new, false, 0)] {
+            let sender = Sender {
+                actor,
+                name: "n1".into(),
+                seq: 1,
+                heard_at: time::now(),
+                is_upgrading,
+                sync_address: None,
+                gossip_address: ([127, 0, 0, 1], 9090).into(),
+                details: HeartbeatDetails::default(),
+            };
+            let elections = FloatingIps::default();
+            elections.state.lock().senders.insert(actor.node, sender);
+            elections.report_exit(time::now(), old, true);
+            assert_eq!(elections.state.lock().exits.len(), exits);
         }
     }
 }

@@ -39,6 +39,7 @@ impl GossipMachine {
         if self.driver.take_rejoined() {
             tracing::warn!(target: LOG, "the cluster declared this node dead; rejoining");
             self.rejoin.contact_lost_now(now);
+            self.protocols.permits.report_all_permits();
             self.push_pulls.schedule_soon(now);
             // Peers may know a higher generation for this node. Their challenge carries it.
             for peer in self.peers().into_iter().sample(&mut self.rng, REJOIN_FANOUT) {

@@ -30,6 +30,8 @@ pub(crate) struct Ownership {
     owners: Owners,
     pub(crate) unresponsive: UnresponsivePeers,
     pub(crate) paths: Paths,
+    /// The exits that the floating IP elections have detected, until the permit protocol takes them.
+    pub(crate) detected_exits: Vec<Actor>,
     last_ping: HashMap<Actor, Instant>,
     last_run: Instant,
     batches: BTreeMap<Actor, Batch>,
@@ -41,6 +43,7 @@ impl Ownership {
             owners: Owners::new([local]),
             unresponsive: UnresponsivePeers::default(),
             paths: Paths::default(),
+            detected_exits: Vec::new(),
             last_ping: HashMap::new(),
             last_run: now,
             batches: BTreeMap::new(),
@@ -66,7 +69,7 @@ impl Ownership {
         if self.nodes() == nodes {
             return None;
         }
-        self.unresponsive.retain(|actor| members.is_active(actor));
+        self.unresponsive.retain_members(members);
         self.last_ping.retain(|actor, _| members.is_active(*actor));
         Some(std::mem::replace(&mut self.owners, Owners::new(nodes)))
     }

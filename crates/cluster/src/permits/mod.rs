@@ -37,7 +37,8 @@ use tidegate_limits::Rank;
 
 pub(crate) use self::protocol::PermitProtocol;
 
-/// How long a failed node's permits stay on loan. It may still be serving behind a partition.
+/// How long a failed node's permits stay on loan if their owner lacks a majority. The failed node
+/// may still be serving behind a partition.
 pub const FAILED_HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this long after a membership change, a key's new owner pulls the key's records from the
 /// nodes that may have owned it before.

@@ -103,6 +103,13 @@ pub struct PermitPing {
     pub is_reply: bool,
 }
 
+/// Notice that a member's host has closed and refused connections to the member's process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessExit {
+    /// The process.
+    pub actor: Actor,
+}
+
 /// A node's demand for some keys of one bandwidth limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BandwidthReport {

@@ -21,6 +21,7 @@ use tidegate_base::common::{Actor, BootId, NodeId, time};
 use tidegate_base::health::{CircuitTable, LocalVerdicts};
 use tidegate_base::shared_cache::Owners;
 use tidegate_cluster::cache::purges::{LogLimits, Purges};
+use tidegate_cluster::floating_ips::FloatingIps;
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::limits::sync::REPORT_INTERVAL;
 use tidegate_cluster::machine::{
@@ -114,6 +115,7 @@ pub(crate) struct Host {
     pub(crate) verdicts: Arc<LocalVerdicts>,
     /// Permits that its process holds.
     pub(crate) permits: Arc<PermitStore>,
+    pub(crate) floating_ips: Arc<FloatingIps>,
     pub(crate) overrides: Arc<Overrides>,
     /// The pacers of cluster-wide bandwidth limits.
     pub(crate) pacers: Arc<SharedPacers>,
@@ -382,6 +384,7 @@ impl Fabric {
             registry: None,
             urgent: Arc::default(),
             verdicts: Arc::default(),
+            floating_ips: Arc::default(),
             permits: Arc::default(),
             overrides: Overrides::empty(),
             pacers: Arc::default(),
@@ -484,6 +487,7 @@ impl Fabric {
         }
         deps.verdicts = host.verdicts.clone();
         deps.permits = host.permits.clone();
+        host.floating_ips = deps.floating_ips.clone();
         host.overrides = Overrides::new(setup.actor, &setup.name);
         if let Some(disk) = &host.disk {
             host.overrides.merge(self.now, &disk.overrides);

@@ -7,10 +7,9 @@ use tidegate_limits::CapKey;
 
 use super::{LoopbackMessage, PermitProtocol};
 use crate::limits::owners::Owners;
-use crate::membership::roster::MemberState;
 use crate::permits::lender::LendableFraction;
 use crate::permits::lender::recall::RECALL_RETRY_INTERVAL;
-use crate::permits::{FAILED_HOLDER_TIMEOUT, Grant, HolderReport, OWNER_CHANGE_WINDOW};
+use crate::permits::{Grant, HolderReport, OWNER_CHANGE_WINDOW};
 use crate::protocol::Context;
 use crate::wire::permits::{MAX_ROWS_PER_PART, PermitRecords, PullPermitRecords, cap_key};
 use crate::wire::records::Record;
@@ -18,8 +17,6 @@ use crate::wire::records::Record;
 const PULL_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum number of keys whose loans are pulled concurrently.
 const MAX_PULLS: usize = 4096;
-/// How long a holder that is not a member keeps its permits.
-const UNKNOWN_HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request for a key's loans, sent to the nodes that may have owned it before.
 pub(super) struct LoanPull {
@@ -121,41 +118,6 @@ impl PermitProtocol {
         }
     }
 
-    /// Reclaims the permits of holders that left, or that failed at least
-    /// [`FAILED_HOLDER_TIMEOUT`] ago.
-    pub(super) fn reclaim_lost_permits(&mut self, cx: &mut Context<'_>) {
-        for holder in self.lender.holders() {
-            let is_gone = match cx.members.row(holder) {
-                _ if holder == cx.local.actor => false,
-                // The holder may have just joined, so give the member list time to catch up.
-                None => {
-                    let since = *self.unknown_holders.entry(holder).or_insert(cx.now);
-                    if cx.now < since + UNKNOWN_HOLDER_TIMEOUT {
-                        continue;
-                    }
-                    true
-                }
-                Some(row) => match row.state {
-                    MemberState::Left => true,
-                    MemberState::Failed => cx.now >= row.since + FAILED_HOLDER_TIMEOUT,
-                    MemberState::Alive | MemberState::Suspect => false,
-                },
-            };
-            self.unknown_holders.remove(&holder);
-            if is_gone {
-                for key in self.lender.remove_holder(holder) {
-                    self.lend(cx, key, LendableFraction::ALL, None);
-                }
-            }
-        }
-    }
-
-    pub(super) fn count_recently_failed(&mut self, cx: &Context<'_>) {
-        let failed = cx.members.rows().filter(|row| row.state == MemberState::Failed);
-        self.recently_failed =
-            failed.filter(|row| cx.now < row.since + FAILED_HOLDER_TIMEOUT).count();
-    }
-
     /// Repeats the recalls that free permits wait for, or lends the permits to the next holder.
     pub(super) fn retry_offers(&mut self, cx: &mut Context<'_>) {
         if cx.now < self.next_offer_retry {
@@ -168,7 +130,7 @@ impl PermitProtocol {
     }
 
     /// Lends up to `fraction` of the key's limit. `requester` always gets a reply.
-    fn lend(
+    pub(super) fn lend(
         &mut self,
         cx: &mut Context<'_>,
         key: CapKey,

@@ -2,7 +2,9 @@
 //! has both roles: it borrows permits for its own connections, and lends those of the keys it owns.
 
 mod borrowing;
+mod exits;
 mod lending;
+mod reclaiming;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -12,8 +14,9 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::Actor;
 use tidegate_limits::{CapKey, PermitControl};
 
+use self::exits::ExitChecks;
 use self::lending::LoanPull;
-use super::borrower::Borrower;
+use super::borrower::{Borrower, REFRESH_INTERVAL};
 use super::lender::Lender;
 use super::{Grant, HolderReport, OWNER_CHANGE_WINDOW};
 use crate::io::{MachineDeps, Setup};
@@ -56,6 +59,7 @@ pub(crate) struct PermitProtocol {
     pulls: HashMap<CapKey, LoanPull>,
     /// Holders that are not members, with the time at which each was first noticed.
     unknown_holders: HashMap<Actor, Instant>,
+    exits: ExitChecks,
     loopback: VecDeque<LoopbackMessage>,
     /// The keys whose free permits await the response to a recall.
     open_offers: BTreeSet<CapKey>,
@@ -90,6 +94,7 @@ impl Protocol for PermitProtocol {
             rejoin_deadline: now,
             pulls: HashMap::new(),
             unknown_holders: HashMap::new(),
+            exits: ExitChecks::default(),
             loopback: VecDeque::new(),
             open_offers: BTreeSet::new(),
             next_offer_retry: now,
@@ -113,6 +118,7 @@ impl Protocol for PermitProtocol {
             }
             Record::PullPermitRecords(pull) => self.reply_to_pull(cx, from, pull),
             Record::PermitRecords(records) => self.receive_loans(cx, from, records),
+            Record::ProcessExit(notice) => self.exits.receive_notice(cx, *notice),
             _ => return Received::Unrecognized,
         }
         Received::Handled
@@ -148,6 +154,9 @@ impl Protocol for PermitProtocol {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Option<Instant> {
+        if self.exits.poll(cx) {
+            self.reclaim_lost_permits(cx);
+        }
         self.borrower.expire_timers(cx.now);
         self.retry_offers(cx);
         self.deliver_loopback(cx);
@@ -160,6 +169,7 @@ impl Protocol for PermitProtocol {
             self.has_work().then_some(self.next_round.max(cx.now)),
             (!self.open_offers.is_empty()).then_some(self.next_offer_retry),
             self.borrower.next_deadline(),
+            self.exits.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -183,6 +193,12 @@ impl PermitProtocol {
     pub(crate) fn wait_for_peers(&mut self, now: Instant, peers: Vec<SocketAddr>) {
         self.missing_peers = peers;
         self.rejoin_deadline = now + REJOIN_TIMEOUT;
+    }
+
+    /// Reports all local permits again, after the owners have declared this node failed and may
+    /// have reclaimed them.
+    pub(crate) fn report_all_permits(&mut self) {
+        self.borrower.schedule_refreshes(REFRESH_INTERVAL);
     }
 
     /// Makes the next round read the changed keys from the permit store.

@@ -47,7 +47,7 @@ use super::limits::{Levels, LowKeys, Reports, TokenReply, TokenRequest};
 use super::overrides::{BackendRow, BanRow, DrainRow, OverridesDigest, PullOverrides};
 use super::permits::{
     BandwidthReport, BandwidthShares, PermitGrants, PermitPing, PermitRecords, PermitReport,
-    PullPermitRecords,
+    ProcessExit, PullPermitRecords,
 };
 use super::usage::UsageMessage;
 
@@ -181,6 +181,8 @@ table! {
         67 = Relayed(Relayed);
         /// The members that the sender reaches only through other nodes.
         68 = BrokenLinks(BrokenLinks);
+        /// Notice that a member's process seems to have exited.
+        69 = ProcessExit(ProcessExit);
         /// Digest of the sender's session ticket secrets.
         70 = TicketsDigest(TicketsDigest);
         /// A session ticket secret.
@@ -239,6 +241,7 @@ impl Record {
                 | Record::PullPermitRecords(_)
                 | Record::PermitRecords(_)
                 | Record::PermitPing(_)
+                | Record::ProcessExit(_)
                 | Record::BandwidthReport(_)
                 | Record::BandwidthShares(_)
         )

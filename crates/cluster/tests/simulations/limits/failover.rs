@@ -347,8 +347,7 @@ fn assert_cap_enforced_during_failures(mut sim: Simulation) {
             true => sim.kill(host),
             false => sim.freeze(host, SECOND),
         }
-        // The node may have held all permits. They are lent again once its death is detected and
-        // `FAILED_HOLDER_TIMEOUT` has elapsed.
+        // The node may have held all permits. They are lent again once its death is detected.
         sim.run(SECOND * if kill { 10 } else { 3 });
         let counts = sim.take_counts();
         println!("{} {host}: {counts:?}", if kill { "killed" } else { "froze" });

@@ -15,7 +15,7 @@ use tidegate_cluster::wire::limits::{
 };
 use tidegate_cluster::wire::permits::{
     BandwidthReport, BandwidthShares, PermitGrantRow, PermitGrants, PermitPing, PermitRecords,
-    PermitReport, PermitReportRow, PullPermitRecords,
+    PermitReport, PermitReportRow, ProcessExit, PullPermitRecords,
 };
 use tidegate_cluster::wire::records::{
     Attachment, BrokenLinks, CacheAddress, Challenge, CircuitRow, CircuitRows, ClockSkew,
@@ -257,6 +257,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             }),
         ),
         ("broken-links", Record::BrokenLinks(BrokenLinks { peers: vec![PEER] })),
+        ("process-exit", Record::ProcessExit(ProcessExit { actor: PEER })),
         ("lease-ping", Record::PermitPing(PermitPing { is_reply: true })),
         (
             "pace-told",

@@ -2,13 +2,13 @@
 //! the permits held by all nodes once per millisecond.
 
 mod broken_links;
+mod lost_nodes;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use tidegate_base::common::{Actor, BootId, KeyHash, LimitId, NodeId};
-use tidegate_cluster::MemberState;
 use tidegate_cluster::limits::owners::Owners;
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::machine::{Input, Setup};
@@ -322,23 +322,6 @@ fn connection_over_cap_is_rejected_within_half_the_max_wait() {
     assert_eq!((counts.admitted, counts.rejected), (0, 50));
     // Replies are applied every millisecond.
     assert!(counts.max_wait <= 11 * MS, "{counts:?}");
-}
-
-#[test]
-fn failed_node_permits_are_reclaimed_only_after_timeout() {
-    let mut sim = Simulation::new(64, LAN, 4, 8);
-    let dead = (0..4).find(|host| ![sim.owner(), sim.owner_by_rank(1)].contains(host)).unwrap();
-    let others: Vec<usize> = (0..4).filter(|host| *host != dead).collect();
-    assert_eq!(sim.connect_in_turn(&[dead], 5), 5);
-    assert_eq!(sim.connect_in_turn(&others, 5), 3, "the cap is reached");
-    sim.kill(dead);
-    sim.fabric.run_until("it is failed", 5 * SECOND, |fabric| {
-        fabric.member_state(others[0], dead) == Some(MemberState::Failed)
-    });
-    sim.run(4 * SECOND);
-    assert_eq!(sim.connect_in_turn(&others, 1), 3, "the failed node's permits are still reserved");
-    sim.run(2 * SECOND);
-    assert_eq!(sim.connect_in_turn(&others, 6), 8);
 }
 
 #[test]
