@@ -6,6 +6,7 @@ mod failover;
 mod maintenance;
 mod operations;
 mod partial_failures;
+mod permits;
 mod sessions;
 pub(crate) mod site;
 mod udp;
