@@ -19,6 +19,7 @@ mod key_store;
 mod log;
 mod record;
 mod replica;
+mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ pub use key_store::KeyStore;
 pub use log::FILE_NAME;
 pub use record::{ClaimValues, Token};
 pub use replica::Replica;
+pub use snapshot::{Export, Import};
 pub use state::State;
 pub use tokens::Tokens;
 pub use transfer::{Request, Response, Transfer};

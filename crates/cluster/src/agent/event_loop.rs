@@ -216,6 +216,10 @@ impl<'a> AgentLoop<'a> {
                         saver.save_soon(time::now(), saved);
                     }
                 }
+                LoopEvent::Command(Some(AgentCommand::ExtendSnapshot(mut snapshot, done))) => {
+                    let is_complete = self.machine.extend_snapshot(time::now(), &mut snapshot);
+                    let _ = done.send((snapshot, is_complete));
+                }
                 LoopEvent::Command(Some(AgentCommand::Ping(to))) => {
                     self.machine.handle(time::now(), Input::Ping(to));
                 }

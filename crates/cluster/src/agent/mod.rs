@@ -37,6 +37,7 @@ use crate::calls::PeerResponse;
 use crate::handle::deps::ClusterDeps;
 use crate::limits::deferred_wakeup::WorkSignal;
 use crate::limits::owner_client::{AgentClock, QueuedRequest};
+use crate::limits::sync::Snapshot;
 use crate::limits::usage_store::UsageStore;
 use crate::machine::{GossipMachine, MachineDeps, Setup};
 use crate::membership::roster::MemberView;
@@ -64,6 +65,8 @@ pub(crate) enum AgentCommand {
     KeyUsage { keys: Vec<(LimitId, KeyHash)>, reset: bool, used: oneshot::Sender<Vec<f64>> },
     /// Log a reset of rate limit keys, and report when it has been saved.
     ResetKeys { id: u64, keys: Vec<(LimitId, KeyHash)>, saved: oneshot::Sender<()> },
+    /// Add one step to a snapshot of the owner tables, and report whether it is complete.
+    ExtendSnapshot(Snapshot, oneshot::Sender<(Snapshot, bool)>),
     /// Request a datagram from all peers, or only from the peer with this ID.
     Ping(Option<NodeId>),
     /// Forget a node that is gone, and report when the member list reflects that.

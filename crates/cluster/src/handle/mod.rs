@@ -4,6 +4,7 @@ pub(crate) mod deps;
 mod error;
 mod start;
 mod upgrade;
+mod usage_pages;
 mod votes;
 
 use std::collections::HashSet;

@@ -152,6 +152,21 @@ impl UsageFile {
         }
     }
 
+    /// Appends the blocks of a complete file.
+    ///
+    /// # Errors
+    /// The file is damaged or has another format.
+    pub fn append(&mut self, file: &[u8]) -> Result<(), UsageFileError> {
+        read(file, 0, |_, _| ())?;
+        self.0.extend_from_slice(&file[MAGIC.len()..file.len() - size_of::<u64>()]);
+        Ok(())
+    }
+
+    /// The number of bytes so far.
+    pub(crate) fn size(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns the complete file.
     pub fn finish(mut self) -> Vec<u8> {
         let checksum = stable_hash(0, &self.0);

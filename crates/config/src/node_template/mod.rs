@@ -3,12 +3,14 @@
 //! Every setting is copied, except for those that describe the member's host and for hooks. A hook
 //! runs a program, so only the administrator of a host may add one.
 
+mod saved;
 #[cfg(test)]
 mod tests;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+pub use self::saved::{NewHost, SavedSettings};
 use crate::bundle::shared_rules::is_shared_key;
 use crate::file::{File, Mapping, Yaml, syslog_address};
 use crate::guard::has_text;
@@ -17,7 +19,7 @@ use crate::scalars::ConfigScalar;
 use crate::schema::walk::for_each_text;
 use crate::schema::{Kind, parsers};
 use crate::schema_check;
-use crate::syntax::yaml::Value;
+use crate::syntax::yaml::{SpannedNode, Value};
 use crate::syntax::{documents, variables};
 use crate::written::is_log_output;
 
@@ -63,16 +65,8 @@ pub struct NewNode {
 ///
 /// The plan was not loaded from a file.
 pub fn export_settings(plan: &Plan) -> Result<String, String> {
-    let source = plan.written.source();
-    let (mut tree, files) =
-        documents::parse(source.texts()).map_err(|_| "the node has no configuration file")?;
-    if let Value::Map(pairs) = &mut tree.value {
-        // Unlike the other shared keys, a node's own `notify` list still applies after an apply.
-        pairs.retain(|(key, _)| !is_shared_key(key) || has_text(key, "notify"));
-    }
-    variables::substitute(&mut tree, &|name| source.variable(name));
-    // The file was valid when it was loaded, so the check only normalizes it.
-    let (settings, _, _) = schema_check::check(&tree, File::KEYS, files);
+    // Unlike the other shared keys, a node's own `notify` list still applies after an apply.
+    let settings = export(plan, |key| !is_shared_key(key) || has_text(key, "notify"))?;
     serde_yaml::to_string(&settings).map_err(|error| error.to_string())
 }
 
@@ -119,20 +113,7 @@ impl NodeTemplate {
 
     /// The files and directories that must exist on the new host, as the settings spell them.
     pub fn required_paths(&self) -> Vec<PathBuf> {
-        let mut paths = Vec::new();
-        for_each_text(&self.settings, |value| {
-            let path = Path::new(value.text);
-            if is_log_output(value.field) {
-                // The node creates a log file, but not its directory.
-                if syslog_address(value.text).is_none() {
-                    paths.extend(path.parent().map(Path::to_owned));
-                }
-            } else if matches!(value.kind, Kind::Path) {
-                paths.push(path.to_owned());
-            }
-        });
-        paths.retain(|path| !path.as_os_str().is_empty());
-        paths
+        required_paths(&self.settings)
     }
 
     /// Returns the configuration of `node`, and a warning for each setting that was left out.
@@ -167,6 +148,37 @@ impl NewNode {
         }
         (address.ip().is_unspecified() || address.ip().is_loopback()).then_some(address)
     }
+}
+
+/// Returns the top-level keys of the file of `plan` that `is_wanted` selects.
+fn export(plan: &Plan, is_wanted: fn(&SpannedNode) -> bool) -> Result<Yaml, String> {
+    let source = plan.written.source();
+    let (mut tree, files) =
+        documents::parse(source.texts()).map_err(|_| "the node has no configuration file")?;
+    if let Value::Map(pairs) = &mut tree.value {
+        pairs.retain(|(key, _)| is_wanted(key));
+    }
+    variables::substitute(&mut tree, &|name| source.variable(name));
+    // The file was valid when it was loaded, so the check only normalizes it.
+    let (settings, _, _) = schema_check::check(&tree, File::KEYS, files);
+    Ok(settings)
+}
+
+fn required_paths(settings: &Yaml) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for_each_text(settings, |value| {
+        let path = Path::new(value.text);
+        if is_log_output(value.field) {
+            // The node creates a log file, but not its directory.
+            if syslog_address(value.text).is_none() {
+                paths.extend(path.parent().map(Path::to_owned));
+            }
+        } else if matches!(value.kind, Kind::Path) {
+            paths.push(path.to_owned());
+        }
+    });
+    paths.retain(|path| !path.as_os_str().is_empty());
+    paths
 }
 
 /// Prepares an entry of `floating_ips` for another host, and returns whether to keep it.

@@ -11,6 +11,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 pub use key_paths::KeyPaths;
+pub(crate) use substitutes::replace_paths;
 use substitutes::{SubstituteFiles, random_text};
 
 use crate::bundle::shared_rules::is_shared_field;

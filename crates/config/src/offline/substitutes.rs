@@ -75,7 +75,7 @@ impl SubstituteFiles {
             replacements.extend(fields.map(|(key, file)| (join(section, key), file)));
         }
         let mut edited = written.clone();
-        apply(&replacements, &mut edited, "");
+        replace_paths(&replacements, &mut edited, "");
         File::from_checked(&edited).map_err(io::Error::other)
     }
 
@@ -158,17 +158,17 @@ fn key_set() -> Content {
 
 /// Applies `replacements` to `value`, which is at `field`, and to everything below it. Returns
 /// `false` if the caller must remove the field, because its replacement is `None`.
-fn apply(replacements: &Replacements, value: &mut Yaml, field: &str) -> bool {
+pub(crate) fn replace_paths(replacements: &Replacements, value: &mut Yaml, field: &str) -> bool {
     match (replacements.get(field), value) {
         (Some(None), _) => return false,
         (Some(Some(path)), value) => *value = path.display().to_string().into(),
         (None, Yaml::Sequence(items)) => {
             for (index, item) in items.iter_mut().enumerate() {
-                apply(replacements, item, &format!("{field}[{index}]"));
+                replace_paths(replacements, item, &format!("{field}[{index}]"));
             }
         }
         (None, Yaml::Mapping(entries)) => entries.retain(|key, value| {
-            apply(replacements, value, &join(field, key.as_str().unwrap_or_default()))
+            replace_paths(replacements, value, &join(field, key.as_str().unwrap_or_default()))
         }),
         (None, _) => {}
     }

@@ -64,7 +64,7 @@ use self::moves::Moves;
 use self::notices::Notices;
 use self::open_claims::Claims;
 use self::outbox::{Outbox, PeerQueue};
-pub use self::records::Snapshot;
+pub use self::records::{Snapshot, UsageCursor};
 use self::resets::Resets;
 use self::tiers::TierKeys;
 use super::LimitedKey;

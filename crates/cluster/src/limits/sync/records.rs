@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::LevelSink;
 use tidegate_limits::cluster_api::NoCluster;
@@ -17,6 +18,8 @@ use crate::wire::usage::{
 
 /// The work of visiting a table during a snapshot, expressed in table entries.
 const TABLE_COST: usize = 16;
+/// Table entries in one step of a page. A key with many reporters can fill a whole record.
+const PAGE_STEP: usize = 256;
 
 /// A usage file that is built in small steps, so that a large table does not delay gossip.
 #[derive(Debug, Default)]
@@ -26,6 +29,32 @@ pub struct Snapshot {
     /// The limit and the position in its table at which to continue.
     cursor: (u64, usize),
     has_metadata: bool,
+    is_page: bool,
+}
+
+/// A position in a node's owner tables. The field names are a wire format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct UsageCursor {
+    limit: u64,
+    position: u32,
+}
+
+impl Snapshot {
+    /// Starts a part of a snapshot. Only a page without a `start` gets the metadata.
+    pub(crate) fn page(start: Option<UsageCursor>) -> Snapshot {
+        let UsageCursor { limit, position } = start.unwrap_or_default();
+        Snapshot {
+            file: UsageFile::default(),
+            cursor: (limit, position as usize),
+            has_metadata: start.is_some(),
+            is_page: true,
+        }
+    }
+
+    /// The position at which the next step would continue.
+    pub(crate) fn cursor(&self) -> UsageCursor {
+        UsageCursor { limit: self.cursor.0, position: self.cursor.1 as u32 }
+    }
 }
 
 impl LimitSync {
@@ -50,7 +79,7 @@ impl LimitSync {
             self.save_complete_plans((now, unix_ms), &mut snapshot.file, levels);
         }
         let (first_limit, position) = snapshot.cursor;
-        let mut budget = SCAN_STEP;
+        let mut budget = if snapshot.is_page { PAGE_STEP } else { SCAN_STEP };
         for (&limit, table) in self.tables.range(LimitId(first_limit)..) {
             let start = if limit.0 == first_limit { position } else { 0 };
             let (end, size) = (start + budget, table.keys.capacity());

@@ -9,6 +9,7 @@ use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::file::open;
@@ -254,6 +255,20 @@ impl SavedState {
     /// # Errors
     /// Returns a message that describes why the file is invalid.
     pub fn decode(text: &[u8]) -> Result<SavedState, String> {
+        SavedState::decode_within(text, TOMBSTONE_RETENTION)
+    }
+
+    /// Like [`SavedState::decode`], but keeps overrides of any age. A restored node starts a new
+    /// cluster, so it cannot bring back an override that its peers have removed.
+    ///
+    /// # Errors
+    /// As [`SavedState::decode`].
+    pub fn decode_backup(text: &[u8]) -> Result<SavedState, String> {
+        SavedState::decode_within(text, Duration::MAX)
+    }
+
+    /// Discards the overrides if the file is older than `max_age`.
+    fn decode_within(text: &[u8], max_age: Duration) -> Result<SavedState, String> {
         let VersionHeader { version } =
             serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if version != FORMAT_VERSION {
@@ -268,7 +283,8 @@ impl SavedState {
         let mut state = State { generation: content.generation, peers, departed: content.gone };
         let now = time::unix_ms();
         state.prune(now);
-        let overrides = content.overrides.into_aged_rows(now.saturating_sub(content.saved_ms));
+        let overrides =
+            content.overrides.into_aged_rows(now.saturating_sub(content.saved_ms), max_age);
         Ok(SavedState { node: NodeId(node), state, overrides })
     }
 }
@@ -294,9 +310,9 @@ impl SavedOverrides {
 
     /// Returns the overrides with their remaining times reduced by `elapsed_ms`, the time since
     /// they were saved. A clock that was set back only makes `elapsed_ms` too small.
-    fn into_aged_rows(self, elapsed_ms: u64) -> Vec<OverrideRow> {
+    fn into_aged_rows(self, elapsed_ms: u64, max_age: Duration) -> Vec<OverrideRow> {
         let count = self.bans.len() + self.drains.len() + self.backends.len();
-        if elapsed_ms > TOMBSTONE_RETENTION.as_millis() as u64 {
+        if Duration::from_millis(elapsed_ms) > max_age {
             if count > 0 {
                 tracing::warn!(
                     target: LOG_TARGET,

@@ -1,0 +1,195 @@
+//! A node's configuration in a backup, and its adaptation to the host that restores it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Component, Path, PathBuf};
+
+use super::{LISTENERS, LOCAL_PATHS, export, remove, required_paths, set, to_text};
+use crate::file::Yaml;
+use crate::offline::replace_paths;
+use crate::plan::Plan;
+use crate::scalars::ConfigScalar;
+use crate::schema::Kind;
+use crate::schema::walk::for_each_text;
+use crate::validate::resolve;
+use crate::written::is_log_output;
+
+/// The names that a restore uses for other purposes in the configuration's directory.
+const RESERVED_NAMES: [&str; 5] = ["lb.yaml", "cluster.keys", "token", "read-token", "state"];
+
+/// Everything in a node's file, except for the paths of its state, keys and tokens.
+pub struct SavedSettings(Yaml);
+
+/// The host on which a backup is restored.
+pub struct NewHost<'a> {
+    /// The IP address of the saved node, if it was in a cluster.
+    pub old_ip: Option<IpAddr>,
+    /// The address that replaces `old_ip` in listeners, if one is known.
+    pub ip: Option<IpAddr>,
+    /// Tests whether the host can listen on an address.
+    pub has_address: &'a dyn Fn(SocketAddr) -> bool,
+    /// Further fields and their values, such as `state_dir`.
+    pub settings: Vec<(&'static str, String)>,
+}
+
+impl SavedSettings {
+    /// Returns the settings that `plan` was loaded from, with the values of their variables. Also
+    /// returns the current location of each referenced file that belongs in a backup, by its path
+    /// in the returned settings. These are the files in the configuration's directory.
+    ///
+    /// # Errors
+    ///
+    /// The plan was not loaded from a file.
+    pub fn capture(plan: &Plan) -> Result<(Self, BTreeMap<PathBuf, PathBuf>), String> {
+        let mut saved = SavedSettings::new(export(plan, |_| true)?);
+        // The directory is empty if the node was started with a plain file name.
+        let dir = std::path::absolute(Path::new(".").join(plan.written.dir()));
+        let dir = dir.map_err(|error| error.to_string())?;
+        let (mut files, mut replacements) = (BTreeMap::new(), BTreeMap::new());
+        for (field, path) in saved.data_files() {
+            let location = resolve(&dir, &path);
+            if let Some(path) = location.strip_prefix(&dir).ok().and_then(restorable_path) {
+                replacements.insert(field, Some(path.clone()));
+                files.insert(path, location);
+            }
+        }
+        replace_paths(&replacements, &mut saved.0, "");
+        Ok((saved, files))
+    }
+
+    /// Parses the output of [`SavedSettings::to_yaml`].
+    ///
+    /// # Errors
+    ///
+    /// The text is not a YAML mapping.
+    pub fn parse(text: &[u8]) -> Result<Self, String> {
+        let settings = serde_yaml::from_slice(text).map_err(|_| "the settings are malformed")?;
+        Ok(SavedSettings::new(Yaml::Mapping(settings)))
+    }
+
+    /// The settings as a backup stores them.
+    pub fn to_yaml(&self) -> String {
+        serde_yaml::to_string(&self.0).unwrap_or_default()
+    }
+
+    /// The relative paths at which a restore may create referenced files.
+    pub fn restorable_files(&self) -> BTreeSet<PathBuf> {
+        let paths = self.data_files().into_values();
+        paths.filter(|path| restorable_path(path).as_ref() == Some(path)).collect()
+    }
+
+    /// The files and directories that the node needs, as the settings spell them.
+    pub fn required_paths(&self) -> BTreeSet<PathBuf> {
+        required_paths(&self.0).into_iter().collect()
+    }
+
+    /// Whether the node has a floating IP.
+    pub fn has_floating_ips(&self) -> bool {
+        self.0["floating_ips"].get(0).is_some()
+    }
+
+    /// Returns the configuration of a node without peers on `host`, and a warning for each setting
+    /// that was left out.
+    pub fn render(&self, host: &NewHost<'_>) -> (String, Vec<String>) {
+        let (mut settings, mut omitted) = (self.0.clone(), BTreeSet::new());
+        remove(&mut settings, "cluster.peers");
+        for field in LISTENERS.into_iter().chain(["cluster.bind_addr", "cluster.advertise_addr"]) {
+            let value = field.split('.').fold(&self.0, |section, key| &section[key]);
+            let Some(Ok(address)) = value.as_str().map(<SocketAddr as ConfigScalar>::read) else {
+                continue;
+            };
+            if let Some(address) = host.adapt_address(address) {
+                set(&mut settings, field, address.to_string().into());
+            } else {
+                remove(&mut settings, field);
+                omitted.insert(field);
+            }
+        }
+        if host.ip != host.old_ip
+            && let Some(Yaml::Sequence(entries)) = settings.get_mut("floating_ips")
+        {
+            for entry in entries {
+                omitted.extend(remove(entry, "interface").map(|_| "floating_ips.interface"));
+            }
+        }
+        for (field, value) in &host.settings {
+            set(&mut settings, field, value.as_str().into());
+            omitted.remove(field);
+        }
+        (to_text(&settings), omitted.into_iter().map(super::host_setting_warning).collect())
+    }
+
+    fn new(mut settings: Yaml) -> Self {
+        for field in LOCAL_PATHS {
+            remove(&mut settings, field);
+        }
+        SavedSettings(settings)
+    }
+
+    /// The files that the node reads, by field. Hooks are excluded, because only the administrator
+    /// of a host may install a program.
+    fn data_files(&self) -> BTreeMap<String, PathBuf> {
+        let mut files = BTreeMap::new();
+        for_each_text(&self.0, |value| {
+            let is_hook = matches!(value.keys, ["dns_hooks"] | ["floating_ips", "on_change"]);
+            if matches!(value.kind, Kind::Path) && !is_hook && !is_log_output(value.field) {
+                files.insert(value.field.to_owned(), value.text.into());
+            }
+        });
+        files
+    }
+}
+
+impl NewHost<'_> {
+    /// This host's equivalent of an address of the saved node, if it is known.
+    fn adapt_address(&self, address: SocketAddr) -> Option<SocketAddr> {
+        match self.ip {
+            Some(ip) if Some(address.ip()) == self.old_ip => Some((ip, address.port()).into()),
+            _ => (self.has_address)(address).then_some(address),
+        }
+    }
+}
+
+/// The path at which a restore creates the file `path`. Returns `None` for a path that leaves the
+/// directory or is hidden, because a restore into a home directory must not replace its dotfiles.
+fn restorable_path(path: &Path) -> Option<PathBuf> {
+    let is_plain = |part: Component<'_>| match part {
+        Component::Normal(name) => !name.as_encoded_bytes().starts_with(b"."),
+        _ => false,
+    };
+    if path.as_os_str().is_empty() || !path.components().all(is_plain) {
+        return None;
+    }
+    let is_reserved = RESERVED_NAMES.iter().any(|name| path.starts_with(name));
+    Some(Path::new(if is_reserved { "restored" } else { "" }).join(path).components().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_referenced_files_can_be_restored() {
+        let text = "dns_hooks: { a: hook }\naccess_log: log\nrules: [{ error_pages: { 5xx: \
+                    [pages/a.html, ../b, /c, .ssh/d, token, state/lock] } }]";
+        let settings = SavedSettings::parse(text.as_bytes()).unwrap();
+        assert_eq!(Vec::from_iter(settings.restorable_files()), [Path::new("pages/a.html")]);
+    }
+
+    #[test]
+    fn addresses_follow_the_new_host() {
+        let text = "workers: 3\nadmin: { listen: '192.0.2.1:1', health_endpoint: '0.0.0.0:2' }\n\
+                    cluster: { bind_addr: '10.0.0.1:3', peers: ['10.0.0.2:3'], state_dir: /etc }";
+        let host = NewHost {
+            old_ip: Some([10, 0, 0, 1].into()),
+            ip: Some([10, 0, 0, 9].into()),
+            has_address: &|address| address.ip().is_unspecified(),
+            settings: Vec::new(),
+        };
+        let (text, warnings) = SavedSettings::parse(text.as_bytes()).unwrap().render(&host);
+        let expected = "\nworkers: 3\n\nadmin:\n  health_endpoint: 0.0.0.0:2\n\n\
+                        cluster:\n  bind_addr: 10.0.0.9:3\n";
+        assert_eq!(text, expected);
+        assert!(matches!(&warnings[..], [only] if only.contains("admin.listen")), "{warnings:?}");
+    }
+}
