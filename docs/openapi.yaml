@@ -1366,6 +1366,27 @@ paths:
         '409': {$ref: '#/components/responses/Conflict'}
         '413': {$ref: '#/components/responses/TooLarge'}
 
+  /api/v1/backup:
+    post:
+      operationId: createBackup
+      tags: [Lifecycle]
+      summary: Write a backup into the state directory of this node
+      parameters:
+        - name: id
+          in: query
+          description: Waits up to 2 s for this backup, instead of starting one.
+          schema: {type: string}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/BackupProgress'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '409': {$ref: '#/components/responses/Conflict'}
+
   /api/v1/invitations:
     post:
       operationId: createInvitation
@@ -1960,6 +1981,14 @@ components:
       properties:
         answer: {$ref: "#/components/schemas/Backends", description: "The same content as without `?nodes=all`."}
         node: {type: "string", description: "Node name."}
+
+    BackupProgress:
+      type: "object"
+      required: ["id", "state_dir"]
+      description: "The progress of a backup. The API never returns the archive itself."
+      properties:
+        id: {type: "string", description: "Identifies the backup in further requests."}
+        state_dir: {type: ["string", "null"], description: "The directory on the node that contains the archive, or null until it is written."}
 
     Ban:
       type: "object"

@@ -6,7 +6,7 @@ use schemars::r#gen::SchemaSettings;
 use serde_json::{Value, json};
 
 use crate::api::{
-    certificates, commands, connections, credentials, explain, invitations, key_usage,
+    backup, certificates, commands, connections, credentials, explain, invitations, key_usage,
     limited_clients, purge, running_config, shared_config, splits, tail,
 };
 use crate::api_types::{self, NodeResponses};
@@ -84,6 +84,7 @@ fn derive_schemas() -> Value {
         credentials::TokenList,
         credentials::TokenRequest,
         explain::ExplainRequest,
+        backup::BackupProgress,
         invitations::Invitation,
         key_usage::KeyRequest,
         key_usage::KeyUsage,

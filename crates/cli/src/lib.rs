@@ -81,6 +81,11 @@ enum Command {
     /// Add this host to a cluster with a token from `invite`. Writes the keys, tokens and node
     /// settings, restarts the service, and waits until the node is ready
     Join(Box<setup::join::JoinArgs>),
+    /// Save the cluster's settings, rules, secrets and usage in one archive. Run it on the host of a
+    /// running node. Exits 1 if a part is missing
+    Backup(setup::backup::BackupArgs),
+    /// Turn this host into a cluster of one from a backup. Refuses while a former member responds
+    Restore(Box<setup::restore::RestoreArgs>),
     /// Translate an nginx or HAProxy configuration. Prints the result, and exits 1 if some
     /// directives were not translated, or 2 if the input is invalid
     Import(setup::import::ImportArgs),
@@ -238,6 +243,8 @@ pub fn main() -> ExitCode {
         Command::Init(args) => setup::init::command::run(&args),
         Command::Invite(args) => setup::join::invite::run(&args),
         Command::Join(args) => setup::join::run(&args),
+        Command::Backup(args) => setup::backup::run(&args),
+        Command::Restore(args) => setup::restore::run(&args),
         Command::Import(args) => setup::import::run(&args),
         Command::Doctor(args) => match doctor::command::run(&args) {
             Ok(code) => return code,

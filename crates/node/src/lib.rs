@@ -15,6 +15,7 @@
 #![recursion_limit = "256"]
 
 pub mod admin;
+pub mod backup;
 mod change;
 mod events;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The requests and responses of the operations that have parameters, one module per feature.
 
+pub mod backup;
 pub mod certificates;
 pub mod commands;
 pub mod connections;

@@ -69,7 +69,7 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
          requests, use `tidegate tail`",
     ),
     (
-        &["export", "backup"],
+        &["export"],
         "use `tidegate config export DIR`; see also `certificates export` and `keys export`",
     ),
     (&["rollback", "history"], "use `tidegate config history` and `tidegate config rollback`"),

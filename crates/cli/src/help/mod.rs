@@ -21,6 +21,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["members", "invite", "join", "ips", "maintenance", "upgrade", "leave", "forget"],
     ),
     ("Manage certificates and secrets", &["certificates", "keys", "tokens"]),
+    ("Back up and restore", &["backup", "restore"]),
     ("Test and measure", &["certs", "backend-server", "client", "bench"]),
 ];
 

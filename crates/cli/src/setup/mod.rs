@@ -1,6 +1,7 @@
 //! Commands that create and check the files of a node.
 
 pub(crate) mod api_keys;
+pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod configuration;
 pub(crate) mod import;
@@ -8,6 +9,8 @@ pub mod init;
 pub(crate) mod ip_problems;
 pub(crate) mod join;
 pub mod keys;
+mod launch;
+pub(crate) mod restore;
 mod service;
 pub(crate) mod show_config;
 mod user;

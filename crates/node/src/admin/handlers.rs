@@ -27,6 +27,7 @@ use super::running_config::ConfigPrinter;
 use super::splits::SplitCommands;
 use super::tail::{TailScope, TailService};
 use super::view::{MemberList, RuleViews, StatusView};
+use crate::backup::BackupJobs;
 use crate::change::reload::FileRefresher;
 use crate::change::shared_config::{Replicator, SharedConfig, not_enabled};
 use crate::lifecycle::requests::RunRequests;
@@ -59,6 +60,7 @@ pub(crate) struct AdminApi {
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
     pub(crate) acme_service: Arc<AcmeService>,
     pub(crate) credentials: Arc<CredentialService>,
+    pub(crate) backups: BackupJobs,
     pub(crate) invitations: Arc<InvitationService>,
     pub(crate) tail_service: Arc<TailService>,
     pub(crate) notifier: Arc<Notifier>,
@@ -138,6 +140,7 @@ serve! {
         let receipt = api.credentials.change(change).await?;
         Ok(NewApiKey { id: KeyHash::of(key.as_bytes()).id(), key, receipt })
     };
+    CreateBackup => |api, id| api.backups.poll(id).await;
     CreateInvitation => |api, ()| api.invitations.invite();
     GetTokens => |api, page| api.credentials.list_tokens(&page);
     CreateToken => |api, (change, token)| {

@@ -17,6 +17,7 @@ use super::limited_clients::LimitedClientList;
 use super::node_api::AdminView;
 use super::overview::OverviewService;
 use super::splits::SplitCommands;
+use crate::backup::page_for_peer;
 use crate::change::moved_pools::PoolLayout;
 use crate::change::obsolete_splits::ObsoleteSplits;
 use crate::change::shared_config::SharedConfig;
@@ -115,6 +116,9 @@ impl QueryServer {
             }
             PeerQuery::KeyUsage { buckets, reset, reset_id } => {
                 to_json(&self.limit_keys.local_key_usage(&buckets, reset, reset_id).await?)
+            }
+            PeerQuery::UsagePage(start) => {
+                to_json(&page_for_peer(self.api.cluster.as_deref(), start).await?)
             }
             PeerQuery::Purged(range) => to_json(&self.purge_service.confirm_purge(range).await?),
             PeerQuery::Split { route, weights } => {

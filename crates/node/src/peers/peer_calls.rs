@@ -17,6 +17,7 @@ use tidegate_admin::api::explain_query::ExplainQuery;
 use tidegate_admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use tidegate_base::common::{KeyHash, LimitId, NodeName};
 use tidegate_cluster::cache::purges::PurgeRange;
+use tidegate_cluster::limits::sync::UsageCursor;
 use tidegate_cluster::{CallError, Cluster, PeerResponse};
 
 use crate::services::maintenance::MaintenanceRecord;
@@ -61,6 +62,8 @@ pub(crate) enum PeerQuery {
         #[serde(default)]
         reset_id: Option<u64>,
     },
+    /// The page of the node's owner tables that starts at this position, for a backup.
+    UsagePage(UsageCursor),
     /// The state of a URL in the node's caches.
     ExplainCache(ExplainQuery),
     /// A request to list or close open connections.

@@ -39,6 +39,14 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ("Join through the member that issued the token", "tidegate join 10.0.0.1 TOKEN"),
         ("Read the token from a file", "tidegate join 10.0.0.1 --token-file invitation"),
     ]),
+    ("tidegate backup", &[
+        ("Back up the cluster", "tidegate backup /var/backups/tidegate.tar.gz"),
+        ("Use a node with another admin port", "tidegate backup backup.tar.gz --admin http://127.0.0.1:9901"),
+    ]),
+    ("tidegate restore", &[
+        ("Check a backup", "tidegate restore --verify backup.tar.gz"),
+        ("Restore the cluster on a new host", "tidegate restore backup.tar.gz"),
+    ]),
     ("tidegate import", &[
         ("Translate an nginx configuration", "tidegate import nginx /etc/nginx/nginx.conf"),
         ("Translate a HAProxy configuration", "tidegate import haproxy haproxy.cfg"),

@@ -85,16 +85,12 @@ impl<'a> Destination<'a> {
             replace(&marker, &[], Access::PRIVATE).map_err(|error| write_error(&marker, error))?;
         }
         for Secret { field, name, text } in secrets {
-            install(&self.dir.join(name), &text, Access { owner, ..Access::PRIVATE })?;
+            install(&self.dir.join(name), text.as_bytes(), Access { owner, ..Access::PRIVATE })?;
             node.settings.push((field, name.to_owned()));
         }
         let (settings, warnings) = template.render(&node);
-        // The settings may contain secrets, such as the URL of a webhook.
-        let access = match owner {
-            Some((_, group)) => Access { mode: 0o640, owner: Some((0, group)) },
-            None => Access::PRIVATE,
-        };
-        install(self.file, &format!("{HEADER}\n{SHARED_RULES}{settings}"), access)?;
+        let text = format!("{HEADER}\n{SHARED_RULES}{settings}");
+        install(self.file, text.as_bytes(), config_access(owner))?;
         warnings.iter().for_each(|warning| print_note(format_args!("warning: {warning}")));
         Ok(())
     }
@@ -149,17 +145,25 @@ impl Drop for Destination<'_> {
     }
 }
 
-/// Writes `text` to `path`, and keeps a backup if the file had other contents.
-fn install(path: &Path, text: &str, access: Access) -> Result<(), CliError> {
+/// The permissions of a configuration, which may contain secrets such as the URL of a webhook.
+pub(in crate::setup) fn config_access(owner: Option<(u32, u32)>) -> Access {
+    match owner {
+        Some((_, group)) => Access { mode: 0o640, owner: Some((0, group)) },
+        None => Access::PRIVATE,
+    }
+}
+
+/// Writes `bytes` to `path`, and keeps a backup if the file had other contents.
+pub(in crate::setup) fn install(path: &Path, bytes: &[u8], access: Access) -> Result<(), CliError> {
     let mut line = format!("wrote {}", path.display());
-    if path.exists() && !fs::read(path).is_ok_and(|previous| previous == text.as_bytes()) {
+    if path.exists() && !fs::read(path).is_ok_and(|previous| previous == bytes) {
         let backup = back_up(path).map_err(failed)?;
         line += &format!("; saved the previous file as {}", backup.display());
     }
-    replace(path, text.as_bytes(), access).map_err(|error| write_error(path, error))?;
+    replace(path, bytes, access).map_err(|error| write_error(path, error))?;
     print(&(line + "\n"))
 }
 
-fn write_error(path: &Path, error: io::Error) -> CliError {
+pub(in crate::setup) fn write_error(path: &Path, error: io::Error) -> CliError {
     failed(InitError::Write(path.to_owned(), error))
 }

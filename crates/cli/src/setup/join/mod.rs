@@ -2,7 +2,7 @@
 //!
 //! A token works once, so the command checks as much as it can before it redeems the token.
 
-mod files;
+pub(super) mod files;
 pub(crate) mod invite;
 mod member;
 
@@ -19,10 +19,10 @@ use tidegate_config::node_template::{NewNode, NodeTemplate, parse_name};
 use tidegate_net::has_address;
 
 use self::files::Destination;
-use super::init::FLOATING_IP_NOTE;
 use super::init::command::parse_member;
+use super::launch::launch;
 use super::service::{self, Goal};
-use crate::console::{CliError, failed, print, print_note};
+use crate::console::{CliError, failed, print_note};
 
 const MAX_TOKEN_FILE_BYTES: u64 = 4096;
 
@@ -92,7 +92,8 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
              until you run `tidegate apply`"
         ));
     }
-    start(args, template.has_floating_ips())
+    let goal = (!args.no_start).then_some(Goal::Joined);
+    launch(&args.config, template.has_floating_ips(), goal)
 }
 
 impl LocalNode {
@@ -162,21 +163,4 @@ fn redeem(member: &Endpoint, token: &JoinToken, local: &LocalNode) -> Result<Adm
         return Err(failed(format!("{member} is not in the cluster that issued the token")));
     }
     Ok(admission)
-}
-
-/// Starts the node, or prints how to start it.
-fn start(args: &JoinArgs, has_floating_ips: bool) -> Result<(), CliError> {
-    if !service::runs(&args.config) {
-        if has_floating_ips {
-            print(&format!("{FLOATING_IP_NOTE}\n"))?;
-        }
-        return print(&format!("start the node with: tidegate run {}\n", args.config.display()));
-    }
-    if has_floating_ips {
-        service::allow_floating_ips()?;
-    }
-    if args.no_start {
-        return print("start the node with: systemctl restart tidegate\n");
-    }
-    service::restart(Goal::Joined)
 }

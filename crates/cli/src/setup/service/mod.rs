@@ -1,4 +1,4 @@
-//! Starts the packaged systemd service with a new configuration, for `init --start` and `join`.
+//! Starts the packaged systemd service with a new configuration.
 
 use std::fs;
 use std::path::Path;

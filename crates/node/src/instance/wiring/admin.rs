@@ -22,6 +22,7 @@ use crate::admin::peer_queries::QueryServer;
 use crate::admin::running_config::ConfigPrinter;
 use crate::admin::splits::SplitCommands;
 use crate::admin::view::{MemberList, ProblemList, RuleViews, StatusView};
+use crate::backup::{BackupJobs, Collector};
 use crate::metrics::NodeMetrics;
 use crate::services::Services;
 use crate::services::gossip_keys::KeyRotation;
@@ -218,7 +219,20 @@ impl Admin {
             peers: core.peers.clone(),
             events: core.rule_deps.events.clone(),
         });
+        let collector = Collector {
+            name: core.name.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            peers: core.peers.clone(),
+            overrides: core.overrides.clone(),
+            limiters: core.rule_deps.limiters.clone(),
+            shared_config: stores.shared_config.clone(),
+            attendance: features.attendance.clone(),
+            credentials: features.credentials.clone(),
+            services: services.clone(),
+        };
         let api = Arc::new(AdminApi {
+            backups: BackupJobs::new(core.phase.clone(), collector),
             key_rotation,
             config: core.config.clone(),
             cluster: core.cluster.clone(),

@@ -6,6 +6,7 @@ mod lifecycle;
 mod peers;
 mod rule_warnings;
 mod service;
+mod snapshot;
 mod store;
 mod uses;
 

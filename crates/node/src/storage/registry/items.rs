@@ -26,6 +26,8 @@ pub const ITEMS: &[Item] = &[
     INVITED,
     LOCK,
     LAST_GOOD,
+    PENDING_BACKUP,
+    BEFORE_RESTORE,
 ];
 
 const COPY: Backup = Backup::Copy { except: &[] };
@@ -245,6 +247,26 @@ pub const LOCK: Item = Item {
 pub const LAST_GOOD: Item = Item {
     name: "last-good",
     contents: "the last good configuration",
+    scope: Scope::Host,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// The node writes this archive, and `tidegate backup` moves it to its destination.
+pub const PENDING_BACKUP: Item = Item {
+    name: "pending-backup",
+    contents: "the backup in progress",
+    scope: Scope::Host,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// `tidegate restore` moves the items that it replaces into this directory.
+pub const BEFORE_RESTORE: Item = Item {
+    name: "before-restore",
+    contents: "the state from before a restore",
     scope: Scope::Host,
     repair: Repair::Never,
     damage: Damage::Discard,

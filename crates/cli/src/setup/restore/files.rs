@@ -1,0 +1,144 @@
+//! Writes the files of a restored node to the two directories that `tidegate join` uses.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, chown, lchown};
+use std::path::{Path, PathBuf};
+
+use tidegate_base::common::time;
+use tidegate_base::common::whole_file::Access;
+use tidegate_cluster::state::StateDir;
+use tidegate_config::node_template::NewHost;
+use tidegate_node::backup::Contents;
+use tidegate_node::registry::{self, BEFORE_RESTORE, Entry, ITEMS, LOCK, Scope};
+
+use crate::console::{CliError, failed, print, print_note};
+use crate::setup::init::text::{DEFAULT_STATE_DIR, HEADER};
+use crate::setup::init::{InitError, Location, check_destination};
+use crate::setup::join::files::{config_access, install, write_error};
+use crate::setup::service;
+
+/// A configuration file and a state directory that this command may replace.
+pub(super) struct Destination<'a> {
+    file: &'a Path,
+    pub(super) dir: &'a Path,
+    /// The value of `state_dir` in the configuration.
+    state_setting: &'static str,
+    state_dir: PathBuf,
+    /// The user and group of the service, if they differ from those of this process.
+    owner: Option<(u32, u32)>,
+}
+
+impl<'a> Destination<'a> {
+    pub(super) fn check(file: &'a Path, force: bool) -> Result<Self, CliError> {
+        let (dir, location) = (check_destination(file).map_err(failed)?, Location::for_file(file));
+        let state_setting = location.state_dir.unwrap_or(DEFAULT_STATE_DIR);
+        let state_dir = dir.join(state_setting).components().collect();
+        let destination =
+            Destination { file, dir, state_setting, state_dir, owner: location.owner_ids() };
+        if !force && destination.has_state() {
+            return Err(failed(format!(
+                "{} already contains state; stop the node, and add `--force` to replace it",
+                destination.state_dir.display()
+            )));
+        }
+        if !force && service::is_edited(file) {
+            return Err(failed(InitError::Exists(file.to_owned())));
+        }
+        Ok(destination)
+    }
+
+    pub(super) fn has_state(&self) -> bool {
+        ITEMS.iter().any(|item| item.scope != Scope::Host && item.path(&self.state_dir).exists())
+    }
+
+    pub(super) fn write(
+        &self,
+        backup: &mut Contents,
+        mut host: NewHost<'_>,
+    ) -> Result<(), CliError> {
+        let state_dir = self.state_dir.display();
+        // The lock also keeps a node from starting with only some of the files.
+        let _lock = StateDir::open(&self.state_dir)
+            .map_err(|_| failed(format!("a running node uses {state_dir}; stop it first")))?;
+        let previous =
+            self.replace_state(backup).map_err(|error| write_error(&self.state_dir, error))?;
+        let note = previous.map(|dir| format!("; moved the previous state to {}", dir.display()));
+        print(&format!("wrote {state_dir}{}\n", note.unwrap_or_default()))?;
+        host.settings.push(("state_dir", self.state_setting.to_owned()));
+
+        let private = Access { owner: self.owner, ..Access::PRIVATE };
+        for (path, bytes) in &backup.files {
+            let location = self.dir.join(path);
+            self.create_parents(&location).map_err(|error| write_error(&location, error))?;
+            install(&location, bytes, private)?;
+        }
+        for (secret, bytes) in &backup.secrets {
+            install(&self.dir.join(secret.file_name()), bytes, private)?;
+            host.settings.push((secret.field(), secret.file_name().to_owned()));
+        }
+        let (settings, warnings) = backup.settings.render(&host);
+        install(self.file, format!("{HEADER}{settings}").as_bytes(), config_access(self.owner))?;
+        warnings.iter().for_each(|warning| print_note(format_args!("warning: {warning}")));
+        Ok(())
+    }
+
+    /// Installs the state once all of it is on disk, so that a full disk leaves the previous state
+    /// in place. Returns the new location of the previous state, if there was any.
+    fn replace_state(&self, backup: &mut Contents) -> io::Result<Option<PathBuf>> {
+        let (user, group) = self.owner.unzip();
+        let staging_dir = BEFORE_RESTORE.path(&self.state_dir).with_added_extension("new");
+        // An interrupted restore may have left the directory behind.
+        let _ = fs::remove_dir_all(&staging_dir);
+        DirBuilder::new().mode(0o700).create(&staging_dir)?;
+        chown(&self.state_dir, user, group)?;
+        lchown(LOCK.path(&self.state_dir), user, group)?;
+        let staged = backup.write_state(&staging_dir).and_then(|()| self.hand_over(&staging_dir));
+        staged.inspect_err(|_| drop(fs::remove_dir_all(&staging_dir)))?;
+
+        let previous = BEFORE_RESTORE.path(&self.state_dir).join(time::unix_ms().to_string());
+        move_items(&self.state_dir, &previous)?;
+        move_items(&staging_dir, &self.state_dir)?;
+        fs::remove_dir(staging_dir)?;
+        File::open(&self.state_dir)?.sync_all()?;
+        Ok(previous.exists().then_some(previous))
+    }
+
+    /// Gives the contents of `dir` to the service's user, and makes their names durable.
+    fn hand_over(&self, dir: &Path) -> io::Result<()> {
+        let (user, group) = self.owner.unzip();
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                self.hand_over(&entry.path())?;
+            }
+            lchown(entry.path(), user, group)?;
+        }
+        File::open(dir)?.sync_all()
+    }
+
+    /// Creates the missing directories above `path`, so that the service's user can enter them.
+    fn create_parents(&self, path: &Path) -> io::Result<()> {
+        let Some(parent) = path.parent().filter(|parent| !parent.exists()) else { return Ok(()) };
+        self.create_parents(parent)?;
+        DirBuilder::new().mode(0o700).create(parent)?;
+        let (user, group) = self.owner.unzip();
+        lchown(parent, user, group)
+    }
+}
+
+/// Moves all declared items, including the host's own. Otherwise, the last good configuration or an
+/// archive in `other-clusters` could bring earlier state back.
+fn move_items(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
+        let name = entry.file_name();
+        if let Some(Entry::Current(item) | Entry::Damaged(item)) =
+            name.to_str().and_then(registry::classify)
+            && ![LOCK, BEFORE_RESTORE].contains(item)
+        {
+            DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+            fs::rename(entry.path(), to.join(name))?;
+        }
+    }
+    Ok(())
+}

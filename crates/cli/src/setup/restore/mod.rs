@@ -1,0 +1,165 @@
+//! `tidegate restore`: turns this host into a cluster of one, with the state of a backup.
+//!
+//! The command runs all checks before it writes anything, and writes the configuration last.
+
+mod files;
+mod running_nodes;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use tidegate_admin::humanize;
+use tidegate_base::common::file::open_typed;
+use tidegate_base::common::text::masked_lines;
+use tidegate_base::common::time;
+use tidegate_config::node_template::{NewHost, parse_name};
+use tidegate_net::has_address;
+use tidegate_node::backup::{Contents, Manifest};
+
+use self::files::Destination;
+use super::backup::{print_problems, require_complete};
+use super::launch::launch;
+use super::service::{self, Goal};
+use crate::console::{CliError, failed, print, print_note};
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RestoreArgs {
+    /// Read this archive from `tidegate backup`
+    #[arg(value_name = "FILE")]
+    archive: PathBuf,
+    /// Only verify the archive. Exits 1 if it is damaged or incomplete
+    #[arg(long)]
+    verify: bool,
+    /// Write the configuration to this file, and the keys and tokens next to it. The service is
+    /// restarted only for the default file
+    #[arg(short, long, value_name = "FILE", default_value = service::CONFIG_FILE)]
+    config: PathBuf,
+    /// Set the node's name in the cluster [default: the hostname]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    node_name: Option<String>,
+    /// Listen for gossip on this address [default: the saved port]
+    #[arg(long, value_name = "IP:PORT")]
+    bind: Option<SocketAddr>,
+    /// Advertise this gossip address to the other nodes, for example behind NAT
+    #[arg(long, value_name = "IP:PORT")]
+    advertise: Option<SocketAddr>,
+    /// Serve the admin API on this address [default: the saved port]
+    #[arg(long, value_name = "IP:PORT")]
+    admin_listen: Option<SocketAddr>,
+    /// Skip the check of a former member's address that another service now uses (repeatable)
+    #[arg(long, value_name = "HOST:PORT")]
+    ignore_member: Vec<String>,
+    /// Write the files without restarting the service
+    #[arg(long)]
+    no_start: bool,
+    /// Replace existing state and an edited configuration, and keep copies of them
+    #[arg(long)]
+    force: bool,
+}
+
+pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
+    let mut backup = read_archive(&args.archive)?;
+    print_summary(&backup.manifest)?;
+    if args.verify {
+        report_missing_paths(&backup, tidegate_config::base_dir(&args.config));
+        return require_complete(&backup.manifest);
+    }
+    let host = new_host(args, &backup.manifest)?;
+    let destination = Destination::check(&args.config, args.force)?;
+    running_nodes::check_former_members(&backup.manifest, &args.ignore_member)?;
+    if destination.has_state() {
+        running_nodes::check_local_node(&args.config)?;
+    }
+    destination.write(&mut backup, host)?;
+
+    print_note(format_args!(
+        "warning: all changes since the backup are undone, including revocations; repeat any later \
+         bans, and revoke API keys, tokens and certificates again"
+    ));
+    report_missing_paths(&backup, destination.dir);
+    for ip in backup.manifest.listen_ips.iter().filter(|ip| !has_address((**ip, 0).into())) {
+        print_note(format_args!(
+            "warning: a rule listens on {ip}, which this host lacks; add the address, or change \
+             the rule"
+        ));
+    }
+    let has_floating_ips = backup.settings.has_floating_ips();
+    if let Err(errors) = tidegate_config::load(&args.config) {
+        launch(&args.config, has_floating_ips, None)?;
+        return Err(failed(format!(
+            "the backup is restored, but the node cannot start until you fix these errors:\n{errors}"
+        )));
+    }
+    launch(&args.config, has_floating_ips, (!args.no_start).then_some(Goal::Ready))
+}
+
+fn read_archive(path: &Path) -> Result<Contents, CliError> {
+    let contents = open_typed(path).map_err(|error| error.to_string()).and_then(Contents::read);
+    contents.map_err(|error| failed(format!("cannot use {}: {error}", path.display())))
+}
+
+fn print_summary(manifest: &Manifest) -> Result<(), CliError> {
+    let Manifest { node, version, created_ms, .. } = manifest;
+    let created = match time::unix_ms().checked_sub(*created_ms) {
+        Some(age_ms) => {
+            let age = humanize::seconds(age_ms as f64 / 1000.0);
+            format!("{age} ago, at {}", time::rfc3339(*created_ms))
+        }
+        None => "in the future; check this host's clock".to_owned(),
+    };
+    let line = format!("verified the backup of {node} (tidegate {version}), made {created}\n");
+    print(&masked_lines(&line))?;
+    print_problems(manifest);
+    Ok(())
+}
+
+/// Lists the referenced files that are neither in the backup nor on this host.
+fn report_missing_paths(backup: &Contents, dir: &Path) {
+    for path in backup.settings.required_paths() {
+        let location = dir.join(&path);
+        if !backup.files.contains_key(&path) && !location.exists() {
+            print_note(format_args!(
+                "warning: {} is missing on this host, and is not in the backup",
+                location.display()
+            ));
+        }
+    }
+}
+
+fn new_host(args: &RestoreArgs, manifest: &Manifest) -> Result<NewHost<'static>, CliError> {
+    for address in args.bind.into_iter().chain(args.admin_listen) {
+        if !has_address(address) {
+            return Err(failed(format!("{} is not an address of this host", address.ip())));
+        }
+    }
+    let mut settings = Vec::new();
+    settings.extend(args.admin_listen.map(|address| ("admin.listen", address.to_string())));
+    let Some(old_address) = manifest.address else {
+        if args.node_name.is_some() || args.bind.is_some() || args.advertise.is_some() {
+            print_note(format_args!(
+                "warning: the backup is from a standalone node, so the cluster options are ignored"
+            ));
+        }
+        return Ok(NewHost { old_ip: None, ip: None, has_address: &has_address, settings });
+    };
+    let name = args.node_name.clone().map_or_else(service::host_name, Ok)?;
+    settings.push(("cluster.node_name", name));
+    settings.extend(args.bind.map(|address| ("cluster.bind_addr", address.to_string())));
+    settings.extend(args.advertise.map(|address| ("cluster.advertise_addr", address.to_string())));
+    let ip = match args.bind {
+        Some(bind) if !bind.ip().is_unspecified() => Some(bind.ip()),
+        _ if has_address(old_address) => Some(old_address.ip()),
+        _ => source_ip(old_address),
+    };
+    Ok(NewHost { old_ip: Some(old_address.ip()), ip, has_address: &has_address, settings })
+}
+
+/// The address of this host on the route to `peer`. Connecting a UDP socket sends nothing.
+fn source_ip(peer: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}

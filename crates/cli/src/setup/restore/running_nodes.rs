@@ -1,0 +1,68 @@
+//! Detects the nodes that a restore would disturb.
+//!
+//! A node counts as running if it accepts a TCP connection. An authenticated query would miss a
+//! frozen node, and a cluster that has replaced its keys since the backup.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt as _};
+use tidegate_config::OfflinePlan;
+use tidegate_net::has_address;
+use tidegate_node::backup::Manifest;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+
+use crate::console::{CliError, block_on, failed};
+
+/// Allows for one retransmitted SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Stays well below the usual limit of 1,024 file descriptors.
+const MAX_CONCURRENT_PROBES: usize = 128;
+
+/// Fails if a member of the saved cluster responds at an address that is not `ignored`.
+pub(super) fn check_former_members(
+    manifest: &Manifest,
+    ignored: &[String],
+) -> Result<(), CliError> {
+    let members = manifest.members.iter().filter(|member| !ignored.contains(member));
+    let probes = stream::iter(members)
+        .map(|member| async move { responds(member).await.then_some(member.as_str()) });
+    let results: Vec<_> = block_on(probes.buffered(MAX_CONCURRENT_PROBES).collect())?;
+    let running: Vec<_> = results.into_iter().flatten().collect();
+    if running.is_empty() {
+        return Ok(());
+    }
+    Err(failed(format!(
+        "a former member still responds at {}, so nothing was restored\n\
+         To replace one node, use `tidegate join`. To replace the cluster, stop all of its nodes. \
+         For a drill, use an isolated network. If another service now has the address, add \
+         `--ignore-member HOST:PORT`.",
+        running.join(", ")
+    )))
+}
+
+/// Fails if a standalone node runs the configuration in `file`. Unlike a member of a cluster, such
+/// a node does not lock its `state_dir`.
+pub(super) fn check_local_node(file: &Path) -> Result<(), CliError> {
+    let Ok(OfflinePlan { plan, .. }) = OfflinePlan::load(file) else { return Ok(()) };
+    let admin = plan.admin.listen;
+    let uses_state = plan.cluster.is_none() && plan.acme.state_dir.is_some();
+    if uses_state && has_address(admin) && block_on(accepts(admin))? {
+        return Err(failed(format!(
+            "a node is running with its admin API at {admin}; stop it first"
+        )));
+    }
+    Ok(())
+}
+
+async fn responds(member: &str) -> bool {
+    let Ok(addresses) = lookup_host(member).await else { return false };
+    join_all(addresses.map(accepts)).await.contains(&true)
+}
+
+async fn accepts(address: SocketAddr) -> bool {
+    matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+}

@@ -1,0 +1,142 @@
+//! Parses a backup, and turns it into the state of a new node. That node has a new ID, and neither
+//! peers nor votes, so it forms a cluster of one.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use tidegate_base::common::NodeId;
+use tidegate_base::common::whole_file::{Access, create};
+use tidegate_cluster::limits::usage_file::UsageFile;
+use tidegate_cluster::overrides::OverrideRow;
+use tidegate_cluster::state::{SavedState, State};
+use tidegate_config::node_template::SavedSettings;
+use tidegate_credentials::Import;
+
+use super::archive;
+use super::local_files::is_copied;
+use super::manifest::{
+    CREDENTIALS_DIR, FILES_DIR, Manifest, OVERRIDES, SECRETS_DIR, SETTINGS, STATE_DIR, Secret,
+    USAGE_DIR,
+};
+use crate::storage::registry::{CREDENTIALS, NODE_STATE, USAGE};
+use crate::storage::state_file::create_dir;
+
+const UNEXPECTED: &str = "this version does not restore such an entry";
+
+/// A verified backup.
+pub struct Contents {
+    /// The description of the backup.
+    pub manifest: Manifest,
+    /// The node's configuration.
+    pub settings: SavedSettings,
+    /// The secrets that the node had.
+    pub secrets: Vec<(Secret, Vec<u8>)>,
+    /// The referenced files, by their paths in the configuration's directory.
+    pub files: BTreeMap<PathBuf, Vec<u8>>,
+    state_files: BTreeMap<PathBuf, Vec<u8>>,
+    /// `None` for a standalone node.
+    overrides: Option<Vec<OverrideRow>>,
+    credentials: Import,
+    usage: UsageFile,
+}
+
+impl Contents {
+    /// Reads and verifies an archive, without writing anything.
+    ///
+    /// # Errors
+    /// The archive is damaged, has another format, or has an entry that must not be restored.
+    pub fn read(source: impl Read) -> Result<Contents, String> {
+        let mut entries = BTreeMap::<String, Vec<u8>>::new();
+        let manifest = archive::read(source, |name, entry| {
+            let bytes = entries.entry(name.to_owned()).or_default();
+            entry.read_to_end(bytes)?;
+            bytes.shrink_to_fit();
+            Ok(())
+        })?;
+        let settings = entries.remove(SETTINGS).ok_or("it has no settings")?;
+        let mut contents = Contents {
+            manifest,
+            settings: SavedSettings::parse(&settings)?,
+            secrets: Vec::new(),
+            files: BTreeMap::new(),
+            state_files: BTreeMap::new(),
+            overrides: None,
+            credentials: Import::default(),
+            usage: UsageFile::default(),
+        };
+        for (name, bytes) in entries {
+            contents.add(&name, bytes).map_err(|error| format!("{name:?} is invalid: {error}"))?;
+        }
+        let restorable = contents.settings.restorable_files();
+        if let Some(path) = contents.files.keys().find(|path| !restorable.contains(*path)) {
+            return Err(format!("the file {path:?} is invalid: {UNEXPECTED}"));
+        }
+        Ok(contents)
+    }
+
+    /// Moves the items of `state_dir` out of the backup, into the empty directory `dir`.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn write_state(&mut self, dir: &Path) -> io::Result<()> {
+        let mut files = std::mem::take(&mut self.state_files);
+        files.insert(USAGE.name.into(), std::mem::take(&mut self.usage).finish());
+        if let Some(overrides) = self.overrides.take() {
+            let node = NodeId(rand::random::<u64>().max(1));
+            let saved = SavedState { node, state: State::default(), overrides };
+            files.insert(NODE_STATE.name.into(), saved.encode()?);
+        }
+        for (path, bytes) in files {
+            let path = dir.join(path);
+            create_dir(path.parent().unwrap_or(dir))?;
+            create(&path, &bytes, Access::PRIVATE)?;
+        }
+        std::mem::take(&mut self.credentials).save(&CREDENTIALS.path(dir)).map_err(io::Error::other)
+    }
+
+    fn add(&mut self, name: &str, bytes: Vec<u8>) -> Result<(), String> {
+        match name.split_once('/').unwrap_or((name, "")) {
+            (OVERRIDES, "") => self.overrides = Some(SavedState::decode_backup(&bytes)?.overrides),
+            (SECRETS_DIR, name) => {
+                let secret = Secret::ALL.into_iter().find(|secret| secret.file_name() == name);
+                self.secrets.push((secret.ok_or(UNEXPECTED)?, bytes));
+            }
+            (FILES_DIR, path) => _ = self.files.insert(path.into(), bytes),
+            (STATE_DIR, path) if is_copied(Path::new(path)) => {
+                self.state_files.insert(path.into(), bytes);
+            }
+            (CREDENTIALS_DIR, _) => self.credentials.add_batch(&bytes)?,
+            (USAGE_DIR, _) => self.usage.append(&bytes).map_err(|error| error.to_string())?,
+            _ => return Err(UNEXPECTED.to_owned()),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::archive::Writer;
+    use super::*;
+
+    #[test]
+    fn only_declared_state_and_referenced_files_are_accepted() {
+        for (name, is_accepted) in [
+            ("state/acme/ca/account.json", true),
+            ("files/country.mmdb", true),
+            ("state/shared-config/quorum.json", false),
+            ("state/last-good/last-good.json", false),
+            ("files/other", false),
+            ("secrets/other", false),
+            ("usage/1", false),
+            ("credentials/1", false),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let mut writer = Writer::new(file.reopen().unwrap(), Manifest::default()).unwrap();
+            writer.add(SETTINGS, b"geoip: { country: country.mmdb }").unwrap();
+            writer.add(name, b"content").unwrap();
+            writer.finish().unwrap();
+            assert_eq!(Contents::read(file).is_ok(), is_accepted, "{name}");
+        }
+    }
+}
