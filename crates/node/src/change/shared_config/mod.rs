@@ -35,5 +35,5 @@ mod voting;
 pub(crate) use self::activation::Replicator;
 pub(crate) use self::apply::not_enabled;
 pub(crate) use self::lifecycle::SharedConfigService;
-pub(crate) use state::{REVISION_MARKER, SharedConfig, stored_revisions};
+pub(crate) use state::{SharedConfig, stored_revisions};
 pub use state::{SharedConfigError, revision_store};

@@ -21,13 +21,9 @@ use tidegate_proxy::upstream::Carryover;
 use tokio::sync::Notify;
 
 use super::services::Service;
+use crate::storage::registry::{REVISION_MARKER, REVISIONS};
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::state";
-
-/// The subdirectory of `state_dir`.
-const DIR_NAME: &str = "shared-config";
-/// An empty file in `state_dir` that shows that the subdirectory should contain a revision.
-pub(crate) const REVISION_MARKER: &str = "shared-config.used";
 
 /// A shared configuration error that prevents a node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -131,7 +127,7 @@ impl SharedConfig {
         let Some((cluster, (keys, state_dir))) =
             cluster.and_then(|c| Some((c, c.keys.as_ref().zip(c.state_dir.as_ref())?)))
         else {
-            if plan.acme.state_dir.as_ref().is_some_and(|dir| dir.join(REVISION_MARKER).exists()) {
+            if plan.acme.state_dir.as_ref().is_some_and(|dir| REVISION_MARKER.path(dir).exists()) {
                 tracing::warn!(
                     target: LOG_TARGET, "ignoring the stored revision, because `cluster.shared_config` is off"
                 );
@@ -139,7 +135,7 @@ impl SharedConfig {
             return Ok(None);
         };
         let (store, marker) =
-            (Store::new(state_dir.join(DIR_NAME)), state_dir.join(REVISION_MARKER));
+            (Store::new(REVISIONS.path(state_dir)), REVISION_MARKER.path(state_dir));
         let (history, payload, store_error) = match store.load() {
             Ok(Some((history, payload))) => (Some(history), payload, None),
             Ok(None) if marker.exists() => {
@@ -322,7 +318,7 @@ impl SharedConfig {
 
 /// The revisions in `state_dir`. They can be read while a node is using the directory.
 pub fn revision_store(state_dir: &Path) -> Store {
-    Store::new(state_dir.join(DIR_NAME))
+    Store::new(REVISIONS.path(state_dir))
 }
 
 /// Like [`SharedConfig::revision_ids`], for a `state_dir` that is not in use yet.

@@ -5,6 +5,7 @@ use super::{Backup, Damage, Item, Repair, Scope};
 /// Everything that tidegate stores in `state_dir`.
 pub const ITEMS: &[Item] = &[
     NODE_STATE,
+    RECENT_OVERRIDES,
     USAGE,
     POOLS,
     PURGES,
@@ -40,6 +41,16 @@ pub const NODE_STATE: Item = Item {
     repair: Repair::Store,
     damage: Damage::SetAside,
     backup: Backup::Export,
+};
+
+/// Exists only between a command and the next write of a large [`NODE_STATE`].
+pub const RECENT_OVERRIDES: Item = Item {
+    name: "state.json.recent",
+    contents: "the latest overrides",
+    scope: Scope::Cluster,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
 };
 
 /// In a cluster, each node's file has only a part of the usage.

@@ -5,47 +5,26 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use tidegate_credentials::FILE_NAME as CREDENTIALS;
-
 use super::record::OwnerRecord;
-use crate::change::shared_config::REVISION_MARKER;
-use crate::storage::{MEMBERS_FILE, REVOKED_KEYS_FILE};
+use crate::storage::registry::{ITEMS, Item, LOCK, OTHER_CLUSTERS, REVISION_MARKER, Scope};
 
 const LOG_TARGET: &str = "tidegate::node::state_owner::archive";
 
-const OTHER_CLUSTERS_DIR: &str = "other-clusters";
-/// Everything in `state_dir` that a node shares with its peers.
-const CLUSTER_STATE: [&str; 9] = [
-    "state.json",
-    "usage.bin",
-    "purges.json",
-    MEMBERS_FILE,
-    "shared-config",
-    REVISION_MARKER,
-    "acme",
-    CREDENTIALS,
-    REVOKED_KEYS_FILE,
-];
-
-/// Whether a member of a cluster has used `dir`. A standalone node stores only certificates and
-/// credentials.
+/// Whether a member of a cluster has used `dir`.
 pub(super) fn has_state(dir: &Path) -> bool {
-    CLUSTER_STATE.into_iter().any(|name| {
-        !["acme", CREDENTIALS, REVOKED_KEYS_FILE].contains(&name) && dir.join(name).exists()
-    })
+    ITEMS.iter().any(|item| item.scope == Scope::Membership && item.path(dir).exists())
 }
 
 /// Estimates when a node first used `dir`, in Unix milliseconds. The lock file is never modified.
 pub(super) fn first_use_ms(dir: &Path) -> Option<u64> {
-    let names = CLUSTER_STATE.into_iter().chain(["lock"]);
-    let files = names.filter_map(|name| dir.join(name).metadata().ok());
+    let files = cluster_items().chain([&LOCK]).filter_map(|item| item.path(dir).metadata().ok());
     let oldest = files.map(|file| file.mtime() * 1000 + file.mtime_nsec() / 1_000_000).min()?;
     u64::try_from(oldest).ok()
 }
 
 /// Where the state of `owner` is kept while the node is in another cluster.
 pub(super) fn path(dir: &Path, owner: &OwnerRecord) -> PathBuf {
-    dir.join(OTHER_CLUSTERS_DIR).join(owner.credentials_id())
+    OTHER_CLUSTERS.path(dir).join(owner.credentials_id())
 }
 
 /// Archives the state of `previous`, and records the `next` owner.
@@ -58,14 +37,14 @@ pub(super) fn set_aside(
     let archive = match previous.filter(|previous| !previous.has_credentials_of(next)) {
         Some(previous) => path(dir, previous),
         // No settings identify that cluster, so its state is never restored automatically.
-        None => dir.join(OTHER_CLUSTERS_DIR).join(format!("unknown-{}", next.since_ms)),
+        None => OTHER_CLUSTERS.path(dir).join(format!("unknown-{}", next.since_ms)),
     };
-    let had_revision = dir.join(REVISION_MARKER).exists();
+    let had_revision = REVISION_MARKER.path(dir).exists();
     DirBuilder::new().recursive(true).mode(0o700).create(&archive)?;
     move_state(dir, &archive, OnConflict::Replace)?;
     // With no rules to replace its revision, the node must not report that it is ready.
-    if had_revision && needs_revision && !path(dir, next).join(REVISION_MARKER).exists() {
-        File::create(dir.join(REVISION_MARKER))?;
+    if had_revision && needs_revision && !REVISION_MARKER.path(&path(dir, next)).exists() {
+        File::create(REVISION_MARKER.path(dir))?;
     }
     tracing::warn!(
         target: LOG_TARGET, moved_to = %archive.display(),
@@ -97,8 +76,8 @@ enum OnConflict {
 
 /// Moves the cluster state durably.
 fn move_state(from: &Path, to: &Path, on_conflict: OnConflict) -> io::Result<()> {
-    for name in CLUSTER_STATE {
-        let (source, target) = (from.join(name), to.join(name));
+    for item in cluster_items() {
+        let (source, target) = (item.path(from), item.path(to));
         if source.try_exists()? && (on_conflict == OnConflict::Replace || !target.try_exists()?) {
             if target.is_dir() {
                 fs::remove_dir_all(&target)?;
@@ -107,6 +86,10 @@ fn move_state(from: &Path, to: &Path, on_conflict: OnConflict) -> io::Result<()>
         }
     }
     [to, from].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())
+}
+
+fn cluster_items() -> impl Iterator<Item = &'static Item> {
+    ITEMS.iter().filter(|item| item.scope != Scope::Host)
 }
 
 #[cfg(test)]
@@ -138,8 +121,9 @@ mod tests {
     fn each_cluster_gets_its_own_state_back() {
         let temp_dir = tempfile::tempdir().unwrap();
         let (dir, a, b) = (temp_dir.path(), owner("a"), owner("b"));
-        let contents = || CLUSTER_STATE.map(|name| fs::read_to_string(dir.join(name)).ok());
-        CLUSTER_STATE.iter().for_each(|name| fs::write(dir.join(name), "a").unwrap());
+        let read = |item: &Item| Some((item.name, fs::read_to_string(item.path(dir)).ok()?));
+        let contents = || Vec::from_iter(cluster_items().filter_map(read));
+        cluster_items().for_each(|item| fs::write(item.path(dir), "a").unwrap());
         let state_of_a = contents();
         switch(dir, &a, &b).unwrap();
         assert_eq!((contents(), OwnerRecord::read(dir)), (Default::default(), Some(b.clone())));
@@ -147,9 +131,6 @@ mod tests {
         switch(dir, &b, &a).unwrap();
         assert_eq!(contents(), state_of_a);
         switch(dir, &a, &b).unwrap();
-        assert_eq!(
-            contents(),
-            [None, Some("b".to_owned()), None, None, None, None, None, None, None]
-        );
+        assert_eq!(contents(), [("usage.bin", "b".to_owned())]);
     }
 }

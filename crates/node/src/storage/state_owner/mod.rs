@@ -27,10 +27,11 @@ use self::evidence::{Doubt, Evidence};
 pub(crate) use self::monitor::OwnerService;
 pub(crate) use self::record::OwnerRecord;
 use crate::change::shared_config::stored_revisions;
+use crate::storage::registry::INVITED;
 
 /// The file that `tidegate join` leaves in `state_dir`. It shows that new keys belong to another
 /// cluster, rather than replacing a leaked key file.
-pub const INVITED_MARKER: &str = "invited";
+pub const INVITED_MARKER: &str = INVITED.name;
 
 /// Time limit for resolving the seeds.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use tidegate_cluster::replication::Digest;
 use tidegate_cluster::{ClusterPlan, MAX_MEMBERS, MemberView};
 
 use super::evidence::{Doubt, Evidence};
+use crate::storage::registry::OWNER;
 
-const OWNER_FILE: &str = "cluster.json";
 const TEMP_FILE: &str = "cluster.json.new";
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -59,7 +59,7 @@ impl OwnerRecord {
     /// Returns `None` if the file is missing or damaged.
     pub(super) fn read(dir: &Path) -> Option<OwnerRecord> {
         let mut bytes = Vec::new();
-        open(&dir.join(OWNER_FILE)).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
+        open(&OWNER.path(dir)).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
         serde_json::from_slice(&bytes).ok()
     }
 
@@ -69,7 +69,7 @@ impl OwnerRecord {
             return Ok(());
         }
         let bytes = serde_json::to_vec_pretty(self)?;
-        let (temp_file, file) = (dir.join(TEMP_FILE), dir.join(OWNER_FILE));
+        let (temp_file, file) = (dir.join(TEMP_FILE), OWNER.path(dir));
         whole_file::replace_by(&temp_file, &file, &bytes, Access::PRIVATE)
     }
 
