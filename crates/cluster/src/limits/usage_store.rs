@@ -14,7 +14,7 @@ use tidegate_limits::UsageSource;
 use tokio::sync::oneshot;
 
 use super::usage_file::UsageFile;
-use crate::state::WriterStatus;
+use crate::state::{WatchedFile, WriterStatus, set_aside};
 
 /// Time between the starts of two saves. It leaves 3 s to write the file within the documented 10 s.
 pub const SAVE_INTERVAL: Duration = Duration::from_secs(7);
@@ -61,7 +61,7 @@ impl UsageStore {
         };
         let path = store.path.clone();
         let status = store.status();
-        let mut existed = path.exists();
+        let watched = WatchedFile::new(path.clone());
         std::thread::Builder::new().name("usage writer".to_owned()).spawn(move || {
             loop {
                 let (file, done) = match queue.recv_timeout(LOSS_CHECK_INTERVAL) {
@@ -69,7 +69,11 @@ impl UsageStore {
                     Err(RecvTimeoutError::Disconnected) => return,
                     Err(RecvTimeoutError::Timeout) => {
                         // Setting `failing` makes the next periodic save write the file again.
-                        if existed && !path.exists() && !failing.swap(true, Ordering::Relaxed) {
+                        // Only a deletion is logged, because the other process of an upgrade also
+                        // writes the file.
+                        let is_new_loss =
+                            watched.is_lost() && !failing.swap(true, Ordering::Relaxed);
+                        if is_new_loss && !path.exists() {
                             tracing::warn!(target: LOG_TARGET, path = %path.display(), "the usage file was deleted");
                         }
                         continue;
@@ -77,7 +81,9 @@ impl UsageStore {
                 };
                 let result = write(&path, file, &*usage);
                 status.record(&result);
-                existed |= result.is_ok();
+                if result.is_ok() {
+                    watched.record_write();
+                }
                 let path = path.display();
                 let was_failing = failing.swap(result.is_err(), Ordering::Relaxed);
                 match &result {
@@ -113,7 +119,7 @@ impl UsageStore {
         self.pending_jobs.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the last write failed, or its file has been deleted.
+    /// Whether the last write failed, or its file has been deleted or overwritten.
     pub fn is_failing(&self) -> bool {
         self.failing.load(Ordering::Relaxed)
     }
@@ -128,8 +134,8 @@ impl UsageStore {
     }
 }
 
-/// Passes the file at `path` to `restore`, if it exists. Errors are only logged, so that the node
-/// starts without the saved usage.
+/// Passes the file at `path` to `restore`, if it exists. An unreadable file is set aside, and the
+/// node starts without the saved usage.
 pub fn load<E: std::fmt::Display>(path: &Path, restore: impl FnOnce(&[u8]) -> Result<(), E>) {
     let error = match read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
@@ -139,8 +145,9 @@ pub fn load<E: std::fmt::Display>(path: &Path, restore: impl FnOnce(&[u8]) -> Re
             Err(error) => error.to_string(),
         },
     };
+    let outcome = set_aside(path);
     let path = path.display();
-    tracing::warn!(target: LOG_TARGET, %path, %error, "cannot restore rate limit usage; starting without it");
+    tracing::warn!(target: LOG_TARGET, %path, %error, outcome, "cannot restore rate limit usage; starting without it");
 }
 
 /// Adds the local buckets of `usage` to `file`, and writes it to `path` on the calling thread.

@@ -9,12 +9,14 @@
 //! dedicated thread. A failed write is logged, counted and retried, and does not stop the node.
 
 mod dir;
+mod loss;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 pub use dir::{DirLockedError, SavedState, StateDir};
+pub use loss::{WatchedFile, set_aside};
 use serde::{Deserialize, Serialize};
 pub use writer::{StateWriter, WriterStatus};
 

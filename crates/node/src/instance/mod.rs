@@ -44,7 +44,7 @@ impl Node {
         let serving = Serving::connect(&core, &stores);
         let features = Features::connect(&core, &stores, &serving);
         let changes = Changes::connect(&core, &stores, &serving, &features);
-        let services = Arc::new(wiring::services(&stores, &serving, &features, &changes));
+        let services = Arc::new(wiring::services(&core, &stores, &serving, &features, &changes));
         let lifecycle = Lifecycle::connect(&core, &stores, &serving, &services);
         let upgrades =
             Upgrades::connect(&core, &stores, &serving, &features, &changes, &services, &lifecycle);

@@ -1,11 +1,9 @@
 //! Supplies the secrets and the cluster state that QUIC's stateless resets depend on.
 
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
+use std::{fs, io};
 
 use tidegate_base::common::NodeName;
 use tidegate_base::common::whole_file::{self, Access};
@@ -16,10 +14,18 @@ use tidegate_proxy::{QuicRouter, ResetPolicy};
 use super::{Hook, Service, Startup, done};
 use crate::listeners::quic_addresses;
 use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::storage::registry::{Item, QUIC_SECRET};
+use crate::storage::state_file::{self, SaveOutcome, SavePolicy, StateFile, StateSource};
 
 const LOG_TARGET: &str = "tidegate::node::quic";
 
-const SECRET_FILE: &str = "quic-reset.key";
+const POLICY: SavePolicy = SavePolicy {
+    failure_message: "cannot save the QUIC reset key",
+    min_interval: Duration::ZERO,
+    poll_interval: None,
+    retry_delay: Duration::from_secs(10),
+    wait_timeout: Duration::from_secs(1),
+};
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the reset policy of the QUIC router current.
@@ -30,9 +36,12 @@ pub(crate) struct QuicResets {
     cluster: Option<Arc<Cluster>>,
     quic_router: Arc<QuicRouter>,
     tickets: Arc<TicketKeys>,
-    /// The stateless reset secret in `state_dir`. It is loaded when a rule first enables HTTP/3.
-    quic_secret: OnceLock<Option<TicketSecret>>,
+    file: Arc<StateFile<StoredSecret>>,
 }
+
+/// The stateless reset secret in `state_dir`. It is loaded when a rule first enables HTTP/3.
+#[derive(Default)]
+struct StoredSecret(OnceLock<Option<TicketSecret>>);
 
 /// Keeps the reset policy up to date, and releases the inboxes of old processes.
 async fn maintain_quic(resets: Weak<QuicResets>) {
@@ -53,15 +62,9 @@ impl QuicResets {
         quic_router: Arc<QuicRouter>,
         tickets: Arc<TicketKeys>,
     ) -> Self {
-        QuicResets {
-            name,
-            phase,
-            config,
-            cluster,
-            quic_router,
-            tickets,
-            quic_secret: OnceLock::default(),
-        }
+        let dir = config.boot_plan.acme.state_dir.clone();
+        let file = StateFile::new(dir, POLICY, StoredSecret::default());
+        QuicResets { name, phase, config, cluster, quic_router, tickets, file }
     }
 
     /// Publishes the current reset policy. Call this before a QUIC listener opens.
@@ -91,8 +94,10 @@ impl QuicResets {
         let mut secrets = tickets.secrets.clone();
         // Move the secret that encrypts new tickets to the front.
         secrets.sort_by_key(|secret| Some(secret.id) != tickets.sealing);
-        let stored = self.quic_secret.get_or_init(|| {
-            let dir = self.config.boot_plan.acme.state_dir.as_ref()?;
+        let StoredSecret(cell) = self.file.source();
+        let is_first_use = cell.get().is_none();
+        let stored = cell.get_or_init(|| {
+            let dir = self.file.dir()?;
             // After an upgrade, the directory belongs to the new process.
             if self.phase.is_superseded() {
                 return None;
@@ -101,6 +106,10 @@ impl QuicResets {
                 .inspect_err(|error| tracing::warn!(target: LOG_TARGET, %error, "cannot store the QUIC reset key"))
                 .ok()
         });
+        // The `StateFile` repairs a new file only after it has written that file itself.
+        if is_first_use {
+            self.file.mark_changed();
+        }
         if let Some(stored) = stored {
             secrets.insert(if tickets.shared { secrets.len() } else { 0 }, stored.clone());
         }
@@ -115,18 +124,37 @@ impl Service for Arc<QuicResets> {
         }
         done()
     }
+
+    fn state_file(&self) -> Option<Arc<StateFile>> {
+        Some(self.file.clone())
+    }
+}
+
+impl StateSource for StoredSecret {
+    fn items(&self) -> &'static [Item] {
+        &[QUIC_SECRET]
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
+        let Some(Some(secret)) = self.0.get() else { return Ok(SaveOutcome::NothingToSave) };
+        save(dir, secret).map(|()| SaveOutcome::Written)
+    }
 }
 
 /// Reads the secret in `dir`. A missing or damaged file is replaced.
 fn load_or_create(dir: &Path) -> io::Result<TicketSecret> {
-    let path = dir.join(SECRET_FILE);
+    let path = QUIC_SECRET.path(dir);
     if let Some(secret) = fs::read(&path).ok().and_then(|bytes| bytes.try_into().ok()) {
         return Ok(TicketSecret::new(0, secret));
     }
     let secret = TicketSecret::new(0, rand::random());
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    whole_file::replace(&path, &secret.secret, Access::PRIVATE)?;
+    save(dir, &secret)?;
     Ok(secret)
+}
+
+fn save(dir: &Path, secret: &TicketSecret) -> io::Result<()> {
+    state_file::create_dir(dir)?;
+    whole_file::replace(&QUIC_SECRET.path(dir), &secret.secret, Access::PRIVATE)
 }
 
 #[cfg(test)]
@@ -139,7 +167,7 @@ mod tests {
         let state_dir = dir.path().join("state");
         let first = load_or_create(&state_dir).unwrap();
         assert_eq!(load_or_create(&state_dir).unwrap(), first);
-        fs::write(state_dir.join(SECRET_FILE), "").unwrap();
+        fs::write(QUIC_SECRET.path(&state_dir), "").unwrap();
         assert_ne!(load_or_create(&state_dir).unwrap(), first);
     }
 }

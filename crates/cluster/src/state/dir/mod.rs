@@ -16,6 +16,7 @@ use tidegate_base::common::file::open;
 use tidegate_base::common::whole_file::{self, Access};
 use tidegate_base::common::{NodeId, time};
 
+use super::loss::{WatchedFile, set_aside};
 use super::{DepartedMembers, State};
 use crate::overrides::{BackendRow, BanRow, DrainRow, OverrideRow, TOMBSTONE_RETENTION};
 
@@ -41,6 +42,7 @@ pub struct DirLockedError(PathBuf);
 pub struct StateDir {
     path: PathBuf,
     lock: Option<File>,
+    state_file: WatchedFile,
 }
 
 /// The contents of the state file.
@@ -121,7 +123,7 @@ impl StateDir {
                 None
             }
         };
-        Ok(StateDir { path: path.to_owned(), lock })
+        Ok(StateDir::new(path, lock))
     }
 
     /// Opens the directory with the `lock` of the previous process, or normally if that is the lock
@@ -133,9 +135,17 @@ impl StateDir {
         let file_id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
         let expected = fs::metadata(path.join(LOCK_FILE)).map(file_id).ok();
         if expected.is_some() && expected == lock.metadata().map(file_id).ok() {
-            return Ok(StateDir { path: path.to_owned(), lock: Some(lock) });
+            return Ok(StateDir::new(path, Some(lock)));
         }
         StateDir::open(path)
+    }
+
+    fn new(path: &Path, lock: Option<File>) -> StateDir {
+        StateDir {
+            path: path.to_owned(),
+            lock,
+            state_file: WatchedFile::new(path.join(STATE_FILE)),
+        }
     }
 
     /// Duplicates the lock. The directory stays locked until every duplicate is closed.
@@ -148,9 +158,9 @@ impl StateDir {
         &self.path
     }
 
-    /// Whether there is no state file.
+    /// Whether the state file has been deleted or overwritten.
     pub(super) fn is_state_missing(&self) -> bool {
-        !self.path.join(STATE_FILE).exists()
+        self.state_file.is_lost()
     }
 
     /// Returns the saved state, if there is a valid one. An unreadable file is moved aside.
@@ -181,11 +191,7 @@ impl StateDir {
     /// Renames an unreadable state file so that it can be inspected, and logs the `reason`.
     fn quarantine_file(&self, reason: &str) {
         let file = self.path.join(STATE_FILE);
-        let quarantine_path = self.path.join(format!("{STATE_FILE}.damaged-{}", time::unix_ms()));
-        let outcome = match fs::rename(&file, &quarantine_path) {
-            Ok(()) => format!("the file was moved to {}", quarantine_path.display()),
-            Err(error) => format!("the file cannot be moved aside: {error}"),
-        };
+        let outcome = set_aside(&file);
         tracing::error!(
             target: LOG_TARGET,
             "cannot load the state file {}: {reason}; {outcome}; starting with a new node ID and \
@@ -203,7 +209,9 @@ impl StateDir {
         // The directory may have disappeared, for example after a disk failure.
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
         let temp_path = self.path.join(TEMP_FILE);
-        whole_file::replace_by(&temp_path, &self.path.join(STATE_FILE), &bytes, Access::PRIVATE)
+        whole_file::replace_by(&temp_path, self.state_file.path(), &bytes, Access::PRIVATE)?;
+        self.state_file.record_write();
+        Ok(())
     }
 }
 

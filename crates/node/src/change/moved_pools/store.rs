@@ -10,11 +10,11 @@ use tidegate_base::common::whole_file::{self, Access};
 use tidegate_config::Plan;
 
 use super::layout::PoolLayout;
-use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource};
+use crate::storage::registry::{Item, POOLS};
+use crate::storage::state_file::{self, SaveOutcome, SavePolicy, StateFile, StateSource};
 
 const LOG_TARGET: &str = "tidegate::node::moved_pools::store";
 
-const FILE_NAME: &str = "pools.json";
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the pool layout",
     min_interval: Duration::ZERO,
@@ -39,7 +39,7 @@ impl LayoutStore {
     }
 
     pub(super) fn path(&self) -> Option<PathBuf> {
-        Some(self.file.dir()?.join(FILE_NAME))
+        Some(POOLS.path(self.file.dir()?))
     }
 
     /// Encodes the layout of `plan`, and saves it in the background.
@@ -57,9 +57,14 @@ impl LayoutStore {
 }
 
 impl StateSource for LayoutToSave {
+    fn items(&self) -> &'static [Item] {
+        &[POOLS]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let Some(json) = self.0.lock().clone() else { return Ok(SaveOutcome::NothingToSave) };
-        let path = dir.join(FILE_NAME);
+        state_file::create_dir(dir)?;
+        let path = POOLS.path(dir);
         whole_file::replace_by(&path.with_extension("json.new"), &path, &json, Access::PRIVATE)?;
         Ok(SaveOutcome::Written)
     }

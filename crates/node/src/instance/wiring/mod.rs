@@ -45,6 +45,7 @@ use crate::services::Services;
 use crate::services::memory::MemoryMonitor;
 use crate::state::{ActiveConfig, Phase, ReloadLock};
 use crate::storage::disk_writes::DiskWriteStats;
+use crate::storage::monitor::StateMonitor;
 
 /// The threads, sockets and tables that the services share. Fields are dropped in this order, so
 /// the workers stop before gossip does.
@@ -83,12 +84,13 @@ pub(crate) struct Core {
 
 /// Lists the services that follow the lifecycle, in the order in which each step runs them.
 pub(super) fn services(
+    core: &Core,
     stores: &Stores,
     serving: &Serving,
     features: &Features,
     changes: &Changes,
 ) -> Services {
-    Services(vec![
+    let mut services = Services(vec![
         Box::new(features.purge_service.clone()),
         Box::new(stores.purge_store.clone()),
         Box::new(serving.auto_bans.clone()),
@@ -117,5 +119,10 @@ pub(super) fn services(
         Box::new(features.owner_service.clone()),
         Box::new(features.quic_resets.clone()),
         Box::new(stores.lockouts.clone()),
-    ])
+    ]);
+    if let Some(dir) = &core.config.boot_plan.acme.state_dir {
+        let monitor = StateMonitor::new(core.phase.clone(), dir, services.state_files());
+        services.0.push(Box::new(Arc::new(monitor)));
+    }
+    services
 }

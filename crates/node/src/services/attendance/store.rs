@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use tidegate_config::Plan;
 
 use super::register::Register;
-use crate::storage::MEMBERS_FILE;
+use crate::storage::registry::{Item, MEMBERS};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the expected nodes",
     min_interval: Duration::from_millis(500),
-    poll_interval: Some(Duration::from_secs(5)),
+    poll_interval: None,
     retry_delay: Duration::from_secs(10),
     wait_timeout: Duration::from_secs(1),
 };
@@ -27,20 +27,24 @@ pub(super) fn create(plan: &Plan) -> RegisterFile {
 }
 
 pub(super) fn load(file: &RegisterFile) -> Register {
-    Register::restore(file.dir().map(|dir| json::load(dir, MEMBERS_FILE)).unwrap_or_default())
+    Register::restore(file.dir().map(|dir| json::load(dir, &MEMBERS)).unwrap_or_default())
 }
 
 impl StateSource for Mutex<Register> {
+    fn items(&self) -> &'static [Item] {
+        &[MEMBERS]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let records: Vec<_> = self.lock().iter().cloned().collect();
         if records.is_empty() {
             return Ok(SaveOutcome::NothingToSave);
         }
-        json::save(dir, MEMBERS_FILE, &records)?;
+        json::save(dir, &MEMBERS, &records)?;
         Ok(SaveOutcome::Written)
     }
 
-    fn has_unmarked_changes(&self, dir: &Path) -> bool {
-        !dir.join(MEMBERS_FILE).exists()
+    fn has_unmarked_changes(&self, _dir: &Path) -> bool {
+        false
     }
 }

@@ -12,9 +12,9 @@ use tidegate_acme::Secret;
 use tidegate_base::common::RuleName;
 use tidegate_net::tls::{Certificate, CertificateFiles, ServedPlan};
 
+use crate::storage::registry::{FALLBACK_CERTIFICATES, Item};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
-const FILE_NAME: &str = "fallback-certificates.json";
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the fallback certificates",
     min_interval: Duration::from_millis(100),
@@ -48,14 +48,17 @@ pub(crate) struct SavedCertificate {
 /// Reads the certificates that the node last served from the state directory `dir`.
 pub(crate) fn load_saved(dir: &Path) -> CertificatesByRule {
     let store = FallbackStore::default();
-    store.import(&json::load(dir, FILE_NAME));
+    store.import(&json::read(dir, &FALLBACK_CERTIFICATES).unwrap_or_default());
     store.fallbacks.into_inner()
 }
 
 impl FallbackStore {
     pub(super) fn open(dir: Option<PathBuf>) -> Arc<StateFile<FallbackStore>> {
-        let fallbacks = Mutex::new(dir.as_deref().map(load_saved).unwrap_or_default());
-        StateFile::new(dir, POLICY, FallbackStore { fallbacks, configured: Mutex::default() })
+        let store = FallbackStore::default();
+        if let Some(dir) = &dir {
+            store.import(&json::load(dir, &FALLBACK_CERTIFICATES));
+        }
+        StateFile::new(dir, POLICY, store)
     }
 
     /// Replaces all certificates, and returns whether any have changed.
@@ -85,12 +88,16 @@ impl FallbackStore {
 }
 
 impl StateSource for FallbackStore {
+    fn items(&self) -> &'static [Item] {
+        &[FALLBACK_CERTIFICATES]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let mut saved = to_saved(&self.configured.lock());
         saved.extend(self.export());
-        let path = dir.join(FILE_NAME);
+        let path = FALLBACK_CERTIFICATES.path(dir);
         if !saved.is_empty() {
-            return json::save(dir, FILE_NAME, &saved).map(|()| SaveOutcome::Written);
+            return json::save(dir, &FALLBACK_CERTIFICATES, &saved).map(|()| SaveOutcome::Written);
         }
         // The file contains private keys, so it exists only while it is needed.
         if path.exists() {

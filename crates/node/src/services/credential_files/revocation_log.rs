@@ -9,7 +9,7 @@ use tidegate_base::auth::api_keys::{Mark, MarkSet, Revocations};
 use tidegate_config::Plan;
 use tokio::sync::watch;
 
-use crate::storage::REVOKED_KEYS_FILE;
+use crate::storage::registry::{Item, REVOKED_KEYS};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
 /// Keeps a response to a peer at about 200 kB.
@@ -59,20 +59,24 @@ impl RevocationLog {
 
     pub(super) fn load(&self) {
         if let Some(dir) = self.file.dir() {
-            self.file.source().merge(&json::load::<Mark>(dir, REVOKED_KEYS_FILE));
+            self.file.source().merge(&json::load::<Mark>(dir, &REVOKED_KEYS));
         }
     }
 }
 
 impl StateSource for Arc<Revocations> {
+    fn items(&self) -> &'static [Item] {
+        &[REVOKED_KEYS]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         match self.current().as_slice() {
             [] => Ok(SaveOutcome::NothingToSave),
-            marks => json::save(dir, REVOKED_KEYS_FILE, marks).map(|()| SaveOutcome::Written),
+            marks => json::save(dir, &REVOKED_KEYS, marks).map(|()| SaveOutcome::Written),
         }
     }
 
-    fn has_unmarked_changes(&self, dir: &Path) -> bool {
-        !dir.join(REVOKED_KEYS_FILE).exists()
+    fn has_unmarked_changes(&self, _dir: &Path) -> bool {
+        false
     }
 }

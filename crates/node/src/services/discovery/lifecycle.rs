@@ -9,7 +9,6 @@ use tidegate_discovery::Watches;
 
 use super::drains::ObsoleteDrains;
 use super::preflight::Preflight;
-use super::store::FILE_NAME;
 use crate::admin::problems::ProblemCause;
 use crate::lifecycle::boot_error::BootError;
 use crate::services::readiness::Readiness;
@@ -18,6 +17,7 @@ use crate::services::{
     Upgrade, UpgradeCheck, done,
 };
 use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::storage::registry::DISCOVERY;
 use crate::storage::state_file::{StateFile, json};
 
 /// Configures, saves and hands over the watches.
@@ -61,7 +61,7 @@ impl Service for Arc<DiscoveryService> {
                 self.discovery.expect_handover();
             }
             (Startup::Created, Some(dir)) => {
-                self.discovery.import(&json::load(dir, FILE_NAME));
+                self.discovery.import(&json::load(dir, &DISCOVERY));
             }
             (Startup::Complete, _) => self.obsolete_drains.spawn(tasks),
             _ => {}

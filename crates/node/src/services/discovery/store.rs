@@ -10,9 +10,9 @@ use tidegate_config::Plan;
 use tidegate_discovery::Watches;
 use tidegate_net::Resolver;
 
+use crate::storage::registry::{DISCOVERY, Item};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
-pub(super) const FILE_NAME: &str = "discovery.json";
 const SAVE_POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save discovered backends in `state_dir`",
     min_interval: Duration::from_secs(2),
@@ -36,11 +36,15 @@ pub(crate) fn open_watches(plan: &Plan, resolver: Resolver) -> (Arc<Watches>, Ar
 struct ListsToSave(Mutex<Weak<Watches>>);
 
 impl StateSource for ListsToSave {
+    fn items(&self) -> &'static [Item] {
+        &[DISCOVERY]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let Some(watches) = self.0.lock().upgrade().filter(|watches| !watches.is_idle()) else {
             return Ok(SaveOutcome::NothingToSave);
         };
-        json::save(dir, FILE_NAME, &watches.saved_lists())?;
+        json::save(dir, &DISCOVERY, &watches.saved_lists())?;
         Ok(SaveOutcome::Written)
     }
 }

@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tidegate_base::common::time;
 
 use super::history::{History, SavedKeySet};
+use crate::storage::registry::{Item, JWT_KEYS};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateSource, json};
 
-const FILE_NAME: &str = "jwks.json";
 pub(super) const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save JWT keys in `state_dir`",
     // A key that its issuer has removed must leave the file immediately.
@@ -25,9 +25,13 @@ pub(super) const POLICY: SavePolicy = SavePolicy {
 pub(super) struct KeysToSave(pub(super) Arc<Mutex<History>>);
 
 impl StateSource for KeysToSave {
+    fn items(&self) -> &'static [Item] {
+        &[JWT_KEYS]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let sets = self.0.lock().export(time::now(), time::unix_ms());
-        if sets.is_empty() && !dir.join(FILE_NAME).exists() {
+        if sets.is_empty() && !JWT_KEYS.path(dir).exists() {
             return Ok(SaveOutcome::NothingToSave);
         }
         save(dir, &sets)?;
@@ -36,20 +40,20 @@ impl StateSource for KeysToSave {
 }
 
 pub(super) fn load(dir: &Path) -> Vec<SavedKeySet> {
-    json::load(dir, FILE_NAME)
+    json::load(dir, &JWT_KEYS)
 }
 
 /// Saves `sets`. An outdated file that cannot be replaced is deleted, because a restart would
 /// otherwise trust keys that their issuer has removed.
 fn save(dir: &Path, sets: &[SavedKeySet]) -> io::Result<()> {
-    let result = json::save(dir, FILE_NAME, sets);
+    let result = json::save(dir, &JWT_KEYS, sets);
     if result.is_ok() || !is_outdated(&load(dir), sets) {
         return result;
     }
-    fs::remove_file(dir.join(FILE_NAME))?;
+    fs::remove_file(JWT_KEYS.path(dir))?;
     fs::File::open(dir)?.sync_all()?;
     // The deletion may have freed enough space.
-    json::save(dir, FILE_NAME, sets)
+    json::save(dir, &JWT_KEYS, sets)
 }
 
 /// Whether any `saved` key set differs from the `current` set of the same source. A source that
@@ -76,7 +80,7 @@ mod tests {
         let dir = temp.path();
         save(dir, &sets("old")).unwrap();
         // A directory in place of the temporary file makes every write fail.
-        fs::create_dir(dir.join(format!("{FILE_NAME}.{}.new", std::process::id()))).unwrap();
+        fs::create_dir(dir.join(format!("{}.{}.new", JWT_KEYS.name, std::process::id()))).unwrap();
         for (document, remaining) in [("old", 1), ("new", 0)] {
             save(dir, &sets(document)).unwrap_err();
             assert_eq!(load(dir).len(), remaining);

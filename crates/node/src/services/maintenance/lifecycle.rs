@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tidegate_base::common::metrics::Sink;
 
 use super::command::MaintenanceControl;
-use super::state::FILE_NAME;
 use super::sync::keep_peers_informed;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
+use crate::storage::registry::MAINTENANCE;
 use crate::storage::state_file::{StateFile, json};
 
 impl Service for Arc<MaintenanceControl> {
@@ -16,7 +16,7 @@ impl Service for Arc<MaintenanceControl> {
         if step == Startup::Created
             && let Some(dir) = self.maintenance.file.dir()
         {
-            self.maintenance.restore(json::load(dir, FILE_NAME));
+            self.maintenance.restore(json::load(dir, &MAINTENANCE));
         }
         if step == Startup::Complete && self.cluster.is_some() {
             tasks.spawn("maintenance", keep_peers_informed(Arc::downgrade(self)));

@@ -11,9 +11,9 @@ use tidegate_base::common::{NodeName, time};
 use tidegate_config::Plan;
 
 use super::records::{MaintenanceRecord, Records};
+use crate::storage::registry::{Item, MAINTENANCE};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
-pub(super) const FILE_NAME: &str = "maintenance.json";
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the maintenance state",
     min_interval: Duration::from_millis(100),
@@ -88,12 +88,16 @@ impl Maintenance {
 }
 
 impl StateSource for Mutex<Records> {
+    fn items(&self) -> &'static [Item] {
+        &[MAINTENANCE]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let records: Vec<_> = self.lock().iter().cloned().collect();
-        if records.is_empty() && !dir.join(FILE_NAME).exists() {
+        if records.is_empty() && !MAINTENANCE.path(dir).exists() {
             return Ok(SaveOutcome::NothingToSave);
         }
-        json::save(dir, FILE_NAME, &records)?;
+        json::save(dir, &MAINTENANCE, &records)?;
         Ok(SaveOutcome::Written)
     }
 }

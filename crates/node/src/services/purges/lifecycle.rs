@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use tidegate_base::common::time;
 
-use super::store::{FILE_NAME, PurgeStore};
+use super::store::PurgeStore;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
+use crate::storage::registry::PURGES;
 use crate::storage::state_file::{StateFile, json};
 
 impl Service for Arc<PurgeStore> {
@@ -15,7 +16,7 @@ impl Service for Arc<PurgeStore> {
             && !self.is_successor
             && let Some(dir) = self.file.dir()
         {
-            for snapshot in json::load(dir, FILE_NAME) {
+            for snapshot in json::load(dir, &PURGES) {
                 self.purges.restore(time::now(), time::unix_ms(), snapshot);
             }
         }

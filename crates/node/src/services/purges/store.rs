@@ -10,9 +10,9 @@ use tidegate_base::common::time;
 use tidegate_cluster::cache::purges::Purges;
 use tidegate_config::Plan;
 
+use crate::storage::registry::{Item, PURGES};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
-pub(super) const FILE_NAME: &str = "purges.json";
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the purge log",
     min_interval: Duration::from_secs(2),
@@ -43,11 +43,15 @@ impl PurgeStore {
 }
 
 impl StateSource for Arc<Purges> {
+    fn items(&self) -> &'static [Item] {
+        &[PURGES]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let Some(snapshot) = self.snapshot(time::now(), time::unix_ms()) else {
             return Ok(SaveOutcome::NothingToSave);
         };
-        json::save(dir, FILE_NAME, &[snapshot])?;
+        json::save(dir, &PURGES, &[snapshot])?;
         Ok(SaveOutcome::Written)
     }
 }

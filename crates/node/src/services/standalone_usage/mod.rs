@@ -6,19 +6,18 @@ mod lifecycle;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use tidegate_base::common::time;
 use tidegate_cluster::limits::usage_file::{self, UsageFile};
-use tidegate_cluster::limits::usage_store::{self, FILE_NAME, SAVE_INTERVAL};
+use tidegate_cluster::limits::usage_store::{self, SAVE_INTERVAL};
 use tidegate_config::Plan;
 use tidegate_limits::{LimiterRegistry, UsageSource as _};
 
+use crate::storage::registry::{Item, USAGE};
 use crate::storage::state_file::{self, SaveOutcome, SavePolicy, StateFile, StateSource};
-
-const LOG_TARGET: &str = "tidegate::node::standalone_usage";
 
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save rate limit usage",
@@ -39,17 +38,12 @@ struct LocalUsage {
     limiters: Arc<LimiterRegistry>,
     /// The admission count at the start of the last write.
     saved_admissions: AtomicU64,
-    file_existed: AtomicBool,
 }
 
 impl StandaloneUsage {
     pub(crate) fn new(plan: &Plan, limiters: Arc<LimiterRegistry>, is_successor: bool) -> Self {
         let dir = if plan.cluster.is_none() { plan.acme.state_dir.clone() } else { None };
-        let usage = LocalUsage {
-            limiters,
-            saved_admissions: AtomicU64::new(0),
-            file_existed: AtomicBool::new(false),
-        };
+        let usage = LocalUsage { limiters, saved_admissions: AtomicU64::new(0) };
         StandaloneUsage { file: StateFile::new(dir, POLICY, usage), is_successor }
     }
 
@@ -61,31 +55,28 @@ impl StandaloneUsage {
 
     fn restore(&self) {
         let Some(dir) = self.file.dir() else { return };
-        let (usage, path) = (self.file.source(), dir.join(FILE_NAME));
-        usage.file_existed.store(path.exists(), Relaxed);
+        let (usage, path) = (self.file.source(), USAGE.path(dir));
         let now = (time::now(), time::unix_ms());
         usage_store::load(&path, |bytes| usage_file::restore_locally(now, bytes, &*usage.limiters));
     }
 }
 
 impl StateSource for LocalUsage {
+    fn items(&self) -> &'static [Item] {
+        &[USAGE]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         self.saved_admissions.store(self.limiters.admissions(), Relaxed);
         state_file::create_dir(dir)?;
         let mut file = UsageFile::default();
         file.push_identities(time::unix_ms(), &*self.limiters);
-        usage_store::write(&dir.join(FILE_NAME), file, &*self.limiters)?;
-        self.file_existed.store(true, Relaxed);
+        usage_store::write(&USAGE.path(dir), file, &*self.limiters)?;
         Ok(SaveOutcome::Written)
     }
 
-    /// Whether any request has been admitted since the last write, or the file has been deleted.
-    fn has_unmarked_changes(&self, dir: &Path) -> bool {
-        let path = dir.join(FILE_NAME);
-        if self.file_existed.load(Relaxed) && !path.exists() {
-            tracing::warn!(target: LOG_TARGET, path = %path.display(), "the usage file was deleted");
-            return true;
-        }
+    /// Whether any request has been admitted since the last write.
+    fn has_unmarked_changes(&self, _dir: &Path) -> bool {
         self.limiters.admissions() != self.saved_admissions.load(Relaxed)
     }
 }

@@ -8,10 +8,10 @@ use tidegate_base::common::metrics::Sink;
 
 use super::notifier::Notifier;
 use super::observation::DELIVERY_HELP;
-use super::store::FILE_NAME;
 use crate::admin::problems::ProblemCause;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
+use crate::storage::registry::WEBHOOKS;
 use crate::storage::state_file::{StateFile, json};
 
 impl Service for Arc<Notifier> {
@@ -19,7 +19,7 @@ impl Service for Arc<Notifier> {
         if step == Startup::Created
             && let Some(dir) = self.file.dir()
         {
-            self.file.source().restore(json::load(dir, FILE_NAME));
+            self.file.source().restore(json::load(dir, &WEBHOOKS));
         }
         done()
     }

@@ -9,9 +9,9 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::channel::Channel;
 use super::ledger::Ledger;
+use crate::storage::registry::{Item, WEBHOOKS};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateSource, json};
 
-pub(super) const FILE_NAME: &str = "webhooks.json";
 pub(super) const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the webhook queue",
     min_interval: Duration::from_millis(100),
@@ -45,12 +45,16 @@ impl Channels {
 }
 
 impl StateSource for Channels {
+    fn items(&self) -> &'static [Item] {
+        &[WEBHOOKS]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let ledgers = self.ledgers();
-        if ledgers.is_empty() && !dir.join(FILE_NAME).exists() {
+        if ledgers.is_empty() && !WEBHOOKS.path(dir).exists() {
             return Ok(SaveOutcome::NothingToSave);
         }
-        json::save(dir, FILE_NAME, &ledgers)?;
+        json::save(dir, &WEBHOOKS, &ledgers)?;
         Ok(SaveOutcome::Written)
     }
 }

@@ -53,12 +53,12 @@ pub const RECENT_OVERRIDES: Item = Item {
     backup: Backup::Omit,
 };
 
-/// In a cluster, each node's file has only a part of the usage.
+/// In a cluster, each node's file has only a part of the usage, and the gossip agent repairs it.
 pub const USAGE: Item = Item {
     name: tidegate_cluster::limits::usage_store::FILE_NAME,
     contents: "the rate limit usage",
     scope: Scope::Membership,
-    repair: Repair::Store,
+    repair: Repair::Monitor,
     damage: Damage::SetAside,
     backup: Backup::Export,
 };

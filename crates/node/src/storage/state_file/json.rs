@@ -1,4 +1,4 @@
-//! JSON files in `state_dir` that cache data from other servers.
+//! JSON files in `state_dir` that contain one list.
 
 use std::io;
 use std::path::Path;
@@ -7,24 +7,38 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tidegate_base::common::file;
 use tidegate_base::common::whole_file::{self, Access};
+use tidegate_cluster::state::set_aside;
+
+use crate::storage::registry::{Damage, Item};
 
 const LOG_TARGET: &str = "tidegate::node::state_file::json";
 
 const MAX_FILE_BYTES: u64 = 256 << 20;
 
-/// Reads the saved items. A damaged file only costs its data until the next successful fetch.
-pub(crate) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> Vec<T> {
-    let path = dir.join(name);
-    let text = file::open(&path).and_then(|file| file::read_text(file, MAX_FILE_BYTES));
-    text.and_then(|text| Ok(serde_json::from_str(&text)?)).unwrap_or_else(|error| {
-        if path.exists() {
-            tracing::warn!(target: LOG_TARGET, file = %path.display(), %error, "ignoring an unreadable state file");
-        }
+/// Reads the list at startup. An unreadable file counts as empty, and is treated as `item` declares.
+pub(crate) fn load<T: DeserializeOwned>(dir: &Path, item: &Item) -> Vec<T> {
+    read(dir, item).unwrap_or_else(|error| {
+        handle_damage(&item.path(dir), item.damage, &error);
         Vec::new()
     })
 }
 
-pub(crate) fn save<T: Serialize>(dir: &Path, name: &str, items: &[T]) -> io::Result<()> {
+/// Reads the list, and leaves an unreadable file in place.
+pub(crate) fn read<T: DeserializeOwned>(dir: &Path, item: &Item) -> io::Result<Vec<T>> {
+    let text = file::read_text(file::open(&item.path(dir))?, MAX_FILE_BYTES)?;
+    Ok(serde_json::from_str(&text)?)
+}
+
+pub(crate) fn save<T: Serialize>(dir: &Path, item: &Item, list: &[T]) -> io::Result<()> {
     super::create_dir(dir)?;
-    whole_file::replace(&dir.join(name), &serde_json::to_vec(items)?, Access::PRIVATE)
+    whole_file::replace(&item.path(dir), &serde_json::to_vec(list)?, Access::PRIVATE)
+}
+
+fn handle_damage(path: &Path, damage: Damage, error: &io::Error) {
+    // In an upgrade, the running process may have created the file since the attempt to read it.
+    if error.kind() == io::ErrorKind::NotFound || !path.exists() {
+        return;
+    }
+    let outcome = (damage == Damage::SetAside).then(|| set_aside(path));
+    tracing::warn!(target: LOG_TARGET, file = %path.display(), %error, outcome, "ignoring an unreadable state file");
 }

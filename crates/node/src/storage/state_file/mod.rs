@@ -17,16 +17,23 @@ use std::time::Duration;
 use std::{io, thread};
 
 use tidegate_admin::api_types::ProblemKind;
+use tidegate_cluster::state::WatchedFile;
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::disk_writes::DiskWriteStats;
+use super::registry::{Item, Repair};
 use crate::admin::problems::ProblemCause;
 
 const LOG_TARGET: &str = "tidegate::node::state_file";
 
 /// The state behind a file. Its methods may block, and never run concurrently.
 pub(crate) trait StateSource: Send + Sync + 'static {
+    /// The declarations of the files that [`StateSource::write`] creates.
+    fn items(&self) -> &'static [Item] {
+        &[]
+    }
+
     /// Writes the current state to its file in `dir`.
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome>;
 
@@ -66,11 +73,18 @@ pub(crate) struct StateFile<T: ?Sized = dyn StateSource> {
     /// The writing thread owns the guard, so a write that has timed out still excludes the next.
     write_lock: Arc<Mutex<()>>,
     writes: DiskWriteStats,
+    /// The items with [`Repair::Monitor`]. Only the owner of `write_lock` uses them.
+    watched: Vec<WatchedFile>,
     source: T,
 }
 
 impl<T: StateSource> StateFile<T> {
     pub(crate) fn new(dir: Option<PathBuf>, policy: SavePolicy, source: T) -> Arc<Self> {
+        let mut watched = Vec::new();
+        if let Some(dir) = &dir {
+            let items = source.items().iter().filter(|item| item.repair == Repair::Monitor);
+            watched.extend(items.map(|item| WatchedFile::new(item.path(dir))));
+        }
         Arc::new(StateFile {
             dir,
             policy,
@@ -79,6 +93,7 @@ impl<T: StateSource> StateFile<T> {
             is_suspended: AtomicBool::new(false),
             write_lock: Arc::default(),
             writes: DiskWriteStats::default(),
+            watched,
             source,
         })
     }
@@ -97,6 +112,20 @@ impl<T: StateSource + ?Sized> StateFile<T> {
     pub(crate) fn mark_changed(&self) {
         self.is_outdated.store(true, SeqCst);
         self.changed.notify_one();
+    }
+
+    /// Requests a save if the file has been deleted or overwritten. It blocks on the disk.
+    pub(super) fn repair_if_lost(&self) {
+        // A write that is in progress, requested or being retried replaces the file anyway.
+        let Ok(_guard) = self.write_lock.try_lock() else { return };
+        let is_due = self.is_outdated.load(SeqCst) || self.writes.last_error().is_some();
+        if is_due || self.is_suspended.load(SeqCst) {
+            return;
+        }
+        if let Some(file) = self.lost_file() {
+            tracing::warn!(target: LOG_TARGET, file = %file.path().display(), "a state file was removed or modified");
+            self.mark_changed();
+        }
     }
 
     /// The background task. It also saves the changes that were marked before it started.
@@ -183,14 +212,25 @@ impl<T: StateSource + ?Sized> StateFile<T> {
         // The flag is cleared first, so that a change during the write causes another write.
         let is_marked = self.is_outdated.swap(false, SeqCst);
         let is_failing = self.writes.last_error().is_some();
-        if !is_marked && !is_failing && !self.source.has_unmarked_changes(dir) {
+        let is_lost = self.lost_file().is_some();
+        if !is_marked && !is_failing && !is_lost && !self.source.has_unmarked_changes(dir) {
             return;
         }
         match self.source.write(dir) {
-            Ok(SaveOutcome::Written) => self.record(&Ok(())),
-            Ok(SaveOutcome::NothingToSave) => self.writes.clear_error(),
+            Ok(SaveOutcome::Written) => {
+                self.watched.iter().for_each(WatchedFile::record_write);
+                self.record(&Ok(()));
+            }
+            Ok(SaveOutcome::NothingToSave) => {
+                self.watched.iter().for_each(WatchedFile::accept_current);
+                self.writes.clear_error();
+            }
             Err(error) => self.record(&Err(error)),
         }
+    }
+
+    fn lost_file(&self) -> Option<&WatchedFile> {
+        self.watched.iter().find(|file| file.is_lost())
     }
 
     /// Counts every write, but logs only the first of consecutive failures.

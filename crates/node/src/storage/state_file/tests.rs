@@ -5,8 +5,9 @@ use tempfile::TempDir;
 use tidegate_test_support::wait::{TEST_TIMEOUT, wait_until};
 
 use super::*;
+use crate::storage::registry::MEMBERS;
 
-const FILE_NAME: &str = "numbers.json";
+const NUMBERS: Item = Item { name: "numbers.json", ..MEMBERS };
 const SHORT: Duration = Duration::from_millis(1);
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save numbers",
@@ -26,6 +27,10 @@ struct Numbers {
 }
 
 impl StateSource for Numbers {
+    fn items(&self) -> &'static [Item] {
+        &[NUMBERS]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let values = self.values.lock().clone();
         if values.is_empty() {
@@ -33,7 +38,7 @@ impl StateSource for Numbers {
         }
         self.has_started_writing.store(true, SeqCst);
         let _disk = self.disk.blocking_lock();
-        json::save(dir, FILE_NAME, &values)?;
+        json::save(dir, &NUMBERS, &values)?;
         Ok(SaveOutcome::Written)
     }
 
@@ -55,7 +60,7 @@ fn push(file: &StateFile<Numbers>, value: u32) {
 }
 
 fn saved(file: &StateFile<Numbers>) -> Vec<u32> {
-    json::load(file.dir().unwrap(), FILE_NAME)
+    json::load(file.dir().unwrap(), &NUMBERS)
 }
 
 #[tokio::test]
@@ -79,6 +84,27 @@ async fn polling_finds_unmarked_changes() {
     file.source().values.lock().push(1);
     file.source().has_unmarked_changes.store(true, SeqCst);
     wait_until("the change is saved", || saved(&file) == [1]).await;
+}
+
+#[tokio::test]
+async fn repair_rewrites_only_a_lost_file_that_this_process_owns() {
+    let (_temp, file) = start(POLICY);
+    let path = NUMBERS.path(file.dir().unwrap());
+    let repair = async || {
+        file.repair_if_lost();
+        file.flush().await;
+        (saved(&file), file.write_counts().0)
+    };
+    push(&file, 1);
+    file.flush().await;
+    assert_eq!(repair().await, (vec![1], 1));
+    fs::remove_file(&path).unwrap();
+    assert_eq!(repair().await, (vec![1], 2));
+    fs::write(&path, "damaged").unwrap();
+    assert_eq!(repair().await, (vec![1], 3));
+    file.suspend().await;
+    fs::write(&path, "[1, 2]").unwrap();
+    assert_eq!(repair().await, (vec![1, 2], 3));
 }
 
 #[tokio::test]

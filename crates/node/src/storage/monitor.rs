@@ -1,0 +1,97 @@
+//! Has lost state files written again, and reports the damaged files that were set aside.
+//!
+//! The report is derived from the directory, so it persists across restarts and upgrades, and ends
+//! when the operator deletes the damaged file.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use std::{fs, thread};
+
+use parking_lot::Mutex;
+use tidegate_admin::api_types::ProblemKind;
+
+use super::registry::{Damage, Entry, ITEMS, classify};
+use super::state_file::StateFile;
+use crate::admin::problems::ProblemCause;
+use crate::services::{Hook, Service, Startup, done};
+use crate::state::{Phase, Tasks};
+
+const LOG_TARGET: &str = "tidegate::node::state_file";
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const RUNBOOK_HEADING: &str = "Damaged-state";
+
+/// Checks `state_dir` periodically.
+pub(crate) struct StateMonitor {
+    phase: Arc<Phase>,
+    dir: PathBuf,
+    files: Vec<Arc<StateFile>>,
+    /// The latest damaged file of each item, by the name of the item.
+    damaged: Mutex<BTreeMap<&'static str, PathBuf>>,
+}
+
+impl StateMonitor {
+    pub(crate) fn new(phase: Arc<Phase>, dir: &Path, files: Vec<Arc<StateFile>>) -> Self {
+        // The reported paths must be usable from any working directory.
+        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+        StateMonitor { phase, dir, files, damaged: Mutex::default() }
+    }
+
+    fn find_damaged_files(&self) {
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let mut names: Vec<_> = entries.map(|entry| entry.file_name()).collect();
+        names.sort();
+        let mut damaged = BTreeMap::new();
+        for name in names {
+            if let Some(Entry::Damaged(item)) = name.to_str().and_then(classify) {
+                damaged.insert(item.name, self.dir.join(name));
+            }
+        }
+        *self.damaged.lock() = damaged;
+    }
+}
+
+impl Service for Arc<StateMonitor> {
+    fn start<'a>(&'a self, _tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        // The first status of a ready node must already include the damage.
+        if step == Startup::Accepting {
+            self.find_damaged_files();
+        }
+        if step == Startup::Complete {
+            let monitor = Arc::downgrade(self);
+            let builder = thread::Builder::new().name("state monitor".to_owned());
+            if let Err(error) = builder.spawn(move || run(&monitor)) {
+                tracing::error!(target: LOG_TARGET, %error, "cannot monitor `state_dir`");
+            }
+        }
+        done()
+    }
+
+    fn problems(&self) -> Vec<ProblemCause> {
+        let damaged = self.damaged.lock();
+        let mut causes = Vec::new();
+        for item in ITEMS.iter().filter(|item| item.damage == Damage::SetAside) {
+            let error = damaged
+                .get(item.name)
+                .map(|path| format!("check {}, and then delete {}", item.contents, path.display()));
+            causes.push((ProblemKind::Other, "a state file was damaged", error, RUNBOOK_HEADING));
+        }
+        causes
+    }
+}
+
+/// Runs on a separate thread, so that a stuck disk blocks nothing else.
+fn run(monitor: &Weak<StateMonitor>) {
+    loop {
+        thread::sleep(CHECK_INTERVAL);
+        let Some(monitor) = monitor.upgrade() else { return };
+        // The next process may start, and write its own files, before this one exits.
+        if monitor.phase.is_draining() {
+            return;
+        }
+        monitor.files.iter().for_each(|file| file.repair_if_lost());
+        monitor.find_damaged_files();
+    }
+}
