@@ -51,6 +51,31 @@ async fn old_copy_restores_a_deleted_key_but_not_a_revoked_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn standalone_node_keeps_its_revocations_if_one_copy_is_damaged() {
+    let copies = ["revoked-keys.json", "revoked-keys.spare.json"];
+    let start = async |dir: &Path| {
+        let (host, rule) = (unique_host(), protected_rule(dir, "routes: [{ respond: 200 }]"));
+        TestNode::start(host, &format!("state_dir: {dir:?}\n{}", web_rule(host, &rule))).await
+    };
+    let original = tempfile::tempdir().unwrap();
+    let first = start(original.path()).await;
+    load_keys(&first, original.path(), &revoked_text()).await;
+    wait_until("both copies are saved", || async { original.path().join(copies[1]).exists() })
+        .await;
+    for damaged in copies {
+        let dir = tempfile::tempdir().unwrap();
+        for name in copies {
+            fs::copy(original.path().join(name), dir.path().join(name)).unwrap();
+        }
+        fs::write(dir.path().join(damaged), "[{").unwrap();
+        let node = start(dir.path()).await;
+        assert_eq!([get(&node, "/", "a").await, get(&node, "/", "g").await], [401, 200]);
+        let status: Value = node.get_json("/api/v1/status").await;
+        assert!(status["problems"].to_string().contains(damaged), "{status}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "waits for several polls"]
 async fn node_with_a_stale_file_is_reported_and_receives_the_revocation() {
     let dir = tempfile::tempdir().unwrap();

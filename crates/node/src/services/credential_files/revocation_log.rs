@@ -9,11 +9,12 @@ use tidegate_base::auth::api_keys::{Mark, MarkSet, Revocations};
 use tidegate_config::Plan;
 use tokio::sync::watch;
 
-use crate::storage::registry::{Item, REVOKED_KEYS};
+use crate::storage::registry::{Item, REVOKED_KEYS, REVOKED_KEYS_SPARE};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
 /// Keeps a response to a peer at about 200 kB.
 const MARKS_PER_PAGE: usize = 2000;
+const COPIES: &[Item] = &[REVOKED_KEYS, REVOKED_KEYS_SPARE];
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the revoked API keys",
     min_interval: Duration::from_millis(100),
@@ -57,23 +58,29 @@ impl RevocationLog {
         self.current().as_slice().iter().skip(start).take(MARKS_PER_PAGE).copied().collect()
     }
 
+    /// Merges both copies. The save that follows replaces a missing or outdated copy.
     pub(super) fn load(&self) {
-        if let Some(dir) = self.file.dir() {
-            self.file.source().merge(&json::load::<Mark>(dir, &REVOKED_KEYS));
+        let Some(dir) = self.file.dir() else { return };
+        for item in COPIES {
+            self.merge(&json::load::<Mark>(dir, item));
         }
     }
 }
 
 impl StateSource for Arc<Revocations> {
     fn items(&self) -> &'static [Item] {
-        &[REVOKED_KEYS]
+        COPIES
     }
 
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        match self.current().as_slice() {
-            [] => Ok(SaveOutcome::NothingToSave),
-            marks => json::save(dir, &REVOKED_KEYS, marks).map(|()| SaveOutcome::Written),
+        let marks = self.current();
+        if marks.as_slice().is_empty() {
+            return Ok(SaveOutcome::NothingToSave);
         }
+        for item in COPIES {
+            json::save(dir, item, marks.as_slice())?;
+        }
+        Ok(SaveOutcome::Written)
     }
 
     fn has_unmarked_changes(&self, _dir: &Path) -> bool {

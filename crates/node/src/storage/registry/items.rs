@@ -18,6 +18,7 @@ pub const ITEMS: &[Item] = &[
     FALLBACK_CERTIFICATES,
     CREDENTIALS,
     REVOKED_KEYS,
+    REVOKED_KEYS_SPARE,
     DISCOVERY,
     JWT_KEYS,
     ROTATED_KEYS,
@@ -172,6 +173,10 @@ pub const REVOKED_KEYS: Item = Item {
     damage: Damage::SetAside,
     backup: COPY,
 };
+
+/// A second copy, because a node that loses [`REVOKED_KEYS`] could accept revoked keys again.
+pub const REVOKED_KEYS_SPARE: Item =
+    Item { name: "revoked-keys.spare.json", backup: Backup::Omit, ..REVOKED_KEYS };
 
 /// A service of the same name can have other backends in another cluster.
 pub const DISCOVERY: Item = Item {
