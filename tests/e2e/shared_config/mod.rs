@@ -18,6 +18,7 @@ mod moves;
 mod quorum;
 mod quotas;
 mod site;
+mod state_items;
 mod storage;
 mod udp;
 mod upstreams;

@@ -211,6 +211,11 @@ impl Site {
         site
     }
 
+    /// The host of the backends, at 10.0.0.254.
+    pub(super) fn gateway(&self) -> Host {
+        self.switch.host()
+    }
+
     /// Adds a host with an empty directory.
     pub(super) fn add_host(&mut self) -> &mut Member {
         let (namespace, number) = (Namespace::new(), self.nodes.len() + 1);

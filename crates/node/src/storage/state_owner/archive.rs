@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use tidegate_base::common::whole_file::{self, Access};
+
 use super::record::OwnerRecord;
 use crate::storage::registry::{ITEMS, Item, LOCK, OTHER_CLUSTERS, REVISION_MARKER, Scope};
 
@@ -44,7 +46,7 @@ pub(super) fn set_aside(
     move_state(dir, &archive, OnConflict::Replace)?;
     // With no rules to replace its revision, the node must not report that it is ready.
     if had_revision && needs_revision && !REVISION_MARKER.path(&path(dir, next)).exists() {
-        File::create(REVISION_MARKER.path(dir))?;
+        whole_file::create(&REVISION_MARKER.path(dir), &[], Access::PRIVATE)?;
     }
     tracing::warn!(
         target: LOG_TARGET, moved_to = %archive.display(),
