@@ -15,7 +15,7 @@ use crate::change::obsolete_splits::ObsoleteSplits;
 use crate::change::reload::{FileRefresher, Reloader};
 use crate::change::shared_config::{Replicator, SharedConfigService};
 use crate::services::Reloadables;
-use crate::services::gossip_keys::{GossipKeys, KeyComparison, RotationParticipant};
+use crate::services::gossip_keys::{GossipKeys, KeyComparison, RotationParticipant, SavedKeys};
 
 pub(crate) struct Changes {
     pub(crate) moved_pools: Arc<MovedPools>,
@@ -90,6 +90,7 @@ impl Changes {
             caches: core.rule_deps.caches.clone(),
             cookie_keys: core.rule_deps.cookie_keys.clone(),
             channels: stores.channels.clone(),
+            saved: SavedKeys::file(stores.keys.clone(), &core.config.boot_plan),
             change_lock: Mutex::default(),
             file_error: Mutex::default(),
         });

@@ -12,12 +12,14 @@ use tidegate_cluster::transport::keyring::{self, Keyring, KeyringError};
 use tidegate_http::balancing::sticky_cookie::CookieKeys;
 use tidegate_http::cache::Caches;
 
+use super::saved::{SAVE_TIMEOUT, SavedKeys};
 use super::store::KeyStore;
 use super::{CONCURRENT_CHANGE, LOG_TARGET, RUNBOOK_HEADING};
 use crate::admin::problems::ProblemCause;
 use crate::peers::peer_channels::PeerChannels;
-use crate::services::{Hook, LoadedState, Service, Startup, UpgradeCheck, done};
+use crate::services::{Drain, Hook, LoadedState, Service, Startup, UpgradeCheck, done};
 use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::storage::state_file::StateFile;
 
 /// The only path by which the keys of a running node change.
 pub(crate) struct GossipKeys {
@@ -28,7 +30,8 @@ pub(crate) struct GossipKeys {
     pub(crate) caches: Arc<Caches>,
     pub(crate) cookie_keys: Arc<CookieKeys>,
     pub(crate) channels: PeerChannels,
-    /// Serializes changes, without making readers of the keys wait for the disk.
+    pub(crate) saved: Arc<StateFile<SavedKeys>>,
+    /// Serializes changes. It is never held during a write, because reloads wait for it.
     pub(crate) change_lock: Mutex<()>,
     pub(crate) file_error: Mutex<Option<String>>,
 }
@@ -81,7 +84,7 @@ impl GossipKeys {
     /// Saves `keyring` and then uses it, provided that the current keys have the summary `expected`.
     /// The call blocks on disk I/O. The error is worded to follow the node's name.
     pub(super) fn replace(&self, expected: &str, keyring: Keyring) -> Result<(), String> {
-        let _guard = self.change_lock.lock();
+        let _disk_guard = self.saved.source().disk_lock.lock();
         let (current, state_dir) = self.check_rotatable()?;
         if !current.keyring.is_same_cluster(&keyring) {
             return Err("has a key file with another salt".to_owned());
@@ -89,8 +92,14 @@ impl GossipKeys {
         if current.keyring.summary() != expected {
             return Err(CONCURRENT_CHANGE.to_owned());
         }
-        let next = ActiveKeys { keyring: Arc::new(keyring), ..current };
+        let next = ActiveKeys { keyring: Arc::new(keyring), ..current.clone() };
         next.write(state_dir).map_err(|error| format!("cannot save the keys: {error}"))?;
+        let _guard = self.change_lock.lock();
+        // The key file may have been edited during the write.
+        if self.store.current() != Some(current) {
+            self.saved.mark_changed();
+            return Err(CONCURRENT_CHANGE.to_owned());
+        }
         self.activate(next).map_err(|error| format!("rejected the keys: {error}"))
     }
 
@@ -98,27 +107,8 @@ impl GossipKeys {
         let file = keyring::file::read(path).map_err(|error| error.to_string())?;
         let next = ActiveKeys::select(Arc::new(file), self.store.current());
         self.activate(next).map_err(|error| format!("key file {}: {error}", path.display()))?;
-        self.update_saved_keys();
+        self.saved.mark_changed();
         Ok(())
-    }
-
-    /// Records an edit of the key file in `state_dir`. Otherwise, reverting the edit would bring
-    /// back the rotated keys at the next start.
-    fn update_saved_keys(&self) {
-        let (Some(active), Some(dir)) = (self.store.current(), self.state_dir()) else { return };
-        let needs_update = match ActiveKeys::read(dir) {
-            // The keys of another cluster are kept, in case the node returns to that cluster.
-            Ok(Some(saved)) => saved != active && saved.keyring.is_same_cluster(&active.keyring),
-            Ok(None) => active.is_file_outdated(),
-            // A file that was unreadable at startup may have the only copy of the current keys.
-            Err(_) => self.store.damage.lock().is_none(),
-        };
-        if needs_update
-            && !self.phase.is_superseded()
-            && let Err(error) = active.write(dir)
-        {
-            tracing::error!(target: LOG_TARGET, %error, "cannot save the gossip keys");
-        }
     }
 
     /// Passes the keys to the cluster. If they changed, also updates the keys of sticky cookies, of
@@ -136,6 +126,17 @@ impl GossipKeys {
         }
         *self.store.active.lock() = Some(next);
         Ok(())
+    }
+
+    /// Saves the keys for the new process of an upgrade, after any rotation step in flight.
+    async fn save_for_successor(&self) -> Result<(), String> {
+        // This detects an export that the file watcher has not seen yet. The new process reports an
+        // invalid file.
+        let _ = self.reload_keys();
+        if self.saved.flush_within(SAVE_TIMEOUT).await {
+            return Ok(());
+        }
+        Err("cannot save the gossip keys, because the disk of `state_dir` does not respond".into())
     }
 
     /// Rejects a new process that would fall back to the outdated key file.
@@ -167,20 +168,30 @@ impl GossipKeys {
 impl Service for Arc<GossipKeys> {
     fn start<'a>(&'a self, _: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Accepting {
-            self.update_saved_keys();
+            self.saved.mark_changed();
         }
         done()
     }
 
     fn check_upgrade<'a>(&'a self, step: UpgradeCheck<'a>) -> Hook<'a, Result<(), String>> {
-        let result = match step {
-            // This waits for a rotation step in flight, and detects an export that the file watcher
-            // has not seen yet. The new process reports an invalid file.
-            UpgradeCheck::Launch => self.reload_keys().or(Ok(())),
-            UpgradeCheck::Successor(next) => self.check_successor(&next.services),
-            UpgradeCheck::Handover => Ok(()),
-        };
-        Box::pin(async { result })
+        Box::pin(async move {
+            match step {
+                UpgradeCheck::Launch => self.save_for_successor().await,
+                UpgradeCheck::Successor(next) => self.check_successor(&next.services),
+                UpgradeCheck::Handover => Ok(()),
+            }
+        })
+    }
+
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
+        match step {
+            Drain::Idle { .. } => Box::pin(self.saved.flush()),
+            _ => done(),
+        }
+    }
+
+    fn state_file(&self) -> Option<Arc<StateFile>> {
+        Some(self.saved.clone())
     }
 
     fn report_loaded(&self, state: &mut LoadedState) {

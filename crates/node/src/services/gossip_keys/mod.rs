@@ -5,6 +5,7 @@ mod active;
 mod comparison;
 mod coordinator;
 mod participant;
+mod saved;
 mod steps;
 mod store;
 
@@ -12,6 +13,7 @@ pub(crate) use self::active::GossipKeys;
 pub(crate) use self::comparison::KeyComparison;
 pub(crate) use self::coordinator::KeyRotation;
 pub(crate) use self::participant::RotationParticipant;
+pub(crate) use self::saved::SavedKeys;
 pub(crate) use self::store::KeyStore;
 
 const LOG_TARGET: &str = "tidegate::node::reload";
