@@ -143,18 +143,58 @@ fn key_file_is_outdated_until_it_is_exported_and_a_later_edit_wins() {
     assert!(status["gossip"]["outdated_keys_file"].is_null());
 
     node.stop();
-    fs::write(&file, original).unwrap();
+    fs::write(&file, &original).unwrap();
     node.start();
-    node.wait_for(|status| status["gossip"]["keys"] == json!([1]));
+    node.wait_for_output("status", "has returned to a retired key");
+    assert_eq!(node.status()["gossip"]["keys"], json!([2, 3]));
+
+    // Only explicit commands return to the retired key.
+    fs::copy(&file, node.dir.path().join("old.keys")).unwrap();
+    keys(node, "export --config DIR/lb.yaml --output DIR/cluster.keys").expect(true, &[]);
+    keys(node, "install --file DIR/cluster.keys --from DIR/old.keys").expect(true, &[]);
+    keys(node, "use 1 --file DIR/cluster.keys").expect(true, &["key 1 was retired"]);
+    node.wait_for(|status| status["gossip"]["keys"] == json!([1, 2, 3]));
 
     // A backup repairs damaged state.
     node.stop();
+    fs::write(&file, original).unwrap();
     fs::write(node.state_path("rotated.keys"), "damaged").unwrap();
     node.start();
     node.wait_for_output("status", "the rotated gossip keys were lost");
     fs::write(&file, &rotated).unwrap();
     node.wait_for_output("reload", "nothing has changed");
     assert_eq!(export(node), rotated);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn redeployed_key_file_is_reported_and_leaves_one_cluster() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(2);
+    let original = export(&site.nodes[0]);
+    rotate(&site, 0);
+    let rotated = export(&site.nodes[0]);
+    let deploy = |node: &Member, keys: &str| {
+        fs::write(node.dir.path().join("cluster.keys"), keys).unwrap();
+    };
+    deploy(&site.nodes[0], &rotated);
+    site.nodes[0].wait_for(|status| status["gossip"]["outdated_keys_file"].is_null());
+    // The third node knows of the rotation only from its key file.
+    site.write("cluster.keys", &rotated);
+    site.add_configured_host().start();
+    site.wait_for_cluster();
+    site.nodes[2].stop();
+
+    site.nodes.iter().for_each(|node| deploy(node, &original));
+    site.nodes[2].start();
+    site.nodes[0].upgrade();
+    site.wait_for_cluster();
+    for node in [&site.nodes[0], &site.nodes[2]] {
+        node.wait_for_output("status", "has returned to a retired key");
+        assert_eq!(node.status()["gossip"]["keys"], json!([2]));
+        deploy(node, &export(node));
+        node.wait_for(|status| status.is_object() && !status.to_string().contains("retired key"));
+    }
 }
 
 #[test]

@@ -67,6 +67,9 @@ pub(crate) struct LoadedState {
     /// The summary of its gossip keys. `None` from a version that cannot read rotated keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) gossip_keys: Option<String>,
+    /// Whether its version ignores a key file with a retired key.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) remembers_retired_keys: bool,
 }
 
 /// The state that the services hand over to a new process. The names are a wire format.

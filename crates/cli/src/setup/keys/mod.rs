@@ -111,7 +111,8 @@ pub fn install(path: &Path, source: Option<&Path>) -> Result<String, KeysError> 
         ))
 }
 
-/// Rotation step 2: makes the key primary. The previous primary key still decrypts.
+/// Rotation step 2: makes the key primary, even if it was retired. The previous primary key still
+/// decrypts.
 ///
 /// # Errors
 /// The file cannot be read or written, or has no such key.
@@ -122,10 +123,14 @@ pub fn make_primary(path: &Path, id: KeyId) -> Result<String, KeysError> {
         return Ok(format!("key {id} is already the primary key\n"));
     }
     keyring.set_primary(id)?;
+    let mut warning = String::new();
+    if keyring.reinstate_primary() {
+        warning = format!("warning: key {id} was retired, and nodes will encrypt with it again\n");
+    }
     file::replace(path, &keyring)?;
     Ok(format!(
-        "key {id} is now the primary key, and key {previous} only decrypts\nonce every node \
-         uses key {id}, run `tidegate keys remove {previous}`\n"
+        "{warning}key {id} is now the primary key, and key {previous} only decrypts\nonce every \
+         node uses key {id}, run `tidegate keys remove {previous}`\n"
     ))
 }
 

@@ -6,6 +6,7 @@
 //!   key 2 <64 hexadecimal digits>          ← encrypts
 //!   key 1 <64 hexadecimal digits>          ← still decrypts
 //!   # retired 9 <64 hexadecimal digits>    ← decrypts only sticky cookies
+//!   # history <16 hexadecimal digits> 1    ← identifies a retired key
 //! ```
 //!
 //! Rotation has three steps: install a new key after the old key, make it primary by moving it to
@@ -13,6 +14,7 @@
 //! No datagram is lost, because every node can always decrypt what any node encrypts.
 
 pub mod file;
+mod retirements;
 pub mod rotated;
 
 use std::fmt;
@@ -22,6 +24,9 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
 use tidegate_base::common::hex;
 use tidegate_base::common::id::stable_hash;
 
+pub use self::retirements::Retirements;
+use self::retirements::{Fingerprint, Version};
+
 /// Identifies a key on the wire, where 0 means plaintext.
 pub type KeyId = NonZeroU8;
 
@@ -30,6 +35,8 @@ pub const MAX_KEYS: usize = 16;
 
 const SECRET_LEN: usize = 32;
 const SALT_LEN: usize = 16;
+/// The HKDF label of sticky cookies. A test of the rotation checks that the data plane agrees.
+const COOKIE_LABEL: &[u8] = b"tidegate sticky cookie 1";
 
 /// One key of the cluster.
 #[derive(Clone, PartialEq, Eq)]
@@ -53,27 +60,33 @@ impl Key {
     /// Returns 8 hex digits that let operators check whether two files contain the same key. They
     /// do not reveal the key.
     pub fn fingerprint(&self) -> String {
-        let mut digest = [0; 4];
-        // This cannot fail, because 4 bytes is far below HKDF's output limit.
-        let filled = self
-            .root()
-            .expand(&[b"fingerprint"], FingerprintLen)
-            .and_then(|okm| okm.fill(&mut digest));
-        debug_assert!(filled.is_ok());
-        hex(&digest)
+        hex(&self.derive::<4>(b"fingerprint"))
     }
 
     /// Returns the ID and the fingerprint, such as `2:1a2b3c4d`.
     pub fn summary(&self) -> String {
         format!("{}:{}", self.id, self.fingerprint())
     }
+
+    fn cookie_secret(&self) -> [u8; SECRET_LEN] {
+        self.derive(COOKIE_LABEL)
+    }
+
+    fn derive<const N: usize>(&self, label: &[u8]) -> [u8; N] {
+        let mut output = [0; N];
+        self.root()
+            .expand(&[label], OutputLen(N))
+            .and_then(|okm| okm.fill(&mut output))
+            .expect("HKDF gives up to 8160 bytes");
+        output
+    }
 }
 
-struct FingerprintLen;
+struct OutputLen(usize);
 
-impl aws_lc_rs::hkdf::KeyType for FingerprintLen {
+impl aws_lc_rs::hkdf::KeyType for OutputLen {
     fn len(&self) -> usize {
-        4
+        self.0
     }
 }
 
@@ -91,6 +104,7 @@ pub struct Keyring {
     primary: Key,
     secondary: Vec<Key>,
     retired: Vec<(KeyId, [u8; SECRET_LEN])>,
+    retirements: Retirements,
 }
 
 impl fmt::Debug for Keyring {
@@ -142,7 +156,13 @@ const SYNTAX_HINT: &str = "expected `salt` followed by 32 hex digits, `key` foll
 impl Keyring {
     /// Creates a keyring with one key.
     pub fn new(salt: [u8; SALT_LEN], primary: Key) -> Self {
-        Keyring { salt, primary, secondary: Vec::new(), retired: Vec::new() }
+        Keyring {
+            salt,
+            primary,
+            secondary: Vec::new(),
+            retired: Vec::new(),
+            retirements: Retirements::default(),
+        }
     }
 
     /// Returns the primary key.
@@ -179,6 +199,27 @@ impl Keyring {
     /// Returns the sticky cookie secrets of up to [`MAX_KEYS`] retired keys, newest first.
     pub fn retired(&self) -> &[(KeyId, [u8; SECRET_LEN])] {
         &self.retired
+    }
+
+    /// Returns the fingerprints of the retired keys.
+    pub fn retirements(&self) -> &Retirements {
+        &self.retirements
+    }
+
+    /// Adds the retirements that another keyring of this cluster has recorded.
+    pub fn merge_retirements(&mut self, other: &Retirements) {
+        self.retirements.merge(other);
+    }
+
+    /// Allows nodes to encrypt with the primary key again. Returns whether that key was retired.
+    pub fn reinstate_primary(&mut self) -> bool {
+        let was_retired = self.version_of(&self.primary).is_retired();
+        self.retirements.set_retired(Fingerprint::of(&self.primary.cookie_secret()), false);
+        was_retired
+    }
+
+    fn version_of(&self, key: &Key) -> Version {
+        self.retirements.version(Fingerprint::of(&key.cookie_secret()))
     }
 
     /// Returns the salt for hashing client keys. It is the same on every node and across rotations.
@@ -238,30 +279,32 @@ impl Keyring {
     /// # Errors
     /// There is no such key, or it is the primary key.
     pub fn remove(&mut self, id: KeyId) -> Result<(), KeyringError> {
-        self.retire(id, None)?;
+        self.take_secondary(id)?;
         self.retired.clear();
         Ok(())
     }
 
-    /// Removes a key, and keeps only its `cookie_secret`, which cannot decrypt recorded gossip.
+    /// Removes a key, and remembers its fingerprint. If the key `was_used`, its cookie secret is
+    /// kept too, which cannot decrypt recorded gossip.
     ///
     /// # Errors
     /// There is no such key, or it is the primary key.
-    pub fn retire(
-        &mut self,
-        id: KeyId,
-        cookie_secret: Option<[u8; SECRET_LEN]>,
-    ) -> Result<(), KeyringError> {
-        if self.primary.id == id {
-            return Err(KeyringError::PrimaryKeyInUse(id));
-        }
-        let index = self.secondary.iter().position(|key| key.id == id);
-        self.secondary.remove(index.ok_or(KeyringError::UnknownKey(id))?);
-        if let Some(secret) = cookie_secret {
+    pub fn retire(&mut self, id: KeyId, was_used: bool) -> Result<(), KeyringError> {
+        let secret = self.take_secondary(id)?.cookie_secret();
+        self.retirements.set_retired(Fingerprint::of(&secret), true);
+        if was_used {
             self.retired.insert(0, (id, secret));
             self.retired.truncate(MAX_KEYS);
         }
         Ok(())
+    }
+
+    fn take_secondary(&mut self, id: KeyId) -> Result<Key, KeyringError> {
+        if self.primary.id == id {
+            return Err(KeyringError::PrimaryKeyInUse(id));
+        }
+        let index = self.secondary.iter().position(|key| key.id == id);
+        Ok(self.secondary.remove(index.ok_or(KeyringError::UnknownKey(id))?))
     }
 
     /// Appends the keys of `other` that this keyring lacks, and returns their IDs.
@@ -289,7 +332,8 @@ impl Keyring {
     pub fn parse(text: &str) -> Result<Keyring, KeyringError> {
         let mut salt = None;
         let mut keys: Vec<Key> = Vec::new();
-        let mut retired = Vec::new();
+        let mut retired: Vec<(KeyId, [u8; SECRET_LEN])> = Vec::new();
+        let mut retirements = Retirements::default();
         for (i, line) in text.lines().enumerate() {
             let line_error = |what| KeyringError::InvalidLine { line: i + 1, what };
             let words: Vec<&str> = line.split_whitespace().collect();
@@ -299,6 +343,7 @@ impl Keyring {
                 ["#", "retired", id, digits] if retired.len() < MAX_KEYS => {
                     retired.extend(id.parse::<KeyId>().ok().zip(decode_hex::<SECRET_LEN>(digits)));
                 }
+                ["#", "history", key, version] => retirements.parse_record(key, version),
                 [first, ..] if first.starts_with('#') => {}
                 ["salt", _] if salt.is_some() => return Err(line_error("duplicate salt")),
                 ["salt", digits] => {
@@ -321,8 +366,18 @@ impl Keyring {
         if keys.len() > MAX_KEYS {
             return Err(KeyringError::Full);
         }
+        // Version 0.5.0 writes no `# history` lines.
+        for (_, secret) in &retired {
+            retirements.retire_if_unknown(Fingerprint::of(secret));
+        }
         let primary = keys.remove(0);
-        Ok(Keyring { salt: salt.ok_or(KeyringError::NoSalt)?, primary, secondary: keys, retired })
+        Ok(Keyring {
+            salt: salt.ok_or(KeyringError::NoSalt)?,
+            primary,
+            secondary: keys,
+            retired,
+            retirements,
+        })
     }
 
     /// Returns the content of the key file, including the secret keys.
@@ -338,7 +393,7 @@ impl Keyring {
         for (id, secret) in &self.retired {
             text += &format!("# retired {id} {}\n", hex(secret));
         }
-        text
+        text + &self.retirements.to_text()
     }
 }
 
@@ -397,7 +452,7 @@ mod tests {
         let mut ring = ring(&[1, 2]);
         for key in 3..30 {
             ring.install(Key::new(id(key), [key; 32])).unwrap();
-            ring.retire(id(key), Some([0; 32])).unwrap();
+            ring.retire(id(key), true).unwrap();
         }
         assert_eq!((ring.retired().len(), ring.retired()[0].0), (MAX_KEYS, id(29)));
         assert_eq!(Keyring::parse(&(ring.to_text() + "# retired in May")), Ok(ring.clone()));

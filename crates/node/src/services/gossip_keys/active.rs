@@ -83,7 +83,7 @@ impl GossipKeys {
 
     /// Saves `keyring` and then uses it, provided that the current keys have the summary `expected`.
     /// The call blocks on disk I/O. The error is worded to follow the node's name.
-    pub(super) fn replace(&self, expected: &str, keyring: Keyring) -> Result<(), String> {
+    pub(super) fn replace(&self, expected: &str, mut keyring: Keyring) -> Result<(), String> {
         let _disk_guard = self.saved.source().disk_lock.lock();
         let (current, state_dir) = self.check_rotatable()?;
         if !current.keyring.is_same_cluster(&keyring) {
@@ -92,6 +92,8 @@ impl GossipKeys {
         if current.keyring.summary() != expected {
             return Err(CONCURRENT_CHANGE.to_owned());
         }
+        // A coordinator that runs 0.5.0 sends only the latest retirements.
+        keyring.merge_retirements(current.keyring.retirements());
         let next = ActiveKeys { keyring: Arc::new(keyring), ..current.clone() };
         next.write(state_dir).map_err(|error| format!("cannot save the keys: {error}"))?;
         let _guard = self.change_lock.lock();
@@ -108,7 +110,26 @@ impl GossipKeys {
         let next = ActiveKeys::select(Arc::new(file), self.store.current());
         self.activate(next).map_err(|error| format!("key file {}: {error}", path.display()))?;
         self.saved.mark_changed();
+        self.log_reverted_file();
         Ok(())
+    }
+
+    /// Explains why the key file is ignored, if it has returned to a retired key.
+    fn reverted_file_error(&self) -> Option<String> {
+        if !self.store.current()?.is_file_reverted {
+            return None;
+        }
+        let file = self.outdated_file()?;
+        Some(format!(
+            "{file} has returned to a retired key, so the node keeps its current key; deploy the \
+             output of `tidegate keys export` instead"
+        ))
+    }
+
+    fn log_reverted_file(&self) {
+        if let Some(error) = self.reverted_file_error() {
+            tracing::warn!(target: LOG_TARGET, error, "ignoring the outdated key file");
+        }
     }
 
     /// Passes the keys to the cluster. If they changed, also updates the keys of sticky cookies, of
@@ -139,7 +160,7 @@ impl GossipKeys {
         Err("cannot save the gossip keys, because the disk of `state_dir` does not respond".into())
     }
 
-    /// Rejects a new process that would fall back to the outdated key file.
+    /// Rejects a new process that could fall back to the outdated key file.
     fn check_successor(&self, next: &LoadedState) -> Result<(), String> {
         let (Some(active), Some(file)) = (self.store.current(), self.outdated_file()) else {
             return Ok(());
@@ -148,6 +169,9 @@ impl GossipKeys {
             None => "that version cannot read rotated gossip keys",
             Some(keys) if *keys == active.file_summary => {
                 "`state_dir` lacks the rotated gossip keys"
+            }
+            Some(_) if active.is_file_reverted && !next.remembers_retired_keys => {
+                "that version can return to a retired gossip key"
             }
             Some(_) => return Ok(()),
         };
@@ -168,6 +192,7 @@ impl GossipKeys {
 impl Service for Arc<GossipKeys> {
     fn start<'a>(&'a self, _: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Accepting {
+            self.log_reverted_file();
             self.saved.mark_changed();
         }
         done()
@@ -197,12 +222,17 @@ impl Service for Arc<GossipKeys> {
     fn report_loaded(&self, state: &mut LoadedState) {
         let summary = self.store.current().map(|active| active.keyring.summary());
         state.gossip_keys = Some(summary.unwrap_or_default());
+        state.remembers_retired_keys = true;
     }
 
     fn problems(&self) -> Vec<ProblemCause> {
         // An active peer proves that the key file is sufficient.
         let has_peer = self.cluster.as_deref().is_some_and(Cluster::has_active_peer);
         let damage = if has_peer { None } else { self.store.damage.lock().clone() };
-        vec![(ProblemKind::Other, "the rotated gossip keys were lost", damage, RUNBOOK_HEADING)]
+        let reverted = self.reverted_file_error();
+        vec![
+            (ProblemKind::Other, "the rotated gossip keys were lost", damage, RUNBOOK_HEADING),
+            (ProblemKind::Other, "the key file is outdated", reverted, RUNBOOK_HEADING),
+        ]
     }
 }

@@ -69,7 +69,12 @@ impl KeyRotation {
         let mut reports = self.survey(&members).await.map_err(not_started)?;
         let primaries = primary_keys(&active.keyring, &members, &reports).map_err(not_started)?;
         let key = generate_key(&active.keyring).map_err(not_started)?;
-        let steps = steps::plan(&active.keyring, &primaries, &key);
+        // This node may have lost retirements that its peers remember.
+        let mut keyring = Keyring::clone(&active.keyring);
+        for report in &reports {
+            keyring.merge_retirements(&report.retirements);
+        }
+        let steps = steps::plan(&keyring, &primaries, &key);
         for step in steps.map_err(|error| not_started(error.to_string()))? {
             reports = self.run_step(&step, &members, &reports).await.map_err(|cause| {
                 format!(

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::common::NodeId;
 use tidegate_cluster::Cluster;
 use tidegate_cluster::state::StateDir;
-use tidegate_cluster::transport::keyring::Keyring;
+use tidegate_cluster::transport::keyring::{Keyring, Retirements};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -44,6 +44,9 @@ pub(super) struct KeyReport {
     pub(super) members: Vec<NodeId>,
     /// The names of the nodes that may return, and would then lack the new key.
     pub(super) away: BTreeSet<String>,
+    /// The retired keys that it remembers. Version 0.5.0 omits them.
+    #[serde(default)]
+    pub(super) retirements: Retirements,
 }
 
 /// An error is worded to follow the node's name.
@@ -72,6 +75,7 @@ impl RotationParticipant {
             keys: active.keyring.summary(),
             members: running.map(|member| member.node_id).collect(),
             away: self.away_nodes(cluster, state_dir),
+            retirements: active.keyring.retirements().clone(),
         })
     }
 

@@ -47,7 +47,7 @@ impl StateSource for SavedKeys {
             Ok(Some(saved)) if saved.keyring.is_same_cluster(&active.keyring) => saved != active,
             // The keys of another cluster are kept if possible, in case the node returns to it.
             Ok(Some(_)) => active.is_file_outdated(),
-            Ok(None) => active.is_file_outdated(),
+            Ok(None) => active.needs_saving(),
             // A file that was unreadable at startup may have the only copy of the current keys.
             Err(_) => self.store.damage.lock().is_none(),
         };

@@ -4,7 +4,6 @@
 //! A rotation can start from any such state, so an interrupted rotation needs no recovery.
 
 use tidegate_cluster::transport::keyring::{Key, KeyId, Keyring, KeyringError};
-use tidegate_http::balancing::sticky_cookie::CookieKeys;
 
 /// One step of a rotation.
 pub(super) struct Step {
@@ -26,7 +25,7 @@ pub(super) fn plan(
     for key in local.keys().filter(|key| !primaries.contains(&key.id)) {
         // A key that is newer than the primary key has not encrypted any cookies.
         let was_used = key.id < local.primary().id;
-        ring.retire(key.id, was_used.then(|| CookieKeys::derive_secret(&key.root())))?;
+        ring.retire(key.id, was_used)?;
     }
     let old_keys: Vec<Key> = ring.keys().cloned().collect();
     ring.install(new.clone())?;
@@ -38,7 +37,7 @@ pub(super) fn plan(
     ring.set_primary(new.id)?;
     let switched = vec![ring.clone(); primaries.len()];
     for key in old_keys {
-        ring.retire(key.id, Some(CookieKeys::derive_secret(&key.root())))?;
+        ring.retire(key.id, true)?;
     }
     Ok([
         Step { action: "installing the new key", keyrings: installed },
@@ -52,6 +51,7 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::seq::SliceRandom as _;
     use rand::{RngExt as _, SeedableRng as _};
+    use tidegate_http::balancing::sticky_cookie::CookieKeys;
 
     use super::*;
 
