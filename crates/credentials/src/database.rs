@@ -29,6 +29,9 @@ pub enum DiskError {
     /// The file cannot be opened, read or written.
     #[error("{0}")]
     Unusable(String),
+    /// An operation on the file has not ended in time.
+    #[error("the disk does not respond")]
+    Stalled,
 }
 
 pub(crate) struct Database {

@@ -28,12 +28,12 @@ impl Export {
     ///
     /// # Errors
     /// The entries cannot be read.
-    pub fn next_batch(&mut self, replica: &mut Replica) -> Result<Option<Vec<u8>>, DiskError> {
-        let target = self.target.get_or_insert_with(|| replica.heads().clone());
+    pub fn next_batch(&mut self, replica: &Replica) -> Result<Option<Vec<u8>>, DiskError> {
+        let target = self.target.get_or_insert_with(|| replica.heads());
         if self.exported.covers(target) {
             return Ok(None);
         }
-        let mut entries = replica.log.batch_after(&self.exported)?;
+        let mut entries = replica.batch_after(&self.exported)?;
         entries.retain(|entry| self.exported.advance(entry));
         if entries.is_empty() {
             return Err(DiskError::Damaged("it has lost entries".to_owned()));

@@ -37,27 +37,35 @@ pub enum Transfer {
 }
 
 impl Request {
-    /// Runs the request on the replica that has received it.
+    /// Runs the request on the replica that has received it. After a push, the caller must save
+    /// the replica, and report a failure in [`Response::disk_error`].
     ///
     /// # Errors
     /// The requested entries cannot be read.
-    pub fn respond(self, replica: &mut Replica) -> Result<Response, DiskError> {
-        let entries = match self {
-            Request::Pull(after) => replica.log.batch_after(&after)?,
+    pub fn respond(self, replica: &Replica) -> Result<Response, DiskError> {
+        let (heads, entries) = match self {
+            // The heads are read first, so that they promise nothing that an empty batch lacks.
+            Request::Pull(after) => (replica.heads(), replica.batch_after(&after)?),
             Request::Push(entries) => {
                 replica.merge(entries);
-                Vec::new()
+                (replica.heads(), Vec::new())
             }
         };
-        let disk_error = replica.disk_error().map(str::to_owned);
-        Ok(Response { heads: replica.heads().clone(), disk_error, entries })
+        Ok(Response { heads, entries, ..Response::default() })
+    }
+}
+
+impl Response {
+    /// Whether the response delivers entries.
+    pub fn has_entries(&self) -> bool {
+        !self.entries.is_empty()
     }
 }
 
 impl Transfer {
     /// Starts fetching the entries that `replica` lacks.
     pub fn pull(replica: &Replica) -> (Transfer, Request) {
-        (Transfer::Pull(None), Request::Pull(replica.heads().clone()))
+        (Transfer::Pull(None), Request::Pull(replica.heads()))
     }
 
     /// Starts sending entries to a peer whose last known heads are `peer`. The request is needed
@@ -65,18 +73,18 @@ impl Transfer {
     ///
     /// # Errors
     /// The entries cannot be read.
-    pub fn push(replica: &mut Replica, peer: &Heads) -> Result<(Transfer, Request), DiskError> {
-        Ok((Transfer::Push(replica.heads().clone()), Request::Push(replica.log.batch_after(peer)?)))
+    pub fn push(replica: &Replica, peer: &Heads) -> Result<(Transfer, Request), DiskError> {
+        Ok((Transfer::Push(replica.heads()), Request::Push(replica.batch_after(peer)?)))
     }
 
-    /// Takes the entries out of `response`, and returns the next request unless the transfer is
-    /// complete.
+    /// Applies the entries of `response` in memory, and returns the next request unless the
+    /// transfer is complete.
     ///
     /// # Errors
     /// The source cannot read its entries.
     pub fn advance(
         &mut self,
-        replica: &mut Replica,
+        replica: &Replica,
         response: &mut Response,
     ) -> Result<Option<Request>, DiskError> {
         let (request, is_stalled) = match self {
@@ -88,11 +96,11 @@ impl Transfer {
                 if replica.heads().covers(target.get_or_insert_with(|| response.heads.clone())) {
                     return Ok(None);
                 }
-                (Request::Pull(replica.heads().clone()), is_empty)
+                (Request::Pull(replica.heads()), is_empty)
             }
             Transfer::Push(target) if response.heads.covers(target) => return Ok(None),
             Transfer::Push(_) => {
-                let entries = replica.log.batch_after(&response.heads)?;
+                let entries = replica.batch_after(&response.heads)?;
                 let is_empty = entries.is_empty();
                 (Request::Push(entries), is_empty)
             }

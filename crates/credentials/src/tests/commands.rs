@@ -75,7 +75,7 @@ fn change_sends_only_its_own_entry() {
     a.run(in_store(KeyCommand::Import(keys.collect())), 1);
     b.pull(&mut a);
     a.run(set("acme", "plan", "pro"), 2);
-    let (_, request) = Transfer::push(&mut a.replica, b.replica.heads()).unwrap();
+    let (_, request) = Transfer::push(&a.replica, &b.replica.heads()).unwrap();
     let expected = r#"{"push":[{"origin":1,"number":4,"records":[{"store":["customers",{"claims":{"user":"acme","values":{"plan":"pro"},"version":2}}]}]}]}"#;
     assert_eq!(serde_json::to_string(&request).unwrap(), expected);
 }
@@ -87,8 +87,9 @@ fn unknown_records_are_skipped_and_passed_on() {
     let hash = KeyHash::of(b"k");
     let records = format!(r#"[{{"later":1}},{{"store":["customers",{{"revoked":"{hash}"}}]}}]"#);
     let push = format!(r#"{{"push":[{{"origin":2,"number":1,"records":{records}}}]}}"#);
-    serde_json::from_str::<Request>(&push).unwrap().respond(&mut node.replica).unwrap();
+    serde_json::from_str::<Request>(&push).unwrap().respond(&node.replica).unwrap();
+    node.replica.save().unwrap();
     assert!(!node.accepts("k"));
-    let response = Request::Pull(Default::default()).respond(&mut node.replica).unwrap();
+    let response = Request::Pull(Default::default()).respond(&node.replica).unwrap();
     assert!(serde_json::to_string(&response).unwrap().contains(&records));
 }

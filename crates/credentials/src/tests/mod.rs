@@ -27,7 +27,7 @@ impl Node {
 
     fn start(dir: Arc<TempDir>, origin: u64) -> Node {
         let tables = Arc::<KeyTables>::default();
-        let mut replica = Replica::new(dir.path(), origin, tables.clone(), Arc::default());
+        let replica = Replica::new(dir.path(), origin, tables.clone(), Arc::default());
         replica.verify().unwrap();
         replica.load().unwrap();
         Node { replica, tables, dir }
@@ -79,11 +79,17 @@ impl Node {
         mut is_lost: impl FnMut() -> bool,
     ) -> Option<Response> {
         while !is_lost() {
-            let mut response = request.respond(&mut peer.replica).unwrap();
+            let is_push = matches!(request, Request::Push(_));
+            let mut response = request.respond(&peer.replica).unwrap();
+            if is_push {
+                response.disk_error = peer.replica.save().err().map(|error| error.to_string());
+            }
             if is_lost() {
                 break;
             }
-            match transfer.advance(&mut self.replica, &mut response).unwrap() {
+            let next = transfer.advance(&self.replica, &mut response).unwrap();
+            self.replica.save().unwrap();
+            match next {
                 Some(next) => request = next,
                 None => return Some(response),
             }

@@ -119,7 +119,7 @@ impl Cluster {
         self.nodes[node].replica.save().unwrap();
         let mut copies = 1;
         for (peer, heads) in peers {
-            let push = Transfer::push(&mut self.nodes[node].replica, &heads).unwrap();
+            let push = Transfer::push(&self.nodes[node].replica, &heads).unwrap();
             copies += usize::from(self.transfer(node, peer, push).is_some());
         }
         copies >= 2

@@ -13,7 +13,7 @@ fn overlapping_replicas_follow_each_other_through_the_file() {
     let mut new = Node::start(old.dir.clone(), 2);
     old.run(add("b", "acme"), 2);
     new.run(revoke("a"), 3);
-    for mut node in [old, new] {
+    for node in [old, new] {
         node.replica.load().unwrap();
         assert_eq!(["a", "b"].map(|key| node.accepts(key)), [false, true]);
     }
@@ -24,7 +24,7 @@ fn node_that_cannot_write_applies_and_passes_on_a_revocation() {
     let [mut broken, mut peer] = [1, 2].map(Node::new);
     fs::create_dir(broken.path()).unwrap();
     peer.run(add("k", "acme"), 1);
-    let push = Transfer::push(&mut peer.replica, broken.replica.heads()).unwrap();
+    let push = Transfer::push(&peer.replica, &broken.replica.heads()).unwrap();
     assert!(peer.transfer(&mut broken, push, || false).unwrap().disk_error.is_some());
     broken.replica.execute(revoke("k"), 2).unwrap();
     assert!(broken.replica.save().is_err());
@@ -54,7 +54,7 @@ fn damage_is_detected() {
     let mut altered = file.clone();
     altered[file.windows(4).position(|bytes| bytes == b"acme").unwrap()] = b'x';
     for content in [&altered[..], &file[..5000], &file[..100], b"text"] {
-        let mut other = Node::new(2);
+        let other = Node::new(2);
         fs::write(other.path(), content).unwrap();
         let result = other.replica.verify();
         assert!(matches!(result, Err(DiskError::Damaged(_))), "{}: {result:?}", content.len());

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::LOG_TARGET;
 use super::peers::Peer;
 use super::service::CredentialService;
-use super::store::Freshness;
+use super::store::{DISK_TIMEOUT, Freshness};
 
 const TICK: Duration = Duration::from_millis(100);
 /// Ticks between two comparisons with a random peer, and between two attempts to save.
@@ -52,9 +52,10 @@ pub(super) async fn follow_file(weak: Weak<CredentialService>) {
         drop(service);
         // The next tick tries again, and a failure to save appears in the status.
         if is_old {
-            let _ = store.with_replica(Replica::load).await;
+            let _ = store.with_file(DISK_TIMEOUT, Replica::load).await;
         } else if is_due {
-            let _ = store.with_replica(|replica| replica.save().and(replica.load())).await;
+            let _ =
+                store.with_file(DISK_TIMEOUT, |replica| replica.save().and(replica.load())).await;
         }
     }
 }

@@ -15,6 +15,7 @@ use tidegate_credentials::{Command, KeyCommand, Rejection, Replica};
 
 use super::peers::{Peer, within};
 use super::service::CredentialService;
+use super::store::DISK_TIMEOUT;
 use super::uses::warnings;
 
 /// How long a command waits for the state of a peer. It then continues without that peer.
@@ -26,8 +27,9 @@ impl CredentialService {
     pub(crate) async fn list_keys(&self, query: ApiKeyQuery) -> Result<ApiKeyList, CommandError> {
         self.check_settings()?;
         let revocations = Arc::clone(&self.store.file_revocations);
-        let list =
-            self.store.with_replica(move |replica| Ok(query.select(replica.state(), &revocations)));
+        let list = self
+            .store
+            .with_replica(move |replica| Ok(query.select(&replica.state(), &revocations)));
         list.await.map_err(unavailable)
     }
 
@@ -69,8 +71,10 @@ impl CredentialService {
             result => result?,
         };
         let pushes = join_all(responding.iter().map(|peer| within(PUSH_TIMEOUT, peer.push())));
+        // A slow local disk gets more time if the command cannot succeed without it.
+        let disk_timeout = if responding.len() < min_copies { PUSH_TIMEOUT } else { DISK_TIMEOUT };
         // The pushes start first, so that all nodes wait for their disks at the same time.
-        let (pushes, saved) = join(pushes, self.store.with_replica(Replica::save)).await;
+        let (pushes, saved) = join(pushes, self.store.with_file(disk_timeout, Replica::save)).await;
         let mut copies = succeeded(&responding, pushes, &mut missing).len();
         match saved {
             Ok(()) => copies += 1,

@@ -14,7 +14,6 @@ use tokio::time::timeout;
 
 use super::LOG_TARGET;
 use super::catch_up::{follow_file, follow_peers};
-use super::peers::within;
 use super::service::CredentialService;
 use super::store::Freshness;
 use super::uses::uses_store;
@@ -29,6 +28,8 @@ use crate::state::Tasks;
 const LISTENER_DELAY: Duration = Duration::from_secs(5);
 /// Maximum wait for the disk in an upgrade.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum wait for the entries that the old process of an upgrade has written last.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const RUNBOOK_HEADING: &str = "Credentials";
 
 impl Service for Arc<CredentialService> {
@@ -60,7 +61,7 @@ impl Service for Arc<CredentialService> {
                 _ if self.store.entry_count() == 0 => Ok(()),
                 UpgradeCheck::Successor(next) => self.check_successor(&next.services),
                 UpgradeCheck::Launch | UpgradeCheck::Handover => {
-                    let saved = within(SAVE_TIMEOUT, self.store.with_replica(Replica::save)).await;
+                    let saved = self.store.with_file(SAVE_TIMEOUT, Replica::save).await;
                     saved.map_err(|error| format!("credentials would be lost: this node {error}"))
                 }
             }
@@ -71,7 +72,7 @@ impl Service for Arc<CredentialService> {
         Box::pin(async move {
             if matches!(step, Upgrade::Import(_))
                 && self.store.missing_setting().is_none()
-                && let Err(error) = self.store.with_replica(Replica::load).await
+                && let Err(error) = self.store.with_file(LOAD_TIMEOUT, Replica::load).await
             {
                 tracing::error!(target: LOG_TARGET, error, "cannot read the latest credentials");
             }
@@ -101,7 +102,7 @@ impl Service for Arc<CredentialService> {
             .then(|| "no peer has confirmed them since this node started".to_owned());
         let is_refilled = self.expects_peers() && freshness == Freshness::Current;
         let damage = if is_refilled { None } else { self.store.damage.clone() };
-        let disk_error = self.store.summary.lock().disk_error.clone();
+        let disk_error = self.store.disk_error();
         let problems = [
             ("API keys and tokens may be outdated", unconfirmed),
             ("API keys and tokens are not saved", disk_error),

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod commands;
+mod disk_queue;
 mod lifecycle;
 mod peers;
 mod rule_warnings;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::replication::channel;
 use tidegate_cluster::{Cluster, MemberView};
-use tidegate_credentials::{Heads, Request, Response, Transfer};
+use tidegate_credentials::{Heads, Replica, Request, Response, Transfer};
 use tokio::time::{sleep, timeout};
 
 use super::store::{CredentialStore, disk_failure};
@@ -17,6 +17,8 @@ use crate::peers::peer_calls::{PeerQuery, is_unsupported};
 
 /// Time limit for one request, including its connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a pull waits for the disk after each batch, which keeps a backlog out of memory.
+const BATCH_SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer rejects requests during the handover of an upgrade, so they are repeated.
 const MAX_ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -99,10 +101,16 @@ impl Peer {
         loop {
             let mut response = within(REQUEST_TIMEOUT, self.send(&request)).await?;
             self.heads.lock().clone_from(&response.heads);
+            let has_entries = response.has_entries();
             let step = self.store.with_replica(move |replica| {
                 Ok((transfer.advance(replica, &mut response)?, transfer, response))
             });
-            match step.await.map_err(local_failure)? {
+            let step = step.await.map_err(local_failure)?;
+            if has_entries {
+                // A failure appears in the status, and the save is retried in the background.
+                let _ = self.store.with_file(BATCH_SAVE_TIMEOUT, Replica::save).await;
+            }
+            match step {
                 (Some(next), advanced, _) => (transfer, request) = (advanced, next),
                 (None, _, response) => return Ok(response),
             }

@@ -24,7 +24,7 @@ impl CredentialStore {
             return Vec::new();
         }
         let warnings =
-            self.with_replica(move |replica| Ok(compare(replica.state(), &current, &next)));
+            self.with_replica(move |replica| Ok(compare(&replica.state(), &current, &next)));
         warnings.await.unwrap_or_default()
     }
 }

@@ -129,7 +129,11 @@ impl CredentialService {
                 peer.has_news.fetch_or(Some(peer.member.node_id) == sender, Relaxed);
             }
         }
-        let response = self.store.with_replica(|replica| request.respond(replica)).await?;
+        let is_push = matches!(request, Request::Push(_));
+        let mut response = self.store.with_replica(|replica| request.respond(replica)).await?;
+        if is_push {
+            response.disk_error = self.store.save_pushed().await.err();
+        }
         // The new process may have read the file before this write.
         if self.phase.is_superseded() {
             return Err(BEING_UPGRADED.to_owned());

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_base::auth::api_keys::{KeyHash, KeyTables, Revocations};
@@ -11,16 +12,22 @@ use tidegate_credentials::{DiskError, FILE_NAME, Heads, Replica, Token, Tokens};
 use tokio::sync::watch;
 
 use super::LOG_TARGET;
+use super::disk_queue::DiskQueue;
 use super::uses::uses_store;
 use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels;
 
 const PROTOCOL: &[u8] = b"tidegate-credentials/1";
+/// A disk counts as hanging after this time, which is below the timeout of a peer's request.
+pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) struct CredentialStore {
     pub(crate) channel: Option<Arc<Channel>>,
     /// The error names the setting that the node lacks.
-    replica: Result<Arc<tokio::sync::Mutex<Replica>>, &'static str>,
+    replica: Result<Arc<Replica>, &'static str>,
+    disk: DiskQueue,
+    /// Keeps an older summary from replacing a newer one.
+    summary_order: Arc<Mutex<()>>,
     pub(super) tokens: Arc<Tokens>,
     pub(super) tables: Arc<KeyTables>,
     /// The revocations that the node has seen in keys files.
@@ -31,11 +38,11 @@ pub(crate) struct CredentialStore {
     pub(super) damage: Option<String>,
 }
 
-/// The facts about the replica that must be available while it waits for the disk.
+/// The facts about the replica that must be available while it is busy.
 #[derive(Default)]
 pub(super) struct Summary {
     pub(super) heads: Heads,
-    pub(super) disk_error: Option<String>,
+    disk_error: Option<String>,
     pub(super) key_counts: Vec<(String, usize)>,
 }
 
@@ -65,11 +72,11 @@ impl CredentialStore {
             Some(_) if plan.cluster.is_some() && channel.is_none() => Err("`cluster.keys_file`"),
             Some(dir) => {
                 let failed = |error| BootError::CredentialFile(dir.join(FILE_NAME), error);
-                let mut replica =
+                let replica =
                     Replica::new(dir, rand::random(), Arc::clone(tables), file_revocations.clone());
                 // In an upgrade, the running process has verified the file and still writes to it.
                 if !is_successor {
-                    damage = set_aside_if_damaged(&mut replica, dir).map_err(failed)?;
+                    damage = set_aside_if_damaged(&replica, dir).map_err(failed)?;
                 }
                 replica.load().map_err(failed)?;
                 Ok(replica)
@@ -86,7 +93,9 @@ impl CredentialStore {
                 .map(|replica| replica.state().tokens.clone())
                 .unwrap_or_default(),
             summary: Arc::new(Mutex::new(replica.as_ref().map(Summary::of).unwrap_or_default())),
-            replica: replica.map(|replica| Arc::new(tokio::sync::Mutex::new(replica))),
+            replica: replica.map(Arc::new),
+            disk: DiskQueue::default(),
+            summary_order: Arc::default(),
             freshness: watch::Sender::new(freshness),
             damage,
             file_revocations,
@@ -121,33 +130,68 @@ impl CredentialStore {
         self.entry_count() > 0 || uses_store(plan)
     }
 
-    /// Runs `operation` on a blocking thread. The error is worded to follow the node's name.
+    /// Why the latest changes may not be on the disk.
+    pub(super) fn disk_error(&self) -> Option<String> {
+        if self.disk.is_busy_for(DISK_TIMEOUT) {
+            return Some(DiskError::Stalled.to_string());
+        }
+        self.summary.lock().disk_error.clone()
+    }
+
+    /// Runs `operation`, which must not save or load, on a blocking thread. The error is worded to
+    /// follow the node's name.
     pub(super) async fn with_replica<T: Send + 'static>(
         &self,
-        operation: impl FnOnce(&mut Replica) -> Result<T, DiskError> + Send + 'static,
+        operation: impl FnOnce(&Replica) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, String> {
+        let task = tokio::task::spawn_blocking(self.job(operation)?);
+        task.await.map_err(disk_failure)?.map_err(disk_failure)
+    }
+
+    /// Runs an `operation` that saves or loads, and waits at most `limit` for it. The error is
+    /// worded to follow the node's name.
+    pub(super) async fn with_file(
+        &self,
+        limit: Duration,
+        operation: fn(&Replica) -> Result<(), DiskError>,
+    ) -> Result<(), String> {
+        self.disk.run(limit, self.job(operation)?).await.map_err(disk_failure)
+    }
+
+    /// Saves the entries that a peer has pushed. The peer adds the file's name to the error.
+    pub(super) async fn save_pushed(&self) -> Result<(), String> {
+        let job = self.job(Replica::save)?;
+        self.disk.run(DISK_TIMEOUT, job).await.map_err(|error| error.to_string())
+    }
+
+    /// Returns a blocking function that runs `operation` and then updates the summary.
+    fn job<T: 'static>(
+        &self,
+        operation: impl FnOnce(&Replica) -> T + Send + 'static,
+    ) -> Result<Box<dyn FnOnce() -> T + Send>, String> {
         let replica = self.replica.clone().map_err(|setting| format!("has no {setting}"))?;
-        let (mut replica, summary) = (replica.lock_owned().await, Arc::clone(&self.summary));
-        let task = tokio::task::spawn_blocking(move || {
-            let result = operation(&mut replica);
-            let previous = std::mem::replace(&mut *summary.lock(), Summary::of(&replica));
-            if let (None, Some(error)) = (previous.disk_error, replica.disk_error()) {
+        let (summary, order) = (Arc::clone(&self.summary), Arc::clone(&self.summary_order));
+        Ok(Box::new(move || {
+            let result = operation(&replica);
+            let _order = order.lock();
+            let next = Summary::of(&replica);
+            let error = next.disk_error.clone();
+            let previous = std::mem::replace(&mut *summary.lock(), next);
+            if let (None, Some(error)) = (previous.disk_error, error) {
                 tracing::error!(target: LOG_TARGET, error, "cannot save the credential store");
             }
             result
-        });
-        task.await.map_err(disk_failure)?.map_err(disk_failure)
+        }))
     }
 }
 
 impl Summary {
     fn of(replica: &Replica) -> Self {
-        let stores = replica.state().stores.iter();
-        Summary {
-            heads: replica.heads().clone(),
-            disk_error: replica.disk_error().map(str::to_owned),
-            key_counts: stores.map(|(name, store)| (name.clone(), store.count())).collect(),
+        let mut key_counts = Vec::new();
+        for (name, store) in &replica.state().stores {
+            key_counts.push((name.clone(), store.count()));
         }
+        Summary { heads: replica.heads(), disk_error: replica.disk_error(), key_counts }
     }
 }
 
@@ -157,7 +201,7 @@ pub(super) fn disk_failure(error: impl std::fmt::Display) -> String {
 
 /// Renames a damaged file and describes the damage. The node then starts with an empty store, so
 /// that its other rules work and its peers can refill the store.
-fn set_aside_if_damaged(replica: &mut Replica, dir: &Path) -> Result<Option<String>, DiskError> {
+fn set_aside_if_damaged(replica: &Replica, dir: &Path) -> Result<Option<String>, DiskError> {
     let error = match replica.verify() {
         Err(DiskError::Damaged(error)) => error,
         result => return result.map(|()| None),

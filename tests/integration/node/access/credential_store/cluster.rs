@@ -124,3 +124,37 @@ async fn node_that_cannot_save_is_not_a_copy() {
     fs::remove_dir(&obstacle).unwrap();
     assert_eq!(site.statuses(&site.sign_up(0, "acme").await).await, [200; 2]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a node waits for its disk"]
+async fn hanging_disk_blocks_no_revocation() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    let mut keys = Vec::new();
+    for user in ["a", "b", "c"] {
+        keys.push(site.sign_up(0, user).await);
+    }
+    // While this transaction is open, every write of the node hangs.
+    let database = redb::Builder::new()
+        .set_concurrency_mode(redb::ConcurrencyMode::MultiWriter)
+        .open(site.path("state2/credentials.redb"))
+        .unwrap();
+    let transaction = database.begin_write().unwrap();
+    for (node, user) in ["a", "b", "c"].into_iter().enumerate() {
+        let receipt = site.ok(node, REVOKE, json!({ "user": user })).await;
+        assert_eq!((&receipt["copies"], &receipt["missing"][0]["node"]), (&json!(2), &json!("n2")));
+        assert_eq!(site.statuses(&keys[node]).await, [401; 3]);
+    }
+    assert_eq!(site.ok(2, LIST, Value::Null).await["keys"], json!([]));
+    site.wait_for(2, "GET status", "the disk does not respond").await;
+
+    drop(transaction);
+    drop(database);
+    site.wait_until_resolved(2, "are not saved").await;
+    let valid = site.sign_up(2, "d").await;
+    for node in 0..3 {
+        site.stop_node(node).await;
+    }
+    site.start_node(2).await;
+    assert_eq!(site.statuses(&keys[2]).await, [401]);
+    assert_eq!(site.statuses(&valid).await, [200]);
+}

@@ -136,6 +136,14 @@ impl Site {
         .await;
     }
 
+    /// Waits until the node's status no longer mentions `problem`.
+    pub(super) async fn wait_until_resolved(&self, node: usize, problem: &str) {
+        wait_until("the problem is resolved", async || {
+            !self.ok(node, "GET status", Value::Null).await.to_string().contains(problem)
+        })
+        .await;
+    }
+
     /// Runs a command for the first node. Returns its output, or its error message.
     pub(super) fn cli(&self, line: &str) -> Result<String, String> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
