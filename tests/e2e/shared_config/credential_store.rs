@@ -82,6 +82,29 @@ fn apply_warns_about_stored_keys_that_lose_access_or_their_plan() {
     }
 }
 
+#[test]
+#[ignore = "needs root"]
+fn last_node_accepts_sign_ups_once_its_peers_are_forgotten() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_site();
+    site.nodes[1].stop();
+    site.nodes[1].start();
+    site.wait_for_cluster();
+    site.nodes[0].stop();
+    site.nodes[2].stop();
+    let (last, add) = (&mut site.nodes[1], "api-keys add acme --store customers");
+    for peer in ["lb1", "lb3"] {
+        last.run(add).expect(false, &["too few nodes"]);
+        last.wait_for_output(&format!("forget {peer}"), "is forgotten");
+    }
+    last.wait_for_output(add, "tg_");
+
+    // Its `cluster.peers` still lists lb1.
+    last.stop();
+    last.start();
+    last.wait_for_output(add, "tg_");
+}
+
 fn web() -> SocketAddr {
     ([127, 0, 0, 1], 8080).into()
 }

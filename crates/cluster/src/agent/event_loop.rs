@@ -323,6 +323,8 @@ impl<'a> AgentLoop<'a> {
         self.resolving = timed_out;
         self.machine.handle(time::now(), Input::UnresolvedSeeds(errors));
         self.machine.handle(time::now(), Input::Seeds(seeds));
+        // The absent seeds must be published before the node appears to have joined.
+        self.next_metrics_at = time::now();
     }
 
     /// Passes configuration and key changes to the machine, then carries out all of its outputs.
@@ -473,6 +475,7 @@ impl<'a> AgentLoop<'a> {
         *status.contacts.lock() = self.machine.contacts();
         *status.broken_links.lock() = self.machine.broken_links();
         *status.absent_peers.lock() = self.machine.absent_peers();
+        *status.saved_peers.lock() = self.machine.saved_peers();
         *status.metrics.lock() = self.machine.metrics();
     }
 }

@@ -29,6 +29,7 @@ pub(crate) struct AgentStatus {
     pub(crate) broken_links: Mutex<Vec<[NodeName; 2]>>,
     /// Expected peers that are not members.
     pub(crate) absent_peers: Mutex<Vec<AbsentPeer>>,
+    pub(crate) saved_peers: Mutex<Vec<SocketAddr>>,
     /// The current gossip keys, which a restarted agent also uses.
     pub(crate) keyring: Mutex<Option<Arc<Keyring>>>,
     pub(crate) address: Mutex<SocketAddr>,

@@ -93,6 +93,11 @@ impl Cluster {
         &self.initial_state
     }
 
+    /// The peers that `state_dir` lists now. They have neither left nor been forgotten.
+    pub fn saved_peers(&self) -> Vec<SocketAddr> {
+        self.status.saved_peers.lock().clone()
+    }
+
     /// Whether a peer has responded, or no peers are configured.
     pub fn has_peer_responded(&self) -> bool {
         self.status.peer_responded.load(Ordering::Relaxed)

@@ -83,6 +83,7 @@ impl Cluster {
             contacts: Mutex::default(),
             broken_links: Mutex::default(),
             absent_peers: Mutex::default(),
+            saved_peers: Mutex::new(state.peers.keys().copied().collect()),
             keyring: Mutex::new(plan.keys.as_ref().map(|keys| Arc::clone(&keys.keyring))),
             address: Mutex::new(bound),
             peer_responded: AtomicBool::new(plan.peers.is_empty()),

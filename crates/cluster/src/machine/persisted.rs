@@ -97,6 +97,11 @@ impl GossipMachine {
         self.persisted.changed = true;
     }
 
+    /// The addresses of the previously seen peers that have neither left nor been forgotten.
+    pub fn saved_peers(&self) -> Vec<SocketAddr> {
+        self.persisted.state.peers.keys().copied().collect()
+    }
+
     /// Number of previously seen peers that have not left.
     pub(super) fn saved_peer_count(&self) -> usize {
         self.persisted.state.peers.len()

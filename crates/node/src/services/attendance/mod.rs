@@ -5,6 +5,7 @@ mod monitor;
 mod register;
 mod roll;
 mod settings;
+mod size;
 mod store;
 mod sync;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -58,6 +60,8 @@ pub(crate) struct Attendance {
     /// The name of each absent peer and the start of its absence, by address.
     absent: Mutex<BTreeMap<String, (String, Instant)>>,
     counts: Mutex<Counts>,
+    /// How often `absent` has been updated.
+    roll_calls: AtomicU64,
 }
 
 /// Numbers of peers, by whether they are in maintenance.
@@ -78,7 +82,7 @@ impl Attendance {
     pub(crate) fn new(deps: AttendanceDeps) -> Self {
         let file = store::create(&deps.config.boot_plan);
         let (exchanges, absent, counts) = Default::default();
-        Attendance { deps, file, exchanges, absent, counts }
+        Attendance { deps, file, exchanges, absent, counts, roll_calls: AtomicU64::new(0) }
     }
 
     /// The expected nodes that are away, except for the members that are listed as failed.
@@ -165,6 +169,7 @@ impl Attendance {
             group.failed += u32::from(member.state == MemberState::Failed);
         }
         *self.counts.lock() = counts;
+        self.roll_calls.fetch_add(1, Ordering::Relaxed);
     }
 }
 

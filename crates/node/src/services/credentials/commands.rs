@@ -171,7 +171,8 @@ fn too_few_copies(outcome: &str, min_copies: usize, missing: &[MissingNode]) -> 
         message += &format!("; {node} {why}");
     }
     if min_copies > 1 {
-        message += "; retry later, or allow fewer with `--min-copies` (API: `min_copies`)";
+        message += "; retry later, run `tidegate forget` for nodes that are gone for good, or \
+                    allow fewer with `--min-copies` (API: `min_copies`)";
     }
     CommandError::Unavailable(message)
 }

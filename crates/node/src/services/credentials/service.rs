@@ -106,10 +106,9 @@ impl CredentialService {
     /// Whether the node knows of another node, running or not.
     pub(super) fn expects_peers(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| {
-            cluster.members().len() > 1
-                || cluster.remembered_peers() > 0
+            cluster.has_active_peer()
                 || !cluster.absent_peers().is_empty()
-                || !self.attendance.absent_members().is_empty()
+                || self.attendance.cluster_size() > 1
         })
     }
 
