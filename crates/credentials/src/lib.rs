@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod command;
+mod confirmation;
 mod database;
 mod entry;
 mod key_store;
@@ -28,6 +29,7 @@ mod tokens;
 mod transfer;
 
 pub use command::{Command, KeyCommand, NewKey, Rejection};
+pub use confirmation::Confirmation;
 pub use database::DiskError;
 pub use entry::{Entry, Heads};
 pub use key_store::KeyStore;

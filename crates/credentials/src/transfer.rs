@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::confirmation::Confirmation;
 use crate::database::DiskError;
 use crate::entry::{Entry, Heads};
 use crate::replica::Replica;
@@ -23,6 +24,8 @@ pub struct Response {
     pub heads: Heads,
     /// Why some of those entries are not on its disk.
     pub disk_error: Option<String>,
+    /// How far the peer vouches for `heads`. Version 0.5.0 omits it.
+    pub confirmation: Option<Confirmation>,
     entries: Vec<Entry>,
 }
 

@@ -7,35 +7,33 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rand::seq::SliceRandom as _;
 use tidegate_base::common::time;
-use tidegate_cluster::StartupSync;
 use tidegate_credentials::Replica;
 use tokio::time::{sleep, timeout};
 
 use super::LOG_TARGET;
+use super::freshness::Search;
 use super::peers::Peer;
 use super::service::CredentialService;
-use super::store::{DISK_TIMEOUT, Freshness};
+use super::store::DISK_TIMEOUT;
 
 const TICK: Duration = Duration::from_millis(100);
 /// Ticks between two comparisons with a random peer, and between two attempts to save.
 const TICKS_PER_ROUND: u64 = 20;
 /// How long a silent peer delays the pull from the next peer.
 const NEXT_PEER_DELAY: Duration = Duration::from_millis(250);
-/// How long a starting node looks for a peer that has the store.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pulls from each peer that joins or announces news, and periodically from a random peer.
 pub(super) async fn follow_peers(weak: Weak<CredentialService>) {
-    let mut search_end = time::now() + SEARCH_TIMEOUT;
-    let mut is_confirmed = false;
+    let mut search = Search::new(time::now());
     for tick in 0_u64.. {
-        let Some(peers) = weak.upgrade().map(|service| service.due_peers(tick)) else { return };
-        is_confirmed |= pull_all(&peers).await;
         let Some(service) = weak.upgrade() else { return };
-        if !service.is_active() {
-            search_end = time::now() + SEARCH_TIMEOUT;
+        let peers = service.due_peers(tick, &search);
+        drop(service);
+        if !peers.is_empty() {
+            search.has_pulled = pull_all(&peers).await;
         }
-        service.update_freshness(is_confirmed, time::now() >= search_end);
+        let Some(service) = weak.upgrade() else { return };
+        search.update(&service, time::now());
         drop(service);
         sleep(TICK).await;
     }
@@ -93,40 +91,19 @@ async fn pull_from(peer: Arc<Peer>) -> Result<(), Arc<Peer>> {
 }
 
 impl CredentialService {
-    fn due_peers(&self, tick: u64) -> Vec<Arc<Peer>> {
+    fn due_peers(&self, tick: u64, search: &Search) -> Vec<Arc<Peer>> {
         if !self.is_active() || self.phase.is_superseded() {
             return Vec::new();
         }
         let mut peers = self.live_peers();
         peers.shuffle(&mut rand::rng());
+        let is_searching = !self.is_confirmed.load(Relaxed) && !search.is_over(time::now());
         if let Some(random) = peers.first()
-            && (tick.is_multiple_of(TICKS_PER_ROUND) || self.store.is_catching_up())
+            && (tick.is_multiple_of(TICKS_PER_ROUND) || is_searching)
         {
             random.has_news.store(true, Relaxed);
         }
         peers.retain(|peer| peer.has_news.load(Relaxed));
         peers
-    }
-
-    /// `is_confirmed` is true once [`pull_all`] has succeeded.
-    fn update_freshness(&self, is_confirmed: bool, is_search_over: bool) {
-        let has_joined =
-            self.cluster.iter().all(|cluster| cluster.startup_sync() == StartupSync::Complete);
-        let is_settled = has_joined || is_search_over;
-        let freshness =
-            if !self.is_active() || is_settled && (is_confirmed || !self.expects_peers()) {
-                Freshness::Current
-            } else if is_search_over {
-                Freshness::Unconfirmed
-            } else {
-                *self.store.freshness.borrow()
-            };
-        // An empty node cannot tell a new cluster from a lost disk until it reaches a peer.
-        let has_no_copy = !is_confirmed && self.store.entry_count() == 0 && self.expects_peers();
-        self.store.tables.set_incomplete(has_no_copy || freshness == Freshness::CatchingUp);
-        let previous = self.store.freshness.send_replace(freshness);
-        if freshness == Freshness::Unconfirmed && previous != freshness {
-            tracing::warn!(target: LOG_TARGET, "serving credentials that no peer has confirmed");
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! Runs the admin operations of the credential store.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -61,6 +62,7 @@ impl CredentialService {
             }
         }
 
+        let accepts_single_copy = min_copies <= 1 && !command.is_revocation();
         let (warnings, withdrawal) =
             (warnings(&command, &self.config.snapshot()), command.withdrawal());
         let count = match self.execute(command).await {
@@ -82,6 +84,8 @@ impl CredentialService {
         }
         missing.sort_by(|a, b| a.node.cmp(&b.node));
         if copies >= min_copies {
+            // This is how an operator starts a store without the absent nodes.
+            self.has_copy.fetch_or(accepts_single_copy, Relaxed);
             return Ok(StoreReceipt { count, copies, missing, warnings });
         }
         let outcome = match withdrawal {

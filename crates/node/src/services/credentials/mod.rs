@@ -3,6 +3,7 @@
 mod catch_up;
 mod commands;
 mod disk_queue;
+mod freshness;
 mod lifecycle;
 mod peers;
 mod rule_warnings;

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::replication::channel;
 use tidegate_cluster::{Cluster, MemberView};
-use tidegate_credentials::{Heads, Replica, Request, Response, Transfer};
+use tidegate_credentials::{Confirmation, Heads, Replica, Request, Response, Transfer};
 use tokio::time::{sleep, timeout};
 
-use super::store::{CredentialStore, disk_failure};
+use super::store::{CredentialStore, MISSING_SETTING, disk_failure};
 use crate::peers::peer_calls::{PeerQuery, is_unsupported};
 
 /// Time limit for one request, including its connection.
@@ -37,6 +37,8 @@ pub(super) struct Peer {
     too_old: OnceLock<String>,
     /// The heads in the peer's last response.
     heads: Mutex<Heads>,
+    /// The report that preceded the last complete pull.
+    confirmation: Mutex<Option<Confirmation>>,
     pulls: SharedTransfer,
     pushes: SharedTransfer,
 }
@@ -60,6 +62,7 @@ impl Peer {
             local: cluster.node_id(),
             too_old: OnceLock::new(),
             heads: Mutex::default(),
+            confirmation: Mutex::default(),
             pulls: SharedTransfer::default(),
             pushes: SharedTransfer::default(),
         }
@@ -74,12 +77,27 @@ impl Peer {
         !self.store.summary.lock().heads.covers(&self.heads.lock())
     }
 
+    /// How far the peer vouches for the entries that this node has fetched from it. A peer without
+    /// a store counts as empty.
+    pub(super) fn confirmation(&self) -> Option<Confirmation> {
+        *self.confirmation.lock()
+    }
+
     /// Fetches all entries that the peer has now.
     pub(super) async fn pull(&self) -> Result<(), String> {
         let pull = async {
             self.has_news.store(false, Relaxed);
             let start = self.store.with_replica(|replica| Ok(Transfer::pull(replica))).await?;
-            self.complete(start).await.map(drop)
+            let result = self.complete(start).await;
+            let confirmation = match &result {
+                Ok(response) => response.confirmation.unwrap_or(Confirmation::OLDER_RELEASE),
+                Err(error) if self.is_too_old() || error.starts_with(MISSING_SETTING) => {
+                    Confirmation::default()
+                }
+                Err(_) => return result.map(drop),
+            };
+            *self.confirmation.lock() = Some(confirmation);
+            result.map(drop)
         };
         self.pulls.run(Box::pin(pull)).await
     }
@@ -95,12 +113,15 @@ impl Peer {
         self.pushes.run(Box::pin(push)).await
     }
 
-    /// Runs a transfer to its end, and returns the last response.
+    /// Runs a transfer to its end, and returns the last response with the confirmation of the
+    /// first, because a pull fetches only the entries that the peer had then.
     async fn complete(&self, start: (Transfer, Request)) -> Result<Response, String> {
         let (mut transfer, mut request) = start;
+        let mut first_confirmation = None;
         loop {
             let mut response = within(REQUEST_TIMEOUT, self.send(&request)).await?;
             self.heads.lock().clone_from(&response.heads);
+            response.confirmation = *first_confirmation.get_or_insert(response.confirmation);
             let has_entries = response.has_entries();
             let step = self.store.with_replica(move |replica| {
                 Ok((transfer.advance(replica, &mut response)?, transfer, response))

@@ -10,7 +10,7 @@ use tidegate_admin::api_types::MissingNode;
 use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{Actor, NodeId, NodeName};
 use tidegate_cluster::{Cluster, MemberState};
-use tidegate_credentials::{Request, Response};
+use tidegate_credentials::{Confirmation, Request, Response};
 
 use super::peers::{BEING_UPGRADED, Peer};
 use super::store::CredentialStore;
@@ -27,6 +27,10 @@ pub(crate) struct CredentialService {
     pub(super) events: EventSink,
     /// Set once a rule uses a store or a peer has entries. Until then, an empty replica is silent.
     pub(super) is_needed: AtomicBool,
+    /// See [`Confirmation::confirmed`].
+    pub(super) is_confirmed: AtomicBool,
+    /// See [`Confirmation::has_copy`].
+    pub(super) has_copy: AtomicBool,
     attendance: Arc<Attendance>,
     peers: Mutex<HashMap<Actor, Arc<Peer>>>,
 }
@@ -43,6 +47,8 @@ impl CredentialService {
     ) -> Self {
         let (is_needed, peers) = Default::default();
         CredentialService {
+            is_confirmed: AtomicBool::new(false),
+            has_copy: AtomicBool::new(store.entry_count() > 0),
             store,
             name,
             phase,
@@ -112,6 +118,14 @@ impl CredentialService {
         })
     }
 
+    pub(super) fn confirmation(&self) -> Confirmation {
+        Confirmation {
+            confirmed: self.is_confirmed.load(Relaxed),
+            has_copy: self.has_copy.load(Relaxed),
+            cluster_size: self.attendance.cluster_size(),
+        }
+    }
+
     /// Handles a request from the node `sender`.
     pub(super) async fn respond(
         &self,
@@ -129,7 +143,10 @@ impl CredentialService {
             }
         }
         let is_push = matches!(request, Request::Push(_));
+        // Read before the heads, so that they include the entries that confirmed this node.
+        let confirmation = self.confirmation();
         let mut response = self.store.with_replica(|replica| request.respond(replica)).await?;
+        response.confirmation = Some(confirmation);
         if is_push {
             response.disk_error = self.store.save_pushed().await.err();
         }

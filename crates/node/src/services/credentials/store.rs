@@ -18,6 +18,8 @@ use crate::lifecycle::boot_error::BootError;
 use crate::peers::peer_channels;
 
 const PROTOCOL: &[u8] = b"tidegate-credentials/1";
+/// The start of the response of a node without a store. Peers compare it, so it must not change.
+pub(super) const MISSING_SETTING: &str = "has no";
 /// A disk counts as hanging after this time, which is below the timeout of a peer's request.
 pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -51,7 +53,7 @@ pub(super) struct Summary {
 pub(super) enum Freshness {
     /// The node is fetching them, and is not ready.
     CatchingUp,
-    /// The node serves its own copy, because no peer has responded.
+    /// The node serves its own copy, because its peers have not confirmed it.
     Unconfirmed,
     /// The node has them, or has no reason to expect any.
     Current,
@@ -169,7 +171,8 @@ impl CredentialStore {
         &self,
         operation: impl FnOnce(&Replica) -> T + Send + 'static,
     ) -> Result<Box<dyn FnOnce() -> T + Send>, String> {
-        let replica = self.replica.clone().map_err(|setting| format!("has no {setting}"))?;
+        let replica =
+            self.replica.clone().map_err(|setting| format!("{MISSING_SETTING} {setting}"))?;
         let (summary, order) = (Arc::clone(&self.summary), Arc::clone(&self.summary_order));
         Ok(Box::new(move || {
             let result = operation(&replica);

@@ -158,3 +158,54 @@ async fn hanging_disk_blocks_no_revocation() {
     assert_eq!(site.statuses(&keys[2]).await, [401]);
     assert_eq!(site.statuses(&valid).await, [200]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: nodes search for their peers"]
+async fn empty_replacements_do_not_confirm_each_other() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    let key = site.sign_up(0, "acme").await;
+    for node in 0..3 {
+        site.stop_node(node).await;
+    }
+    for node in [1, 2] {
+        fs::remove_dir_all(site.path(&format!("state{node}"))).unwrap();
+        site.start_node(node).await;
+    }
+    let new_key = site.sign_up(2, "globex").await;
+    for node in [1, 2] {
+        site.wait_for(node, "GET status", "may be outdated").await;
+    }
+    assert_eq!(site.statuses(&new_key).await, [200; 2]);
+    assert_eq!(site.statuses(&key).await, [503; 2]);
+
+    site.start_node(0).await;
+    for node in 0..3 {
+        site.wait_until_resolved(node, "may be outdated").await;
+    }
+    assert_eq!(site.statuses(&key).await, [200; 3]);
+    assert_eq!(site.statuses("unknown").await, [401; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: nodes search for their peers"]
+async fn outdated_node_and_its_empty_peer_are_no_majority() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    let key = site.sign_up(0, "acme").await;
+    site.stop_node(2).await;
+    site.ok(0, REVOKE, json!({ "user": "acme" })).await;
+    site.stop_node(0).await;
+    site.stop_node(1).await;
+    fs::remove_file(site.path("state1/credentials.redb")).unwrap();
+    site.start_node(2).await;
+    site.start_node(1).await;
+    wait_until("both nodes serve the copy", async || site.statuses(&key).await == [200; 2]).await;
+    for node in [1, 2] {
+        site.wait_for(node, "GET status", "may be outdated").await;
+    }
+
+    site.start_node(0).await;
+    for node in 0..3 {
+        site.wait_until_resolved(node, "may be outdated").await;
+    }
+    assert_eq!(site.statuses(&key).await, [401; 3]);
+}
