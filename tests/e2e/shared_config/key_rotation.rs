@@ -1,7 +1,8 @@
 //! `tidegate keys rotate` and `keys export`.
 
-use std::io::{BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -11,7 +12,7 @@ use tidegate_test_support::response::Response;
 
 use super::site::{Member, Output, REQUIREMENTS, Site, TIMEOUT, rules};
 use crate::harness::load::Load;
-use crate::harness::{acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, wait_until};
 
 #[test]
 #[ignore = "needs root"]
@@ -211,6 +212,33 @@ fn joining_node_gets_the_rotated_key_and_delays_the_next_rotation() {
     host.run(&format!("join 10.0.0.1 {token} {options}")).expect(true, &[]);
     assert_eq!(fs::read_to_string(dir.join("cluster.keys")).unwrap(), export(&site.nodes[0]));
     site.nodes[0].run("keys rotate").expect(false, &["lb2, which has not started yet"]);
+}
+
+#[test]
+#[ignore = "needs root and strace"]
+fn reload_works_while_a_rotation_waits_for_the_disk() {
+    let requirements = [&REQUIREMENTS[..], &[Requirement::Tool("strace", "strace")]].concat();
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let site = Site::start(1);
+    rotate(&site, 0);
+    let node = &site.nodes[0];
+    let (pid, temp_file) = (node.status()["pid"].to_string(), node.state_path("rotated.keys.new"));
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-o", "/dev/null", "-e", "inject=fsync:delay_enter=100s", "-p", &pid, "-P"]);
+    let mut strace = strace.arg(&temp_file).stderr(Stdio::piped()).spawn().unwrap();
+    let mut messages = BufReader::new(strace.stderr.take().unwrap()).lines();
+    assert!(messages.any(|line| line.unwrap().contains("attached")));
+
+    let rotation = thread::spawn(node.command("keys rotate"));
+    wait_until("the write starts", TIMEOUT, || temp_file.exists().then_some(()));
+    let reload = node.run("reload");
+    let is_still_writing = temp_file.exists();
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    reload.expect(true, &[]);
+    assert!(is_still_writing);
+    rotation.join().unwrap();
+    rotate(&site, 0);
 }
 
 /// Rotates the key, and checks that all nodes have only the new one. The command is repeated,
