@@ -39,7 +39,8 @@ impl BackendRef {
 }
 
 /// The value of an override. A `fingerprint` identifies the backend's configuration when the
-/// override was issued. A node that configures the backend differently does not apply the override.
+/// override was issued. A node that configures the backend differently does not apply the override,
+/// unless it is a [pinned drain](super::is_pinned_drain).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverrideValue {
     /// The override is lifted, so the configuration applies again.

@@ -31,7 +31,7 @@ pub use shared::Overrides;
 pub use split::{MAX_SPLIT_GROUPS, Split};
 pub use store::{
     AutomaticBan, IssuedSplit, MAX_BACKEND_OVERRIDES, MAX_BANS, OverrideStore, StoreFull,
-    TOMBSTONE_RETENTION, issued_at_ms,
+    TOMBSTONE_RETENTION, is_pinned_drain, issued_at_ms,
 };
 pub use sums::Digest;
 

@@ -110,6 +110,18 @@ impl Overrides {
         true
     }
 
+    /// Makes the drains of `keys`, which an older version has issued, survive edits of their
+    /// backends.
+    pub fn pin_drains(&self, now: Instant, keys: &[OverrideKey]) {
+        for key in keys {
+            self.store.lock().pin_drain(now, key);
+            self.queue_unsent(key.clone(), MAX_UNSENT);
+        }
+        if !keys.is_empty() {
+            self.notify_changed();
+        }
+    }
+
     /// Issues an automatic ban for the whole cluster. Returns `false` if an operator has banned the
     /// same network.
     ///

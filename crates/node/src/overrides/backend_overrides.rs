@@ -5,8 +5,8 @@
 //! identify a pool by name, which is `rule/route` for a route and `upstream:NAME` for an upstream.
 //! Older nodes have no rule with that name and ignore the override.
 //!
-//! An override applies only while its backend is configured as it was when the override was issued.
-//! A reload that changes that backend ends the override on that node.
+//! An addition, removal or weight applies only while its backend is configured as it was when the
+//! override was issued. A drain applies whenever the pool has the backend.
 
 use std::borrow::Cow;
 use std::cell::{LazyCell, OnceCell};
@@ -15,8 +15,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tidegate_base::common::{Endpoint, PoolKey, RuleName, stable_hash};
+use tidegate_cluster::crdt::Register;
 use tidegate_cluster::overrides::{
-    BackendRef, Override, OverrideKey, OverrideStore, OverrideValue,
+    BackendRef, Override, OverrideKey, OverrideStore, OverrideValue, is_pinned_drain,
 };
 use tidegate_config::Plan;
 use tidegate_net::tls::OriginatePlan;
@@ -62,6 +63,12 @@ impl<'a> IndexedPool<'a> {
         let index = || self.plan.backends.iter().rev().map(|plan| (&plan.address, plan)).collect();
         self.backends.get_or_init(index).get(backend).copied()
     }
+
+    /// Whether `backend` is configured, or could be an address of a configured name.
+    fn may_contain(&self, backend: &Endpoint) -> bool {
+        self.find(backend).is_some()
+            || self.plan.backends.iter().any(|plan| plan.address.fixed_address().is_none())
+    }
 }
 
 /// All pools, by the names that overrides use.
@@ -103,16 +110,32 @@ pub(crate) fn applies_to(value: OverrideValue, configured: u64) -> bool {
     }
 }
 
-/// The backend overrides that are neither lifted nor expired: backend, version, value, and whether
+/// The value of `register` for a backend with the fingerprint `configured`. A pinned drain takes on
+/// that fingerprint, so that it applies.
+pub(crate) fn value_for(register: &Register<Override>, configured: u64) -> OverrideValue {
+    match register.value.value {
+        OverrideValue::Drain { close_connections, .. } if is_pinned_drain(register) => {
+            OverrideValue::Drain { close_connections, fingerprint: configured }
+        }
+        value => value,
+    }
+}
+
+/// Like [`override_applies`], but also true for every pinned drain.
+fn register_applies(register: &Register<Override>, configured: Option<&BackendPlan>) -> bool {
+    is_pinned_drain(register) || override_applies(register.value.value, configured)
+}
+
+/// The backend overrides that are neither lifted nor expired: backend, register, value, and whether
 /// it is a drain.
 fn active_overrides(
     store: &OverrideStore,
     now: Instant,
-) -> impl Iterator<Item = (&BackendRef, u64, &Override, bool)> {
+) -> impl Iterator<Item = (&BackendRef, &Register<Override>, &Override, bool)> {
     store.backends().filter(move |(_, register)| register.value.is_active(now)).filter_map(
         |(key, register)| match key {
             OverrideKey::Client(_) => None,
-            OverrideKey::Drain(target) => Some((target, register.version, &register.value, true)),
+            OverrideKey::Drain(target) => Some((target, register, &register.value, true)),
             // Only the configuration may name a local socket, whatever a peer sends.
             OverrideKey::Backend(target)
                 if target.backend.unix_path().is_some()
@@ -120,9 +143,7 @@ fn active_overrides(
             {
                 None
             }
-            OverrideKey::Backend(target) => {
-                Some((target, register.version, &register.value, false))
-            }
+            OverrideKey::Backend(target) => Some((target, register, &register.value, false)),
         },
     )
 }
@@ -236,14 +257,36 @@ pub(crate) fn closing_drains(
     now: Instant,
 ) -> HashMap<BackendRef, u64> {
     let pools = pools_by_name(file_plan);
-    let closing_drain = |(target, version, entry, _): (&BackendRef, u64, &Override, bool)| {
-        let configured = pools.get(&target.rule)?.find(&target.backend);
-        let closes_connections =
-            matches!(entry.value, OverrideValue::Drain { close_connections: true, .. });
-        (closes_connections && override_applies(entry.value, configured))
-            .then(|| (target.clone(), version))
-    };
-    active_overrides(store, now).filter_map(closing_drain).collect()
+    let mut drains = HashMap::new();
+    for (target, register, entry, _) in active_overrides(store, now) {
+        if let OverrideValue::Drain { close_connections: true, .. } = entry.value
+            && let Some(pool) = pools.get(&target.rule)
+            && register_applies(register, pool.find(&target.backend))
+        {
+            drains.insert(target.clone(), register.version);
+        }
+    }
+    drains
+}
+
+/// The drains from an older version that are in effect, but would not survive an edit.
+pub(super) fn unpinned_drains(
+    file_plan: &Plan,
+    store: &OverrideStore,
+    now: Instant,
+) -> Vec<OverrideKey> {
+    let pools = LazyCell::new(|| pools_by_name(file_plan));
+    let mut keys = Vec::new();
+    for (target, register, entry, is_drain) in active_overrides(store, now) {
+        if is_drain
+            && !is_pinned_drain(register)
+            && let Some(pool) = pools.get(&target.rule)
+            && override_applies(entry.value, pool.find(&target.backend))
+        {
+            keys.push(OverrideKey::Drain(target.clone()));
+        }
+    }
+    keys
 }
 
 /// The drained backends of each pool in `file_plan`.
@@ -255,9 +298,9 @@ pub(crate) fn drained_backends<'a>(
     let pools = pools_by_name(file_plan);
     let mut drained: HashMap<_, HashSet<_>> =
         pools.keys().map(|name| (*name, HashSet::new())).collect();
-    for (target, _, entry, is_drain) in active_overrides(store, now) {
+    for (target, register, _, is_drain) in active_overrides(store, now) {
         let Some(pool) = pools.get(&target.rule) else { continue };
-        if is_drain && override_applies(entry.value, pool.find(&target.backend)) {
+        if is_drain && register_applies(register, pool.find(&target.backend)) {
             drained.entry(&pool.plan.rule).or_default().insert(target.backend.clone());
         }
     }
@@ -272,8 +315,10 @@ pub(super) fn list_overrides(
 ) -> Vec<OverrideEntry> {
     let pools = pools_by_name(plan);
     let upstream_users = LazyCell::new(|| upstream_users(plan));
+    // An added name can resolve to a drained address.
+    let extended: HashSet<_> = added_backends(plan, store, now).into_keys().collect();
     let mut sorted: Vec<OverrideEntry> = active_overrides(store, now)
-        .map(|(target, since_ms, entry, _)| {
+        .map(|(target, register, entry, is_drain)| {
             let key = PoolKey::parse(&target.rule.0);
             let inactive_reason = match pools.get(&target.rule) {
                 None if key.upstream_name().is_some() => {
@@ -287,8 +332,15 @@ pub(super) fn list_overrides(
                     Some("this node has no rule or route with this name")
                 }
                 None => Some("this node has no rule with this name"),
-                Some(pool) if !override_applies(entry.value, pool.find(&target.backend)) => {
+                Some(pool) if !register_applies(register, pool.find(&target.backend)) => {
                     Some("the backend's configuration differs from when the override was issued")
+                }
+                Some(pool)
+                    if is_drain
+                        && !pool.may_contain(&target.backend)
+                        && !extended.contains(&target.rule) =>
+                {
+                    Some("the backend is not in the pool, and is drained if it returns")
                 }
                 Some(_) => None,
             };
@@ -300,7 +352,7 @@ pub(super) fn list_overrides(
                 label,
                 value: entry.value,
                 issued_by,
-                since_ms,
+                since_ms: register.version,
                 inactive_reason,
             }
         })
@@ -420,12 +472,12 @@ mod tests {
         let reconfigured =
             plan("\"10.0.0.1:80\", { address: \"10.0.0.2:80\", weight: 7 }, \"10.0.0.9:80\"");
         assert_eq!(applied(&reconfigured), ["10.0.0.2:80 7", "10.0.0.9:80 1", "10.0.0.8:80 3"]);
-        assert!(drained(&reconfigured).is_empty());
+        assert_eq!(drained(&reconfigured), drained(&file));
         let inactive_count = list_overrides(&reconfigured, &store, now)
             .iter()
             .filter(|entry| entry.inactive_reason.is_some())
             .count();
-        assert_eq!(inactive_count, 3);
+        assert_eq!(inactive_count, 2);
         // Removals and weights do not apply to backends that left the file.
         let reduced = plan("\"10.0.0.3:80\"");
         assert_eq!(applied(&reduced), ["10.0.0.3:80 1", "10.0.0.8:80 3", "10.0.0.9:80 2"]);

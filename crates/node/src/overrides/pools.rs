@@ -117,6 +117,9 @@ impl PoolOverrides {
         // Hold the lock throughout, or an older state might be set last.
         let _guard = self.pool_update_lock.lock();
         let now = time::now();
+        let unpinned =
+            self.overrides.with_store(|store| backend_overrides::unpinned_drains(plan, store, now));
+        self.overrides.pin_drains(now, &unpinned);
         let mut drained = self
             .overrides
             .with_store(|store| backend_overrides::drained_backends(plan, store, now));
@@ -179,6 +182,10 @@ impl PoolOverrides {
         let mut entries: Vec<_> = splits.into_values().map(describe).collect();
         entries.sort_by(|a, b| a.rule.cmp(&b.rule));
         entries
+    }
+
+    pub(crate) fn is_drained(&self, target: BackendRef) -> bool {
+        self.overrides.active(time::now(), &OverrideKey::Drain(target)).is_some()
     }
 
     pub(crate) fn has_backend_overrides(&self) -> bool {

@@ -1,7 +1,9 @@
 //! An override issued on one node applies to the traffic of all nodes.
 
+mod edits;
 mod moved;
 mod routes;
+mod site;
 pub(super) mod splits;
 mod upstream_commands;
 

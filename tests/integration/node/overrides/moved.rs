@@ -1,94 +1,14 @@
 //! Overrides follow backends that move into or out of an upstream.
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
 use tidegate::admin::api_types::Status;
-use tidegate::node::ReloadOutcome;
 
-use crate::node::http::raw_http::{header, http_backend, send};
-use crate::node::overrides::splits::expect_output;
-use crate::node::overrides::wait_for_convergence;
-use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
-use crate::support::backend::Backend;
-
-const INLINE: &str = "backends: ['$a', '$b']";
-const UPSTREAM: &str = "upstream: app";
-
-/// Three backends. In configurations and commands, `$a`, `$b` and `$c` stand for their addresses.
-struct Site([Backend; 3]);
-
-impl Site {
-    async fn new() -> Site {
-        let named = |name: &'static str| {
-            http_backend(move |_| {
-                format!("HTTP/1.1 200 OK\r\nX-Name: {name}\r\nContent-Length: 0\r\n\r\n")
-            })
-        };
-        Site([named("a").await, named("b").await, named("c").await])
-    }
-
-    fn expand(&self, text: &str) -> String {
-        let mut text = text.to_owned();
-        for (name, backend) in ["$a", "$b", "$c"].into_iter().zip(&self.0) {
-            text = text.replace(name, &backend.address.to_string());
-        }
-        text
-    }
-
-    /// A configuration with the keys of the upstream `app`, and of the routes `x` and `y`.
-    fn config(&self, host: Ipv4Addr, app: &str, routes: &[&str]) -> String {
-        let mut list = Vec::new();
-        for (name, keys) in ["x", "y"].into_iter().zip(routes) {
-            list.push(format!("{{ name: {name}, match: {{ path: /{name} }}, {keys} }}"));
-        }
-        let rule = web_rule(host, &format!("protocol: http, routes: [{}]", list.join(", ")));
-        self.expand(&format!("upstreams: [{{ name: app, {app} }}]\n{rule}"))
-    }
-
-    async fn start(&self, routes: &[&str]) -> TestNode {
-        let host = unique_host();
-        TestNode::start(host, &self.config(host, INLINE, routes)).await
-    }
-
-    /// Starts a cluster of two nodes with different routes.
-    async fn start_pair(&self, first: &[&str], second: &[&str]) -> Vec<TestNode> {
-        let (seed, mut nodes) = (unique_host(), Vec::new());
-        for (host, routes) in [(seed, first), (unique_host(), second)] {
-            let keys =
-                format!("node_name: '{host}', bind_addr: '{host}:9090', peers: ['{seed}:9090']");
-            let config = self.config(host, INLINE, routes) + &format!("cluster: {{ {keys} }}\n");
-            nodes.push(TestNode::start(host, &config).await);
-        }
-        wait_for_convergence(&nodes).await;
-        nodes
-    }
-
-    /// Returns whether the node accepts the configuration.
-    async fn reload(&self, node: &TestNode, app: &str, routes: &[&str]) -> bool {
-        node.reload(&self.config(node.host, app, routes)).await == ReloadOutcome::Applied
-    }
-
-    async fn run(&self, node: &TestNode, command: &str, expected: &str) {
-        expect_output(node, &self.expand(command), expected).await;
-    }
-}
-
-/// Waits until exactly the backends in `names` respond for `route`.
-async fn expect_backends(node: &TestNode, route: &str, names: &str) {
-    wait_until(&format!("{route} uses {names}"), || async {
-        let mut seen = BTreeSet::new();
-        for _ in 0..40 {
-            let response = send(node, 1, &format!("GET /{route}"), &[]).await;
-            seen.insert(header(&response, "x-name").unwrap_or("error").to_owned());
-        }
-        String::from_iter(seen) == names
-    })
-    .await;
-}
+use super::site::{INLINE, Site, UPSTREAM, expect_backends};
+use crate::node::http::raw_http::{http_backend, send};
+use crate::node::world::{TestNode, unique_host, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn routes_merge_only_if_their_overrides_agree() {
@@ -161,12 +81,17 @@ async fn move_cannot_restart_a_stopped_canary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_explains_a_drain_that_a_move_has_ended() {
+async fn drain_survives_a_move_that_edits_its_backend() {
     let site = Site::new().await;
     let node = site.start(&[INLINE]).await;
     site.run(&node, "drain $b", "is drained").await;
-    assert!(site.reload(&node, "backends: [{ address: '$b', weight: 2 }]", &[UPSTREAM]).await);
-    site.run(&node, "status", "the backend's configuration differs").await;
+    assert!(
+        site.reload(&node, "backends: ['$a', { address: '$b', weight: 2 }]", &[UPSTREAM]).await
+    );
+    expect_backends(&node, "x", "a").await;
+    site.run(&node, "undrain $b --upstream app", "back in service").await;
+    assert!(site.reload(&node, INLINE, &[INLINE]).await);
+    expect_backends(&node, "x", "ab").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,7 @@
 //! The overrides of one node. The store is pure and bounded, and merges converge in any order.
 
 mod automatic;
+mod pinned;
 mod reissue;
 mod splits;
 
@@ -8,6 +9,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 pub use automatic::{AutomaticBan, issued_at_ms};
+pub use pinned::is_pinned_drain;
 pub use splits::IssuedSplit;
 use tidegate_base::common::{Actor, NodeName};
 
@@ -93,7 +95,8 @@ impl OverrideStore {
         };
         let entry = Override { value, issued_by: self.name.clone(), expires_at, retain_until };
         let version = known.max(unix_ms);
-        let register = Register { version, writer: self.writer, value: entry };
+        let mut register = Register { version, writer: self.writer, value: entry };
+        pinned::pin_if_drain(&mut register);
         if let Insertion::Full(capacity) = self.insert(now, key.clone(), register) {
             return Err(StoreFull(capacity));
         }
@@ -303,6 +306,11 @@ impl OverrideStore {
     /// The override of `key`, if it is in effect.
     pub fn active(&self, key: &OverrideKey, now: Instant) -> Option<&Override> {
         self.table(key).value(key).filter(|entry| entry.is_active(now))
+    }
+
+    /// The stored version of `key`, even if its override is lifted.
+    pub fn version(&self, key: &OverrideKey) -> Option<u64> {
+        self.table(key).register(key).map(|register| register.version)
     }
 
     /// The row of `key`, for other nodes.

@@ -193,7 +193,10 @@ impl BackendPlanner {
             }
             (Some(_), _) => OverrideValue::Lifted,
         };
-        let message = format!("{} was added to {name}", display_name(backend, &[pool]));
+        let mut message = format!("{} was added to {name}", display_name(backend, &[pool]));
+        if self.pool_overrides.is_drained(pool.backend_ref(backend)) {
+            message += &format!("; it stays drained until you run `tidegate undrain {backend}`");
+        }
         Ok((vec![(OverrideKey::Backend(pool.backend_ref(backend)), value)], None, message))
     }
 

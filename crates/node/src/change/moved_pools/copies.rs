@@ -6,11 +6,14 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use tidegate_base::common::RuleName;
-use tidegate_cluster::overrides::{BackendRef, OverrideKey, OverrideStore, OverrideValue};
+use tidegate_cluster::crdt::Register;
+use tidegate_cluster::overrides::{
+    BackendRef, Override, OverrideKey, OverrideStore, OverrideValue,
+};
 
 use crate::change::moves::{Move, moves_between};
 use crate::change::route_table::{RouteTable, is_upstream};
-use crate::overrides::backend_overrides::applies_to;
+use crate::overrides::backend_overrides::{applies_to, value_for};
 
 /// The effect of a change of routes on the overrides.
 #[derive(Default)]
@@ -38,7 +41,7 @@ impl Copies {
         for (key, register) in store.backends() {
             let Some(target) = target(key) else { continue };
             keys.entry(&target.rule).or_default().push(key);
-            stored.insert(key, (register.value.value, register.version));
+            stored.insert(key, register);
         }
         let mut by_destination: HashMap<_, Vec<_>> = HashMap::new();
         for moved in moves_between(old, new) {
@@ -81,9 +84,10 @@ fn emptied_pools(table: &RouteTable, store: &OverrideStore) -> HashSet<RuleName>
     for (key, register) in store.backends() {
         let Some(BackendRef { rule, backend }) = target(key) else { continue };
         let (configured, address) = (table.backends(rule), backend.to_string());
-        let value = register.value.value;
         // A backend that is not in the configuration has the fingerprint 0.
-        if applies_to(value, configured.get(&address).copied().unwrap_or(0)) {
+        let fingerprint = configured.get(&address).copied().unwrap_or(0);
+        let value = value_for(register, fingerprint);
+        if applies_to(value, fingerprint) {
             let in_service = pools
                 .entry(rule)
                 .or_insert_with(|| configured.keys().map(|name| (name.clone(), true)).collect());
@@ -102,7 +106,7 @@ fn emptied_pools(table: &RouteTable, store: &OverrideStore) -> HashSet<RuleName>
 struct PoolChange<'a> {
     old: &'a RouteTable,
     new: &'a RouteTable,
-    stored: HashMap<&'a OverrideKey, (OverrideValue, u64)>,
+    stored: HashMap<&'a OverrideKey, &'a Register<Override>>,
 }
 
 /// The override of one backend in `pool`. If none applies, it is lifted with version 0.
@@ -139,9 +143,13 @@ impl PoolChange<'_> {
         let configured = self.new.backends(to).get(&address);
         let is_added = configured.is_none() && matches!(key, OverrideKey::Backend(_));
         // The sources are the old pools that configure the backend exactly as the destination does.
+        // A drain also follows a backend whose settings change.
+        let follows_edits = configured.is_some() && matches!(key, OverrideKey::Drain(_));
         let mut sources: Vec<_> = moves
             .iter()
-            .filter(|moved| self.old.backends(moved.from).get(&address) == configured)
+            .filter(|moved| {
+                follows_edits || self.old.backends(moved.from).get(&address) == configured
+            })
             .filter(|moved| moved.includes_added || !is_added)
             .map(|moved| self.state(moved.from, key, configured))
             .collect();
@@ -178,7 +186,7 @@ impl PoolChange<'_> {
             let other = sources.iter().find(|state| state.value != current.value)?;
             return Some(conflict(other.pool, to));
         }
-        let stored_version = self.stored.get(key).map(|(_, version)| *version);
+        let stored_version = self.stored.get(key).map(|register| register.version);
         // The destination's own override is newer than all sources, so it stays.
         if sources.iter().all(|state| Some(state.version) < stored_version) {
             return None;
@@ -208,7 +216,11 @@ impl PoolChange<'_> {
         key: &OverrideKey,
         configured: Option<&u64>,
     ) -> State<'a> {
-        let stored = self.stored.get(&key_in(pool, key)).copied();
+        let stored = self.stored.get(&key_in(pool, key)).map(|register| match configured {
+            Some(fingerprint) => (value_for(register, *fingerprint), register.version),
+            // The drain of a deleted backend keeps its fingerprint, so that it blocks no merge.
+            None => (register.value.value, register.version),
+        });
         let applicable = stored.filter(|(value, _)| {
             *value == OverrideValue::Lifted || applies_to(*value, configured.copied().unwrap_or(0))
         });

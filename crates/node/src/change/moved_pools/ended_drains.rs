@@ -36,7 +36,11 @@ impl MovedPools {
                     continue;
                 }
                 for backend in &backends {
-                    if find_backend(from, backend).is_some() && find_backend(to, backend).is_none()
+                    // Within its pool, the drain of an address also covers the names that resolve to it.
+                    let is_covered = key == pool && backend.fixed_address().is_some();
+                    if !is_covered
+                        && find_backend(from, backend).is_some()
+                        && find_backend(to, backend).is_none()
                     {
                         warnings.insert(format!(
                             "the drain of {backend} does not cover the new backends of {key}; if \

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::copies::{CopiedOverride, Copies, find_emptied_pool, target};
 use super::layout::{PoolLayout, inlined};
+use super::renames::renamed_drains;
 use super::store::LayoutStore;
 use super::uses_upstream;
 use crate::change::route_table::{RouteTable, is_upstream};
@@ -247,15 +248,17 @@ impl MovedPools {
         sync
     }
 
-    /// The overrides to copy when `next` replaces the running plan. Every move involves an
-    /// upstream, so the comparison is skipped if neither plan has one.
+    /// The overrides to copy when `next` replaces the running plan.
     fn copies_for(&self, next: &Plan) -> Copies {
-        let has_upstream =
-            self.config.plan().rules.iter().chain(next.rules.iter()).any(uses_upstream);
-        if !has_upstream || !self.pool_overrides.has_backend_overrides() {
+        if !self.pool_overrides.has_backend_overrides() {
             return Copies::default();
         }
-        self.copies(&RouteTable::of(&self.config.plan()), &RouteTable::new(next.rules.iter()))
+        let (old, new) = (RouteTable::of(&self.config.plan()), RouteTable::of(next));
+        let mut copies = self.copies(&old, &new);
+        copies
+            .overrides
+            .extend(self.overrides.with_store(|store| renamed_drains(&old, &new, store)));
+        copies
     }
 
     fn copies(&self, old: &RouteTable, new: &RouteTable) -> Copies {

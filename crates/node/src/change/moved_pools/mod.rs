@@ -5,6 +5,7 @@ mod copies;
 mod ended_drains;
 mod follow;
 mod layout;
+mod renames;
 mod store;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -20,6 +21,7 @@ pub(crate) use self::layout::PoolLayout;
 pub(crate) use self::store::LayoutStore;
 use super::moves::moves_between;
 use super::route_table::{RouteTable, is_upstream};
+use crate::overrides::backend_overrides::value_for;
 
 /// An override that stayed behind when its backend moved, and one of its copies.
 pub(crate) struct SupersededOverride {
@@ -72,7 +74,7 @@ pub(crate) fn superseded_overrides(
     let mut unused = Vec::new();
     for (key, register) in store.backends().filter(|(_, register)| register.value.is_active(now)) {
         let (OverrideKey::Drain(target) | OverrideKey::Backend(target)) = key else { continue };
-        let (id, value) = ((&target.backend, register.version), register.value.value);
+        let (id, value) = ((&target.backend, register.version), value_for(register, 0));
         let is_upstream = is_upstream(&target.rule);
         match running.contains(&target.rule) {
             true => copies.entry((id, is_upstream)).or_default().push((key, value)),
