@@ -19,7 +19,7 @@ use super::overview::OverviewService;
 use super::splits::SplitCommands;
 use crate::backup::page_for_peer;
 use crate::change::moved_pools::PoolLayout;
-use crate::change::obsolete_splits::ObsoleteSplits;
+use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::shared_config::SharedConfig;
 use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
 use crate::services::attendance::Attendance;
@@ -44,7 +44,7 @@ pub(crate) struct QueryServer {
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) purge_service: Arc<PurgeService>,
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
-    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) obsolete_overrides: Arc<ObsoleteOverrides>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) connections: Arc<LiveConnections>,
     pub(crate) limited: Arc<LimitedClientList>,
@@ -125,7 +125,7 @@ impl QueryServer {
                 self.split_commands.confirm_split(&route, &weights).await?;
                 to_json(&true)
             }
-            PeerQuery::SplitRoutes => to_json(&self.obsolete_splits.split_route_ids()),
+            PeerQuery::SplitRoutes => to_json(&self.obsolete_overrides.split_route_ids()),
             PeerQuery::PoolLayout { unless_digest } => {
                 let plan = self.config.plan();
                 to_json(&(plan.digest != unless_digest).then(|| PoolLayout::new(plan.rules.iter())))

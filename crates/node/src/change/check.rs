@@ -8,7 +8,7 @@ use tidegate_net::Resolver;
 use super::dns_failures::new_name_warning;
 use super::moved_pools::MovedPools;
 use super::moved_splits::check_splits;
-use super::obsolete_splits::ObsoleteSplits;
+use super::obsolete_overrides::ObsoleteOverrides;
 use super::route_table::RouteTable;
 use super::warnings::{Activation, LimitSummary, limit_warnings, running_limits};
 use crate::change::warnings::ChangeWarnings;
@@ -41,7 +41,7 @@ pub(crate) struct ChangeCheck {
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) fallbacks: Arc<CertificateFallbacks>,
     pub(crate) moved_pools: Arc<MovedPools>,
-    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) obsolete_overrides: Arc<ObsoleteOverrides>,
     pub(crate) credentials: Arc<CredentialStore>,
 }
 
@@ -101,7 +101,7 @@ impl ChangeCheck {
             self.preflight.new_server_warning(next),
             new_name_warning(&self.resolver, &current, next),
         );
-        let mut routing = self.obsolete_splits.split_warnings(next);
+        let mut routing = self.obsolete_overrides.split_warnings(next);
         routing.extend(
             self.moved_pools.drain_warnings(next).into_iter().chain(services).chain(server),
         );

@@ -17,7 +17,7 @@ pub(crate) mod matching;
 pub(crate) mod moved_pools;
 mod moved_splits;
 pub(crate) mod moves;
-pub(crate) mod obsolete_splits;
+pub(crate) mod obsolete_overrides;
 pub(crate) mod reload;
 pub(crate) mod reload_status;
 pub(crate) mod round_robin;

@@ -19,7 +19,7 @@ use crate::admin::problems::LIST_ERRORS_HINT;
 use crate::change::activator::PlanActivator;
 use crate::change::check::{Change, ChangeCheck};
 use crate::change::dns_failures::dns_failure;
-use crate::change::obsolete_splits::ObsoleteSplits;
+use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::shared_config::SharedConfig;
 use crate::change::summary::{ConfigChanges, keys_requiring_restart};
@@ -46,7 +46,7 @@ pub(crate) struct Reloader {
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) expiry: Arc<ExpiryMonitor>,
-    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) obsolete_overrides: Arc<ObsoleteOverrides>,
     pub(crate) check: Arc<ChangeCheck>,
     pub(crate) activator: Arc<PlanActivator>,
     pub(crate) gossip_keys: Arc<GossipKeys>,
@@ -179,7 +179,7 @@ impl Reloader {
                 changes
                     .warnings
                     .extend(validation_warnings(warnings, &tidegate_config::display_name(path)));
-                Box::pin(self.obsolete_splits.end_obsolete_splits()).await;
+                Box::pin(self.obsolete_overrides.end_obsolete_splits()).await;
                 let summary = match changes.rules.len() {
                     0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),
                     0 if restart_keys.is_empty() && !previous_restart_keys.is_empty() => {

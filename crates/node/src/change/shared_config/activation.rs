@@ -21,7 +21,7 @@ use super::state::{ActiveRules, SharedConfig, Staged};
 use crate::admin::problems::LIST_ERRORS_HINT;
 use crate::change::activator::PlanActivator;
 use crate::change::check::ChangeCheck;
-use crate::change::obsolete_splits::ObsoleteSplits;
+use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::reload_status::ReloadStatus;
 use crate::change::warnings::validation_warnings;
 use crate::lifecycle::upgrade::OldProcesses;
@@ -59,7 +59,7 @@ pub(crate) struct Replicator {
     pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) expiry: Arc<ExpiryMonitor>,
-    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) obsolete_overrides: Arc<ObsoleteOverrides>,
     pub(crate) check: Arc<ChangeCheck>,
     pub(crate) activator: Arc<PlanActivator>,
 }

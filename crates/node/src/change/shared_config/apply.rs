@@ -288,7 +288,7 @@ impl Replicator {
         options: ChangeOptions,
     ) -> Result<ApplyReport, CommandError> {
         // This change must not restore a split that the previous change has ended.
-        self.obsolete_splits.end_obsolete_splits().await;
+        self.obsolete_overrides.end_obsolete_splits().await;
         let client = caller::current();
         // A separate task finishes the change even if the client disconnects.
         let task = tokio::spawn(async move {

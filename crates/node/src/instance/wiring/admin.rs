@@ -280,7 +280,7 @@ impl Admin {
             readiness: serving.readiness.clone(),
             purge_service: features.purge_service.clone(),
             maintenance_control: features.maintenance_control.clone(),
-            obsolete_splits: changes.obsolete_splits.clone(),
+            obsolete_overrides: changes.obsolete_overrides.clone(),
             notifier: features.notifier.clone(),
             connections: serving.connections.clone(),
             limited: limited.clone(),

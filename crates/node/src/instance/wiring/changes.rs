@@ -11,7 +11,7 @@ use super::stores::Stores;
 use crate::change::activator::PlanActivator;
 use crate::change::check::ChangeCheck;
 use crate::change::moved_pools::MovedPools;
-use crate::change::obsolete_splits::ObsoleteSplits;
+use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::reload::{FileRefresher, Reloader};
 use crate::change::shared_config::{Replicator, SharedConfigService};
 use crate::services::Reloadables;
@@ -19,7 +19,7 @@ use crate::services::gossip_keys::{GossipKeys, KeyComparison, RotationParticipan
 
 pub(crate) struct Changes {
     pub(crate) moved_pools: Arc<MovedPools>,
-    pub(crate) obsolete_splits: Arc<ObsoleteSplits>,
+    pub(crate) obsolete_overrides: Arc<ObsoleteOverrides>,
     pub(crate) check: Arc<ChangeCheck>,
     pub(crate) activator: Arc<PlanActivator>,
     pub(crate) gossip_keys: Arc<GossipKeys>,
@@ -47,7 +47,7 @@ impl Changes {
             serving.pool_overrides.clone(),
             serving.snapshots.clone(),
         ));
-        let obsolete_splits = Arc::new(ObsoleteSplits::new(
+        let obsolete_overrides = Arc::new(ObsoleteOverrides::new(
             core.phase.clone(),
             core.config.clone(),
             core.cluster.clone(),
@@ -63,7 +63,7 @@ impl Changes {
             preflight: features.preflight.clone(),
             fallbacks: serving.fallbacks.clone(),
             moved_pools: moved_pools.clone(),
-            obsolete_splits: obsolete_splits.clone(),
+            obsolete_overrides: obsolete_overrides.clone(),
             credentials: stores.credentials.clone(),
         });
         let activator = Arc::new(PlanActivator {
@@ -125,7 +125,7 @@ impl Changes {
             shared_config: stores.shared_config.clone(),
             preflight: features.preflight.clone(),
             expiry: features.expiry.clone(),
-            obsolete_splits: obsolete_splits.clone(),
+            obsolete_overrides: obsolete_overrides.clone(),
             check: check.clone(),
             activator: activator.clone(),
             gossip_keys: gossip_keys.clone(),
@@ -150,7 +150,7 @@ impl Changes {
                 credential_files: features.credential_files.clone(),
                 readiness: serving.readiness.clone(),
                 expiry: features.expiry.clone(),
-                obsolete_splits: obsolete_splits.clone(),
+                obsolete_overrides: obsolete_overrides.clone(),
                 check: check.clone(),
                 activator: activator.clone(),
             })
@@ -162,7 +162,7 @@ impl Changes {
         ));
         Changes {
             moved_pools,
-            obsolete_splits,
+            obsolete_overrides,
             check,
             activator,
             gossip_keys,

@@ -112,7 +112,7 @@ pub(super) fn services(
         Box::new(features.invitations.clone()),
         Box::new(features.tail_service.clone()),
         Box::new(stores.spans.clone()),
-        Box::new(changes.obsolete_splits.clone()),
+        Box::new(changes.obsolete_overrides.clone()),
         Box::new(features.expiry.clone()),
         Box::new(features.notifier.clone()),
         Box::new(serving.fallbacks.clone()),

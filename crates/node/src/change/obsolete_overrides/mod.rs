@@ -27,7 +27,7 @@ const LOG_TARGET: &str = "tidegate::node::obsolete_splits";
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Compares the active splits with the routes of all nodes.
-pub(crate) struct ObsoleteSplits {
+pub(crate) struct ObsoleteOverrides {
     phase: Arc<Phase>,
     config: Arc<ActiveConfig>,
     cluster: Option<Arc<Cluster>>,
@@ -38,7 +38,7 @@ pub(crate) struct ObsoleteSplits {
 }
 
 /// Ends the splits that a restart, an apply or a departed peer has made obsolete.
-async fn maintain_splits(service: Weak<ObsoleteSplits>) {
+async fn maintain_splits(service: Weak<ObsoleteOverrides>) {
     let mut logged = HashSet::new();
     while let Some(service) = service.upgrade() {
         // Restarts and upgrades can also edit groups, and they produce no reload warnings.
@@ -53,7 +53,7 @@ async fn maintain_splits(service: Weak<ObsoleteSplits>) {
     }
 }
 
-impl ObsoleteSplits {
+impl ObsoleteOverrides {
     pub(crate) fn new(
         phase: Arc<Phase>,
         config: Arc<ActiveConfig>,
@@ -63,7 +63,15 @@ impl ObsoleteSplits {
         shared_config: Option<Arc<SharedConfig>>,
         pool_overrides: Arc<PoolOverrides>,
     ) -> Self {
-        ObsoleteSplits { phase, config, cluster, overrides, events, shared_config, pool_overrides }
+        ObsoleteOverrides {
+            phase,
+            config,
+            cluster,
+            overrides,
+            events,
+            shared_config,
+            pool_overrides,
+        }
     }
 
     /// One warning for each active split that `next` ends, or whose inline groups it edits.
@@ -157,7 +165,7 @@ impl ObsoleteSplits {
         ids.collect()
     }
 
-    /// The union of the peers' [`ObsoleteSplits::split_route_ids`]. Returns `None` if a peer does not report
+    /// The union of the peers' [`ObsoleteOverrides::split_route_ids`]. Returns `None` if a peer does not report
     /// them, or if this node may be in the minority of a partition.
     async fn peer_split_route_ids(&self) -> Option<HashSet<u64>> {
         let mut ids = HashSet::new();
@@ -177,7 +185,7 @@ impl ObsoleteSplits {
     }
 }
 
-impl Service for Arc<ObsoleteSplits> {
+impl Service for Arc<ObsoleteOverrides> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Complete {
             tasks.spawn("splits", maintain_splits(Arc::downgrade(self)));
