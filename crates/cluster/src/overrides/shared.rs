@@ -110,6 +110,30 @@ impl Overrides {
         true
     }
 
+    /// Lifts the override of `key`. Returns `false` if it no longer has this `version`.
+    pub fn end(&self, now: Instant, key: &OverrideKey, version: u64) -> bool {
+        let mut store = self.store.lock();
+        // As in `end_split`, the lift gets the lowest possible version.
+        if store.version(key) != Some(version)
+            || store.issue(now, 0, key, OverrideValue::Lifted, None).is_err()
+        {
+            return false;
+        }
+        drop(store);
+        self.queue_unsent(key.clone(), MAX_UNSENT);
+        self.notify_changed();
+        true
+    }
+
+    /// Returns a separate store with the same backend overrides, for previewing a change.
+    pub fn copy_of_backends(&self, now: Instant) -> Arc<Overrides> {
+        let (copy, store) = (Overrides::empty(), self.store.lock());
+        for row in store.backends().filter_map(|(key, _)| store.row(now, key)) {
+            copy.store.lock().merge(now, &row);
+        }
+        copy
+    }
+
     /// Makes the drains of `keys`, which an older version has issued, survive edits of their
     /// backends.
     pub fn pin_drains(&self, now: Instant, keys: &[OverrideKey]) {

@@ -126,6 +126,7 @@ impl QueryServer {
                 to_json(&true)
             }
             PeerQuery::SplitRoutes => to_json(&self.obsolete_overrides.split_route_ids()),
+            PeerQuery::ObsoleteOverrides => to_json(&self.obsolete_overrides.obsolete_ids()),
             PeerQuery::PoolLayout { unless_digest } => {
                 let plan = self.config.plan();
                 to_json(&(plan.digest != unless_digest).then(|| PoolLayout::new(plan.rules.iter())))

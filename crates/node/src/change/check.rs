@@ -102,6 +102,8 @@ impl ChangeCheck {
             new_name_warning(&self.resolver, &current, next),
         );
         let mut routing = self.obsolete_overrides.split_warnings(next);
+        let next_overrides = self.moved_pools.preview_overrides(next);
+        routing.extend(self.obsolete_overrides.backend_warnings(next, &next_overrides));
         routing.extend(
             self.moved_pools.drain_warnings(next).into_iter().chain(services).chain(server),
         );

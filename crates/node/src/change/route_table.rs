@@ -1,6 +1,6 @@
 //! The routes of a configuration, with their pools and backends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use tidegate_base::common::{PoolKey, RuleName};
 use tidegate_config::Plan;
@@ -57,6 +57,15 @@ impl RouteTable {
                     table.add_http_route(rule, route);
                 }
             }
+        }
+        table
+    }
+
+    /// A table with only the pools that have these `keys`, and without routes.
+    pub(super) fn of_pools(plan: &Plan, keys: &HashSet<RuleName>) -> Self {
+        let mut table = RouteTable::default();
+        for pool in plan.rules.pools().filter(|pool| keys.contains(&pool.rule)) {
+            table.add_pool(pool);
         }
         table
     }

@@ -128,7 +128,7 @@ fn register_applies(register: &Register<Override>, configured: Option<&BackendPl
 
 /// The backend overrides that are neither lifted nor expired: backend, register, value, and whether
 /// it is a drain.
-fn active_overrides(
+pub(super) fn active_overrides(
     store: &OverrideStore,
     now: Instant,
 ) -> impl Iterator<Item = (&BackendRef, &Register<Override>, &Override, bool)> {

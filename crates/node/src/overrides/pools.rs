@@ -184,6 +184,13 @@ impl PoolOverrides {
         entries
     }
 
+    pub(crate) fn pools_with_active_overrides(&self) -> HashSet<RuleName> {
+        self.overrides.with_store(|store| {
+            let active = backend_overrides::active_overrides(store, time::now());
+            active.map(|(target, ..)| target.rule.clone()).collect()
+        })
+    }
+
     pub(crate) fn is_drained(&self, target: BackendRef) -> bool {
         self.overrides.active(time::now(), &OverrideKey::Drain(target)).is_some()
     }

@@ -1,10 +1,11 @@
 //! The effect of configuration changes on backend overrides.
 
 use serde_json::Value;
+use tidegate::admin::api_types::Status;
 use tidegate::node::ReloadOutcome;
 
-use super::site::{INLINE, Site, expect_backends};
-use crate::node::world::{TestNode, unique_host};
+use super::site::{INLINE, Site, UPSTREAM, expect_backends};
+use crate::node::world::{TestNode, unique_host, wait_until};
 
 const ONLY_A: &str = "backends: ['$a']";
 const HEAVY_B: &str = "backends: ['$a', { address: '$b', weight: 2 }]";
@@ -50,4 +51,100 @@ async fn drain_of_an_older_version_survives_edits_only_if_it_is_in_effect() {
     let edited = config("backends: [{ address: '$a', weight: 3 }, { address: '$b', weight: 2 }]");
     assert_eq!(node.reload(&edited).await, ReloadOutcome::Applied);
     expect_backends(&node, "x", "b").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn superseded_override_is_reported_and_does_not_return() {
+    let site = Site::new().await;
+    for (command, route, ended) in [
+        ("backend add $c --route x", "backends: ['$a', '$c']", "adds $c to web/x"),
+        ("backend add $c --route x", "respond: 204", "adds $c to web/x"),
+        ("backend remove $b", ONLY_A, "removes $b from web/x"),
+        ("backend weight $b 0", HEAVY_B, "gives $b weight 0 in web/x"),
+    ] {
+        let node = site.start(&[INLINE]).await;
+        site.run(&node, command, "web/x").await;
+        assert!(site.reload(&node, INLINE, &[route]).await);
+        let expected = site.expand(&format!("this change ends the override that {ended}"));
+        assert!(reload_warnings(&node).await.contains(&expected), "{command}");
+        assert!(site.reload(&node, INLINE, &[INLINE]).await);
+        expect_backends(&node, "x", "ab").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_lists_only_the_overrides_that_mask_it() {
+    let site = Site::new().await;
+    for (command, route, is_masked) in [
+        ("drain $b", HEAVY_B, true),
+        ("drain $b", ONLY_A, false),
+        ("backend add $c --route x", ONLY_A, true),
+        ("backend remove $a", ONLY_A, true),
+        ("backend remove $a", HEAVY_B, false),
+    ] {
+        let node = site.start(&[INLINE]).await;
+        site.run(&node, command, "web/x").await;
+        assert!(site.reload(&node, INLINE, &[route]).await);
+        let warnings = reload_warnings(&node).await;
+        assert_eq!(warnings.contains("web/x still applies"), is_masked, "{command}: {warnings}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_survives_moves_and_ends_with_its_copy() {
+    let site = Site::new().await;
+    let node = site.start(&[INLINE]).await;
+    site.run(&node, "backend remove $b", "was removed").await;
+    for route in [UPSTREAM, INLINE, UPSTREAM] {
+        assert!(site.reload(&node, INLINE, &[route]).await);
+        assert!(!reload_warnings(&node).await.contains("this change ends"));
+        expect_backends(&node, "x", "a").await;
+    }
+    assert!(site.reload(&node, ONLY_A, &[UPSTREAM]).await);
+    assert!(site.reload(&node, INLINE, &[INLINE]).await);
+    expect_backends(&node, "x", "ab").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_ends_when_the_last_node_reloads() {
+    let (site, dir) = (Site::new().await, tempfile::tempdir().unwrap());
+    let nodes =
+        TestNode::start_group(3, dir.path(), |host| site.config(host, INLINE, &[INLINE])).await;
+    site.run(&nodes[0], "backend remove $b", "was removed").await;
+    for node in &nodes {
+        expect_backends(node, "x", "a").await;
+        edit(node, &site.expand(INLINE), &site.expand(ONLY_A)).await;
+    }
+    for node in &nodes {
+        wait_until("the removal has ended", || async { override_count(node).await == 0 }).await;
+        edit(node, &site.expand(ONLY_A), &site.expand(INLINE)).await;
+        expect_backends(node, "x", "ab").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn override_stays_while_the_only_node_with_its_backend_is_away() {
+    let site = Site::new().await;
+    let mut nodes = site.start_pair(&[ONLY_A], &[INLINE]).await;
+    site.run(&nodes[1], "backend remove $b", "was removed").await;
+    wait_until("the removal arrives", || async { override_count(&nodes[0]).await == 1 }).await;
+    nodes.remove(1).node.drain().await;
+    super::wait_for_convergence(&nodes).await;
+    edit(&nodes[0], "path: /x", "path: /other").await;
+    assert_eq!(override_count(&nodes[0]).await, 1);
+}
+
+/// Replaces text in the node's file, and reloads it.
+async fn edit(node: &TestNode, from: &str, to: &str) {
+    let text = std::fs::read_to_string(&node.file).unwrap();
+    std::fs::write(&node.file, text.replace(from, to)).unwrap();
+    assert_eq!(Box::pin(node.node.reload(&node.file)).await, ReloadOutcome::Applied);
+}
+
+async fn override_count(node: &TestNode) -> usize {
+    node.get_json::<Status>("/api/v1/status").await.overlay.len()
+}
+
+async fn reload_warnings(node: &TestNode) -> String {
+    node.get_json::<Value>("/api/v1/status").await["config"]["warnings"].to_string()
 }

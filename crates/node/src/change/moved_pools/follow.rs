@@ -141,6 +141,13 @@ impl MovedPools {
         self.issue_copies(copies);
     }
 
+    /// The backend overrides as they would be under `next`. The node's overrides do not change.
+    pub(crate) fn preview_overrides(&self, next: &Plan) -> Arc<Overrides> {
+        let preview = self.overrides.copy_of_backends(time::now());
+        issue_copies_in(&preview, self.copies_for(next));
+        preview
+    }
+
     /// Copies the overrides of the backends that an upgrade moves.
     pub(crate) fn inherit_overrides_at_upgrade(&self, previous: &RouteTable) {
         if self.may_have_moved_overrides() {
@@ -265,17 +272,8 @@ impl MovedPools {
         self.overrides.with_store(|store| Copies::between(old, new, store))
     }
 
-    /// Issues each copied override with the version of its original. Skips overrides whose pool key
-    /// is too long for the wire format, and stops at the first error.
     fn issue_copies(&self, copies: Copies) {
-        for CopiedOverride { key, value, version } in copies.overrides {
-            if target(&key).is_some_and(|target| target.fits_wire_format())
-                && let Err(error) =
-                    self.overrides.issue(time::now(), version, &[(key, value)], None)
-            {
-                return tracing::error!(target: LOG_TARGET, %error, "cannot keep the overrides of moved backends");
-            }
-        }
+        issue_copies_in(&self.overrides, copies);
     }
 
     /// A cheap test of whether any override could need copying to another pool. Every move involves
@@ -322,6 +320,18 @@ impl Service for Arc<MovedPools> {
 
     fn state_file(&self) -> Option<Arc<StateFile>> {
         Some(self.layout_store.file.clone())
+    }
+}
+
+/// Issues each copied override with the version of its original. Skips overrides whose pool key
+/// is too long for the wire format, and stops at the first error.
+fn issue_copies_in(overrides: &Overrides, copies: Copies) {
+    for CopiedOverride { key, value, version } in copies.overrides {
+        if target(&key).is_some_and(|target| target.fits_wire_format())
+            && let Err(error) = overrides.issue(time::now(), version, &[(key, value)], None)
+        {
+            return tracing::error!(target: LOG_TARGET, %error, "cannot keep the overrides of moved backends");
+        }
     }
 }
 

@@ -1,24 +1,25 @@
-//! Reports and ends the splits whose routes have changed in the configuration.
+//! Reports and ends the splits and backend overrides that the configuration has superseded.
 //!
-//! A split ends only when no node can apply it. Ending it at the first reload would return the other
-//! nodes to their old configured weights, and a failed `apply` could not restore it.
+//! An override ends only when no node can apply it. Ending it at the first reload would return the
+//! other nodes to their old configuration, and a failed `apply` could not restore it.
+
+mod backends;
+mod evaluation;
+mod splits;
+mod warnings;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tidegate_base::common::events::{EventKind, EventSink};
-use tidegate_base::common::{RuleName, stable_hash, time};
-use tidegate_cluster::Cluster;
-use tidegate_cluster::overrides::{Overrides, Split};
-use tidegate_config::Plan;
+use parking_lot::Mutex;
+use tidegate_base::common::events::EventSink;
+use tidegate_cluster::overrides::Overrides;
+use tidegate_cluster::{Cluster, PeerResponse};
 
-use super::matching::match_routes;
-use super::route_table::RouteTable;
 use super::shared_config::SharedConfig;
 use crate::overrides::pools::PoolOverrides;
-use crate::overrides::split_overrides::SplitRoute;
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::PeerQuery;
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{ActiveConfig, Phase, Tasks};
 
@@ -26,7 +27,7 @@ const LOG_TARGET: &str = "tidegate::node::obsolete_splits";
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Compares the active splits with the routes of all nodes.
+/// Compares the active overrides with the configurations of all nodes.
 pub(crate) struct ObsoleteOverrides {
     phase: Arc<Phase>,
     config: Arc<ActiveConfig>,
@@ -35,10 +36,12 @@ pub(crate) struct ObsoleteOverrides {
     events: EventSink,
     shared_config: Option<Arc<SharedConfig>>,
     pool_overrides: Arc<PoolOverrides>,
+    /// The IDs of the active backend overrides that this process has applied at some time.
+    applied_here: Mutex<HashSet<u64>>,
 }
 
-/// Ends the splits that a restart, an apply or a departed peer has made obsolete.
-async fn maintain_splits(service: Weak<ObsoleteOverrides>) {
+/// Ends the overrides that a restart, an apply or a departed peer has made obsolete.
+async fn maintain_overrides(service: Weak<ObsoleteOverrides>) {
     let mut logged = HashSet::new();
     while let Some(service) = service.upgrade() {
         // Restarts and upgrades can also edit groups, and they produce no reload warnings.
@@ -47,7 +50,7 @@ async fn maintain_splits(service: Weak<ObsoleteOverrides>) {
             tracing::warn!(target: LOG_TARGET, %route, %weights, "split applies to changed inline groups");
         }
         logged = edited;
-        service.end_obsolete_splits().await;
+        service.end_obsolete_overrides().await;
         drop(service);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -71,160 +74,41 @@ impl ObsoleteOverrides {
             events,
             shared_config,
             pool_overrides,
+            applied_here: Mutex::default(),
         }
     }
 
-    /// One warning for each active split that `next` ends, or whose inline groups it edits.
-    pub(super) fn split_warnings(&self, next: &Plan) -> Vec<String> {
-        let splits = self.pool_overrides.splits();
-        if splits.is_empty() {
-            return Vec::new();
-        }
-        let (old_table, new_table) =
-            (RouteTable::of_split_routes(&self.config.plan()), RouteTable::of_split_routes(next));
-        let (old, new) = (SplitRoute::all(&old_table), SplitRoute::all(&new_table));
-        let matches = match_routes(&old, &new);
-        let mut warnings = Vec::new();
-        for route in &old {
-            if let Some(issued) = splits.get(&route.name)
-                && route.accepts(&issued.split)
-            {
-                warnings.extend(split_warning(route, matches.new.same_name(route), &issued.split));
-            }
-        }
-        warnings
+    /// Ends the overrides that match no node's configuration, so that they cannot apply again.
+    pub(super) async fn end_obsolete_overrides(&self) {
+        tokio::join!(self.end_obsolete_splits(), self.end_obsolete_backend_overrides());
     }
 
-    /// Resets the splits that match no node's configuration, so that they cannot apply again.
-    pub(super) async fn end_obsolete_splits(&self) {
-        let mut splits = self.pool_overrides.splits();
-        if splits.is_empty() {
-            return;
-        }
-        let Some(local) = self.split_route_ids() else { return };
-        splits.retain(|_, issued| !local.contains(&required_id(&issued.split)));
-        if splits.is_empty() {
-            return;
-        }
-        let Some(remote) = self.peer_split_route_ids().await else { return };
-        // The configuration may have changed during the call.
-        if self.split_route_ids() != Some(local) {
-            return;
-        }
-        for (route, issued) in splits {
-            if !remote.contains(&required_id(&issued.split))
-                && self.overrides.end_split(time::now(), &issued)
-            {
-                tracing::warn!(target: LOG_TARGET, %route, "split ended by a configuration change");
-                let text = format!("the split of {route} has ended: its configured groups changed");
-                self.events.tell(EventKind::BackendChanged, route.to_string(), text);
-            }
-        }
-    }
-
-    /// Identifies the routes that can be split. Returns `None` while the rules are provisional.
-    pub(crate) fn split_route_ids(&self) -> Option<HashSet<u64>> {
-        let is_final = self.phase.is_serving()
+    /// Whether the running rules are neither on probation nor about to be replaced at startup.
+    fn has_final_rules(&self) -> bool {
+        self.phase.is_serving()
             && !self.phase.is_superseded()
             && !self.phase.is_taking_over()
             && self
                 .shared_config
                 .as_deref()
-                .is_none_or(|shared| shared.has_final_rules(&self.config.plan()));
-        is_final.then(|| self.route_ids(&RouteTable::of_split_routes(&self.config.plan())))
+                .is_none_or(|shared| shared.has_final_rules(&self.config.plan()))
     }
 
-    /// The route and weights of each active split whose inline groups changed after it was issued.
-    fn edited_splits(&self) -> HashSet<(RuleName, String)> {
-        let splits = self.pool_overrides.splits();
-        if splits.is_empty() {
-            return HashSet::new();
-        }
-        let table = RouteTable::of_split_routes(&self.config.plan());
-        let mut edited = HashSet::new();
-        for route in SplitRoute::all(&table) {
-            let Some(issued) = splits.get(&route.name) else { continue };
-            let split = &issued.split;
-            if route.accepts(split) && !route.backend_hashes().starts_with(&split.backend_hashes) {
-                edited.insert((route.name.clone(), route.describe_backends(split)));
-            }
-        }
-        edited
-    }
-
-    /// The IDs of the routes in `table` that can be split. A split is kept as long as any node
-    /// reports its route's ID, so a route is left out if its ID matches a split that it cannot
-    /// apply.
-    fn route_ids(&self, table: &RouteTable) -> HashSet<u64> {
-        let splits = self.pool_overrides.splits();
-        let ids = SplitRoute::all(table).into_iter().filter_map(|route| {
-            let id = route_id(&route.name, route.fingerprint());
-            let split = splits.get(&route.name).map(|issued| &issued.split);
-            split.is_none_or(|split| required_id(split) != id || route.accepts(split)).then_some(id)
-        });
-        ids.collect()
-    }
-
-    /// The union of the peers' [`ObsoleteOverrides::split_route_ids`]. Returns `None` if a peer does not report
-    /// them, or if this node may be in the minority of a partition.
-    async fn peer_split_route_ids(&self) -> Option<HashSet<u64>> {
-        let mut ids = HashSet::new();
-        let Some(cluster) = &self.cluster else { return Some(ids) };
-        let query = serde_json::to_vec(&PeerQuery::SplitRoutes).ok()?;
-        let responses = cluster.call_peers(None, query).await;
-        if self.phase.is_waiting_for_peers(self.cluster.as_deref())
-            || cluster.absent_peers().len() > responses.len()
-        {
-            return None;
-        }
-        for response in responses.into_iter().filter(|response| !is_unsupported(response)) {
-            let reported: Option<Vec<u64>> = parse_envelope(&response.result.ok()?).ok()?;
-            ids.extend(reported?);
-        }
-        Some(ids)
+    /// Queries the active peers. Returns `None` if this node may be in the minority of a partition.
+    async fn survey(&self, query: &PeerQuery) -> Option<Vec<PeerResponse>> {
+        let Some(cluster) = self.cluster.as_deref() else { return Some(Vec::new()) };
+        let responses = cluster.call_peers(None, serde_json::to_vec(query).ok()?).await;
+        let may_be_minority = self.phase.is_waiting_for_peers(Some(cluster))
+            || cluster.absent_peers().len() > responses.len();
+        (!may_be_minority).then_some(responses)
     }
 }
 
 impl Service for Arc<ObsoleteOverrides> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Complete {
-            tasks.spawn("splits", maintain_splits(Arc::downgrade(self)));
+            tasks.spawn("splits", maintain_overrides(Arc::downgrade(self)));
         }
         done()
     }
-}
-
-/// Describes the effect on `split` of editing the route `old`, which `new` replaces.
-fn split_warning(
-    old: &SplitRoute<'_>,
-    new: Option<&SplitRoute<'_>>,
-    split: &Split,
-) -> Option<String> {
-    let name = &old.name;
-    let ended = format!(
-        "the configured groups of {name} change, which ends its split {}",
-        old.describe(Some(split))
-    );
-    let Some(new) = new else { return Some(ended) };
-    let weights = new.describe_backends(split);
-    if !new.accepts(split) {
-        return Some(format!("{ended}; the weights become {weights}"));
-    }
-    if new.backend_hashes() == old.backend_hashes() {
-        return None;
-    }
-    Some(format!(
-        "the inline groups of {name} change, and its split still applies by position: {weights}; \
-         change the weights with `tidegate split {name}`"
-    ))
-}
-
-/// The ID of the route that `split` was issued for.
-fn required_id(split: &Split) -> u64 {
-    route_id(&split.route, split.fingerprint)
-}
-
-/// Identifies a route with its configured groups. Nodes exchange this hash, so it must never change.
-fn route_id(name: &RuleName, fingerprint: u64) -> u64 {
-    stable_hash(fingerprint, name.0.as_bytes())
 }

@@ -179,7 +179,7 @@ impl Reloader {
                 changes
                     .warnings
                     .extend(validation_warnings(warnings, &tidegate_config::display_name(path)));
-                Box::pin(self.obsolete_overrides.end_obsolete_splits()).await;
+                Box::pin(self.obsolete_overrides.end_obsolete_overrides()).await;
                 let summary = match changes.rules.len() {
                     0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),
                     0 if restart_keys.is_empty() && !previous_restart_keys.is_empty() => {

@@ -158,6 +158,7 @@ impl Replicator {
                 report.revision = Some(revision.number);
                 let text = format!("{} applied {revision}: {}", self.name, revision.summary);
                 self.events.tell(EventKind::ConfigApplied, &revision, text);
+                Box::pin(self.obsolete_overrides.end_obsolete_overrides()).await;
             }
         }
         Ok(report)
@@ -287,8 +288,8 @@ impl Replicator {
         change: ConfigChange,
         options: ChangeOptions,
     ) -> Result<ApplyReport, CommandError> {
-        // This change must not restore a split that the previous change has ended.
-        self.obsolete_overrides.end_obsolete_splits().await;
+        // This change must not restore an override that the previous change has ended.
+        Box::pin(self.obsolete_overrides.end_obsolete_overrides()).await;
         let client = caller::current();
         // A separate task finishes the change even if the client disconnects.
         let task = tokio::spawn(async move {

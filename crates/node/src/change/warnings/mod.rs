@@ -15,7 +15,7 @@ const MAX_WARNINGS: usize = 20;
 
 #[derive(Default)]
 pub(crate) struct ChangeWarnings {
-    /// Ended splits and drains, services without instances, unusable certificates, and lost rate limit usage.
+    /// Affected overrides, services without instances, unusable certificates, and lost rate limit usage.
     pub(super) routing: Vec<String>,
     /// A summary of the new backend names that do not resolve.
     pub(super) unresolved_names: Option<String>,

@@ -1,0 +1,112 @@
+//! Ends the additions, removals and weights that the configurations of all nodes have superseded.
+
+use std::collections::HashSet;
+
+use tidegate_base::common::events::EventKind;
+use tidegate_base::common::{NodeName, time};
+use tidegate_cluster::overrides::Overrides;
+use tidegate_config::Plan;
+
+use super::evaluation::{Effect, EvaluatedOverride, evaluate};
+use super::warnings::override_warnings;
+use super::{LOG_TARGET, ObsoleteOverrides};
+use crate::change::route_table::RouteTable;
+use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+
+impl ObsoleteOverrides {
+    /// Lists the backend overrides that `next` ends, and those that mask it. `next_overrides` are
+    /// the overrides after they have followed the backends that `next` moves.
+    pub(crate) fn backend_warnings(&self, next: &Plan, next_overrides: &Overrides) -> Vec<String> {
+        let before = self.evaluate_running();
+        if before.is_empty() {
+            return Vec::new();
+        }
+        let (old, new) = (RouteTable::of(&self.config.plan()), RouteTable::of(next));
+        let after = next_overrides.with_store(|store| evaluate(&new, store));
+        override_warnings(&old, &before, &new, &after)
+    }
+
+    /// Identifies the backend overrides that this node's configuration has superseded.
+    pub(crate) fn obsolete_ids(&self) -> HashSet<u64> {
+        self.locally_obsolete().iter().map(EvaluatedOverride::id).collect()
+    }
+
+    /// Lifts the backend overrides that are obsolete on this node and on every active peer.
+    pub(super) async fn end_obsolete_backend_overrides(&self) {
+        let mut ids = self.obsolete_ids();
+        // An override that never applied here may belong to a backend that only the absent node has.
+        if self.may_miss_a_configuration() {
+            ids = &ids & &*self.applied_here.lock();
+        }
+        if ids.is_empty() {
+            return;
+        }
+        let Some(ids) = self.confirm_with_peers(ids).await else { return };
+        // The configuration may have changed during the call.
+        for entry in self.locally_obsolete() {
+            if ids.contains(&entry.id())
+                && self.overrides.end(time::now(), &entry.key, entry.version)
+            {
+                let (rule, backend) = (&entry.target.rule, &entry.target.backend);
+                tracing::info!(target: LOG_TARGET, %rule, %backend, "override ended by a configuration change");
+                let text = format!("{entry} has ended: the backend's configuration changed");
+                self.events.tell(EventKind::BackendChanged, backend.to_string(), text);
+            }
+        }
+    }
+
+    /// Returns the `ids` that are obsolete on all active peers, or `None` if that is unknown.
+    async fn confirm_with_peers(&self, mut ids: HashSet<u64>) -> Option<HashSet<u64>> {
+        for response in self.survey(&PeerQuery::ObsoleteOverrides).await? {
+            // An older version cannot report its overrides, but the same configuration supersedes
+            // the same overrides.
+            if is_unsupported(&response) && self.has_same_configuration(&response.node) {
+                continue;
+            }
+            let reported: HashSet<u64> = parse_envelope(&response.result.ok()?).ok()?;
+            ids.retain(|id| reported.contains(id));
+        }
+        Some(ids)
+    }
+
+    /// The overrides that the running rules supersede. Provisional rules supersede nothing.
+    fn locally_obsolete(&self) -> Vec<EvaluatedOverride> {
+        let mut entries = self.evaluate_running();
+        entries.retain(|entry| entry.effect == Effect::Obsolete);
+        if self.has_final_rules() { entries } else { Vec::new() }
+    }
+
+    /// Evaluates the overrides under the running rules, and updates `applied_here`.
+    fn evaluate_running(&self) -> Vec<EvaluatedOverride> {
+        let pools = self.pool_overrides.pools_with_active_overrides();
+        if pools.is_empty() {
+            return Vec::new();
+        }
+        let table = RouteTable::of_pools(&self.config.plan(), &pools);
+        let entries = self.overrides.with_store(|store| evaluate(&table, store));
+        let mut applied = self.applied_here.lock();
+        let earlier = std::mem::take(&mut *applied);
+        for entry in &entries {
+            let id = entry.id();
+            if entry.effect == Effect::Applies || earlier.contains(&id) {
+                applied.insert(id);
+            }
+        }
+        entries
+    }
+
+    /// Whether a node is away, and will return with its own rules.
+    fn may_miss_a_configuration(&self) -> bool {
+        let Some(cluster) = &self.cluster else { return false };
+        let has_inactive = cluster.members().iter().any(|member| !member.state.is_active());
+        self.shared_config.is_none() && (has_inactive || !cluster.absent_peers().is_empty())
+    }
+
+    fn has_same_configuration(&self, peer: &NodeName) -> bool {
+        let Some(cluster) = &self.cluster else { return false };
+        let plan = self.config.plan();
+        cluster.members().iter().any(|member| {
+            member.name == *peer && !member.is_local && member.config_digest == plan.digest
+        })
+    }
+}
