@@ -15,6 +15,7 @@ mod measurements;
 mod membership;
 mod model;
 mod moves;
+mod overrides;
 mod quorum;
 mod quotas;
 mod site;

@@ -218,6 +218,28 @@ pub(super) fn added_backends<'a>(
     added
 }
 
+/// The configured backends that `tidegate backend remove` has removed, by pool.
+pub(crate) type RemovedBackends = HashMap<RuleName, Vec<BackendPlan>>;
+
+pub(super) fn removed_backends(
+    file_plan: &Plan,
+    store: &OverrideStore,
+    now: Instant,
+) -> RemovedBackends {
+    let pools = LazyCell::new(|| pools_by_name(file_plan));
+    let mut removed = RemovedBackends::new();
+    for (target, _, entry, _) in active_overrides(store, now) {
+        if let OverrideValue::Remove { .. } = entry.value
+            && let Some(pool) = pools.get(&target.rule)
+            && let Some(backend) = pool.find(&target.backend)
+            && override_applies(entry.value, Some(backend))
+        {
+            removed.entry(target.rule.clone()).or_default().push(backend.clone());
+        }
+    }
+    removed
+}
+
 /// Applies `changes` to a configured pool.
 fn apply_to_pool(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)], add_to: AddTo) {
     let (mut added, mut changed, original) = (Vec::new(), HashMap::new(), IndexedPool::new(pool));

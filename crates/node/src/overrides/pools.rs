@@ -152,6 +152,11 @@ impl PoolOverrides {
         self.overrides.with_store(|store| backend_overrides::apply(&plan, store, now))
     }
 
+    pub(crate) fn removed_backends(&self) -> backend_overrides::RemovedBackends {
+        let (plan, now) = (self.config.plan(), time::now());
+        self.overrides.with_store(|store| backend_overrides::removed_backends(&plan, store, now))
+    }
+
     pub(crate) fn splits(&self) -> HashMap<RuleName, IssuedSplit> {
         self.overrides.with_store(OverrideStore::splits)
     }

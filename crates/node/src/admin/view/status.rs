@@ -193,6 +193,7 @@ impl StatusView {
         let snapshot = self.config.snapshot();
         let mut usable = PoolMemo::default();
         let mut states = PoolMemo::default();
+        let removed = self.pool_overrides.removed_backends();
         let mut unserved = Vec::new();
         for (rule, group) in listed_groups(&snapshot) {
             if group.has_usable_backend(&mut usable, |_, _| true) {
@@ -201,14 +202,18 @@ impl StatusView {
             let pools = group.pools.iter().filter(|(weight, _)| *weight > 0);
             let pools: Vec<_> =
                 pools.map(|(_, pool)| states.get(pool, StateCounts::from)).collect();
-            // An HTTP rule does not need backends of its own.
-            if rule.http.is_some() && pools.iter().all(|pool| pool.by_state.is_empty()) {
+            let is_empty = pools.iter().all(|pool| pool.by_state.is_empty());
+            let has_removals =
+                group.pools.iter().any(|(_, pool)| removed.contains_key(&pool.plan().rule));
+            let why = if is_empty && has_removals {
+                "all removed with `tidegate backend remove`: clients are rejected".to_owned()
+            } else if is_empty && rule.http.is_some() {
+                // An HTTP rule does not need backends of its own.
                 continue;
-            }
-            unserved.push(api_types::UnservedRule {
-                rule: group.name.to_string(),
-                why: describe_outage(&pools),
-            });
+            } else {
+                describe_outage(&pools)
+            };
+            unserved.push(api_types::UnservedRule { rule: group.name.to_string(), why });
         }
         unserved
     }

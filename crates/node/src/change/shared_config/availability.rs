@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidegate_http::balancing::groups::any_group_available;
-use tidegate_proxy::upstream::{BackendState, BackendStatus, Pool};
+use tidegate_proxy::upstream::{BackendPlan, BackendState, BackendStatus, Pool};
 
+use crate::overrides::backend_overrides::RemovedBackends;
 use crate::pool_group::{PoolGroup, is_usable};
 
 /// Maximum number of backends that a cause describes.
@@ -23,12 +24,32 @@ pub(super) enum Availability {
 }
 
 /// The pools of one snapshot that were already read. Many routes can share an upstream's pool.
-#[derive(Default)]
-pub(super) struct PoolSummaries(HashMap<*const Pool, Summary>);
+pub(super) struct PoolSummaries {
+    summaries: HashMap<*const Pool, Summary>,
+    removed: RemovedBackends,
+}
 
 impl PoolSummaries {
+    pub(super) fn new(removed: RemovedBackends) -> Self {
+        PoolSummaries { summaries: HashMap::new(), removed }
+    }
+
+    /// Evaluates a service that has no backends in `pool`. It is down if an override has removed a
+    /// backend that `is_used` selects. Otherwise the service is configured without backends.
+    pub(super) fn emptied(
+        &self,
+        pool: &Pool,
+        is_used: impl Fn(&BackendPlan) -> bool,
+    ) -> Option<Availability> {
+        let removed = self.removed.get(&pool.plan().rule)?.iter();
+        let address = removed.filter(|plan| is_used(plan)).map(|plan| &plan.address).min()?;
+        Some(Availability::Down(format!(
+            "backend {address} was removed with `tidegate backend remove`"
+        )))
+    }
+
     /// Evaluates the backends of `group`, and calls each a `role` in the cause. Returns
-    /// `None` for a group without any backends, such as that of a rule that has only routes.
+    /// `None` for a group without configured backends, such as that of a rule that has only routes.
     pub(super) fn availability(
         &mut self,
         group: &PoolGroup<'_>,
@@ -37,7 +58,7 @@ impl PoolSummaries {
         let mut total = Summary::default();
         for &(weight, pool) in &group.pools {
             let read = || Summary::new(&Vec::from_iter(&pool.snapshot().backends), role);
-            let summary = self.0.entry(Arc::as_ptr(pool.base())).or_insert_with(read);
+            let summary = self.summaries.entry(Arc::as_ptr(pool.base())).or_insert_with(read);
             if any_group_available([(weight, summary.usable)]) {
                 return Some(Availability::Serving);
             }
@@ -45,7 +66,9 @@ impl PoolSummaries {
             total.has_unchecked |= summary.has_unchecked;
             total.causes.extend_from_slice(&summary.causes);
         }
-        total.into_availability()
+        let mut weighted = group.pools.iter().filter(|(weight, _)| *weight > 0);
+        let emptied = weighted.find_map(|(_, pool)| self.emptied(pool, |_| true));
+        total.into_availability().or(emptied)
     }
 }
 

@@ -139,7 +139,7 @@ impl Replicator {
     async fn activate(&self, id: RevisionId) -> Result<(), Objection> {
         let guard = self.lock().await?;
         let was_ready = self.readiness.check_ready().is_ok();
-        let services = services(&self.config.snapshot());
+        let services = self.running_services();
         let unusable_keys = self.unusable_keys().into_iter().map(|keys| keys.location).collect();
         let backends = export_backends(&self.config.snapshot());
         self.shared.replica.lock().start_probation(time::now(), id)?;
@@ -166,7 +166,7 @@ impl Replicator {
             self.shared.replica.lock().prepare_commit(id)?;
             let probation = self.shared.probation.lock().clone().ok_or_else(starting)?;
             let elapsed = time::now() - probation.started;
-            let mut services = services(&self.config.snapshot());
+            let mut services = self.running_services();
             if elapsed >= MAX_PROBATION {
                 fail_pending_checks(&mut services);
             }
@@ -187,6 +187,10 @@ impl Replicator {
             }
             tokio::time::sleep(poll_interval(services.len())).await;
         }
+    }
+
+    fn running_services(&self) -> Vec<Service> {
+        services(&self.config.snapshot(), self.check.pool_overrides.removed_backends())
     }
 
     fn unusable_keys(&self) -> Vec<UnusableKeySource> {

@@ -13,6 +13,7 @@ use super::overlap_index::OverlapIndex;
 use super::request_scope::RequestScope;
 use crate::change::matching::{RouteMatches, match_routes};
 use crate::change::route_id::RouteId;
+use crate::overrides::backend_overrides::RemovedBackends;
 use crate::pool_group::PoolGroup;
 
 /// A rule's default backends, an HTTP route or a TLS route.
@@ -30,8 +31,8 @@ pub(super) struct Service {
 }
 
 /// The services of all running rules.
-pub(super) fn services(snapshot: &Snapshot) -> Vec<Service> {
-    let mut pools = PoolSummaries::default();
+pub(super) fn services(snapshot: &Snapshot, removed: RemovedBackends) -> Vec<Service> {
+    let mut pools = PoolSummaries::new(removed);
     numbered(snapshot.rules.iter().flat_map(|rule| services_of(rule, &mut pools)))
 }
 
@@ -235,25 +236,33 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
     let backends = rule.pool.snapshot().backends;
     let by_name = group_by(&backends, |backend| &backend.name);
     let tls_services = tls_routes.filter_map(|(index, route)| {
-        if let Some(Some(pool)) = rule.tls_pools.get(index) {
-            if pool.plan().upstream.is_some() {
-                let state = pools.availability(&PoolGroup::single(pool), "backend")?;
-                return Some(tls_service(rule, route, state));
+        let own_pool = rule.tls_pools.get(index).and_then(Option::as_ref);
+        let state = match own_pool {
+            Some(pool) if pool.plan().upstream.is_some() => {
+                pools.availability(&PoolGroup::single(pool), "backend")
             }
-            let mut backends = pool.snapshot().backends;
-            backends.retain(|backend| route.backends.contains(&backend.name));
-            let state = Availability::of_backends(&Vec::from_iter(&backends))?;
-            return Some(tls_service(rule, route, state));
-        }
-        // Without a pool of its own, a TLS route uses some of the backends in the rule's pool.
-        let listed = route.backends.iter().filter_map(|name| by_name.get(name)).flatten();
-        Some(tls_service(rule, route, Availability::of_backends(&Vec::from_iter(listed.copied()))?))
+            Some(pool) => {
+                let mut backends = pool.snapshot().backends;
+                backends.retain(|backend| route.backends.contains(&backend.name));
+                Availability::of_backends(&Vec::from_iter(&backends))
+            }
+            // Without a pool of its own, a TLS route uses some of the backends in the rule's pool.
+            None => {
+                let listed = route.backends.iter().filter_map(|name| by_name.get(name)).flatten();
+                Availability::of_backends(&Vec::from_iter(listed.copied()))
+            }
+        };
+        let pool = own_pool.unwrap_or(&rule.pool);
+        let state =
+            state.or_else(|| pools.emptied(pool, |plan| route.backends.contains(&plan.address)));
+        Some(tls_service(rule, route, state?))
     });
     let mut services: Vec<_> = tls_services.collect();
     let routed = rule.plan.pool.backends.iter().filter(|backend| backend.routed);
     let routed: HashSet<_> = routed.map(|backend| &backend.address).collect();
     let default = backends.iter().filter(|backend| !routed.contains(&backend.name));
-    let default = Availability::of_backends(&Vec::from_iter(default));
+    let mut default = Availability::of_backends(&Vec::from_iter(default))
+        .or_else(|| pools.emptied(&rule.pool, |plan| !plan.routed));
     let (Some(http), Some(plan)) = (&rule.http, &rule.plan.http) else {
         services.extend(default.map(|state| default_service(rule, state)));
         return services;
@@ -264,8 +273,7 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
             auth.and_then(|pool| pools.availability(&PoolGroup::single(pool), "auth service"));
         // The default backends come last, and have no plan.
         let Some(plan) = plan.routes.get(index) else {
-            let state = default.max(auth);
-            services.extend(state.map(|state| default_service(rule, state)));
+            default = default.max(auth);
             break;
         };
         let backends = match PoolGroup::for_route(plan, &route.parts) {
@@ -280,6 +288,8 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
             ..Service::new(name, RouteId::http(&rule.plan, plan), scope, state)
         }));
     }
+    // This includes a rule that has no default route because overrides have emptied its pool.
+    services.extend(default.map(|state| default_service(rule, state)));
     services
 }
 
