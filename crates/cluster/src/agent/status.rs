@@ -13,7 +13,7 @@ use tidegate_base::health::Vote;
 use crate::machine::{AbsentPeer, StartupSync};
 use crate::membership::roster::{Contact, MemberView};
 use crate::metrics::ClusterMetrics;
-use crate::state::WriterStatus;
+use crate::state::{OverrideSaver, WriterStatus};
 use crate::transport::keyring::Keyring;
 
 /// Status of the agent.
@@ -39,6 +39,7 @@ pub(crate) struct AgentStatus {
     pub(crate) restarts: AtomicU64,
     /// Status of state writes, if there is a state directory.
     pub(crate) state_writer: Option<Arc<WriterStatus>>,
+    pub(crate) override_saver: Option<OverrideSaver>,
     pub(crate) usage_writer: Option<Arc<WriterStatus>>,
     /// When the agent last ran, in milliseconds after `started_at`.
     pub(crate) last_run_ms: AtomicU64,

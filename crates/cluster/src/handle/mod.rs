@@ -32,6 +32,7 @@ use crate::limits::owner_client::{AgentClock, RequestQueue};
 use crate::machine::{AbsentPeer, StartupSync};
 use crate::membership::roster::{Contact, MemberState, MemberView};
 use crate::metrics::ClusterMetrics;
+use crate::overrides::OverrideKey;
 use crate::state::State;
 use crate::transport::keyring::{Keyring, KeyringError};
 
@@ -209,6 +210,17 @@ impl Cluster {
     /// Explains why the state currently cannot be written.
     pub fn state_write_error(&self) -> Option<String> {
         self.status.state_writer.as_ref().and_then(|writer| writer.last_error())
+    }
+
+    /// Waits up to 2 s until the overrides of `keys` are in `state_dir`, if there is one.
+    ///
+    /// # Errors
+    /// Explains why they are not saved yet. The write is retried in the background.
+    pub async fn save_overrides(&self, keys: Vec<OverrideKey>) -> Result<(), String> {
+        match &self.status.override_saver {
+            Some(saver) => saver.save(keys).await,
+            None => Ok(()),
+        }
     }
 
     /// Returns the advertised address, with the actual port if port 0 was configured.

@@ -91,6 +91,7 @@ impl Cluster {
             impaired: AtomicBool::new(false),
             restarts: AtomicU64::new(0),
             state_writer: state_writer.as_ref().map(StateWriter::status),
+            override_saver: state_writer.as_ref().map(StateWriter::override_saver),
             usage_writer: usage_store.as_ref().map(UsageStore::status),
             last_run_ms: AtomicU64::new(0),
             started_at,

@@ -18,6 +18,7 @@
 mod change_log;
 mod entry;
 mod protocol;
+mod receipt;
 mod row;
 mod shared;
 mod split;
@@ -26,6 +27,7 @@ mod sums;
 
 pub use entry::{BackendRef, Override, OverrideKey, OverrideValue, format_client};
 pub(crate) use protocol::OverrideProtocol;
+pub use receipt::OverrideReceipt;
 pub use row::OverrideRow;
 pub use shared::Overrides;
 pub use split::{MAX_SPLIT_GROUPS, Split};

@@ -81,15 +81,21 @@ impl Overrides {
         result
     }
 
-    /// Issues `split` for the whole cluster. It replaces the route's previous split.
+    /// Issues `split` for the whole cluster. It replaces the route's previous split. Returns the
+    /// changed keys.
     ///
     /// # Errors
     /// The store has no room for the split.
-    pub fn issue_split(&self, now: Instant, unix_ms: u64, split: &Split) -> Result<(), StoreFull> {
+    pub fn issue_split(
+        &self,
+        now: Instant,
+        unix_ms: u64,
+        split: &Split,
+    ) -> Result<Vec<OverrideKey>, StoreFull> {
         let keys = self.store.lock().issue_split(now, unix_ms, split)?;
-        keys.into_iter().for_each(|key| self.queue_unsent(key, MAX_UNSENT));
+        keys.iter().for_each(|key| self.queue_unsent(key.clone(), MAX_UNSENT));
         self.notify_changed();
-        Ok(())
+        Ok(keys)
     }
 
     /// Restores the configured weights of the route of `issued`. Returns `false` if that split is

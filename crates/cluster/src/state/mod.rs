@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 pub use dir::{DirLockedError, SavedState, StateDir};
 pub use loss::{WatchedFile, set_aside};
 use serde::{Deserialize, Serialize};
+pub(crate) use writer::OverrideSaver;
 pub use writer::{StateWriter, WriterStatus};
 
 use crate::wire::records::InactiveMember;

@@ -9,6 +9,7 @@ use tokio::sync::mpsc::Receiver;
 
 use super::cache_explain::CacheExplainer;
 use super::cluster_events::EventFeed;
+use super::commands::OverrideDelivery;
 use super::connections::LiveConnections;
 use super::connectivity::Connectivity;
 use super::handlers::AdminApi;
@@ -44,6 +45,7 @@ pub(crate) struct QueryServer {
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) purge_service: Arc<PurgeService>,
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
+    pub(crate) delivery: Arc<OverrideDelivery>,
     pub(crate) obsolete_overrides: Arc<ObsoleteOverrides>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) connections: Arc<LiveConnections>,
@@ -121,6 +123,10 @@ impl QueryServer {
                 to_json(&page_for_peer(self.api.cluster.as_deref(), start).await?)
             }
             PeerQuery::Purged(range) => to_json(&self.purge_service.confirm_purge(range).await?),
+            PeerQuery::OverridesArrived(receipts) => {
+                self.delivery.await_arrival(&receipts).await?;
+                to_json(&true)
+            }
             PeerQuery::Split { route, weights } => {
                 self.split_commands.confirm_split(&route, &weights).await?;
                 to_json(&true)

@@ -11,7 +11,7 @@ use tidegate_base::common::{RuleName, time};
 use tidegate_cluster::overrides::{MAX_SPLIT_GROUPS, Overrides, Split};
 use tidegate_cluster::{CallError, Cluster};
 
-use super::commands::persistence_warning;
+use super::commands::{OverrideDelivery, persistence_warning};
 use crate::change::route_table::RouteTable;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::lifecycle::upgrade::OldProcesses;
@@ -34,6 +34,7 @@ pub(crate) struct SplitCommands {
     pub(crate) peers: Arc<PeerClient>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) old_processes: Arc<OldProcesses>,
+    pub(crate) delivery: Arc<OverrideDelivery>,
     pub(crate) events: EventSink,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
@@ -105,9 +106,10 @@ impl SplitCommands {
                  change the weights in the configuration"
             )));
         }
-        self.overrides.issue_split(time::now(), time::unix_ms(), &split).map_err(|error| {
-            CommandError::Conflict(format!("{error}: change the weights in the configuration"))
-        })?;
+        let keys =
+            self.overrides.issue_split(time::now(), time::unix_ms(), &split).map_err(|error| {
+                CommandError::Conflict(format!("{error}: change the weights in the configuration"))
+            })?;
         self.snapshots.apply_backends_now();
         tracing::info!(target: LOG_TARGET, "command accepted: {message}");
         self.events.tell(EventKind::BackendChanged, split.route.to_string(), &message);
@@ -115,17 +117,16 @@ impl SplitCommands {
         if !split.weights.is_empty() {
             message.extend(persistence_warning(&self.config.boot_plan, self.cluster.as_deref()));
         }
+        let (disk, missing) = tokio::join!(self.delivery.save(keys), self.unconfirmed_nodes(split));
+        message.extend(disk);
+        message.extend(missing.iter().map(unconfirmed_warning));
+        Ok(message + &self.delivery.absence_warnings())
+    }
+
+    async fn unconfirmed_nodes(&self, split: Split) -> Vec<MissingNode> {
         let local = self.confirm_split(&split.route.0, &split.weights).await.map(|()| true);
         let query = PeerQuery::Split { route: split.route.to_string(), weights: split.weights };
-        message.extend(
-            self.peers
-                .query_all::<bool>(&query, local)
-                .await
-                .missing
-                .iter()
-                .map(unconfirmed_warning),
-        );
-        Ok(message)
+        self.peers.query_all::<bool>(&query, local).await.missing
     }
 
     /// Validates `request`, and returns its split and a description of the effect.

@@ -18,6 +18,7 @@ use tidegate_admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use tidegate_base::common::{KeyHash, LimitId, NodeName};
 use tidegate_cluster::cache::purges::PurgeRange;
 use tidegate_cluster::limits::sync::UsageCursor;
+use tidegate_cluster::overrides::OverrideReceipt;
 use tidegate_cluster::{CallError, Cluster, PeerResponse};
 
 use crate::services::maintenance::MaintenanceRecord;
@@ -70,6 +71,8 @@ pub(crate) enum PeerQuery {
     Connections(ConnectionOperation),
     /// Confirmation that the node has applied these cache purges.
     Purged(PurgeRange),
+    /// Confirmation that the node has received these overrides.
+    OverridesArrived(Vec<OverrideReceipt>),
     /// Confirmation that the node has applied these group weights, which are empty for a reset.
     Split { route: String, weights: Vec<u16> },
     /// The IDs of the node's routes with several groups, or null while its rules are provisional.

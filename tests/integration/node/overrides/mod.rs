@@ -1,5 +1,6 @@
 //! An override issued on one node applies to the traffic of all nodes.
 
+mod delivery;
 mod edits;
 mod moved;
 mod routes;

@@ -24,6 +24,8 @@ const LOG_TARGET: &str = "tidegate::cluster::state::dir";
 
 const STATE_FILE: &str = "state.json";
 const TEMP_FILE: &str = "state.json.new";
+/// The overrides that commands have issued since `STATE_FILE` was written, in the same format.
+const RECENT_FILE: &str = "state.json.recent";
 const LOCK_FILE: &str = "lock";
 /// The file format version. Files with any other version are rejected.
 const FORMAT_VERSION: u32 = 1;
@@ -175,7 +177,7 @@ impl StateDir {
             }
         };
         match SavedState::decode(&text) {
-            Ok(saved) => Some(saved),
+            Ok(saved) => Some(saved.with_recent(read_valid(&self.path.join(RECENT_FILE)))),
             Err(reason) => {
                 self.quarantine_file(&reason);
                 None
@@ -185,7 +187,9 @@ impl StateDir {
 
     /// Returns the valid state in the directory at `path`, without locking or changing anything.
     pub fn peek(path: &Path) -> Option<SavedState> {
-        SavedState::decode(&read_bounded(&path.join(STATE_FILE)).ok()?).ok()
+        // A running node deletes the recent file after it has replaced the state file.
+        let recent = read_valid(&path.join(RECENT_FILE));
+        Some(read_valid(&path.join(STATE_FILE))?.with_recent(recent))
     }
 
     /// Renames an unreadable state file so that it can be inspected, and logs the `reason`.
@@ -205,13 +209,24 @@ impl StateDir {
     /// # Errors
     /// Returns any I/O error. A failed write never leaves a truncated state file.
     pub fn write(&self, saved: &SavedState) -> io::Result<()> {
+        self.replace(STATE_FILE, saved)?;
+        self.state_file.record_write();
+        // A leftover file is harmless, because the highest version of each override wins.
+        let _ = fs::remove_file(self.path.join(RECENT_FILE));
+        Ok(())
+    }
+
+    /// Saves all `overrides` that are newer than the state file, without rewriting that file.
+    pub(super) fn write_recent(&self, node: NodeId, overrides: Vec<OverrideRow>) -> io::Result<()> {
+        self.replace(RECENT_FILE, &SavedState { node, state: State::default(), overrides })
+    }
+
+    fn replace(&self, name: &str, saved: &SavedState) -> io::Result<()> {
         let bytes = encode(saved)?;
         // The directory may have disappeared, for example after a disk failure.
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
         let temp_path = self.path.join(TEMP_FILE);
-        whole_file::replace_by(&temp_path, self.state_file.path(), &bytes, Access::PRIVATE)?;
-        self.state_file.record_write();
-        Ok(())
+        whole_file::replace_by(&temp_path, &self.path.join(name), &bytes, Access::PRIVATE)
     }
 }
 
@@ -220,6 +235,10 @@ fn private_file_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     options
+}
+
+fn read_valid(file: &Path) -> Option<SavedState> {
+    SavedState::decode(&read_bounded(file).ok()?).ok()
 }
 
 fn read_bounded(file: &Path) -> io::Result<Vec<u8>> {
@@ -294,6 +313,16 @@ impl SavedState {
         let overrides =
             content.overrides.into_aged_rows(now.saturating_sub(content.saved_ms), max_age);
         Ok(SavedState { node: NodeId(node), state, overrides })
+    }
+
+    /// Adds the overrides of the recent file, unless that file belongs to another node.
+    fn with_recent(mut self, recent: Option<SavedState>) -> SavedState {
+        if let Some(recent) = recent
+            && recent.node == self.node
+        {
+            self.overrides.extend(recent.overrides);
+        }
+        self
     }
 }
 

@@ -111,49 +111,14 @@ fn pools_left_unserved(
 /// Returns a warning to append to the response if neither the disk nor a peer would preserve
 /// overrides across a restart.
 pub(crate) fn persistence_warning(boot_plan: &Plan, cluster: Option<&Cluster>) -> Option<String> {
-    let state_dir = || boot_plan.cluster.as_ref()?.state_dir.as_ref();
-    let has_no_peers = match cluster {
-        Some(cluster) => !cluster.has_active_peer(),
-        None => true,
-    };
-    let error = cluster.and_then(Cluster::state_write_error);
-    loss_warning(has_no_peers, state_dir().is_some(), error.as_deref())
+    let has_state_dir = boot_plan.cluster.as_ref().is_some_and(|plan| plan.state_dir.is_some());
+    if has_state_dir || cluster.is_some_and(Cluster::has_active_peer) {
+        return None;
+    }
+    let reason = "it has no peers, and saving overrides needs both `cluster` and `state_dir`";
+    Some(format!("; this override will be lost if the node restarts: {reason}"))
 }
 
 fn has_address(status: &BackendStatus, address: &Endpoint) -> bool {
     status.address.as_ref().is_some_and(|resolved| resolved.endpoint().as_ref() == Some(address))
-}
-
-/// Builds the warning about lost overrides. `error` is why the last state write failed.
-fn loss_warning(has_no_peers: bool, has_state_dir: bool, error: Option<&str>) -> Option<String> {
-    let reason = match (has_state_dir, error) {
-        _ if !has_no_peers => return None,
-        (true, None) => return None,
-        (true, Some(error)) => {
-            format!("it has no peers and cannot write to its `cluster.state_dir`: {error}")
-        }
-        (false, _) => {
-            "it has no peers, and saving overrides needs both `cluster` and `state_dir`".to_owned()
-        }
-    };
-    Some(format!("; this override will be lost if the node restarts: {reason}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn persistence_warning_names_the_cause() {
-        assert_eq!(loss_warning(false, false, None), None);
-        assert_eq!(loss_warning(false, true, Some("no space")), None);
-        assert_eq!(loss_warning(true, true, None), None);
-        let write_failed = loss_warning(true, true, Some("no space")).unwrap();
-        assert!(
-            write_failed.ends_with("cannot write to its `cluster.state_dir`: no space"),
-            "{write_failed}"
-        );
-        let no_state_dir = loss_warning(true, false, None).unwrap();
-        assert!(no_state_dir.ends_with("needs both `cluster` and `state_dir`"), "{no_state_dir}");
-    }
 }

@@ -3,7 +3,9 @@
 
 mod backend_names;
 mod backends;
+mod confirmations;
 mod consequences;
+mod delivery;
 mod forget;
 mod renew;
 mod scope;
@@ -22,7 +24,9 @@ use tidegate_config::Plan;
 
 pub(crate) use self::backend_names::resolve_name;
 pub(crate) use self::backends::BackendPlanner;
+pub(crate) use self::confirmations::Confirmations;
 pub(crate) use self::consequences::persistence_warning;
+pub(crate) use self::delivery::OverrideDelivery;
 pub(crate) use self::renew::CertificateCommands;
 use crate::change::moved_pools::MovedPools;
 use crate::change::snapshots::SnapshotPublisher;
@@ -51,6 +55,7 @@ pub(crate) struct Commands {
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
     pub(crate) moved_pools: Arc<MovedPools>,
+    pub(crate) delivery: Arc<OverrideDelivery>,
     pub(crate) planner: Arc<BackendPlanner>,
     pub(crate) renewals: Arc<CertificateCommands>,
 }
@@ -149,11 +154,26 @@ impl Commands {
         } else {
             persistence_warning(&self.config.boot_plan, self.cluster.as_deref())
         };
-        let mut message = message + &loss_warning.unwrap_or_default();
-        if !is_ban_command {
-            message += &Box::pin(self.moved_pools.sync_moves_after_command()).await;
-        }
-        Ok(message)
+        let keys = overrides.into_iter().map(|(key, _)| key).collect();
+        let warnings = Box::pin(self.deliver(keys, is_ban_command)).await;
+        Ok(message + &loss_warning.unwrap_or_default() + &warnings)
+    }
+
+    /// Waits for the disk and the peers, and returns the warnings. The steps run concurrently, so
+    /// that their timeouts do not add up.
+    async fn deliver(&self, keys: Vec<OverrideKey>, is_ban_command: bool) -> String {
+        let sync_moves = async {
+            match is_ban_command {
+                true => String::new(),
+                false => self.moved_pools.sync_moves_after_command().await,
+            }
+        };
+        let (disk, peers, moves) = tokio::join!(
+            self.delivery.save(keys.clone()),
+            self.delivery.confirm(&keys),
+            sync_moves
+        );
+        disk.unwrap_or_default() + &peers + &moves
     }
 
     /// Fails on a node that is waiting for its cluster's rules. Such a node does not know the

@@ -11,7 +11,9 @@ use super::stores::Stores;
 use super::{Core, Lifecycle};
 use crate::admin::cache_explain::CacheExplainer;
 use crate::admin::cluster_events::EventFeed;
-use crate::admin::commands::{BackendPlanner, CertificateCommands, Commands};
+use crate::admin::commands::{
+    BackendPlanner, CertificateCommands, Commands, Confirmations, OverrideDelivery,
+};
 use crate::admin::connectivity::Connectivity;
 use crate::admin::explain::RequestExplainer;
 use crate::admin::handlers::AdminApi;
@@ -177,7 +179,16 @@ impl Admin {
             core.reload_status.clone(),
             serving.pool_overrides.clone(),
         ));
+        let delivery = Arc::new(OverrideDelivery {
+            cluster: core.cluster.clone(),
+            confirmations: core.cluster.clone().map(Confirmations::new),
+            overrides: core.overrides.clone(),
+            attendance: features.attendance.clone(),
+            bans: serving.bans.clone(),
+            snapshots: serving.snapshots.clone(),
+        });
         let split_commands = Arc::new(SplitCommands {
+            delivery: delivery.clone(),
             config: core.config.clone(),
             cluster: core.cluster.clone(),
             peers: core.peers.clone(),
@@ -210,6 +221,7 @@ impl Admin {
             pool_overrides: serving.pool_overrides.clone(),
             snapshots: serving.snapshots.clone(),
             moved_pools: changes.moved_pools.clone(),
+            delivery: delivery.clone(),
             planner: planner.clone(),
             renewals: renewals.clone(),
         });
@@ -280,6 +292,7 @@ impl Admin {
             readiness: serving.readiness.clone(),
             purge_service: features.purge_service.clone(),
             maintenance_control: features.maintenance_control.clone(),
+            delivery,
             obsolete_overrides: changes.obsolete_overrides.clone(),
             notifier: features.notifier.clone(),
             connections: serving.connections.clone(),

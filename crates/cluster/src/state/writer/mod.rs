@@ -1,18 +1,25 @@
 //! The thread that writes the state. It writes the newest state at most once per second, skipping
-//! intermediate ones. Failed writes are retried indefinitely with exponential backoff.
+//! intermediate ones. Failed writes are retried indefinitely with exponential backoff. The
+//! overrides of a command are written immediately.
+
+mod files;
+mod requests;
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tidegate_base::common::{NodeId, time};
 
+use self::files::StateFiles;
+pub(crate) use self::requests::OverrideSaver;
+use self::requests::{SaveRequest, reply, serve_requests_for};
 use super::State;
-use super::dir::{SavedState, StateDir};
+use super::dir::StateDir;
 use crate::overrides::Overrides;
 
 /// Log target. It differs from the module path because `log.level` filters may name it.
@@ -71,7 +78,9 @@ struct Pending {
     stopped: bool,
     /// Another process may write the file, so this one must not.
     suspended: bool,
-    is_writing: bool,
+    /// When the write in progress started.
+    writing_since: Option<Instant>,
+    requests: Vec<SaveRequest>,
 }
 
 #[derive(Debug, Default)]
@@ -102,14 +111,7 @@ impl StateWriter {
         let thread = Builder::new().name("state".to_owned()).spawn({
             let shared = Arc::clone(&shared);
             move || {
-                run_write_loop(
-                    &shared,
-                    || dir.is_state_missing(),
-                    |state| {
-                        let overrides = overrides.rows(time::now());
-                        dir.write(&SavedState { node, state: state.clone(), overrides })
-                    },
-                );
+                run_write_loop(&shared, &mut StateFiles::new(&dir, node, &overrides));
                 // Release the directory lock first, so that the next writer can acquire it.
                 drop(dir);
                 shared.pending.lock().stopped = true;
@@ -125,11 +127,15 @@ impl StateWriter {
         self.shared.changed.notify_all();
     }
 
+    pub(crate) fn override_saver(&self) -> OverrideSaver {
+        OverrideSaver(Arc::clone(&self.shared))
+    }
+
     /// Stops writing until [`StateWriter::resume`], and waits briefly for a write in progress.
     pub fn suspend(&self) {
         let mut pending = self.shared.pending.lock();
         pending.suspended = true;
-        let is_writing = |pending: &mut Pending| pending.is_writing;
+        let is_writing = |pending: &mut Pending| pending.writing_since.is_some();
         self.shared.changed.wait_while_for(&mut pending, is_writing, FINAL_WRITE_TIMEOUT);
     }
 
@@ -168,38 +174,38 @@ impl Drop for StateWriter {
 
 /// Writes the newest pending state until the writer is stopped. Writes are at least
 /// `MIN_WRITE_INTERVAL` apart, failures are retried with backoff, and an unchanged state is
-/// written again after `MAX_WRITE_INTERVAL`, or when the file `is_missing`.
-fn run_write_loop(
-    shared: &Shared,
-    is_missing: impl Fn() -> bool,
-    write: impl Fn(&State) -> io::Result<()>,
-) {
+/// written again after `MAX_WRITE_INTERVAL`, or when the file is missing.
+fn run_write_loop(shared: &Shared, files: &mut StateFiles<'_>) {
     let mut last_state: Option<State> = None;
     let mut retry_delay = INITIAL_RETRY_DELAY;
     loop {
-        let stopping = {
+        let (stopping, requests) = {
             let mut pending = shared.pending.lock();
-            let idle = |pending: &mut Pending| pending.newest.is_none() && !pending.stopping;
+            let idle = |pending: &mut Pending| {
+                pending.newest.is_none() && pending.requests.is_empty() && !pending.stopping
+            };
             let deadline = time::now() + MAX_WRITE_INTERVAL;
-            // Wait for a new state, a shutdown, the periodic rewrite or the loss of the file.
+            // Wait for a new state, a command, a shutdown, the periodic rewrite or the loss of the file.
             while shared.changed.wait_while_for(&mut pending, idle, LOSS_CHECK_INTERVAL).timed_out()
                 && time::now() < deadline
-                && !MutexGuard::unlocked(&mut pending, &is_missing)
+                && !MutexGuard::unlocked(&mut pending, || files.is_missing())
             {}
             let newest = pending.newest.take();
-            if newest.is_none() && pending.stopping {
+            if newest.is_none() && pending.requests.is_empty() && pending.stopping {
                 return;
             }
             // While the writer is suspended, another process may own the file, so drop the state.
             last_state = if pending.suspended { None } else { newest.or(last_state) };
-            pending.is_writing = last_state.is_some();
-            pending.stopping
+            pending.writing_since = last_state.is_some().then(time::now);
+            (pending.stopping, std::mem::take(&mut pending.requests))
         };
         let Some(state) = &last_state else { continue };
-        let result = write(state);
-        shared.pending.lock().is_writing = false;
+        let result = files.write_all(state);
+        shared.pending.lock().writing_since = None;
         shared.changed.notify_all();
         let was_failing = shared.status.record(&result);
+        let is_requested = !requests.is_empty();
+        reply(requests, &result);
         let delay = match result {
             Ok(()) => {
                 if was_failing {
@@ -215,15 +221,17 @@ fn run_write_loop(
                 // Queue the state for a retry, unless a newer one has arrived.
                 shared.pending.lock().newest.get_or_insert_with(|| state.clone());
                 let delay = retry_delay;
-                retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
+                // A burst of commands must not postpone the retry.
+                if !is_requested {
+                    retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
+                }
                 delay
             }
         };
         if stopping {
             return;
         }
-        let mut pending = shared.pending.lock();
-        shared.changed.wait_while_for(&mut pending, |pending| !pending.stopping, delay);
+        serve_requests_for(delay, shared, files);
     }
 }
 
@@ -234,6 +242,7 @@ mod tests {
     use tidegate_test_support::wait::block_until;
 
     use super::*;
+    use crate::state::SavedState;
 
     fn state(generation: u64) -> State {
         State { generation, ..State::default() }

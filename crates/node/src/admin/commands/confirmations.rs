@@ -1,0 +1,150 @@
+//! Collects the peers' confirmations that overrides have arrived.
+//!
+//! Two rules keep a script fast. Concurrent commands share one call, and a peer that has failed to
+//! confirm is not awaited again until it responds to a call in the background.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tidegate_base::common::NodeName;
+use tidegate_cluster::calls::{MAX_QUERY_SIZE, RESPONSE_TIMEOUT};
+use tidegate_cluster::overrides::OverrideReceipt;
+use tidegate_cluster::{Cluster, PeerResponse};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+
+/// How long a command waits for a call that includes a peer that has failed before.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Bounds the wait behind other calls, so that the command ends before its client gives up.
+const TOTAL_TIMEOUT: Duration = RESPONSE_TIMEOUT.saturating_add(Duration::from_millis(750));
+/// Leaves room for the name of the query.
+const MAX_BATCH_BYTES: usize = MAX_QUERY_SIZE - 64;
+
+/// For each peer, a phrase to display after its name.
+pub(super) type Unconfirmed = BTreeMap<String, String>;
+
+type Waiter = (OverrideReceipt, oneshot::Sender<Unconfirmed>);
+
+pub(crate) struct Confirmations {
+    cluster: Arc<Cluster>,
+    waiting: Mutex<VecDeque<Waiter>>,
+    /// The peers whose latest call has failed.
+    failures: Mutex<Unconfirmed>,
+    /// The call that continues in the background. The lock also serializes the batches.
+    probe: tokio::sync::Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Confirmations {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Arc<Self> {
+        let (waiting, failures, probe) = Default::default();
+        Arc::new(Confirmations { cluster, waiting, failures, probe })
+    }
+
+    /// Returns the active peers that have not confirmed `receipt`.
+    pub(super) async fn collect(self: &Arc<Self>, receipt: OverrideReceipt) -> Unconfirmed {
+        if !self.cluster.has_active_peer() {
+            return Unconfirmed::new();
+        }
+        let (sender, receiver) = oneshot::channel();
+        self.waiting.lock().push_back((receipt, sender));
+        // A separate task serves the rest of the batch even if this client disconnects.
+        tokio::spawn(Arc::clone(self).serve_batch());
+        if let Ok(Ok(unconfirmed)) = timeout(TOTAL_TIMEOUT, receiver).await {
+            return unconfirmed;
+        }
+        let peers = self.active_peers();
+        peers.iter().map(|peer| (peer.to_string(), "was not queried in time".to_owned())).collect()
+    }
+
+    async fn serve_batch(self: Arc<Self>) {
+        let mut probe = self.probe.lock().await;
+        let (receipts, senders): (Vec<_>, Vec<_>) = self.take_batch().into_iter().unzip();
+        if receipts.is_empty() {
+            return;
+        }
+        let Ok(query) = serde_json::to_vec(&PeerQuery::OverridesArrived(receipts)) else { return };
+        let unconfirmed = self.query_peers(query, &mut probe).await;
+        for sender in senders {
+            let _ = sender.send(unconfirmed.clone());
+        }
+    }
+
+    /// Takes the waiting commands that fit into one query.
+    fn take_batch(&self) -> Vec<Waiter> {
+        let mut waiting = self.waiting.lock();
+        waiting.retain(|(_, sender)| !sender.is_closed());
+        let (mut count, mut size) = (0, 0);
+        for (receipt, _) in waiting.iter() {
+            size += serde_json::to_vec(receipt).map_or(0, |json| json.len()) + 1;
+            if size > MAX_BATCH_BYTES {
+                break;
+            }
+            count += 1;
+        }
+        waiting.drain(..count).collect()
+    }
+
+    async fn query_peers(
+        self: &Arc<Self>,
+        query: Vec<u8>,
+        probe: &mut Option<JoinHandle<()>>,
+    ) -> Unconfirmed {
+        let mut peers = self.active_peers();
+        let mut unconfirmed = self.failures.lock().clone();
+        unconfirmed.retain(|name, _| peers.iter().any(|peer| *peer.0 == **name));
+        if unconfirmed.is_empty() {
+            return self.call(None, query).await;
+        }
+        if probe.as_ref().is_none_or(JoinHandle::is_finished) {
+            let (this, query) = (Arc::clone(self), query.clone());
+            let (sender, result) = oneshot::channel();
+            *probe =
+                Some(tokio::spawn(async move { _ = sender.send(this.call(None, query).await) }));
+            if let Ok(Ok(unconfirmed)) = timeout(PROBE_TIMEOUT, result).await {
+                return unconfirmed;
+            }
+        }
+        peers.retain(|peer| !unconfirmed.contains_key(&*peer.0));
+        let calls: Vec<_> = peers.iter().map(|peer| self.call(Some(peer), query.clone())).collect();
+        for failures in join_all(calls).await {
+            unconfirmed.extend(failures);
+        }
+        unconfirmed
+    }
+
+    /// Calls one peer or all peers, and remembers the failures.
+    async fn call(&self, peer: Option<&NodeName>, query: Vec<u8>) -> Unconfirmed {
+        let responses = self.cluster.call_peers(peer, query).await;
+        let unconfirmed: Unconfirmed = responses.iter().filter_map(failure).collect();
+        let mut failures = self.failures.lock();
+        if peer.is_none() {
+            failures.clear();
+        }
+        failures.extend(unconfirmed.clone());
+        unconfirmed
+    }
+
+    fn active_peers(&self) -> Vec<NodeName> {
+        let members = self.cluster.members();
+        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        peers.map(|peer| peer.name.clone()).collect()
+    }
+}
+
+fn failure(response: &PeerResponse) -> Option<(String, String)> {
+    // An older version cannot confirm overrides, but it is reachable and applies them.
+    if is_unsupported(response) {
+        return None;
+    }
+    let reason = match &response.result {
+        Ok(body) => parse_envelope::<bool>(body).err()?,
+        Err(error) => error.to_string(),
+    };
+    Some((response.node.to_string(), reason))
+}
