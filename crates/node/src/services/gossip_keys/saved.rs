@@ -11,6 +11,7 @@ use tidegate_cluster::transport::keyring::rotated::ActiveKeys;
 use tidegate_config::Plan;
 
 use super::store::KeyStore;
+use crate::storage::registry::{Item, ROTATED_KEYS};
 use crate::storage::state_file::{self, SaveOutcome, SavePolicy, StateFile, StateSource};
 
 pub(super) const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,6 +41,10 @@ impl SavedKeys {
 }
 
 impl StateSource for SavedKeys {
+    fn items(&self) -> &'static [Item] {
+        &[ROTATED_KEYS]
+    }
+
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
         let _guard = self.disk_lock.lock();
         let Some(active) = self.store.current() else { return Ok(SaveOutcome::NothingToSave) };

@@ -30,9 +30,7 @@ const LOG_TARGET: &str = "tidegate::node::state_file";
 /// The state behind a file. Its methods may block, and never run concurrently.
 pub(crate) trait StateSource: Send + Sync + 'static {
     /// The declarations of the files that [`StateSource::write`] creates.
-    fn items(&self) -> &'static [Item] {
-        &[]
-    }
+    fn items(&self) -> &'static [Item];
 
     /// Writes the current state to its file in `dir`.
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome>;
