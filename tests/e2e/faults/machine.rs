@@ -11,13 +11,11 @@ use parking_lot::Mutex;
 
 use crate::acme::TIMEOUT;
 use crate::harness::host::Host;
-use crate::harness::{binary, run};
+use crate::harness::{FAKETIME_LIBRARY, binary, run};
 
 /// Leads the process group, which keeps its ID reserved across upgrades. It kills the group when its
 /// input closes, so an interrupted test leaves no node behind.
 const GUARD_SCRIPT: &str = "trap '' HUP TERM; read line; kill -KILL 0";
-/// Where distributions install libfaketime. The dynamic loader expands `$LIB`.
-const FAKETIME_LIBRARY: &str = "/usr/$LIB/faketime/libfaketimeMT.so.1";
 
 pub(super) struct Machine {
     pub(super) host: Host,

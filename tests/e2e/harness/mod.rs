@@ -26,6 +26,9 @@ use schedule::{Lane, TestPermit};
 pub(crate) use tidegate_test_support::ports::free_port;
 use tidegate_test_support::wait::poll_for;
 
+/// Where distributions install libfaketime. The dynamic loader expands `$LIB`.
+pub(crate) const FAKETIME_LIBRARY: &str = "/usr/$LIB/faketime/libfaketimeMT.so.1";
+
 /// A Pebble that implements renewal information and profiles, which Debian 12's version lacks.
 pub(crate) const RECENT_PEBBLE: &str = "pebble-recent";
 

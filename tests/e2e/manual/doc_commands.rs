@@ -58,7 +58,7 @@ struct Site {
     host: Host,
     /// `/etc/tidegate`.
     etc: TempDir,
-    /// `/var/lib/tidegate`. No node uses it, so that its files do not change while a block reads them.
+    /// `/var/lib/tidegate`. No node uses it.
     state: TempDir,
     /// The first directory in `PATH`.
     bin: TempDir,
@@ -158,6 +158,7 @@ cluster:
   node_name: {name}
   bind_addr: "10.0.0.{last_octet}:9090"
   peers: ["10.0.0.1:9090", "10.0.0.2:9090", "10.0.0.3:9090"]
+  state_dir: state
   keys_file: "{}"
 "#,
         etc.join("cluster.keys").display()

@@ -6,12 +6,12 @@ use super::site::{Member, Output, REQUIREMENTS, Site, rules};
 use crate::harness::acquire_permit;
 
 /// Returns the arguments of the command that `tidegate invite` prints.
-fn invite(member: &Member) -> String {
+pub(super) fn invite(member: &Member) -> String {
     let output = member.run("invite").expect(true, &[]);
     output.lines().next().unwrap().strip_prefix("tidegate ").unwrap().to_owned()
 }
 
-fn join(host: &Member, command: &str, name: &str) -> Output {
+pub(super) fn join(host: &Member, command: &str, name: &str) -> Output {
     let dir = host.dir.path();
     // The site sends the same admin token to every node.
     fs::write(dir.join("token"), "secret\n").unwrap();

@@ -1,6 +1,7 @@
 //! `tidegate apply` with real processes in network namespaces.
 
 mod api_keys;
+mod backups;
 mod certificates;
 mod credential_store;
 mod diagnosis;

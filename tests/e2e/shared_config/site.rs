@@ -16,7 +16,9 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::namespace::Namespace;
 use crate::harness::server::temp_dir;
-use crate::harness::{Requirement, binary, load, paced, signal, try_run, wait_until_with_message};
+use crate::harness::{
+    FAKETIME_LIBRARY, Requirement, binary, load, paced, signal, try_run, wait_until_with_message,
+};
 
 pub(super) const REQUIREMENTS: [Requirement; 2] =
     [Requirement::Root, Requirement::Tool("ip", "iproute2")];
@@ -42,6 +44,8 @@ impl Output {
 /// Node `lbN` at 10.0.0.N.
 pub(super) struct Member {
     pub(super) dir: TempDir,
+    /// Shifts the clock of the node and its commands, such as `+31d`. It requires libfaketime.
+    pub(super) clock_offset: Option<&'static str>,
     /// The working directory of commands, which no node reads.
     operator_dir: PathBuf,
     process: Option<Child>,
@@ -60,10 +64,19 @@ impl Member {
         self.namespace.ip(arguments);
     }
 
+    fn tidegate(&self) -> Command {
+        let mut command = Command::new(binary());
+        if let Some(offset) = self.clock_offset {
+            command.env("LD_PRELOAD", FAKETIME_LIBRARY);
+            command.env("FAKETIME", offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        }
+        command
+    }
+
     pub(super) fn start(&mut self) {
         let log =
             File::options().create(true).append(true).open(self.dir.path().join("log")).unwrap();
-        let mut command = Command::new(binary());
+        let mut command = self.tidegate();
         command.args(["run", "lb.yaml", "--last-good", "last-good"]).current_dir(self.dir.path());
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.process = Some(self.host().run_inside(|| command.spawn().unwrap()));
@@ -125,7 +138,7 @@ impl Member {
 
     /// Returns a function that runs `tidegate` with the admin token on this node's host.
     pub(super) fn command(&self, arguments: &str) -> impl FnOnce() -> Output + Send + use<> {
-        let (host, mut command) = (self.host(), Command::new(binary()));
+        let (host, mut command) = (self.host(), self.tidegate());
         command.args(arguments.split(' ')).current_dir(&self.operator_dir);
         command.env("TIDEGATE_TOKEN_FILE", "token").env("DB_PASSWORD", "hunter2-4711");
         move || {
@@ -229,6 +242,7 @@ impl Site {
         let operator_dir = self.operator_dir.path().to_owned();
         self.nodes.push(Member {
             dir: temp_dir(),
+            clock_offset: None,
             operator_dir,
             process: None,
             successor: None,

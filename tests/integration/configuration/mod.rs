@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use pages::{all_pages, examples, fenced_blocks};
 use tidegate::cli::test_tools::certs::{self, CertsOptions};
 use tidegate::config::effective::{ShowOptions, show};
+use tidegate::config::node_template::{NewHost, SavedSettings};
 use tidegate::config::{Loaded, load, parse};
 use tidegate_test_support::{ocsp, pages};
 
@@ -84,7 +85,27 @@ fn load_text(text: &str) -> Result<Loaded, String> {
     fs::write(&file, text).unwrap();
     let loaded = load(&file).map_err(|errors| errors.to_string())?;
     assert_show_round_trips(&loaded, dir.path(), text);
+    assert_backup_keeps_the_rules(&loaded, dir.path());
     Ok(loaded)
+}
+
+/// Passes a configuration through the steps of `tidegate backup` and `tidegate restore`.
+fn assert_backup_keeps_the_rules(loaded: &Loaded, dir: &Path) {
+    let (saved, files) = SavedSettings::capture(&loaded.plan).unwrap();
+    let saved = SavedSettings::parse(saved.to_yaml().as_bytes()).unwrap();
+    assert!(files.keys().eq(&saved.restorable_files()), "{files:?}");
+    let mut settings = vec![("state_dir", "state".into()), ("admin.token_file", "token".into())];
+    if loaded.plan.cluster.is_some() {
+        settings.push(("cluster.keys_file", "cluster.keys".into()));
+    }
+    let (text, _) =
+        saved.render(&NewHost { old_ip: None, ip: None, has_address: &|_| true, settings });
+    // A file with a reserved name moves to another path.
+    if files.iter().all(|(path, location)| dir.join(path) == *location) {
+        let restored =
+            parse(&text, "restored", dir).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
+        assert!(restored.plan.rules == loaded.plan.rules, "{text}");
+    }
 }
 
 #[test]

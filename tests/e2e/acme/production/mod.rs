@@ -101,7 +101,21 @@ fn walk_through<M: Machine>(boot: impl Fn(&Site, usize, &Ca) -> M) {
     wait_for_json(&nodes[(index + 1) % 3], "ips", |view| {
         view["ips"][0]["holder"].as_str().is_some_and(|name| holder != name)
     });
-    assert_eq!(ca.counts()[2], 1, "the nodes share one certificate");
+    restore_from_backup(nodes, &nodes[(index + 1) % 3]);
+    wait_for_output(client, &request.command, |output| output.contains(RESPONSE));
+    assert_eq!(ca.counts()[2], 1, "the nodes and the backup share one certificate");
+}
+
+/// Backs up the cluster on `host`, stops all `nodes`, and restores the backup on the emptied host.
+fn restore_from_backup<M: Machine>(nodes: &[M], host: &M) {
+    host.shell("tidegate backup backup.tar.gz");
+    for node in nodes {
+        node.shell("systemctl stop tidegate");
+    }
+    host.shell("rm -r /etc/tidegate/* /var/lib/tidegate/*");
+    host.shell("rm /etc/systemd/system/tidegate.service.d/floating-ips.conf");
+    host.shell("tidegate restore backup.tar.gz");
+    assert_eq!(host.shell("find /var/lib/tidegate ! -user tidegate"), "");
 }
 
 /// Reads the page's commands. Each block has a comment that names the hosts, and one command.

@@ -24,7 +24,7 @@ kill_node() {
 case $1 in
 daemon-reload) cat $unit $unit.d/*.conf >/run/unit ;;
 reload) exec_setting ExecReload ;;
-kill) kill_node ;;
+kill | stop) kill_node ;;
 restart)
     kill_node
     exec 9>/run/pid

@@ -376,6 +376,8 @@ fn call_shared_config_operations(api: &mut Client, backend: &str) {
     assert_eq!(oversized.status, 413);
     assert_eq!(api.get("/api/v1/config/history")["revisions"][0]["revision"], 1);
     assert_eq!(api.get("/api/v1/overview")["nodes"][0]["shared_config"]["revision"], 1);
+    api.post("backup", &Value::Null, 200);
+    api.post("backup?id=unknown", &Value::Null, 409);
     api.post("invitations", &Value::Null, 200);
     api.post("keys/rotate", &Value::Null, 200);
     call_credential_operations(api);

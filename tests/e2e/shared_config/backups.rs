@@ -1,0 +1,172 @@
+//! `backup` and `restore` without a service manager. acme/production covers the service.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::Command;
+
+use super::count_private_files;
+use super::joining::{invite, join};
+use super::site::{Member, Output, REQUIREMENTS, Site, rules, runs};
+use crate::harness::{Requirement, acquire_permit, binary, report_skipped};
+use crate::protocols::jwt::status;
+
+/// Each user has three requests, and a month refills only a quarter of one.
+const QUOTA: &str = "    auth: { api_keys: { store: customers } }\n    \
+                     rate_limit: { key: user, limit: 3, window: 365d }\n";
+
+#[test]
+#[ignore = "needs root and faketime"]
+fn month_old_backup_restores_the_whole_cluster_at_other_addresses() {
+    let faketime = [Requirement::Tool("faketime", "faketime")];
+    let Some(_permit) = acquire_permit(&[&REQUIREMENTS[..], &faketime].concat()) else { return };
+    let libraries = Command::new("ldd").arg(binary()).output().unwrap().stdout;
+    if !String::from_utf8_lossy(&libraries).contains("libc.so") {
+        return report_skipped("a static binary cannot load libfaketime");
+    }
+    let mut site = Site::start(3);
+    site.write("api.yaml", &rules(81, QUOTA));
+    let [lb1, lb2, _] = &site.nodes[..] else { unreachable!() };
+    lb1.run("apply api.yaml").expect(true, &[]);
+    let keys: Vec<_> = (0..15).map(|number| sign_up(lb1, &format!("user{number}"))).collect();
+    // lb1 serves no request, so it knows only the usage of the keys that it owns.
+    for key in &keys {
+        assert_eq!(request(lb2, key), 200);
+    }
+    let revoked = sign_up(lb1, "revoked");
+    for command in [
+        "api-keys revoke revoked --store customers",
+        "ban 203.0.113.1",
+        "ban 203.0.113.2 --for 60d",
+        "ban 203.0.113.3 --for 1d",
+        "backend add --rule web 10.0.0.254:82",
+        "drain 10.0.0.254:81",
+        "backup backup.tar.gz",
+    ] {
+        lb1.run(command).expect(true, &[]);
+    }
+    assert_eq!(count_private_files(&site.path("backup.tar.gz")), 1);
+    assert!(!lb1.state_path("pending-backup").exists());
+    site.nodes.iter_mut().for_each(Member::kill);
+
+    let lb4 = site.add_host();
+    lb4.clock_offset = Some("+31d");
+    restore(lb4, "--node-name lb4").expect(true, &["made 31d ago", "revocations"]);
+    count_private_files(&lb4.state_path(""));
+    lb4.start();
+    lb4.wait_for(|status| runs(status, 1));
+    assert_eq!([request(lb4, &sign_up(lb4, "new")), request(lb4, &revoked)], [200, 401]);
+    let bans = lb4.run("bans").expect(true, &["203.0.113.1", "203.0.113.2"]);
+    assert!(!bans.contains("203.0.113.3"), "{bans}");
+
+    let invitation = invite(lb4);
+    let lb5 = site.add_host();
+    lb5.clock_offset = Some("+31d");
+    join(lb5, &invitation, "lb5").expect(true, &[]);
+    lb5.start();
+    site.wait_for_voters(&[3, 4]);
+    let lb5 = &site.nodes[4];
+    lb5.wait_for(|status| runs(status, 1));
+    for key in &keys {
+        assert_eq!([(); 3].map(|()| request(lb5, key)), [200, 200, 429]);
+    }
+    lb5.run("apply blue.yaml").expect(true, &["revision 2 is active on 2 of 2"]);
+    for _ in 0..2 {
+        assert_eq!(lb5.backend().as_deref(), Ok("green"), "blue is still drained");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn missing_usage_is_reported_and_a_complete_backup_is_kept() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(3);
+    site.nodes[2].kill();
+    site.nodes[0].run("backup backup.tar.gz").expect(true, &["warning: lb3"]);
+    site.nodes[1].kill();
+    let lb1 = &site.nodes[0];
+    for command in ["backup backup.tar.gz", "restore --verify backup.tar.gz"] {
+        lb1.run(command).expect(false, &["missing a part of the rate limit usage", "lb2", "lb3"]);
+    }
+    lb1.run("restore --verify backup.tar.gz.old").expect(true, &[]);
+    lb1.run("backup blue.yaml").expect(false, &["not written by `tidegate backup`"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn restore_protects_running_members_and_existing_state() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    site.add_host();
+    let [lb1, lb2] = &site.nodes[..] else { unreachable!() };
+    for command in ["backup backup.tar.gz", "keys rotate", "ban 203.0.113.1"] {
+        lb1.run(command).expect(true, &[]);
+    }
+    restore(lb1, "--force --ignore-member 10.0.0.1:9090").expect(false, &["a running node uses"]);
+    restore(lb2, "--force").expect(false, &["still responds at 10.0.0.1:9090"]);
+    restore(lb2, "--verify").expect(true, &["verified the backup of lb1"]);
+    let archive = fs::read(site.path("backup.tar.gz")).unwrap();
+    fs::write(site.path("backup.tar.gz"), &archive[..archive.len() - 1]).unwrap();
+    restore(lb2, "--force").expect(false, &["truncated"]);
+    assert_eq!(fs::read_dir(lb2.dir.path()).unwrap().count(), 0);
+    fs::write(site.path("backup.tar.gz"), archive).unwrap();
+
+    let lb1 = &mut site.nodes[0];
+    lb1.stop();
+    let other_service = lb1.host().run_inside(|| TcpListener::bind("10.0.0.1:9090").unwrap());
+    restore(lb1, "--no-start").expect(false, &["already contains state", "--force"]);
+    restore(lb1, "--force --ignore-member 10.0.0.1:9090").expect(true, &["before-restore"]);
+    drop(other_service);
+    lb1.start();
+    let status = lb1.wait_for(|status| status["ready"] == true);
+    assert_eq!(status["gossip"]["keys"], serde_json::json!([1]));
+    assert!(!lb1.run("bans").expect(true, &[]).contains("203.0.113.1"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn standalone_node_gets_its_own_files_back_and_external_files_are_listed() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let external = site.path("external.html");
+    site.write("external.html", "external");
+    let old = site.add_configured_host();
+    let own = old.dir.path().join("pages/own.html");
+    fs::create_dir(own.parent().unwrap()).unwrap();
+    fs::write(&own, "own").unwrap();
+    let rules =
+        rules(81, &format!("{QUOTA}    error_pages: {{ 502: {own:?}, 503: {external:?} }}\n"));
+    let config = format!("state_dir: state\nadmin: {{ token_file: token }}\n{rules}");
+    fs::write(old.dir.path().join("lb.yaml"), config).unwrap();
+    old.start();
+    old.wait_for(|status| status["ready"] == true);
+    let key = sign_up(old, "acme");
+    assert_eq!(request(old, &key), 200);
+    old.run("backup backup.tar.gz").expect(true, &["not included", "external.html"]);
+    restore(old, "--force").expect(false, &["a node is running"]);
+    old.kill();
+    for file in [&own, &external] {
+        fs::remove_file(file).unwrap();
+    }
+
+    let new = site.add_host();
+    restore(new, "--no-start").expect(false, &["external.html is missing", "backup is restored"]);
+    assert!(!own.exists() && !external.exists());
+    fs::write(external, "external").unwrap();
+    new.start();
+    new.wait_for(|status| status["ready"] == true);
+    assert_eq!([(); 3].map(|()| request(new, &key)), [200, 200, 429]);
+}
+
+fn restore(host: &Member, options: &str) -> Output {
+    let dir = host.dir.path().display();
+    host.run(&format!("restore backup.tar.gz --config {dir}/lb.yaml {options}"))
+}
+
+fn sign_up(node: &Member, user: &str) -> String {
+    let output = node.run(&format!("api-keys add {user} --store customers")).expect(true, &[]);
+    output.lines().find(|line| line.starts_with("tg_")).unwrap().to_owned()
+}
+
+fn request(node: &Member, key: &str) -> u16 {
+    node.host().run_inside(|| status(([127, 0, 0, 1], 8080).into(), key))
+}
