@@ -64,6 +64,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "reference/equivalents",
     "reference/failover",
     "reference/joining",
+    "reference/backups",
     "reference/floating-ips",
     "reference/glossary",
     "reference/health-checks",
