@@ -2,6 +2,7 @@
 
 mod commands;
 mod simulation;
+mod snapshots;
 mod storage;
 
 use std::path::PathBuf;
