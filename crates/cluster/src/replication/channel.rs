@@ -45,6 +45,8 @@ const MAX_HANDSHAKES: usize = 64;
 const MAX_REQUESTS: usize = 256;
 /// Time limit for connecting and for the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for connecting in a test of the keys, which delays readiness if a host is down.
+const TEST_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for receiving a request or sending a response.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -163,7 +165,7 @@ impl Channel {
                 .map_err(|error| Error::Connect(io::Error::other(error)))?,
             None => to.ip().into(),
         };
-        let mut stream = self.open(name, to).await?;
+        let mut stream = self.open(name, to, HANDSHAKE_TIMEOUT).await?;
         let exchange = async {
             message::write(&mut stream, request, payload).await?;
             message::read_unparsed(&mut stream).await
@@ -179,7 +181,7 @@ impl Channel {
 
     /// Runs only the handshake with the node at `to`.
     pub async fn test_keys(&self, to: SocketAddr) -> Authentication {
-        let mut stream = match self.open(to.ip().into(), to).await {
+        let mut stream = match self.open(to.ip().into(), to, TEST_CONNECT_TIMEOUT).await {
             Ok(stream) => stream,
             Err(Error::Handshake(error)) if is_unknown_key(&error) => {
                 return Authentication::Failed;
@@ -228,9 +230,10 @@ impl Channel {
         &self,
         name: ServerName<'static>,
         to: SocketAddr,
+        connect_timeout: Duration,
     ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Error> {
         let source_ip = self.source_ip.filter(|ip| ip.is_ipv4() == to.is_ipv4());
-        let socket = within(HANDSHAKE_TIMEOUT, connect(source_ip, to)).await;
+        let socket = within(connect_timeout, connect(source_ip, to)).await;
         let socket = socket.map_err(Error::Connect)?;
         // TCP_NODELAY only affects latency, so a failure is harmless.
         let _ = socket.set_nodelay(true);

@@ -14,7 +14,7 @@ use tidegate_cluster::replication::channel::{Authentication, Channel};
 use tidegate_cluster::wire::Reason;
 use tidegate_cluster::{Cluster, ClusterPlan, resolve_seeds};
 use tidegate_net::Resolver;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::key_evidence::{KeyEvidence, KeyStatus};
 use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
@@ -25,7 +25,6 @@ const LOG_TARGET: &str = "tidegate::node::readiness";
 /// Also the delay before the first handshakes, which a node that joins in this time does not need.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// In a larger cluster, this many peers stand for all of them.
 const MAX_TESTED_PEERS: usize = 16;
 
@@ -166,8 +165,7 @@ async fn run(weak: Weak<KeyCheck>, channel: Arc<Channel>) {
 }
 
 async fn test_peer(channel: &Channel, peer: SocketAddr) -> (SocketAddr, Authentication) {
-    let result = timeout(HANDSHAKE_TIMEOUT, Box::pin(channel.test_keys(peer))).await;
-    (peer, result.unwrap_or(Authentication::Unknown))
+    (peer, Box::pin(channel.test_keys(peer)).await)
 }
 
 fn count_undecryptable(cluster: &Cluster) -> u64 {
