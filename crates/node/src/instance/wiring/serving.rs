@@ -41,6 +41,7 @@ impl Serving {
                 core.config.clone(),
                 core.cluster.clone(),
                 stores.keys.channel.clone(),
+                stores.state_owner.as_deref(),
                 core.rule_deps.resolver.clone(),
                 core.phase.is_successor,
             )),

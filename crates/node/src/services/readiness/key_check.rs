@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::key_evidence::{KeyEvidence, KeyStatus};
 use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::{ActiveConfig, Tasks};
+use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::readiness";
 
@@ -43,14 +44,18 @@ impl KeyCheck {
         config: Arc<ActiveConfig>,
         cluster: Option<Arc<Cluster>>,
         channel: Option<Arc<Channel>>,
+        state_owner: Option<&StateOwner>,
         resolver: Resolver,
         is_successor: bool,
     ) -> Self {
         let has_seeds = config.boot_plan.cluster.iter().any(|plan| !plan.peers.is_empty());
         let has_saved_peers =
             cluster.iter().any(|cluster| !cluster.initial_state().known_peers(&[]).is_empty());
+        // The first node to restart with a newly generated key file is ahead of its peers.
+        let has_new_keys = state_owner.is_some_and(StateOwner::has_new_key_file);
         // The new process of an upgrade inherits the result.
-        let needs_test = channel.is_some() && !is_successor && (has_seeds || has_saved_peers);
+        let needs_test =
+            channel.is_some() && !is_successor && !has_new_keys && (has_seeds || has_saved_peers);
         let evidence = Mutex::new(KeyEvidence::new(needs_test));
         KeyCheck { config, cluster, channel, resolver, is_successor, evidence }
     }

@@ -83,6 +83,7 @@ mod tests {
                 config.clone(),
                 None,
                 None,
+                None,
                 fixtures::resolver(),
                 false,
             )),

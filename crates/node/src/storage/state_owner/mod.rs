@@ -179,6 +179,11 @@ impl StateOwner {
         self.record.lock().clone()
     }
 
+    /// Whether the key file was replaced rather than rotated, and the state is still unverified.
+    pub(crate) fn has_new_key_file(&self) -> bool {
+        self.record.lock().doubt.is_some_and(|doubt| doubt.keys)
+    }
+
     /// Why this node does not gossip with a node that has the same keys and label.
     pub(crate) fn conflict(&self) -> Option<String> {
         let (at, message) = self.conflict.lock().clone()?;
