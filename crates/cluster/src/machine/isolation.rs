@@ -111,8 +111,7 @@ impl GossipMachine {
                 (Some((_, error)), _) => error.clone(),
                 (None, Some(sender)) => self.explain_rejection(sender.from, sender.reason),
                 (None, None) if self.absent_peers.has_valid_sender(now, REJECTED_SENDER_TTL) => {
-                    "gossip arrives, but no join completes; run `tidegate doctor` to find out \
-                     whether a firewall blocks TCP or outgoing UDP"
+                    "gossip arrives, but no join completes; run `tidegate doctor` to find the cause"
                         .to_owned()
                 }
                 (None, None) => self.explain_silence(),
