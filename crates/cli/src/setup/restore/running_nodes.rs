@@ -9,16 +9,19 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
+use tidegate_base::common::Endpoint;
+use tidegate_cluster::resolve_seeds;
 use tidegate_config::OfflinePlan;
-use tidegate_net::has_address;
+use tidegate_net::{Resolver, has_address};
 use tidegate_node::backup::Manifest;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::console::{CliError, block_on, failed};
 
 /// Allows for one retransmitted SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Stays well below the usual limit of 1,024 file descriptors.
 const MAX_CONCURRENT_PROBES: usize = 128;
 
@@ -28,10 +31,7 @@ pub(super) fn check_former_members(
     ignored: &[String],
 ) -> Result<(), CliError> {
     let members = manifest.members.iter().filter(|member| !ignored.contains(member));
-    let probes = stream::iter(members)
-        .map(|member| async move { responds(member).await.then_some(member.as_str()) });
-    let results: Vec<_> = block_on(probes.buffered(MAX_CONCURRENT_PROBES).collect())?;
-    let running: Vec<_> = results.into_iter().flatten().collect();
+    let running = block_on(find_running(members.map(String::as_str).collect()))??;
     if running.is_empty() {
         return Ok(());
     }
@@ -58,9 +58,18 @@ pub(super) fn check_local_node(file: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn responds(member: &str) -> bool {
-    let Ok(addresses) = lookup_host(member).await else { return false };
-    join_all(addresses.map(accepts)).await.contains(&true)
+async fn find_running(members: Vec<&str>) -> Result<Vec<&str>, CliError> {
+    let resolver = &Resolver::from_system().map_err(failed)?;
+    let probes = stream::iter(members)
+        .map(|member| async move { responds(resolver, member).await.then_some(member) });
+    let results: Vec<_> = probes.buffered(MAX_CONCURRENT_PROBES).collect().await;
+    Ok(results.into_iter().flatten().collect())
+}
+
+async fn responds(resolver: &Resolver, member: &str) -> bool {
+    let Ok(endpoint) = member.parse::<Endpoint>() else { return false };
+    let resolved = resolve_seeds(resolver, &[endpoint], RESOLVE_TIMEOUT).await;
+    join_all(resolved.addresses.into_iter().map(accepts)).await.contains(&true)
 }
 
 async fn accepts(address: SocketAddr) -> bool {
