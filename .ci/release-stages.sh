@@ -104,7 +104,7 @@ stage_peers() {
     cargo bench --locked --profile dev --bench peers -- --summary --tidegate "$binary" --nginx "$tools/peers/nginx" \
         --nginx-stream-module "$tools/peers/ngx_stream_module.so" --haproxy "$tools/peers/haproxy"
     benches/udp.py "$binary" --rounds 3 --seconds 1
-    benches/backup.py "$binary" --cases 1000000
+    benches/credentials.py "$binary" --cases backup-1000000
     PYTHONPATH=benches python3 -B -c 'import doctest, sys, incident_lab.report as report; sys.exit(doctest.testmod(report).failed)'
     TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check
     TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check --nodes 3
