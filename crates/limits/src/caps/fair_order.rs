@@ -1,15 +1,17 @@
 //! The order of a fair queue: by priority, then by the client's requests in flight, then by age.
 //!
-//! The oldest request is normally first. In a queue that no longer empties, its client is the most
-//! likely to give up, so the newest request is first instead (adaptive LIFO).
+//! The oldest request is normally first. In a queue that keeps losing requests, its client is the
+//! most likely to give up, so the newest request is first instead (adaptive LIFO).
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
+use super::lifo_switch::LifoSwitch;
+pub use super::lifo_switch::Loss;
 use super::permits::waitlist::{PRIORITY_SHIFT, Rank};
 
-/// A tier switches to LIFO once it has had waiters for this long.
-const STANDING_AFTER: Duration = Duration::from_secs(1);
+/// A tier forgets its losses once it has had no waiters for this long.
+const FORGET_AFTER: Duration = Duration::from_secs(1);
 /// Each priority has a tier for clients without requests in flight, and a tier for the others. The
 /// backlog of a greedy client therefore does not change the order among modest clients.
 const TIERS: usize = 6;
@@ -50,15 +52,13 @@ enum Arrival {
 /// The history that the order of one queue depends on.
 #[derive(Debug, Default)]
 pub struct FairOrder {
-    /// A tier without waiters is `None`.
-    tiers: [Option<Tier>; TIERS],
+    tiers: [Tier; TIERS],
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug, Default)]
 struct Tier {
-    occupied_since: Instant,
-    unserved_since: Instant,
-    is_standing: bool,
+    switch: LifoSwitch,
+    empty_since: Option<Instant>,
 }
 
 /// Returns how many of `slots` low priority may use while other requests are arriving.
@@ -71,51 +71,47 @@ impl FairOrder {
     pub fn update(&mut self, now: Instant, waiters: impl Iterator<Item = Class>) {
         let mut is_occupied = [false; TIERS];
         waiters.for_each(|class| is_occupied[class.tier()] = true);
-        let new_tier = Tier { occupied_since: now, unserved_since: now, is_standing: false };
         for (tier, is_occupied) in self.tiers.iter_mut().zip(is_occupied) {
-            if is_occupied {
-                let tier = tier.get_or_insert(new_tier);
-                tier.is_standing = now >= tier.occupied_since + STANDING_AFTER;
-            } else {
-                *tier = None;
+            if !is_occupied {
+                tier.empty_since.get_or_insert(now);
+            } else if tier.empty_since.take().is_some_and(|since| now >= since + FORGET_AFTER) {
+                tier.switch = LifoSwitch::default();
             }
         }
     }
 
-    /// Records that the waiter at `position` has received a slot.
-    pub fn record_served(&mut self, now: Instant, position: Position) {
-        if let Some(tier) = &mut self.tiers[position.0.tier()] {
-            tier.unserved_since = now;
-        }
+    /// Records that a waiter has received a slot.
+    pub fn record_served(&mut self, now: Instant, class: Class, enqueued_at: Instant) {
+        let waited = now.saturating_duration_since(enqueued_at);
+        self.tiers[class.tier()].switch.record_served(now, waited);
+    }
+
+    /// Records that a request has ended without a response, in the queue or soon after leaving it.
+    pub fn record_lost(&mut self, now: Instant, class: Class, enqueued_at: Instant, loss: Loss) {
+        let waited = now.saturating_duration_since(enqueued_at);
+        self.tiers[class.tier()].switch.record_lost(now, waited, loss);
     }
 
     /// Returns the position of a waiter on this node.
     #[inline]
     pub fn position(&self, class: Class, enqueued_at: Instant) -> Position {
-        match self.standing_tier(class) {
-            Some(_) => Position(class, Arrival::NewestFirst(Reverse(enqueued_at))),
-            None => Position(class, Arrival::OldestFirst(enqueued_at)),
+        if self.tiers[class.tier()].switch.is_lifo() {
+            Position(class, Arrival::NewestFirst(Reverse(enqueued_at)))
+        } else {
+            Position(class, Arrival::OldestFirst(enqueued_at))
         }
-    }
-
-    /// Returns the rank of a waiter in the cluster. Under LIFO, the nodes take turns, because a
-    /// node's newest waiter would always seem newer than the waiters that its peers have reported.
-    #[inline]
-    pub fn rank(&self, class: Class, enqueued_at: Instant) -> Rank {
-        let in_flight = class.in_flight.min((1 << PRIORITY_SHIFT) - 1);
-        Rank {
-            class: ((class.priority as u32) << PRIORITY_SHIFT) | in_flight,
-            since: self.standing_tier(class).map_or(enqueued_at, |tier| tier.unserved_since),
-        }
-    }
-
-    #[inline]
-    fn standing_tier(&self, class: Class) -> Option<&Tier> {
-        self.tiers[class.tier()].as_ref().filter(|tier| tier.is_standing)
     }
 }
 
 impl Class {
+    /// Returns the rank in the cluster of a node's waiters of this class. The `oldest` of them counts
+    /// even under LIFO, so that a node's share of the slots does not depend on its current order.
+    #[inline]
+    pub fn rank(self, oldest: Instant) -> Rank {
+        let in_flight = self.in_flight.min((1 << PRIORITY_SHIFT) - 1);
+        Rank { class: ((self.priority as u32) << PRIORITY_SHIFT) | in_flight, since: oldest }
+    }
+
     #[inline]
     fn tier(self) -> usize {
         2 * self.priority as usize + usize::from(self.in_flight > 0)
@@ -132,7 +128,7 @@ mod tests {
     #[test]
     fn priority_precedes_load_and_load_precedes_age() {
         let (order, old) = (FairOrder::default(), Instant::now());
-        let new = old + STANDING_AFTER;
+        let new = old + FORGET_AFTER;
         let waiters = [
             (Class { priority: Priority::High, in_flight: u32::MAX }, new),
             (MODEST, old),
@@ -141,31 +137,32 @@ mod tests {
             (Class { priority: Priority::Low, in_flight: 0 }, old),
         ];
         assert!(waiters.map(|(class, at)| order.position(class, at)).is_sorted_by(|a, b| a < b));
-        assert!(waiters.map(|(class, at)| order.rank(class, at)).is_sorted_by(|a, b| a < b));
+        assert!(waiters.map(|(class, at)| class.rank(at)).is_sorted_by(|a, b| a < b));
     }
 
     #[test]
     fn fifo_waiter_ranks_like_a_modest_client() {
         let now = Instant::now();
-        assert_eq!(Rank::fifo(now), FairOrder::default().rank(MODEST, now));
+        assert_eq!(Rank::fifo(now), MODEST.rank(now));
     }
 
     #[test]
-    fn only_a_standing_tier_serves_the_newest_first() {
+    fn only_a_tier_that_loses_requests_serves_the_newest_first() {
         let (mut order, old) = (FairOrder::default(), Instant::now());
-        let new = old + STANDING_AFTER;
-        order.update(old, [GREEDY].into_iter());
-        order.update(new, [GREEDY, MODEST].into_iter());
-        assert!(order.position(GREEDY, new) < order.position(GREEDY, old));
-        assert!(order.position(MODEST, old) < order.position(MODEST, new));
+        let mut now = old;
+        for _ in 0..30 {
+            now += Duration::from_millis(100);
+            order.update(now, [GREEDY, MODEST].into_iter());
+            order.record_served(now, MODEST, old);
+            order.record_served(now, GREEDY, old);
+            order.record_lost(now, GREEDY, old, Loss::Shed);
+        }
+        assert!(order.position(GREEDY, now) < order.position(GREEDY, old));
+        assert!(order.position(MODEST, old) < order.position(MODEST, now));
 
-        let before_turn = order.rank(GREEDY, new);
-        order.record_served(new, order.position(GREEDY, new));
-        assert!(order.rank(GREEDY, new) > before_turn);
-
-        order.update(new, std::iter::empty());
-        order.update(new, [GREEDY].into_iter());
-        assert!(order.position(GREEDY, old) < order.position(GREEDY, new));
+        order.update(now, std::iter::empty());
+        order.update(now + FORGET_AFTER, [GREEDY].into_iter());
+        assert!(order.position(GREEDY, old) < order.position(GREEDY, now));
     }
 
     #[test]

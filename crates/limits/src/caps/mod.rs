@@ -7,6 +7,7 @@
 pub(super) mod adaptive;
 pub mod fair_order;
 pub(super) mod inherited;
+mod lifo_switch;
 pub(super) mod permits;
 pub(super) mod queue;
 

@@ -18,6 +18,8 @@ use crate::support::backend::Backend;
 
 const HTTP: &str = "protocol: http, health_check: { type: none }, outlier: { failures: 0 }";
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+const FAIR_BY_TENANT: &str =
+    "backend_queue: { timeout: 5m, order: fair }, fair_by: 'header:X-Tenant'";
 const CLUSTERS: [(usize, &str); 2] = [(1, "node"), (3, "cluster")];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,6 +128,24 @@ async fn silent_backend_does_not_keep_the_slot_of_an_abandoned_request() {
         abandon(client, &mut abandoned).await;
         let _next = send(&node, "b").await;
         accept(&backend, "b").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fair_queue_keeps_the_arrival_order_while_it_loses_nothing() {
+    for (size, scope) in CLUSTERS {
+        let (backend, keys) = backend_with_one_slot(scope).await;
+        let nodes = start_cluster(size, &format!("{keys}, {FAIR_BY_TENANT}")).await;
+        let _running = send(&nodes[size - 1], "running").await;
+        let mut running = accept(&backend, "running").await;
+        let _old = send(&nodes[0], "old").await;
+        wait_for_queued(&nodes[0], 1).await;
+        // A long wait alone must not change the order.
+        sleep(Duration::from_millis(1100)).await;
+        let _new = send(&nodes[0], "new").await;
+        wait_for_queued(&nodes[0], 2).await;
+        running.write_all(OK).await.unwrap();
+        accept(&backend, "old").await;
     }
 }
 

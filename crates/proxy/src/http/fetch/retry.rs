@@ -129,6 +129,11 @@ impl<C: Caller> Fetch<'_, C> {
             return Step::Fail(error);
         }
         self.caller.observe(FetchEvent::AttemptEnded);
+        if let Some(ticket) = self.caller.ticket()
+            && (matches!(error, AttemptError::ClientGone) || self.is_past_deadline())
+        {
+            self.pool.record_abandoned(ticket);
+        }
         if matches!(error, AttemptError::ClientGone) && self.may_hold_slot(&connection) {
             self.hold_slot(connection);
             return self.give_up(error);

@@ -22,6 +22,12 @@ impl Pool {
         }
     }
 
+    /// Records that the client of `ticket` has given up while a backend had its request.
+    pub(crate) fn record_abandoned(&self, ticket: &Ticket) {
+        let Some(grant) = ticket.grant.lock().take() else { return };
+        self.queue().record_abandoned(grant);
+    }
+
     /// Counts a request that is about to take a slot. Returns `false` if it must queue even if a slot
     /// is free.
     #[inline(never)]

@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use tidegate_base::common::id::{address_hash, stable_hash};
 use tidegate_base::common::time;
-use tidegate_limits::fair_order::Priority;
+use tidegate_limits::fair_order::{Class, Priority};
 use tidegate_limits::geoip::GeoValue;
 use tidegate_limits::refusals::{ClientName, Refusals};
 use tidegate_limits::{PermitQueue, SharedCap};
@@ -45,6 +45,16 @@ pub(crate) struct Ticket {
     pub(super) priority: Priority,
     /// Set while the request has a slot or is about to take one.
     claim: Mutex<Option<Claim>>,
+    /// Set if the request has received its slot from the queue.
+    pub(super) grant: Mutex<Option<Grant>>,
+}
+
+/// A wait that has ended with a slot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Grant {
+    pub(super) class: Class,
+    pub(super) enqueued_at: Instant,
+    pub(super) served_at: Instant,
 }
 
 #[derive(Debug)]
@@ -108,7 +118,13 @@ impl QueueClient {
 
 impl Ticket {
     pub(crate) fn new(client: QueueClient, priority: Priority) -> Arc<Self> {
-        Arc::new(Ticket { bucket: client.bucket(), client, priority, claim: Mutex::new(None) })
+        Arc::new(Ticket {
+            bucket: client.bucket(),
+            client,
+            priority,
+            claim: Mutex::new(None),
+            grant: Mutex::new(None),
+        })
     }
 
     /// Stops counting the request. This may serve the queue, so its lock must not be held.

@@ -29,7 +29,7 @@ impl PermitDemand {
     pub(super) fn publish(&mut self, waiters: &WaiterTable) {
         let mut by_key = HashMap::with_capacity(self.backends.len());
         let previous = std::mem::take(&mut self.backends);
-        let groups = ranked_groups(waiters);
+        let groups = waiters.ranked_groups();
         self.publish_low_priority(&groups);
         for (request, group) in groups {
             // A backend's permit would stay unused while its waiters are held back.
@@ -43,7 +43,7 @@ impl PermitDemand {
                 if backend.is_at_max_requests() {
                     continue;
                 }
-                // The groups are in queue order, so a backend's first group has the best rank.
+                // The groups are sorted by rank, so a backend's first group has the best rank.
                 let total = by_key.entry(shared_cap.key()).or_insert_with(|| {
                     self.backends.push(Arc::clone(backend));
                     Waiters { count: 0, ..group }
@@ -77,14 +77,4 @@ impl PermitDemand {
             current.set_waiters(self.queue.clone(), total);
         }
     }
-}
-
-/// The slots that each group accepts, with its size and best rank, in queue order.
-fn ranked_groups(waiters: &WaiterTable) -> Vec<(&SlotRequest, Waiters)> {
-    let mut groups = Vec::new();
-    for head in waiters.heads() {
-        let best = waiters.rank(head.candidate);
-        groups.push((&head.waiter.request, Waiters { count: head.group_size, best }));
-    }
-    groups
 }

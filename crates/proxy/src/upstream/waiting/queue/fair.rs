@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use tidegate_base::common::time;
 use tidegate_limits::SharedCap;
+use tidegate_limits::fair_order::Loss;
 
 use super::{Queue, QueueReply, QueueState, SlotRequest};
-use crate::upstream::waiting::ticket::SlotUsage;
+use crate::upstream::waiting::ticket::{Grant, SlotUsage};
 
 impl Queue {
     pub(in crate::upstream::waiting) fn slot_usage(self: &Arc<Self>) -> &Arc<SlotUsage> {
@@ -18,6 +20,10 @@ impl Queue {
         permits: Option<Arc<SharedCap>>,
     ) {
         *self.low_priority_permits.lock() = permits;
+    }
+
+    pub(in crate::upstream::waiting) fn record_abandoned(&self, grant: Grant) {
+        self.state.lock().waiters.record_abandoned(grant, time::now());
     }
 
     /// Adopts the order of the pool of `request`, unless that pool has been replaced.
@@ -41,6 +47,7 @@ impl Queue {
         let Some(last) = state.waiters.last() else { return false };
         let is_ahead = state.waiters.position(request, arrived_at) < last.position;
         if is_ahead {
+            state.waiters.record_lost(last.key, Loss::Shed);
             self.reply_to(state, last.key, QueueReply::Overflow);
         }
         is_ahead

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use tidegate_limits::Rank;
 use tidegate_limits::fair_order::{Class, FairOrder, Position, Priority};
 
 use crate::upstream::waiting::ticket::Bucket;
@@ -77,6 +78,17 @@ impl WaiterGroup {
         self.ends_by_class.keys().copied()
     }
 
+    /// The class of the waiters in `lane`, if there are any.
+    pub(super) fn class_of(&self, lane: Lane) -> Option<Class> {
+        self.lanes.get(&lane).map(|waiters| waiters.class)
+    }
+
+    /// The rank of the group in the cluster.
+    pub(super) fn rank(&self) -> Option<Rank> {
+        let (class, keys) = self.ends_by_class.first_key_value()?;
+        Some(class.rank(keys.first()?.enqueued_at))
+    }
+
     pub(super) fn first(&self, order: &FairOrder) -> Option<Candidate> {
         let (class, keys) = self.ends_by_class.first_key_value()?;
         ends(keys).map(|key| Candidate::new(order, *class, key)).min()
@@ -125,6 +137,7 @@ mod tests {
 
     use proptest::prelude::*;
     use tidegate_base::common::time;
+    use tidegate_limits::fair_order::Loss;
 
     use super::*;
 
@@ -152,6 +165,11 @@ mod tests {
                     waiters.push((lane, key));
                 }
                 order.update(now, group.classes());
+                // Losses switch some of the tiers to LIFO.
+                if let Some(class) = group.classes().next() {
+                    order.record_served(now, class, now);
+                    (0..5).for_each(|_| order.record_lost(now, class, now, Loss::Shed));
+                }
                 let all = waiters.iter().map(|(lane, key)| {
                     let in_flight = in_flight[lane.client.unwrap()];
                     Candidate::new(&order, Class { priority: lane.priority, in_flight }, *key)

@@ -34,6 +34,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_base::balance::PickSeed;
 use tidegate_base::common::{BackendSocket, View, time};
+use tidegate_limits::fair_order::Loss;
 use tidegate_limits::{PermitQueue, PermitStore, SharedCap, Turnover};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
@@ -289,10 +290,13 @@ impl Queue {
         id
     }
 
-    /// Removes a waiter from the queue, if it is still there.
-    fn remove(&self, key: WaiterKey) {
+    /// Removes a waiter from the queue, if it is still there. `loss` is `None` if it changes queues.
+    fn remove(&self, key: WaiterKey, loss: Option<Loss>) {
         let removed = {
             let mut state = self.state.lock();
+            if let Some(loss) = loss {
+                state.waiters.record_lost(key, loss);
+            }
             let removed = state.waiters.remove(key);
             if removed.is_some() {
                 state.waiters.update_order();
@@ -433,7 +437,7 @@ impl QueueEntry {
             let moved = state.new_waiter(request, sender);
             state.waiters.edit(self.key(), |waiter| *waiter = moved);
         } else {
-            self.queue.remove(self.key());
+            self.queue.remove(self.key(), None);
             self.id =
                 queue.insert(&mut queue.state.lock(), self.enqueued_at, request, sender, None);
             self.queue = Arc::clone(queue);
@@ -461,6 +465,7 @@ impl QueueEntry {
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
-        self.queue.remove(self.key());
+        let loss = if time::now() < self.deadline { Loss::Abandoned } else { Loss::Shed };
+        self.queue.remove(self.key(), Some(loss));
     }
 }

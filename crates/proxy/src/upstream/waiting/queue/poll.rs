@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tidegate_limits::fair_order::Loss;
 use tidegate_limits::{OwnerReply, PermitStore, RELEASE_GRACE};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -130,6 +131,7 @@ impl QueueState {
         // A reload can leave more than `size` admitted waiters, which stay.
         for _ in 0..self.waiters.count().saturating_sub(size as usize).min(max_excess) {
             let Some(last) = self.waiters.last() else { break };
+            self.waiters.record_lost(last.key, Loss::Shed);
             taken.extend(self.waiters.remove(last.key).map(|waiter| (last.key, waiter, size)));
         }
         taken

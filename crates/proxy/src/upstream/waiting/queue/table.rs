@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tidegate_base::common::{BackendSocket, time};
-use tidegate_limits::Rank;
-use tidegate_limits::fair_order::{Class, FairOrder, Position};
+use tidegate_limits::Waiters;
+use tidegate_limits::fair_order::{Class, FairOrder, Loss, Position};
 
 use super::group::{Candidate, Lane, WaiterGroup, WaiterKey};
 use super::{SlotRequest, Waiter};
 use crate::upstream::selection::subset::Subset;
-use crate::upstream::waiting::ticket::SlotUsage;
+use crate::upstream::waiting::ticket::{Grant, SlotUsage};
 
 #[derive(Debug, Default)]
 pub(super) struct WaiterTable {
@@ -39,7 +39,6 @@ pub(super) struct GroupKey {
 /// The first waiter of a group.
 pub(super) struct GroupHead<'a> {
     pub(super) group: &'a GroupKey,
-    pub(super) group_size: u32,
     pub(super) candidate: Candidate,
     pub(super) waiter: &'a Waiter,
 }
@@ -123,7 +122,7 @@ impl WaiterTable {
         for (group, waiters) in &self.groups {
             if let Some(candidate) = waiters.first(&self.order) {
                 let waiter = &self.by_arrival[&candidate.key];
-                heads.push(GroupHead { group, group_size: waiters.count, candidate, waiter });
+                heads.push(GroupHead { group, candidate, waiter });
             }
         }
         heads.sort_unstable_by_key(|head| head.candidate);
@@ -141,9 +140,17 @@ impl WaiterTable {
         self.order.position(self.class(self.lane(request)), arrived_at)
     }
 
-    /// The rank of a waiter in the cluster.
-    pub(super) fn rank(&self, Candidate { class, key, .. }: Candidate) -> Rank {
-        self.order.rank(class, key.enqueued_at)
+    /// The slots that each group accepts, with its size and its rank in the cluster, best rank first.
+    pub(super) fn ranked_groups(&self) -> Vec<(&SlotRequest, Waiters)> {
+        let mut ranked = Vec::with_capacity(self.groups.len());
+        for group in self.groups.values() {
+            if let (Some(first), Some(best)) = (group.first(&self.order), group.rank()) {
+                let request = &self.by_arrival[&first.key].request;
+                ranked.push((request, Waiters { count: group.count, best }));
+            }
+        }
+        ranked.sort_unstable_by_key(|(_, waiters)| waiters.best);
+        ranked
     }
 
     /// Whether the priority of `request` lets it take a free slot.
@@ -160,8 +167,30 @@ impl WaiterTable {
         let request = &self.by_arrival[&served.key].request;
         if let Some(ticket) = &request.ticket {
             usage.count(ticket, request.low_priority_limit.as_ref());
+            let Candidate { class, key, .. } = served;
+            *ticket.grant.lock() =
+                Some(Grant { class, enqueued_at: key.enqueued_at, served_at: now });
         }
-        self.order.record_served(now, served.position);
+        self.order.record_served(now, served.class, served.key.enqueued_at);
+    }
+
+    /// Records that a waiter is about to leave without a slot, if it is still queued.
+    pub(super) fn record_lost(&mut self, key: WaiterKey, loss: Loss) {
+        if self.is_fair()
+            && let Some(Waiter { request, .. }) = self.by_arrival.get(&key)
+            && let Some(class) = self.groups[&GroupKey::of(request)].class_of(self.lane(request))
+        {
+            self.order.record_lost(time::now(), class, key.enqueued_at, loss);
+        }
+    }
+
+    /// Records that a client has given up after `grant`. This is a loss of the queue only if the
+    /// request has spent most of its time there, unlike a long poll.
+    pub(super) fn record_abandoned(&mut self, grant: Grant, now: Instant) {
+        let Grant { class, enqueued_at, served_at } = grant;
+        if self.is_fair() && served_at.duration_since(enqueued_at) > now.duration_since(served_at) {
+            self.order.record_lost(now, class, enqueued_at, Loss::Abandoned);
+        }
     }
 
     fn lane(&self, request: &SlotRequest) -> Lane {
