@@ -15,6 +15,8 @@ const FORGET_AFTER: Duration = Duration::from_secs(1);
 /// Each priority has a tier for clients without requests in flight, and a tier for the others. The
 /// backlog of a greedy client therefore does not change the order among modest clients.
 const TIERS: usize = 6;
+/// A client with at most this many requests can rank like a client with one. A browser sends six.
+const MAX_MODEST_REQUESTS: u32 = 8;
 /// Low priority leaves one in this many slots to other requests.
 const RESERVE_DIVISOR: u32 = 6;
 
@@ -35,7 +37,7 @@ pub enum Priority {
 pub struct Class {
     /// The priority of the request.
     pub priority: Priority,
-    /// The number of slots that its client holds.
+    /// The number of slots that count against its client.
     pub in_flight: u32,
 }
 
@@ -104,6 +106,14 @@ impl FairOrder {
 }
 
 impl Class {
+    /// Returns the class of a client with `in_flight` and `queued` requests. `crowd` is the number of
+    /// other clients that wait with one request each. A crowd always has a client with nothing in
+    /// flight, so the few parallel requests of an office do not count while it outnumbers them.
+    pub fn of_client(priority: Priority, in_flight: u32, queued: u32, crowd: u32) -> Class {
+        let is_modest = in_flight + queued <= crowd.min(MAX_MODEST_REQUESTS);
+        Class { priority, in_flight: if is_modest { 0 } else { in_flight } }
+    }
+
     /// Returns the rank in the cluster of a node's waiters of this class. The `oldest` of them counts
     /// even under LIFO, so that a node's share of the slots does not depend on its current order.
     #[inline]
@@ -138,6 +148,13 @@ mod tests {
         ];
         assert!(waiters.map(|(class, at)| order.position(class, at)).is_sorted_by(|a, b| a < b));
         assert!(waiters.map(|(class, at)| class.rank(at)).is_sorted_by(|a, b| a < b));
+    }
+
+    #[test]
+    fn only_a_few_requests_in_a_crowd_are_exempt() {
+        assert_eq!(Class::of_client(Priority::Normal, 5, 1, 20), MODEST);
+        assert_eq!(Class::of_client(Priority::Normal, 5, 1, 2), GREEDY);
+        assert_eq!(Class::of_client(Priority::Normal, 5, 4, 1000), GREEDY);
     }
 
     #[test]

@@ -149,6 +149,26 @@ async fn fair_queue_keeps_the_arrival_order_while_it_loses_nothing() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn parallel_request_keeps_its_turn_among_many_clients() {
+    for (size, scope) in CLUSTERS {
+        let (backend, keys) = backend_with_slots(2, scope).await;
+        let nodes = start_cluster(size, &format!("{keys}, {FAIR_BY_TENANT}")).await;
+        let _first = (send(&nodes[0], "office").await, accept(&backend, "office").await);
+        let mut clients = vec![send(&nodes[size - 1], "running").await];
+        let mut running = accept(&backend, "running").await;
+        let tenants = ["a", "b", "c", "d", "office", "e"];
+        for (index, tenant) in tenants.into_iter().enumerate() {
+            clients.push(send(&nodes[0], tenant).await);
+            wait_for_queued(&nodes[0], index + 1).await;
+        }
+        for tenant in tenants {
+            running.write_all(OK).await.unwrap();
+            running = accept(&backend, tenant).await;
+        }
+    }
+}
+
 /// The backend has two workers, and receives twice its capacity after a calm start.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "sends a surge for several seconds"]
@@ -194,11 +214,15 @@ async fn auto_moves_the_queue_from_the_backend_to_the_nodes() {
     }
 }
 
-/// Returns the backend and the keys of its rule.
 async fn backend_with_one_slot(scope: &str) -> (TcpListener, String) {
+    backend_with_slots(1, scope).await
+}
+
+/// Returns the backend and the keys of its rule.
+async fn backend_with_slots(slots: u32, scope: &str) -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let limit = format!("backend_connection_limit: {{ limit: 1, scope: {scope} }}");
+    let limit = format!("backend_connection_limit: {{ limit: {slots}, scope: {scope} }}");
     (listener, format!("{HTTP}, backends: ['{address}'], {limit}"))
 }
 

@@ -1,7 +1,8 @@
 //! Finds the first and the last of the waiters that accept the same slots, in logarithmic time.
 //!
 //! All waiters of a client change their class whenever it takes or releases a slot. Only its oldest
-//! and its newest waiter can be first or last, so only those two are indexed by class.
+//! and its newest waiter can be first or last, so only those two are indexed by class. The class
+//! also depends on the other clients, but is updated only when the client's own requests change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -39,11 +40,14 @@ pub(super) struct WaiterGroup {
     lanes: BTreeMap<Lane, LaneWaiters>,
     /// The oldest and the newest waiter of each lane. No set is empty.
     ends_by_class: BTreeMap<Class, BTreeSet<WaiterKey>>,
+    /// The number of lanes with exactly one waiter, by priority.
+    crowds: [u32; 3],
 }
 
 #[derive(Debug, Default)]
 struct LaneWaiters {
     class: Class,
+    in_flight: u32,
     keys: BTreeSet<WaiterKey>,
 }
 
@@ -51,7 +55,7 @@ impl WaiterGroup {
     /// Adds a waiter whose client holds `in_flight` slots.
     pub(super) fn insert(&mut self, lane: Lane, key: WaiterKey, in_flight: u32) {
         let mut waiters = self.take_lane(lane).unwrap_or_default();
-        waiters.class = Class { priority: lane.priority, in_flight };
+        waiters.in_flight = in_flight;
         self.count += u32::from(waiters.keys.insert(key));
         self.put_lane(lane, waiters);
     }
@@ -68,7 +72,7 @@ impl WaiterGroup {
         for priority in [Priority::High, Priority::Normal, Priority::Low] {
             let lane = Lane { client: Some(client), priority };
             if let Some(mut waiters) = self.take_lane(lane) {
-                waiters.class.in_flight = in_flight();
+                waiters.in_flight = in_flight();
                 self.put_lane(lane, waiters);
             }
         }
@@ -81,6 +85,13 @@ impl WaiterGroup {
     /// The class of the waiters in `lane`, if there are any.
     pub(super) fn class_of(&self, lane: Lane) -> Option<Class> {
         self.lanes.get(&lane).map(|waiters| waiters.class)
+    }
+
+    /// The class that `lane` would have with one more waiter.
+    pub(super) fn class_of_newcomer(&self, lane: Lane, in_flight: u32) -> Class {
+        let queued = self.lanes.get(&lane).map_or(0, |waiters| waiters.keys.len() as u32);
+        let crowd = self.crowds[lane.priority as usize] - u32::from(queued == 1);
+        Class::of_client(lane.priority, in_flight, queued + 1, crowd)
     }
 
     /// The rank of the group in the cluster.
@@ -101,6 +112,7 @@ impl WaiterGroup {
 
     fn take_lane(&mut self, lane: Lane) -> Option<LaneWaiters> {
         let waiters = self.lanes.remove(&lane)?;
+        self.crowds[lane.priority as usize] -= u32::from(waiters.keys.len() == 1);
         if let Some(indexed) = self.ends_by_class.get_mut(&waiters.class) {
             for key in ends(&waiters.keys) {
                 indexed.remove(&key);
@@ -112,8 +124,12 @@ impl WaiterGroup {
         Some(waiters)
     }
 
-    fn put_lane(&mut self, lane: Lane, waiters: LaneWaiters) {
+    fn put_lane(&mut self, lane: Lane, mut waiters: LaneWaiters) {
         if !waiters.keys.is_empty() {
+            let queued = waiters.keys.len() as u32;
+            let crowd = &mut self.crowds[lane.priority as usize];
+            waiters.class = Class::of_client(lane.priority, waiters.in_flight, queued, *crowd);
+            *crowd += u32::from(queued == 1);
             self.ends_by_class.entry(waiters.class).or_default().extend(ends(&waiters.keys));
             self.lanes.insert(lane, waiters);
         }
@@ -171,8 +187,8 @@ mod tests {
                     (0..5).for_each(|_| order.record_lost(now, class, now, Loss::Shed));
                 }
                 let all = waiters.iter().map(|(lane, key)| {
-                    let in_flight = in_flight[lane.client.unwrap()];
-                    Candidate::new(&order, Class { priority: lane.priority, in_flight }, *key)
+                    assert_eq!(group.lanes[lane].in_flight, in_flight[lane.client.unwrap()]);
+                    Candidate::new(&order, group.class_of(*lane).unwrap(), *key)
                 });
                 prop_assert_eq!(group.first(&order), all.clone().min());
                 prop_assert_eq!(group.last(&order), all.max());

@@ -70,7 +70,7 @@ impl WaiterTable {
 
     pub(super) fn insert(&mut self, key: WaiterKey, waiter: Waiter, exceeded_size: Option<u32>) {
         let lane = self.lane(&waiter.request);
-        let in_flight = self.class(lane).in_flight;
+        let in_flight = self.in_flight(lane);
         self.groups.entry(GroupKey::of(&waiter.request)).or_default().insert(lane, key, in_flight);
         self.by_arrival.insert(key, waiter);
         self.overflow.extend(exceeded_size.map(|size| (key, size)));
@@ -137,7 +137,13 @@ impl WaiterTable {
 
     /// The position that `request` would have in the queue.
     pub(super) fn position(&self, request: &SlotRequest, arrived_at: Instant) -> Position {
-        self.order.position(self.class(self.lane(request)), arrived_at)
+        let lane = self.lane(request);
+        let in_flight = self.in_flight(lane);
+        let class = match self.groups.get(&GroupKey::of(request)) {
+            Some(group) => group.class_of_newcomer(lane, in_flight),
+            None => Class { priority: lane.priority, in_flight },
+        };
+        self.order.position(class, arrived_at)
     }
 
     /// The slots that each group accepts, with its size and its rank in the cluster, best rank first.
@@ -202,10 +208,10 @@ impl WaiterTable {
         }
     }
 
-    fn class(&self, Lane { client, priority }: Lane) -> Class {
-        match (&self.usage, client) {
-            (Some(usage), Some(client)) => Class { priority, in_flight: usage.watch(client) },
-            _ => Class::default(),
+    fn in_flight(&self, lane: Lane) -> u32 {
+        match (&self.usage, lane.client) {
+            (Some(usage), Some(client)) => usage.watch(client),
+            _ => 0,
         }
     }
 }
