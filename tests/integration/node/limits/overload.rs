@@ -169,6 +169,39 @@ async fn parallel_request_keeps_its_turn_among_many_clients() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_counts_against_its_client_only_while_it_is_active() {
+    const EVENTS: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n";
+    let play = async |(size, scope): (usize, &str), is_active: bool| {
+        let (backend, keys) = backend_with_slots(2, scope).await;
+        let nodes = start_cluster(size, &format!("{keys}, {FAIR_BY_TENANT}")).await;
+        let mut subscriber = send(&nodes[0], "member").await;
+        let mut stream = accept(&backend, "member").await;
+        stream.write_all(EVENTS).await.unwrap();
+        read_head(&mut subscriber).await;
+        let _running = send(&nodes[0], "running").await;
+        let mut running = accept(&backend, "running").await;
+        let _member = send(&nodes[0], "member").await;
+        wait_for_queued(&nodes[0], 1).await;
+        // The stream becomes idle.
+        sleep(Duration::from_secs(1)).await;
+        let _guest = send(&nodes[0], "guest").await;
+        wait_for_queued(&nodes[0], 2).await;
+        if is_active {
+            // The second event arrives only after the node has completely processed the first.
+            for _ in 0..2 {
+                stream.write_all(b"data: !\n\n").await.unwrap();
+                while subscriber.read_u8().await.unwrap() != b'!' {}
+            }
+        }
+        running.write_all(OK).await.unwrap();
+        accept(&backend, if is_active { "guest" } else { "member" }).await;
+    };
+    for cluster in CLUSTERS {
+        tokio::join!(play(cluster, false), play(cluster, true));
+    }
+}
+
 /// The backend has two workers, and receives twice its capacity after a calm start.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "sends a surge for several seconds"]

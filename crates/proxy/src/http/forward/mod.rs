@@ -1,5 +1,6 @@
 //! Forwards a client's request to the route's backends, and streams the response back.
 
+mod idle_stream;
 mod invalidate;
 mod relay;
 mod response_buffer;

@@ -6,6 +6,7 @@ use std::task::Poll;
 
 use tidegate_net::{self as net, ByteCounter as _, RelayEnd, RelayOptions, Side};
 
+use super::idle_stream::IdleStreamWatch;
 use crate::http::downstream::disposition::Disposition;
 use crate::http::error::ProxyError;
 use crate::http::fetch::Attempt;
@@ -27,6 +28,7 @@ pub(super) async fn stream_bodies(
     download: &mut Download,
 ) -> Result<(), ProxyError> {
     let (mut watch, mut pump) = (BodyWatch::new(cx.timeouts()), Pump::new(attempt.pacers()));
+    let mut idle_watch = IdleStreamWatch::default();
     let result = poll_fn(|task| {
         if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
             return Poll::Ready(Err(reason.into()));
@@ -67,6 +69,9 @@ pub(super) async fn stream_bodies(
             return polled.map_err(download_error);
         }
         let is_active = pump.take_active() || has_uploaded;
+        if let Some(ticket) = &cx.request.ticket {
+            idle_watch.update(task, ticket, is_active || pump.is_blocked());
+        }
         watch.poll(task, cx, is_active, attempt.upload.is_complete()).map(Err)
     })
     .await;
@@ -99,6 +104,10 @@ pub(super) fn is_caused_by_client(error: ProxyError, pump: &Pump<'_>) -> bool {
 
 /// Relays bytes in both directions after a protocol switch, and records how that ended.
 pub(super) async fn tunnel(cx: &mut RequestContext<'_>, attempt: &mut Attempt<'_>) -> Disposition {
+    // A tunnel lasts as long as its page is open, which says nothing about the load that it causes.
+    if let Some(ticket) = &cx.request.ticket {
+        ticket.set_idle(true);
+    }
     let (rule, lease, bandwidth) = (cx.rule, attempt.lease, attempt.bandwidth);
     let [rule_upload, route_upload] = bandwidth.map_or([None; 2], ClientBandwidth::upload);
     let [rule_download, route_download] = bandwidth.map_or([None; 2], ClientBandwidth::download);

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use tidegate_http::transport::body::yield_to_reactor;
 use tidegate_http::transport::message_stream::MessageStream;
 
+use super::idle_stream::IdleStreamWatch;
 use super::relay::{download_error, is_caused_by_client};
 use crate::http::error::ProxyError;
 use crate::http::fetch::{Attempt, FetchOutcome};
@@ -46,6 +47,7 @@ impl BufferedResponse {
         attempt: &mut Attempt<'_>,
     ) -> Result<(), ProxyError> {
         let mut watch = BodyWatch::new(cx.timeouts());
+        let mut idle_watch = IdleStreamWatch::default();
         let mut input = Pump::new([None, None, attempt.lease.download()]);
         let mut output = client_pump(attempt.bandwidth);
         let result = poll_fn(|task| {
@@ -58,7 +60,11 @@ impl BufferedResponse {
             if polled.is_ready() {
                 return polled.map_err(download_error);
             }
-            watch.poll(task, cx, input.take_active() | output.take_active(), true).map(Err)
+            let is_active = input.take_active() | output.take_active();
+            if let Some(ticket) = &cx.request.ticket {
+                idle_watch.update(task, ticket, is_active || output.is_blocked());
+            }
+            watch.poll(task, cx, is_active, true).map(Err)
         })
         .await;
         if let Err(error) = result

@@ -60,6 +60,8 @@ pub(super) struct Grant {
 #[derive(Debug)]
 struct Claim {
     usage: Arc<SlotUsage>,
+    /// The request is an idle stream, which does not count against its client.
+    is_idle: bool,
     low_priority_permit: Option<Arc<SharedCap>>,
 }
 
@@ -129,9 +131,11 @@ impl Ticket {
 
     /// Stops counting the request. This may serve the queue, so its lock must not be held.
     pub(crate) fn release(&self) {
-        let Some(Claim { usage, low_priority_permit }) = self.claim.lock().take() else { return };
-        if usage.by_client[self.bucket].fetch_sub(1, Relaxed) & WATCHED != 0 {
-            usage.report_change(self.bucket);
+        let Some(Claim { usage, is_idle, low_priority_permit }) = self.claim.lock().take() else {
+            return;
+        };
+        if !is_idle {
+            usage.decrement(self.bucket);
         }
         if self.priority == Priority::Low {
             usage.low_priority.fetch_sub(1, SeqCst);
@@ -142,6 +146,18 @@ impl Ticket {
                 queue.permits_added();
             }
         }
+    }
+
+    /// Stops or resumes counting a stream against its client. The stream keeps its slot either way.
+    pub(crate) fn set_idle(&self, is_idle: bool) {
+        let mut claim = self.claim.lock();
+        let Some(claim) = claim.as_mut() else { return };
+        match (claim.is_idle, is_idle) {
+            (false, true) => claim.usage.decrement(self.bucket),
+            (true, false) => claim.usage.increment(self.bucket),
+            _ => {}
+        }
+        claim.is_idle = is_idle;
     }
 
     pub(super) fn is_counted_in(&self, usage: &Arc<SlotUsage>) -> bool {
@@ -189,9 +205,7 @@ impl SlotUsage {
         if claim.is_some() {
             return false;
         }
-        if self.by_client[ticket.bucket].fetch_add(1, Relaxed) & WATCHED != 0 {
-            self.report_change(ticket.bucket);
-        }
+        self.increment(ticket.bucket);
         if ticket.priority == Priority::Low {
             self.low_priority.fetch_add(1, SeqCst);
         } else if !self.has_other_arrival.load(Relaxed) {
@@ -201,7 +215,7 @@ impl SlotUsage {
         if let Some(permit) = &low_priority_permit {
             permit.force_acquire();
         }
-        *claim = Some(Claim { usage: Arc::clone(self), low_priority_permit });
+        *claim = Some(Claim { usage: Arc::clone(self), is_idle: false, low_priority_permit });
         true
     }
 
@@ -222,6 +236,20 @@ impl SlotUsage {
             *reserved_until = Some(now + RESERVE_PERIOD);
         }
         reserved_until.is_some_and(|until| now < until)
+    }
+
+    #[inline]
+    fn increment(&self, client: Bucket) {
+        if self.by_client[client].fetch_add(1, Relaxed) & WATCHED != 0 {
+            self.report_change(client);
+        }
+    }
+
+    #[inline]
+    fn decrement(&self, client: Bucket) {
+        if self.by_client[client].fetch_sub(1, Relaxed) & WATCHED != 0 {
+            self.report_change(client);
+        }
     }
 
     #[cold]
