@@ -9,7 +9,7 @@ const CARDS = [
   { title: "Match conditions", keys: ["match"], routeOnly: true, none: "Matches every request that no other route matches." },
   { title: "Listener", keys: ["listen", "protocol", "http3", "udp", "proxy_protocol"] },
   { title: "TLS", keys: ["tls", "backend_tls"], extra: backendTls, none: "TLS is not configured." },
-  { title: "Limits", keys: ["rate_limit", "connection_limit", "bandwidth_limit", "backend_connection_limit", "backend_queue", "fair_by", "queue_priority", "hold_abandoned_for"], none: "No limits are configured." },
+  { title: "Limits", keys: ["rate_limit", "connection_limit", "bandwidth_limit", "backend_connection_limit", "backend_queue", "fair_by", "queue_priority", "hold_abandoned_for", "signal_abandoned"], none: "No limits are configured." },
   { title: "Access control", keys: ["access", "auth", "authorization"] },
   { title: "Load balancing", keys: ["upstream", "balance", "hash_balance_factor", "groups", "sticky", "slow_start", "panic_threshold", "retries", "mirror"] },
   { title: "Health checks", keys: ["health_check", "outlier", "circuit_breaker"] },

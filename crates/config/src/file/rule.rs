@@ -52,6 +52,8 @@ rule_and_route! {
     inherited backend_queue: BackendQueue => optional(Section(BackendQueue::KEYS));
     inherited hold_abandoned_for: Option<Scalar<Duration>>
         => optional(DURATION).http_only(), omit_if "Option::is_none";
+    inherited signal_abandoned: Option<bool>
+        => optional(Bool).http_only(), omit_if "Option::is_none";
     shared fair_by: Items<String> => optional(FAIR_BY).http_only(), omit_if "Vec::is_empty";
     shared queue_priority: Option<QueuePriority>
         => optional(QueuePriority::KIND).http_only(), omit_if "Option::is_none";

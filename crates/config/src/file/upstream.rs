@@ -33,6 +33,7 @@ section! {
         backend_queue: BackendQueue => rule_key("backend_queue");
         hold_abandoned_for: Option<Scalar<Duration>>
             => rule_key("hold_abandoned_for"), omit_if "Option::is_none";
+        signal_abandoned: Option<bool> => rule_key("signal_abandoned"), omit_if "Option::is_none";
         bandwidth_limit: Option<BandwidthLimit> => rule_key("bandwidth_limit");
         backend_tls: Option<BackendTls> => rule_key("backend_tls");
         circuit_breaker: Option<CircuitBreaker> => rule_key("circuit_breaker");
@@ -64,6 +65,7 @@ impl Upstream {
             backend_connection_limit: self.backend_connection_limit,
             backend_queue: self.backend_queue,
             hold_abandoned_for: self.hold_abandoned_for,
+            signal_abandoned: self.signal_abandoned,
             bandwidth_limit: self.bandwidth_limit,
             backend_tls: self.backend_tls,
             circuit_breaker: self.circuit_breaker,

@@ -84,6 +84,8 @@ pub struct PoolPlan {
     pub adaptive: bool,
     /// How long a request keeps its slot after its client has left. See [`PoolPlan::abandoned_hold`].
     pub hold_abandoned_for: Option<Duration>,
+    /// Whether the backend connection is half-closed during that time.
+    pub signal_abandoned: bool,
     /// The rule's ID if connection limits are cluster-wide; `None` if they apply per node.
     pub shared_caps: Option<LimitId>,
     /// The queue for clients that find all backends full.
@@ -134,6 +136,7 @@ impl PoolPlan {
             connection_limit: None,
             adaptive: false,
             hold_abandoned_for: None,
+            signal_abandoned: true,
             shared_caps: None,
             queue: QueuePlan::default(),
             has_fair_queue: false,

@@ -1,5 +1,6 @@
 //! Shedding from a fair queue, abandoned requests, and `backend_connection_limit: auto`.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -199,6 +200,29 @@ async fn stream_counts_against_its_client_only_while_it_is_active() {
     };
     for cluster in CLUSTERS {
         tokio::join!(play(cluster, false), play(cluster, true));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backend_sees_no_disconnect_without_signal_abandoned() {
+    for (size, scope) in CLUSTERS {
+        let (backend, keys) = backend_with_one_slot(scope).await;
+        let keys =
+            format!("{keys}, {FAIR_BY_TENANT}, hold_abandoned_for: 5m, signal_abandoned: false");
+        let nodes = start_cluster(size, &keys).await;
+        let client = send(&nodes[0], "a").await;
+        let mut abandoned = accept(&backend, "a").await;
+        client.set_zero_linger().unwrap();
+        drop(client);
+        wait_until("the request has ended with 499", || async {
+            nodes[0].metrics().await.contains("route=\"\",code=\"4xx\"} 1\n")
+        })
+        .await;
+        let _next = send(&nodes[size - 1], "b").await;
+        wait_for_queued(&nodes[size - 1], 1).await;
+        assert_eq!(abandoned.try_read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+        abandoned.write_all(OK).await.unwrap();
+        accept(&backend, "b").await;
     }
 }
 

@@ -149,6 +149,7 @@ pub(super) fn apply(
     if let Some(time) = settings.hold_abandoned_for {
         pool.hold_abandoned_for = Some(time.0);
     }
+    pool.signal_abandoned = settings.signal_abandoned.copied().unwrap_or(pool.signal_abandoned);
 }
 
 fn breaker_plan(config: &file::CircuitBreaker) -> BreakerPlan {

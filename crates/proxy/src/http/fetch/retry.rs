@@ -201,6 +201,7 @@ impl<C: Caller> Fetch<'_, C> {
         connection.lease.hold_abandoned(
             connection.backend,
             self.pool.plan().abandoned_hold(),
+            self.pool.plan().signal_abandoned,
             timed_since,
             self.caller.ticket().cloned(),
         );

@@ -1,7 +1,8 @@
 //! Keeps a slot taken while the backend works for a client that has left.
 //!
 //! The connection is half-closed. A backend that watches for disconnects then cancels the request
-//! and closes its side, while any other backend finishes the request and responds.
+//! and closes its side, while any other backend finishes the request and responds. Some
+//! backends close their side but keep working, so `signal_abandoned: false` omits the half-close.
 
 use std::future::poll_fn;
 use std::io;
@@ -29,13 +30,15 @@ impl Lease {
         self,
         mut backend: MessageStream,
         max_time: Duration,
+        half_closes: bool,
         sent_at: Option<Instant>,
         ticket: Option<Arc<Ticket>>,
     ) {
         tokio::spawn(async move {
             let may_hold = self.counters().abandoned.fetch_add(1, Relaxed) < MAX_HELD_SLOTS;
-            let has_responded = may_hold
-                && matches!(timeout(max_time, half_close(&mut backend)).await, Ok(Ok(true)));
+            let response = wait_for_response(&mut backend, half_closes);
+            let has_responded =
+                may_hold && matches!(timeout(max_time, response).await, Ok(Ok(true)));
             self.counters().abandoned.fetch_sub(1, Relaxed);
             if has_responded {
                 let now = time::now();
@@ -50,9 +53,11 @@ impl Lease {
     }
 }
 
-/// Signals the disconnect, and waits for the backend. Returns whether it has started a response.
-async fn half_close(backend: &mut MessageStream) -> io::Result<bool> {
-    poll_fn(|cx| backend.poll_end(cx, true)).await?;
+/// Waits until the backend responds or closes. Returns whether it has started a response.
+async fn wait_for_response(backend: &mut MessageStream, half_closes: bool) -> io::Result<bool> {
+    if half_closes {
+        poll_fn(|cx| backend.poll_end(cx, true)).await?;
+    }
     let read = poll_fn(|cx| RelayIo::poll_read(backend, cx, &mut [0; READ_BUFFER_BYTES], 1));
     Ok(read.await? > 0)
 }
