@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::node::cluster::start_cluster;
+use crate::node::http::raw_http::header;
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
@@ -226,6 +227,34 @@ async fn backend_sees_no_disconnect_without_signal_abandoned() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn overflowing_sticky_request_keeps_its_cookie() {
+    for (size, scope) in CLUSTERS {
+        for queue in ["", ", backend_queue: { size: 9, timeout: 50ms }"] {
+            let start_backend = || {
+                Backend::start(|mut stream| async move {
+                    let is_held = read_head(&mut stream).await.contains("x-tenant: held");
+                    let endless: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
+                    stream.write_all(if is_held { endless } else { OK }).await.unwrap();
+                    let _ = stream.read_u8().await;
+                })
+            };
+            let (first, second) = (start_backend().await, start_backend().await);
+            let backends = format!("backends: ['{}', '{}']", first.address, second.address);
+            let limit = format!("backend_connection_limit: {{ limit: 1, scope: {scope} }}");
+            let keys = format!("{HTTP}, sticky: cookie, {backends}, {limit}{queue}");
+            let nodes = start_cluster(size, &keys).await;
+            let mut held = send(&nodes[0], "held").await;
+            let head = read_exact_head(&mut held).await;
+            let cookie = header(&head, "set-cookie").unwrap().split(';').next().unwrap();
+
+            let mut client = send(&nodes[size - 1], &format!("a\r\nCookie: {cookie}")).await;
+            let head = read_head(&mut client).await;
+            assert!(head.starts_with("http/1.1 200 ") && !head.contains("set-cookie"), "{head}");
+        }
+    }
+}
+
 /// The backend has two workers, and receives twice its capacity after a calm start.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "sends a surge for several seconds"]
@@ -319,10 +348,14 @@ async fn abandon(client: TcpStream, at_backend: &mut TcpStream) {
 
 /// Returns the start line and the headers in lowercase.
 async fn read_head(stream: &mut TcpStream) -> String {
+    read_exact_head(stream).await.to_ascii_lowercase()
+}
+
+async fn read_exact_head(stream: &mut TcpStream) -> String {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         let byte = timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap().unwrap();
-        head.push(byte.to_ascii_lowercase().into());
+        head.push(byte.into());
     }
     head
 }

@@ -329,6 +329,9 @@ impl Caller for FillCaller<'_> {
             FetchEvent::Connected { pool, reached } => {
                 self.sent_at = reached.acquired_at;
                 result.timings.record_connect(reached);
+                if let Some(binding) = &mut result.binding {
+                    binding.set_overflow(reached.is_sticky_overflow);
+                }
                 (pool, &reached.lease)
             }
             FetchEvent::Resumed { pool, lease } => {

@@ -413,6 +413,9 @@ impl Caller for ProxiedRequest<'_, '_> {
                 record.timings.record_connect(acquired);
                 record.set_backend_names(Some(&acquired.lease));
                 self.bind_sticky_session(pool, &acquired.lease);
+                if let Some(binding) = &mut self.cx.request.binding {
+                    binding.set_overflow(acquired.is_sticky_overflow);
+                }
             }
             FetchEvent::Resumed { pool, lease } => {
                 record.timings.backend = Some(lease.address());

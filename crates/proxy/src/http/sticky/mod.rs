@@ -73,6 +73,8 @@ pub(super) struct CookieBinding {
     next: Option<Placement>,
     /// Whether `current` can stand in for `next`.
     is_unchanged: bool,
+    /// The backend of `current` was full, so another backend serves this request.
+    is_overflow: bool,
     /// The index of the client's group, if the route splits its traffic and has selected one.
     split_group: Option<usize>,
 }
@@ -158,6 +160,7 @@ impl StickySessions {
                     fingerprints,
                     next: None,
                     is_unchanged: false,
+                    is_overflow: false,
                     split_group: None,
                 }))
             }
@@ -315,6 +318,10 @@ impl StickySessions {
         if matches!(response.status, 502..=504) {
             return has_deleted;
         }
+        // The session returns to its backend, unless the application has replaced it with a new one.
+        if cookie.is_overflow && changes.started.is_empty() {
+            return has_deleted;
+        }
         let scopes = self.scopes_to_set(cookie, &changes);
         for scope in &scopes {
             let name = plan.cookie_name(*scope);
@@ -422,6 +429,13 @@ impl Binding {
             Binding::Cookie(cookie) => {
                 cookie.current.as_ref().map(|found| (&found.backend, found.placement.group.into()))
             }
+        }
+    }
+
+    /// Records whether the request has gone to another backend only because its own was full.
+    pub(super) fn set_overflow(&mut self, is_overflow: bool) {
+        if let Binding::Cookie(cookie) = self {
+            cookie.is_overflow = is_overflow && cookie.current.is_some();
         }
     }
 

@@ -76,6 +76,7 @@ impl SplitCookies {
             fingerprints: Fingerprints::default(),
             next: None,
             is_unchanged: false,
+            is_overflow: false,
             split_group: Some(group),
         }))
     }

@@ -53,6 +53,8 @@ pub(crate) struct AcquiredConnection {
     pub(crate) connect_time: Duration,
     /// When the connection became available.
     pub(crate) acquired_at: Instant,
+    /// The request uses this backend only because its sticky backend is full.
+    pub(crate) is_sticky_overflow: bool,
 }
 
 /// Whether a backend connection was reused or newly opened.
@@ -86,6 +88,7 @@ impl Pool {
                 attempts,
                 connect_time,
                 acquired_at: started_at,
+                is_sticky_overflow: false,
             });
         }
         Err(Some(selection.seed()))
@@ -132,7 +135,15 @@ impl Pool {
         selection.report_connected();
         let (attempts, acquired_at) =
             (selection.failure_count() + 1, started_at + selection.queue_time() + connect_time);
-        Ok(AcquiredConnection { stream, lease, reused, attempts, connect_time, acquired_at })
+        Ok(AcquiredConnection {
+            stream,
+            lease,
+            reused,
+            attempts,
+            connect_time,
+            acquired_at,
+            is_sticky_overflow: selection.is_sticky_overflow,
+        })
     }
 
     /// Connects `client` to a backend. Tries up to `connect_attempts` different backends in the

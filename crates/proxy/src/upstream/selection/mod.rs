@@ -103,6 +103,8 @@ pub(crate) struct Selection<'a> {
     wait_context: WaitContext<'a>,
     /// The client's sticky backend, unless the client has given up waiting for a slot there.
     sticky: Option<&'a StickyBackend>,
+    /// The sticky backend is usable, but had no slot for the client.
+    pub(super) is_sticky_overflow: bool,
     /// `Tied` if a hash of the client selects the backend.
     affinity: Affinity,
     seed: PickSeed,
@@ -211,6 +213,7 @@ impl Pool {
             pool: self,
             wait_context,
             sticky,
+            is_sticky_overflow: false,
             affinity,
             seed: selection_seed,
             filter,

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | Healthy, or not checked yet | Stay |
 //! | Drained, or weight 0 | Stay, so that their sessions can end; no new clients are added |
-//! | Full | Wait if there is a queue, then move to another backend |
+//! | Full | Wait if there is a queue, then use another backend for this request only |
 //! | Backup | Stay while backups are in use |
 //! | Ejected | Stay until the failures have lasted |
 //! | Down, drained with a cut, already tried, or not allowed | Move to another backend |
@@ -63,21 +63,21 @@ impl Pool {
         self.view().load().find(sticky).is_some()
     }
 
+    fn is_usable_for_sessions(&self, address: &BackendSocket) -> bool {
+        let set = self.view().load();
+        let eligibility = set.inputs().eligibility_for(Affinity::Tied);
+        let index =
+            set.inputs().backends.iter().position(|backend| backend.counters.address == *address);
+        index.is_some_and(|index| eligibility[index].condition != Condition::Out)
+            || set.order().is_in_first_tier(address)
+    }
+
     /// Resolves when the backend at `sticky_address` is no longer usable.
     async fn wait_until_unusable(&self, sticky_address: &BackendSocket) {
         loop {
             // Subscribe before reading the set, so that no change is missed.
             let changed = self.queue().changed();
-            let usable = {
-                let set = self.view().load();
-                let backends = &set.inputs().backends;
-                let eligibility = set.inputs().eligibility_for(Affinity::Tied);
-                let index =
-                    backends.iter().position(|backend| backend.counters.address == *sticky_address);
-                index.is_some_and(|index| eligibility[index].condition != Condition::Out)
-                    || set.order().is_in_first_tier(sticky_address)
-            };
-            if !usable {
+            if !self.is_usable_for_sessions(sticky_address) {
                 return;
             }
             changed.await;
@@ -116,6 +116,7 @@ impl Selection<'_> {
     /// room. Returns `Full` if the client can wait for a slot there, and `Unavailable` if it must
     /// move.
     fn try_acquire_sticky_slot(&mut self, sticky: &StickyBackend) -> StickySlot {
+        self.is_sticky_overflow = false;
         let pool = self.pool;
         let set = pool.view().load();
         let Some(index) = set.find(sticky) else { return StickySlot::Unavailable };
@@ -139,10 +140,11 @@ impl Selection<'_> {
         {
             return StickySlot::Free(keep_idle_connections(lease));
         }
-        match has_queue || pool.plan().shared_caps.is_some() {
-            true => StickySlot::Full(Arc::clone(backend)),
-            false => StickySlot::Unavailable,
+        if has_queue || pool.plan().shared_caps.is_some() {
+            return StickySlot::Full(Arc::clone(backend));
         }
+        self.is_sticky_overflow = true;
+        StickySlot::Unavailable
     }
 
     /// Queues for a slot at one backend only. Returns `None` if the wait times out or the backend
@@ -162,6 +164,7 @@ impl Selection<'_> {
             pool: self.pool,
             wait_context,
             sticky: None,
+            is_sticky_overflow: false,
             affinity: self.affinity,
             seed: self.seed,
             filter: Some(&sticky_filter),
@@ -188,7 +191,10 @@ impl Selection<'_> {
         (self.excluded, self.queued_ms) = (excluded, queued_ms);
         match result {
             Ok(lease) => Ok(Some(lease)),
-            Err(WaitingDialError::Failed(_)) => Ok(None),
+            Err(WaitingDialError::Failed(_)) => {
+                self.is_sticky_overflow = self.pool.is_usable_for_sessions(sticky_address);
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }
