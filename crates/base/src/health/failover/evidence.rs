@@ -6,9 +6,6 @@ use std::time::{Duration, Instant};
 use super::FailoverPlan;
 use super::streaks::{MIN_DISTINCT_REQUESTS, Origin};
 
-/// A backend keeps its clients while it refuses connections for this long. The margin lets a restart
-/// of one second pass.
-const RESTART_GRACE: Duration = Duration::from_millis(1250);
 /// Keeps deadlines from overflowing.
 const MAX_RESTART_GRACE: Duration = Duration::from_secs(24 * 3600);
 /// Refusals that are further apart may belong to separate restarts.
@@ -31,14 +28,7 @@ const MAX_FAILURE_GAP: Duration = Duration::from_secs(15);
 impl FailoverPlan {
     /// How long a client waits for a refusing backend before it makes an expensive move.
     pub fn restart_grace(&self) -> Duration {
-        if !self.refusals_are_free {
-            Duration::ZERO
-        } else if self.retry_for > FailoverPlan::NODE.retry_for {
-            // The operator expects slow restarts.
-            self.retry_for.min(MAX_RESTART_GRACE)
-        } else {
-            RESTART_GRACE.min(self.retry_for)
-        }
+        if self.refusals_are_free { self.retry_for.min(MAX_RESTART_GRACE) } else { Duration::ZERO }
     }
 }
 
@@ -209,8 +199,8 @@ mod tests {
     }
 
     #[test]
-    fn retry_time_above_the_default_extends_the_restart_grace() {
-        for (seconds, millis) in [(0, 0), (1, 1_000), (3, 1_250), (10, 10_000)] {
+    fn restart_grace_is_the_retry_time() {
+        for (seconds, millis) in [(0, 0), (1, 1_000), (3, 3_000), (10, 10_000)] {
             let plan =
                 FailoverPlan { retry_for: Duration::from_secs(seconds), ..FailoverPlan::NODE };
             assert_eq!(plan.restart_grace(), Duration::from_millis(millis));
@@ -222,7 +212,7 @@ mod tests {
         let has_lasted = |millis: &[u64]| {
             let (mut run, start) = (RefusalRun::default(), time::now());
             for at in millis {
-                run.record(RESTART_GRACE, start + Duration::from_millis(*at));
+                run.record(Duration::from_millis(1_250), start + Duration::from_millis(*at));
             }
             run.has_lasted()
         };

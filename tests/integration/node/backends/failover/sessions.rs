@@ -166,7 +166,7 @@ async fn client_moves_after_the_default_wait_for_a_restart() {
         site.home.stop().await;
         assert_eq!(visit(&site.nodes, &site.cookie).await, vec![MOVED; node_count], "{keys}");
         // A busy host can only lengthen the wait.
-        assert!(stopped_at.elapsed() > Duration::from_secs(1), "the client did not wait: {keys}");
+        assert!(stopped_at.elapsed() >= Duration::from_secs(3), "the client did not wait: {keys}");
     })
     .await;
 }
