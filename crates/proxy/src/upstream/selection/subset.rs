@@ -22,7 +22,7 @@ use crate::upstream::backend::PoolBackend;
 /// passed with the unspecified address.
 pub type BackendFilter<'a> = &'a (dyn Fn(&Endpoint, &BackendSocket) -> bool + Sync);
 
-/// Maximum number of cached subsets per backend set.
+/// Maximum number of cached subsets per backend set, unless more are in use.
 const MAX_CACHED_SUBSETS: usize = 64;
 
 /// The data from which a backend set and its subsets are built.
@@ -164,7 +164,8 @@ impl SubsetCache {
             return subset.clone();
         }
         if cache.len() >= MAX_CACHED_SUBSETS {
-            cache.clear();
+            // The queue groups its waiters by `Subset::id`, so a subset in use must keep its identity.
+            cache.retain(|_, subset| Arc::strong_count(&subset.0) > 1);
         }
         let (.., mask) = &key;
         let count = mask.count();

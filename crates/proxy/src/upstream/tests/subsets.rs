@@ -311,6 +311,8 @@ async fn subset_cache_is_bounded() {
     let pool = start_pool(plan(&all));
     let set = pool.view().load();
     let mut max_cached = 0;
+    let only_first = |_: &Endpoint, address: &BackendSocket| address.tcp() == Some(all[0]);
+    let in_use = set.subset(&only_first, 0);
     for mask in 0..500_usize {
         let filter = |_: &Endpoint, address: &BackendSocket| {
             mask & (1 << (address.tcp().unwrap().port() - 1)) != 0
@@ -319,6 +321,7 @@ async fn subset_cache_is_bounded() {
         max_cached = max_cached.max(set.subsets().cached_count());
     }
     assert_eq!(max_cached, 64);
+    assert_eq!(set.subset(&only_first, 0).id(), in_use.id());
     drop(set);
     pool.drain(HashSet::from([Endpoint::from(all[0])]));
     assert_eq!(
