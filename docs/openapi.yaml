@@ -3361,6 +3361,7 @@ components:
         problems: {type: "array", items: {$ref: "#/components/schemas/StatusProblem"}, description: "The problems of the node and its services; omitted if there are none."}
         ready: {type: "boolean", description: "Whether `/readyz` returns 200."}
         shared_config: {$ref: "#/components/schemas/SharedConfigStatus", description: "The source of the rules, if `cluster.shared_config` is enabled."}
+        shedding_low_priority: {type: "array", items: {type: "string"}, description: "The rules whose backend queues shed only requests with low priority; omitted if there are none."}
         tickets: {$ref: "#/components/schemas/TicketStatus", description: "Session tickets."}
         udp_ports: {type: "array", items: {type: "integer"}, description: "The ports of the running UDP rules; omitted if there are none."}
         unserved: {type: "array", items: {$ref: "#/components/schemas/Unserved"}, description: "Rules and routes without an available backend."}

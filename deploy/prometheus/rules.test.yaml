@@ -247,6 +247,14 @@ tests:
         eval_time: 35m
         exp_samples: [{ labels: '{alertname="TidegateRequestsFail"}', value: 1 }]
 
+  - name: shedding low priority is not an incident
+    interval: 1m
+    input_series:
+      - { series: 'tidegate_requests_total{job="lb",instance="a",rule="site",route="bots",code="5xx"}', values: 0x5 60+60x20 }
+      - { series: 'tidegate_low_priority_shed_total{job="lb",instance="a",rule="site",route="bots"}', values: _x6 60+60x20 }
+    promql_expr_test:
+      - { expr: 'count_over_time(ALERTS{rule="site",alertstate="firing"}[25m])', eval_time: 25m, exp_samples: [] }
+
   - name: failed first orders raise an alert only if they are the majority
     interval: 1m
     input_series:

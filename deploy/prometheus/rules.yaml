@@ -28,13 +28,15 @@ groups:
       - record: rule:tidegate_requests_5xx:rate5m
         expr: |
           sum by (job, rule) (
-            rate(tidegate_requests_total{code="5xx"}[5m]) - ignoring (code) rate(tidegate_maintenance_responses_total[5m])
+            rate(tidegate_requests_total{code="5xx"}[5m])
+              - ignoring (code) (rate(tidegate_low_priority_shed_total[5m]) > 0 or rate(tidegate_maintenance_responses_total[5m]))
               or ignoring (code) rate(tidegate_requests_total{code="5xx"}[5m]))
       # Only routes with errors have a series. `#none` stands for the requests that match no route.
       - record: route:tidegate_requests_5xx:rate5m
         expr: |
           sum by (job, rule, route) (
-            rate(tidegate_requests_total{code="5xx",route!="#none"}[5m]) - ignoring (code) rate(tidegate_maintenance_responses_total[5m])
+            rate(tidegate_requests_total{code="5xx",route!="#none"}[5m])
+              - ignoring (code) (rate(tidegate_low_priority_shed_total[5m]) > 0 or rate(tidegate_maintenance_responses_total[5m]))
               or ignoring (code) rate(tidegate_requests_total{code="5xx",route!="#none"}[5m])) > 0
       # These three do not count peers in maintenance. The operand after `or` applies to older versions, which lack that metric.
       - record: instance:tidegate_failed_peers:count

@@ -94,6 +94,7 @@ impl FakeNode {
                 }],
                 unserved: vec![],
                 failing: vec![],
+                shedding_low_priority: vec![],
                 problems: vec![],
                 full_limit_tables: None,
                 floating_ip_problems: vec![],

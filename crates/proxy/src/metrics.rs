@@ -237,6 +237,13 @@ fn collect_route_metrics(http: &HttpRule, name: &str, out: &mut dyn Sink) {
             &[("rule", name), ("route", route)],
             Sample::Counter(counts.maintenance_responses()),
         );
+        let help = "Shed requests with queue_priority: low, which are 5xx but not errors.";
+        out.record_if_used(
+            counts.low_priority_shed() > 0,
+            ("tidegate_low_priority_shed_total", help),
+            &[("rule", name), ("route", route)],
+            Sample::Counter(counts.low_priority_shed()),
+        );
         let metric = ("tidegate_grpc_requests_total", "Completed gRPC calls by status name.");
         for (status, count) in GrpcStatus::ALL.into_iter().zip(counts.by_grpc_status) {
             let labels = &[("rule", name), ("route", route), ("grpc_status", status.name())];

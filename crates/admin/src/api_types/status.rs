@@ -67,6 +67,9 @@ pub struct Status {
     /// Rules and routes with a high error rate on this node; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing: Vec<FailingRule>,
+    /// The rules whose backend queues shed only requests with low priority; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shedding_low_priority: Vec<String>,
     /// Problems with floating IPs; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub floating_ip_problems: Vec<String>,

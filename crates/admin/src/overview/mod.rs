@@ -321,6 +321,8 @@ pub struct NodeReport {
     pub faults: Vec<NodeProblem>,
     /// The overloaded pools, which are no failures of the node. Older nodes do not send this field.
     pub overloads: Vec<NodeProblem>,
+    /// The rules that shed only requests with low priority. Older nodes do not send this field.
+    pub shedding_low_priority: Vec<String>,
     /// Open client connections.
     pub connections: u64,
     /// The current rates of the node's rules, routes and limits.

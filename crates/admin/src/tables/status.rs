@@ -118,6 +118,9 @@ fn add_problem_lines(view: &Status, lines: &mut KeyValueLines) {
     for failing in &view.failing {
         lines.add("ERRORS", &failing.to_string());
     }
+    for rule in &view.shedding_low_priority {
+        lines.add("notice", &format!("rule {rule} is shedding low-priority requests"));
+    }
     for problem in &view.floating_ip_problems {
         lines.add("FLOATING IP", problem);
     }

@@ -38,7 +38,7 @@ struct Shard {
     sum_us: AtomicU64,
     max_us: AtomicU64,
     latencies: [AtomicU64; BUCKETS],
-    /// Allocated on the first gRPC call, truncated response or maintenance page.
+    /// Allocated on the first gRPC call, truncated response or intended 503.
     calls: OnceLock<Box<CallCounts>>,
 }
 
@@ -49,6 +49,8 @@ struct CallCounts {
     failed: AtomicU64,
     /// Maintenance pages. They are not in `classes`, so that a snapshot never sees one as an error.
     maintenance: AtomicU64,
+    /// Shed requests with low priority, which are not in `classes` either.
+    low_priority_shed: AtomicU64,
 }
 
 impl Default for Shard {
@@ -88,6 +90,8 @@ pub struct RequestCounts {
     failed_below_500: u64,
     /// The `5xx` responses that were maintenance pages.
     maintenance: u64,
+    /// The `5xx` responses to shed requests with low priority.
+    low_priority_shed: u64,
     /// The total duration of all requests, in seconds.
     pub seconds: f64,
     latencies: LatencyCounts,
@@ -113,6 +117,14 @@ impl RequestStats {
     pub fn observe_maintenance(&self, worker: usize, latency: Duration) {
         let shard = self.shard(worker);
         shard.calls.get_or_init(Box::default).maintenance.fetch_add(1, Relaxed);
+        shard.observe_latency(latency);
+    }
+
+    /// Counts a request with low priority that a backend queue has shed, which is not an error.
+    #[doc(hidden)]
+    pub fn observe_low_priority_shed(&self, worker: usize, latency: Duration) {
+        let shard = self.shard(worker);
+        shard.calls.get_or_init(Box::default).low_priority_shed.fetch_add(1, Relaxed);
         shard.observe_latency(latency);
     }
 
@@ -160,9 +172,10 @@ impl RequestStats {
                 }
                 counts.failed_below_500 += calls.failed.load(Relaxed);
                 counts.maintenance += calls.maintenance.load(Relaxed);
+                counts.low_priority_shed += calls.low_priority_shed.load(Relaxed);
             }
         }
-        counts.by_class[4] += counts.maintenance;
+        counts.by_class[4] += counts.maintenance + counts.low_priority_shed;
         counts.seconds = sum_us as f64 / 1e6;
         counts
     }
@@ -181,15 +194,22 @@ impl RequestCounts {
     }
 
     /// The number of failed requests: 5xx statuses, equivalent gRPC statuses and truncated
-    /// responses. Maintenance pages do not count.
+    /// responses. Maintenance pages and shed requests with low priority do not count.
     pub fn errors(&self) -> u64 {
-        self.by_class[4].saturating_sub(self.maintenance) + self.failed_below_500
+        self.by_class[4].saturating_sub(self.maintenance + self.low_priority_shed)
+            + self.failed_below_500
     }
 
     /// The number of responses from routes with `respond: 503`.
     #[doc(hidden)]
     pub fn maintenance_responses(&self) -> u64 {
         self.maintenance
+    }
+
+    /// The number of requests with low priority that a backend queue has shed.
+    #[doc(hidden)]
+    pub fn low_priority_shed(&self) -> u64 {
+        self.low_priority_shed
     }
 
     /// The latency at `quantile`, interpolated within its bucket and capped at the slowest request.
@@ -227,6 +247,7 @@ impl RequestCounts {
         }
         self.failed_below_500 += other.failed_below_500;
         self.maintenance += other.maintenance;
+        self.low_priority_shed += other.low_priority_shed;
         self.latencies.add(other.latencies.iter());
         self.max_us = self.max_us.max(other.max_us);
         self.seconds += other.seconds;

@@ -29,6 +29,9 @@ pub(super) fn overloads(snapshot: &Snapshot, now: Instant) -> Vec<Overload> {
     }
     let mut overloads = Vec::new();
     for (key, (pool, rules)) in pools {
+        if pool.sheds_only_low_priority(now) {
+            continue;
+        }
         let symptoms = match (pool.has_lowered_limit(now), pool.is_shedding(now)) {
             (true, true) => "the adaptive limit is lowered, and the backend queue sheds clients",
             (true, false) => "the adaptive limit is lowered",
@@ -41,6 +44,17 @@ pub(super) fn overloads(snapshot: &Snapshot, now: Instant) -> Vec<Overload> {
         });
     }
     overloads
+}
+
+/// Names the rules with a pool that sheds only low priority. That is intended, so it is no problem.
+pub(super) fn rules_shedding_low_priority(snapshot: &Snapshot, now: Instant) -> Vec<String> {
+    let mut names = Vec::new();
+    for rule in &snapshot.rules {
+        if rule.serving_pools().any(|pool| pool.sheds_only_low_priority(now)) {
+            names.push(rule.plan.name.to_string());
+        }
+    }
+    names
 }
 
 /// Names the pool with this key, which `rules` use.

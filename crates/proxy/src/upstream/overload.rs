@@ -3,17 +3,26 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
+use tidegate_limits::fair_order::Priority;
 
 use super::pool::Pool;
+use super::waiting::ticket::Ticket;
 
 /// A pool counts as shedding for this long after its last shed client. Error rates cover the same time.
 const SHEDDING_PERIOD: Duration = Duration::from_secs(6);
 
 impl Pool {
-    /// Whether the backend queue has recently been full or has timed out.
+    /// Whether the backend queue has recently shed a client above low priority.
     #[doc(hidden)]
     pub fn is_shedding(&self, now: Instant) -> bool {
         self.queue().shed_at.lock().is_some_and(|shed_at| now < shed_at + SHEDDING_PERIOD)
+    }
+
+    /// Whether the backend queue has recently shed requests, all of which had low priority.
+    #[doc(hidden)]
+    pub fn sheds_only_low_priority(&self, now: Instant) -> bool {
+        let shed_at = *self.queue().low_priority_shed_at.lock();
+        shed_at.is_some_and(|shed_at| now < shed_at + SHEDDING_PERIOD) && !self.is_shedding(now)
     }
 
     /// Whether the adaptive limit of any backend is holding requests back.
@@ -28,7 +37,11 @@ impl Pool {
     }
 
     /// Records that the queue has shed a client.
-    pub(super) fn record_shedding(&self) {
-        *self.queue().shed_at.lock() = Some(time::now());
+    pub(super) fn record_shedding(&self, ticket: Option<&Ticket>) {
+        let shed_at = match ticket {
+            Some(ticket) if ticket.priority == Priority::Low => &self.queue().low_priority_shed_at,
+            _ => &self.queue().shed_at,
+        };
+        *shed_at.lock() = Some(time::now());
     }
 }

@@ -255,6 +255,29 @@ async fn overflowing_sticky_request_keeps_its_cookie() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn shedding_only_low_priority_is_a_notice() {
+    for (size, scope) in CLUSTERS {
+        let (backend, keys) = backend_with_one_slot(scope).await;
+        let queue = "backend_queue: { timeout: 20ms, order: fair }, queue_priority: low";
+        let nodes = start_cluster(size, &format!("{keys}, {queue}")).await;
+        let _running = (send(&nodes[0], "a").await, accept(&backend, "a").await);
+        let shedding = &nodes[size - 1];
+        wait_until("the overview has the notice and the requests", || async {
+            assert!(exchange(shedding, false).await.starts_with("http/1.1 503 "));
+            assert!(overloads(shedding).await.is_empty());
+            let overview: Value = nodes[0].get_json("/api/v1/overview").await;
+            overview["rules"][0]["rate"].as_f64() > Some(1.0)
+                && overview["verdict"]["text"]
+                    .as_str()
+                    .unwrap()
+                    .ends_with("shedding low priority: web")
+        })
+        .await;
+        assert!(shedding.metrics().await.contains("\ntidegate_low_priority_shed_total{"));
+    }
+}
+
 /// The backend has two workers, and receives twice its capacity after a calm start.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "sends a surge for several seconds"]

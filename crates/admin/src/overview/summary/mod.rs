@@ -3,7 +3,7 @@
 
 mod backends;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -136,6 +136,10 @@ pub fn summarize(
         Listing::Itemized => problems.extend(overview.rules.iter().filter_map(error_rate_problem)),
     }
     problems.extend(overload_problems(reports));
+    let shedding: BTreeSet<&String> =
+        reports.iter().flat_map(|(_, report)| &report.shedding_low_priority).collect();
+    // Requests with low priority are meant to wait until they are shed.
+    let rules = rules.filter(|rule| !shedding.contains(&rule.rule));
     problems.extend(rules.filter_map(|rule| queue_wait_problem(rule, now)));
     add_certificate_problems(overview, &mut problems);
     problems.extend(overview.acme.iter().flat_map(|acme| &acme.problems).map(acme_problem));
@@ -143,7 +147,11 @@ pub fn summarize(
     problems.sort_by_key(|problem| std::cmp::Reverse((problem.affects_clients(), problem.level)));
     let level = problems.iter().map(|problem| problem.level).max().unwrap_or_default();
     let text = match &problems[..] {
-        [] => healthy_summary(overview),
+        [] if shedding.is_empty() => healthy_summary(overview),
+        [] => {
+            let names = humanize::short_list(shedding.iter().map(|name| name.as_str()));
+            format!("{}; shedding low priority: {names}", healthy_summary(overview))
+        }
         [only] => only.text.clone(),
         [worst, ..] => format!("{} problems. {}", problems.len(), worst.text),
     };

@@ -150,6 +150,7 @@ impl OverviewService {
         NodeReport {
             faults,
             overloads,
+            shedding_low_priority: status.shedding_low_priority,
             config_since: Some(config_since),
             down,
             ejected,

@@ -18,6 +18,7 @@ use super::members::{MemberList, broken_links};
 use super::problems::ProblemList;
 use crate::admin::limited_clients::full_limit_tables;
 use crate::admin::listed_pools::listed_groups;
+use crate::admin::overload::rules_shedding_low_priority;
 use crate::admin::problems::ProblemTimes;
 use crate::change::reload::FileRefresher;
 use crate::change::reload_status::ReloadStatus;
@@ -149,6 +150,10 @@ impl StatusView {
             tickets: self.ticket_status(),
             unserved: self.unserved_rules(),
             failing: self.failing_rules(),
+            shedding_low_priority: rules_shedding_low_priority(
+                &self.config.snapshot(),
+                time::now(),
+            ),
             full_limit_tables: full_limit_tables(&self.config.snapshot()),
             floating_ip_problems: self.floating_ips.errors(),
             udp_ports: self.listen_ports(|rule| rule.udp.is_some()),

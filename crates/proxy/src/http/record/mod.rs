@@ -14,6 +14,7 @@ use tidegate_base::common::{ClientAddr, time};
 use tidegate_http::cache_rules::status::CacheResult;
 use tidegate_http::compression::ContentEncoding;
 use tidegate_http::grpc::GrpcStatus;
+use tidegate_limits::fair_order::Priority;
 use tidegate_limits::request_limits::ShadowRejections;
 use tidegate_net::ByteCounter;
 
@@ -288,6 +289,8 @@ impl<'c> RequestRecord<'c> {
             let latency = if status == 101 { self.first_byte } else { total };
             if status == 503 && self.is_fixed_response(reason) {
                 stats.observe_maintenance(worker.index, latency);
+            } else if status == 503 && self.is_shed_with_low_priority(reason, side) {
+                stats.observe_low_priority_shed(worker.index, latency);
             } else {
                 stats.observe(worker.index, status, latency);
             }
@@ -315,6 +318,18 @@ impl<'c> RequestRecord<'c> {
     fn is_fixed_response(&self, reason: RequestReason) -> bool {
         reason == Reason::Ok.into()
             && self.route.as_ref().is_some_and(|route| matches!(route.action, Action::Respond(_)))
+    }
+
+    /// Whether a backend queue has shed the request as `queue_priority: low` intends. A route's own
+    /// queue, whose side is the proxy, has no priorities.
+    #[cold]
+    fn is_shed_with_low_priority(&self, reason: RequestReason, side: Side) -> bool {
+        matches!(reason, RequestReason::Connection(Reason::QueueFull | Reason::QueueTimeout))
+            && side != Side::Proxy
+            && self
+                .route
+                .as_ref()
+                .is_some_and(|route| route.options.queue_priority == Priority::Low)
     }
 
     /// Shows the ending `request` to a tail that started after it.

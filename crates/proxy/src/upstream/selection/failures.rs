@@ -42,7 +42,7 @@ impl Selection<'_> {
             Err(WaitingDialError::Failed(
                 error @ (DialError::QueueFull | DialError::QueueTimeout),
             )) => {
-                self.pool.record_shedding();
+                self.pool.record_shedding(self.ticket.map(AsRef::as_ref));
                 Err(error.into())
             }
             Err(WaitingDialError::Failed(error)) => Err(self.give_up(error)),

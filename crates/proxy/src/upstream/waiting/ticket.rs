@@ -42,7 +42,7 @@ pub(crate) enum QueueClient {
 pub(crate) struct Ticket {
     client: QueueClient,
     pub(super) bucket: Bucket,
-    pub(super) priority: Priority,
+    pub(in crate::upstream) priority: Priority,
     /// Set while the request has a slot or is about to take one.
     claim: Mutex<Option<Claim>>,
     /// Set if the request has received its slot from the queue.

@@ -73,6 +73,8 @@ pub(in crate::upstream) struct Queue {
     low_priority_permits: Mutex<Option<Arc<SharedCap>>>,
     /// The last time that a client was rejected because the queue was full or its wait timed out.
     pub(in crate::upstream) shed_at: Mutex<Option<Instant>>,
+    /// Like `shed_at`, for requests with low priority, which do not count there.
+    pub(in crate::upstream) low_priority_shed_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Default)]
