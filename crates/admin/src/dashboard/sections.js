@@ -11,8 +11,8 @@ import { limitColumns, limitKey, limitLevel, limitRows, shedColumns, shedLevel, 
 import { drawTotals, errorsCell, ruleColumns, ruleLevel } from "./traffic.js";
 import { ago, moment, ms, number, perSecond, until } from "./format.js";
 
-/** The number of rules, limits, events and certificates that are shown until the user expands the list. */
-const [FIRST_RULES, FIRST_LIMITS, FIRST_EVENTS, FIRST_CERTIFICATES] = [12, 5, 6, 12];
+/** The number of rules, limits, shed clients, events and certificates that are shown until the user expands the list. */
+const [FIRST_RULES, FIRST_LIMITS, FIRST_SHED, FIRST_EVENTS, FIRST_CERTIFICATES] = [12, 5, 10, 6, 12];
 const section = (id) => document.getElementById(id);
 
 const totals = section("rules").appendChild(h("dl", { class: "totals" }));
@@ -75,11 +75,11 @@ const onDemand = section("certificates").appendChild(h("p", { class: "quiet", hi
 const filesTable = table(section("certificates"), "TLS files, earliest expiry first", fileColumns, (c) => `${c.file}\n${c.serial}\n${c.name}`);
 
 /** The first `maxRows` rows by `order`. Adds a button below the list `id` that shows the rest. */
-function firstOf(id, rows, maxRows, all, order, title = "Rows with problems come first") {
+function firstOf(id, rows, maxRows, all, order, title = "Rows with problems come first", noun = id) {
   const more = section(id).querySelector(".more") ?? section(id).appendChild(
     h("button", { type: "button", class: "more", title, click: () => (more.all = !more.all) }));
   more.hidden = all || rows.length <= maxRows;
-  set(more, more.all ? "Show fewer" : `Show all ${rows.length} ${id}`);
+  set(more, more.all ? "Show fewer" : `Show all ${rows.length} ${noun}`);
   return more.hidden || more.all ? rows : [...rows].sort(order).slice(0, maxRows);
 }
 
@@ -149,7 +149,8 @@ export function draw(state, words) {
     drawTotals(totals, rows.filter((row) => row.route === null));
     rulesTable(collapseIdleRoutes(firstRules(rows, filtered).map(withSeries), filtered), ruleLevel);
   });
-  show("overload", filter(shedRows(state)), (rows) => shedTable(rows, shedLevel));
+  show("overload", filter(shedRows(state)),
+    (rows) => shedTable(firstOf("overload", rows, FIRST_SHED, filtered, () => 0, "The most shed clients come first", "clients"), shedLevel));
   show("cache", filter(cachedRules(state.rules)), (rows) => {
     drawTotals(cacheSummary, [], cacheTotals(rows));
     cacheTable(rows.map(withSeries));
