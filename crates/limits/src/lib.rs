@@ -41,9 +41,9 @@ pub use authorization::{
 };
 pub use bandwidth::client_pacers::{ClientPacer, ClientPacers, HeldBack, HeldBackClients};
 pub use bandwidth::shared_pacers::{BandwidthDemand, PacerControl, SharedPacers};
-#[doc(hidden)]
-pub use caps::adaptive::LearnedLimit;
 pub use caps::adaptive::{AdaptiveCap, Ending, Tells};
+#[doc(hidden)]
+pub use caps::adaptive::{LearnedLimit, LowPriorityCap};
 #[doc(hidden)]
 pub use caps::fair_order;
 #[doc(hidden)]

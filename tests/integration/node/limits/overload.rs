@@ -323,6 +323,30 @@ async fn auto_moves_the_queue_from_the_backend_to_the_nodes() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn auto_limits_a_backend_whose_clients_give_up() {
+    const PATIENCE: Duration = Duration::from_millis(600);
+    for size in [1, 3] {
+        let backend = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = backend.local_addr().unwrap();
+        let keys = format!("{HTTP}, backends: ['{address}'], backend_connection_limit: auto");
+        let nodes = start_cluster(size, &keys).await;
+        let (mut clients, mut at_backend) = (Vec::new(), Vec::new());
+        for node in nodes.iter().cycle().take(8 * size) {
+            clients.push(send(node, "a").await);
+            at_backend.push(accept(&backend, "a").await);
+        }
+        sleep(PATIENCE).await;
+        assert!(!has_limit(&nodes[0]).await);
+        for (client, stream) in clients.into_iter().zip(&mut at_backend) {
+            abandon(client, stream).await;
+        }
+        for node in &nodes {
+            assert!(has_limit(node).await, "{size} nodes");
+        }
+    }
+}
+
 async fn backend_with_one_slot(scope: &str) -> (TcpListener, String) {
     backend_with_slots(1, scope).await
 }

@@ -2,14 +2,14 @@
 //!
 //! The window is `1 + throughput × target latency`. By Little's law, it grows while the latency is
 //! below the target, and shrinks above it. The constant lets the shares of several nodes converge
-//! without coordination. As in BBR, a periodic probe empties the backend's queue to measure the calm
-//! latency again.
+//! without coordination. As in BBR, a probe empties the backend's queue to measure the calm latency,
+//! first when the limit starts and then periodically. If a smaller window costs throughput, the
+//! latency does not come from queuing, so it becomes the calm latency and the window grows again.
 
 use serde::{Deserialize, Serialize};
 
 use super::LATENCY_SLACK;
 use super::backlog::Sample;
-use super::detector::{Calm, Overload};
 
 /// The target latency, as a multiple of the calm latency.
 const TARGET_FACTOR: f64 = 1.5;
@@ -18,18 +18,30 @@ const ROUND_SAMPLES: f64 = 4.0;
 const MIN_ROUND: f64 = 0.05;
 /// The limit is lifted if no request has reached it for this long.
 const UNUSED_TIMEOUT: f64 = 10.0;
-/// Minimum time without a sample after which the backlog is presumed to consist of long polls.
+/// Minimum time without a sample after which the backlog may consist of long polls.
 const MIN_STALL: f64 = 0.25;
 /// Probe intervals are powers of two, so that nodes with different intervals still probe together.
-const MIN_PROBE_INTERVAL: u32 = 16;
+const MIN_PROBE_INTERVAL: u32 = 32;
 const MAX_PROBE_INTERVAL: u32 = 4096;
-/// A calm latency from before the overload needs no probe for this long.
-const CALM_VALIDITY: f64 = 30.0;
+/// A later probe allows this share of the requests that the backend serves concurrently.
+const PROBE_FRACTION: f64 = 0.6;
+/// A probe raises the calm latency by at most this factor.
+const MAX_CALM_RISE: f64 = 1.5;
+/// The backend is still working off its queue while the latency falls by this factor per round.
+const DRAIN_FACTOR: f64 = 0.75;
+/// The limit does harm if the throughput falls below this share of the expected throughput.
+const MIN_THROUGHPUT_SHARE: f64 = 0.6;
+
+/// The first estimates for a backend that seems to queue requests.
+pub(super) struct Overload {
+    pub(super) calm_latency: f64,
+    pub(super) latency: f64,
+    pub(super) throughput: f64,
+}
 
 #[derive(Debug)]
 pub(super) struct Controller {
     calm_latency: f64,
-    calm_valid_until: f64,
     /// Requests per second that leave the backlog.
     throughput: f64,
     /// The throughput to expect if the limit does no harm. The backend must have delivered it, because
@@ -37,11 +49,10 @@ pub(super) struct Controller {
     expected_throughput: f64,
     /// The latency of the last round, or else of the sample that showed the overload.
     latency: f64,
-    has_finished_round: bool,
-    /// The highest latency since the limit last had an effect.
-    peak_latency: f64,
     round: Round,
-    is_probing: bool,
+    /// The window while a probe is running.
+    probe_window: Option<f64>,
+    probed_at: f64,
     next_probe_at: f64,
     limit_reached_at: f64,
     /// Additional slots that were granted since the last sample.
@@ -68,35 +79,40 @@ struct Round {
 }
 
 impl Controller {
-    pub(super) fn new(overload: &Overload, now: f64, latency: f64) -> Self {
-        let validity = if overload.is_calm_measured { CALM_VALIDITY } else { 0.0 };
+    /// Starts with a probe, which lets the backend work off its queue.
+    pub(super) fn new(Overload { calm_latency, latency, throughput }: Overload, now: f64) -> Self {
+        let measurements =
+            Measurements { calm_latency, latency, throughput, expected_throughput: throughput };
+        let mut controller = Controller::resume(measurements, now);
+        controller.start_probe(now, 1.0);
+        controller
+    }
+
+    /// Starts with the window of the controller of another backend or process.
+    pub(super) fn resume(measurements: Measurements, now: f64) -> Self {
+        let Measurements { calm_latency, latency, throughput, expected_throughput } = measurements;
         Controller {
-            calm_latency: overload.calm_latency,
-            calm_valid_until: now + validity,
-            throughput: overload.throughput,
-            expected_throughput: overload.throughput,
+            calm_latency,
+            throughput,
+            expected_throughput,
             latency,
-            has_finished_round: false,
-            peak_latency: latency,
             round: Round::starting_at(now),
-            is_probing: false,
-            // The backend must first work off its queue.
-            next_probe_at: probe_after(now + 4.0 * latency, overload.calm_latency),
+            probe_window: None,
+            probed_at: now,
+            next_probe_at: probe_after(now + 4.0 * latency, calm_latency),
             limit_reached_at: now,
             stall_allowance: 0.0,
             stalled_since: now,
         }
     }
 
-    /// Starts with the window of the controller of another backend or process.
-    pub(super) fn resume(measurements: Measurements, now: f64) -> Self {
-        let overload = Overload {
-            calm_latency: measurements.calm_latency,
-            is_calm_measured: false,
-            throughput: measurements.throughput,
-        };
-        let expected_throughput = measurements.expected_throughput;
-        Controller { expected_throughput, ..Controller::new(&overload, now, measurements.latency) }
+    pub(super) fn calm_latency(&self) -> f64 {
+        self.calm_latency
+    }
+
+    /// Whether a request was sent after the last probe, so that its loss reflects the current window.
+    pub(super) fn was_settled_at(&self, sent_at: f64) -> bool {
+        self.probe_window.is_none() && sent_at >= self.probed_at
     }
 
     pub(super) fn measurements(&self) -> Measurements {
@@ -113,51 +129,65 @@ impl Controller {
         (self.window() + self.stall_allowance).round() as u32
     }
 
-    /// Raises the limit by half if samples have stopped arriving.
+    /// Allows one more request if samples have stopped arriving. If the backlog consists of long
+    /// polls, one response overtakes them all. If the backend hangs, more requests would harm it.
     pub(super) fn record_limit_reached(&mut self, now: f64) {
         self.limit_reached_at = now;
-        if now - self.stalled_since > MIN_STALL.max(2.0 * self.latency) {
+        if now - self.stalled_since > MIN_STALL.max(4.0 * self.calm_latency) {
             self.stalled_since = now;
-            self.stall_allowance += (f64::from(self.max_backlog()) / 2.0).max(1.0);
+            self.stall_allowance += 1.0;
         }
     }
 
-    /// Adjusts the window. Returns the backend's normal behavior if the limit is to be lifted.
+    /// Takes back an additional slot, because a request has left the backlog without a response.
+    pub(super) fn record_failure(&mut self) {
+        self.stall_allowance = (self.stall_allowance - 1.0).max(0.0);
+    }
+
+    /// Adjusts the window.
     #[inline(never)]
-    pub(super) fn observe(&mut self, sample: &Sample) -> Option<Calm> {
+    pub(super) fn observe(&mut self, sample: &Sample) {
         self.stall_allowance = 0.0;
         self.stalled_since = sample.at;
-        if !self.is_probing {
+        if self.probe_window.is_none() {
             let memory = (2.0 * self.latency).max(0.1) + sample.interval;
             self.throughput += (sample.cleared - self.throughput * sample.interval) / memory;
             self.start_probe_if_due(sample.at);
+        } else if sample.is_lost || sample.at - sample.latency < self.round.started_at {
+            // This request has waited in the queue that the probe is meant to empty.
+            self.latency = self.latency.max(sample.latency);
+            return;
         }
-        if self.is_unused(sample.at) {
-            return Some(Calm { latency: self.calm_latency, rate: self.throughput });
-        }
-        if !self.has_finished_round {
-            // These responses belong to requests from before the limit.
-            self.expected_throughput = self.expected_throughput.max(self.throughput);
-        }
-        let latency = self.round.add(sample)?;
+        let Some(latency) = self.round.add(sample) else { return };
         self.round = Round::starting_at(sample.at);
-        if self.is_probing {
-            self.finish_probe(latency);
-            return None;
+        let is_draining = latency > self.target_latency() && latency < DRAIN_FACTOR * self.latency;
+        self.latency = latency;
+        if is_draining {
+            return;
         }
-        self.finish_round(latency)
+        if self.probe_window.is_some() {
+            self.finish_probe(sample.at);
+        } else if latency <= self.target_latency() {
+            self.calm_latency += (latency - self.calm_latency).min(0.0) / 4.0;
+            self.expected_throughput = f64::midpoint(self.expected_throughput, self.throughput);
+        } else if !sample.is_lost && self.is_too_tight() {
+            self.calm_latency = latency;
+            self.throughput = f64::midpoint(self.expected_throughput, self.throughput);
+            self.expected_throughput = self.throughput;
+        }
     }
 
     fn window(&self) -> f64 {
-        if self.is_probing {
-            (self.throughput * self.calm_latency / 2.0).max(1.0)
-        } else {
-            1.0 + self.throughput * self.target_latency()
-        }
+        self.probe_window.unwrap_or(1.0 + self.throughput * self.target_latency())
     }
 
     fn target_latency(&self) -> f64 {
         TARGET_FACTOR * self.calm_latency + LATENCY_SLACK
+    }
+
+    /// Whether the pursuit of the target latency has cost throughput, or has left only one slot.
+    fn is_too_tight(&self) -> bool {
+        self.throughput < MIN_THROUGHPUT_SHARE * self.expected_throughput || self.max_backlog() <= 1
     }
 
     fn start_probe_if_due(&mut self, now: f64) {
@@ -166,41 +196,29 @@ impl Controller {
         }
         self.next_probe_at = probe_after(now, self.calm_latency);
         if now - self.limit_reached_at < self.latency.max(1.0) {
-            self.is_probing = true;
-            self.round = Round::starting_at(now);
+            self.start_probe(now, PROBE_FRACTION);
         }
     }
 
-    fn finish_probe(&mut self, latency: f64) {
+    fn start_probe(&mut self, now: f64, fraction: f64) {
+        let in_service = self.throughput * self.calm_latency.min(self.latency / 2.0);
+        self.probe_window = Some((fraction * in_service).max(1.0));
+        self.round = Round::starting_at(now);
+    }
+
+    fn finish_probe(&mut self, now: f64) {
         // A much lower latency may still include queuing, so the probe continues with fewer slots.
-        self.is_probing = latency < 0.75 * self.calm_latency && self.max_backlog() > 1;
+        let continues = self.latency < 0.6 * self.calm_latency && self.max_backlog() > 1;
         // A higher latency counts only in part, because another node may not have been probing.
-        let max_latency =
-            f64::midpoint(latency, self.calm_latency).min(2.0 * self.target_latency());
-        self.calm_latency = latency.min(max_latency);
-    }
-
-    fn finish_round(&mut self, latency: f64) -> Option<Calm> {
-        let is_steady = self.has_finished_round && (0.75..1.33).contains(&(latency / self.latency));
-        self.has_finished_round = true;
-        self.latency = latency;
-        self.peak_latency = self.peak_latency.max(latency);
-        if latency < self.calm_latency {
-            self.calm_latency += (latency - self.calm_latency) / 4.0;
+        let midpoint = f64::midpoint(self.latency, self.calm_latency);
+        self.calm_latency = self.latency.min(midpoint).min(MAX_CALM_RISE * self.calm_latency);
+        self.expected_throughput = self.throughput;
+        self.probe_window = None;
+        self.probed_at = now;
+        self.next_probe_at = probe_after(now + 2.0 * self.latency, self.calm_latency);
+        if continues {
+            self.start_probe(now, 1.0);
         }
-        let has_effect = latency <= self.target_latency() || latency < 0.6 * self.peak_latency;
-        if has_effect {
-            self.expected_throughput = f64::midpoint(self.expected_throughput, self.throughput);
-            self.peak_latency = latency;
-            if self.next_probe_at < self.calm_valid_until {
-                self.next_probe_at = probe_after(self.calm_valid_until, self.calm_latency);
-            }
-            return None;
-        }
-        // If a much smaller window only costs throughput, load does not cause the latency.
-        let missing_slots = (self.expected_throughput - self.throughput) * latency;
-        let is_useless = is_steady && missing_slots >= 4.0 + 2.0 * self.window();
-        is_useless.then_some(Calm { latency, rate: self.expected_throughput })
     }
 }
 

@@ -1,17 +1,20 @@
 //! A backend's adaptive concurrency limit, shared by all workers.
 //!
 //! ```text
-//!   requests ─▶ Backlog ─ samples ─▶ Detector (no limit) ── the backend queues ──▶ Controller
-//!                                        ▲                                            │
-//!                                        └──── the limit is unused or useless ────────┘
+//!   requests ─▶ Backlog ─┬▶ Ramp ─────── the latency rises with the backlog ─────┬▶ Controller
+//!                        ├▶ Contention ─ the latency rises with the concurrency ─┤  (until unused)
+//!                        └▶ Losses ───── requests in the backlog are lost ───────┘
 //! ```
 //!
 //! The limit bounds only the requests that may be queued at the backend. Long polls, streams and
 //! tunnels are added to it, so they never displace other requests. Latencies are in seconds.
 
 mod backlog;
+mod contention;
 mod controller;
-mod detector;
+mod losses;
+mod low_priority;
+mod ramp;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -19,9 +22,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use self::backlog::{Backlog, Sample};
+use self::backlog::{Backlog, Departure, Sample};
+use self::contention::Contention;
 use self::controller::{Controller, Measurements};
-use self::detector::Detector;
+use self::losses::Losses;
+pub use self::low_priority::LowPriorityCap;
+use self::ramp::Ramp;
 
 /// Additional latency that never counts as queuing, because networks and schedulers cause as much.
 const LATENCY_SLACK: f64 = 0.02;
@@ -67,21 +73,24 @@ pub struct LearnedLimit {
 #[derive(Debug)]
 struct State {
     backlog: Backlog,
-    mode: Mode,
-}
-
-#[derive(Debug)]
-enum Mode {
-    Unlimited(Detector),
-    Limited(Controller),
+    ramp: Ramp,
+    contention: Contention,
+    losses: Losses,
+    /// Set while the limit applies.
+    controller: Option<Controller>,
 }
 
 impl AdaptiveCap {
     /// Creates a limit that stays at `max` until the backend is overloaded. Nodes that pass the same
     /// `phase` at the same time probe the backend together.
     pub fn new(max: u32, now: Instant, phase: Duration) -> Self {
-        let mode = Mode::Unlimited(Detector::default());
-        let state = Mutex::new(State { backlog: Backlog::new(now, phase), mode });
+        let state = Mutex::new(State {
+            backlog: Backlog::new(now, phase),
+            ramp: Ramp::default(),
+            contention: Contention::default(),
+            losses: Losses::default(),
+            controller: None,
+        });
         AdaptiveCap { max, limit: AtomicU32::new(max), state }
     }
 
@@ -89,20 +98,19 @@ impl AdaptiveCap {
     /// calm period to learn from, and would receive all of the excess.
     #[doc(hidden)]
     pub fn start_like(&self, peer: &AdaptiveCap, now: Instant) {
-        let measurements = match &peer.state.lock().mode {
-            Mode::Limited(controller) => controller.measurements(),
-            Mode::Unlimited(_) => return,
-        };
-        self.resume(LearnedLimit { measurements, in_service: 0 }, now);
+        let measurements = peer.state.lock().controller.as_ref().map(Controller::measurements);
+        if let Some(measurements) = measurements {
+            self.resume(LearnedLimit { measurements, in_service: 0 }, now);
+        }
     }
 
     /// Returns the limit if the backend is overloaded at `now`. Only a response lifts a limit, so an
     /// idle backend can still have one, which does not count.
     #[doc(hidden)]
     pub fn learned_limit(&self, now: Instant) -> Option<LearnedLimit> {
-        let State { backlog, mode } = &*self.state.lock();
-        match mode {
-            Mode::Limited(controller) if !controller.is_unused(backlog.clock(now)) => {
+        let State { backlog, controller, .. } = &*self.state.lock();
+        match controller {
+            Some(controller) if !controller.is_unused(backlog.clock(now)) => {
                 let measurements = controller.measurements();
                 Some(LearnedLimit { measurements, in_service: backlog.in_service() })
             }
@@ -115,7 +123,7 @@ impl AdaptiveCap {
     pub fn resume(&self, learned: LearnedLimit, now: Instant) {
         let mut state = self.state.lock();
         let clock = state.backlog.clock(now);
-        state.mode = Mode::Limited(Controller::resume(learned.measurements, clock));
+        state.controller = Some(Controller::resume(learned.measurements, clock));
         state.backlog.inherit_in_service(learned.in_service);
         self.publish(&state);
     }
@@ -132,14 +140,24 @@ impl AdaptiveCap {
 
     /// Records that a request has been sent completely. Follow it with [`AdaptiveCap::end`].
     pub fn begin(&self) {
-        let backlog = &mut self.state.lock().backlog;
-        backlog.begin(backlog.last_end_at());
+        let mut state = self.state.lock();
+        let sent_at = state.backlog.last_end_at();
+        state.begin(sent_at);
     }
 
     /// Like [`AdaptiveCap::begin`], with the exact time from which [`Ending::took`] will count.
     #[doc(hidden)]
     pub fn begin_at(&self, sent_at: Instant) {
-        self.state.lock().backlog.begin(sent_at);
+        self.state.lock().begin(sent_at);
+    }
+
+    /// Records that the client of a request has left, although the backend may still respond.
+    /// [`AdaptiveCap::end`] must still follow.
+    #[doc(hidden)]
+    pub fn record_abandoned(&self, now: Instant, sent_at: Instant) {
+        let mut state = self.state.lock();
+        state.record_loss(now, sent_at);
+        self.publish(&state);
     }
 
     /// Records that a response has started or a request has ended without one. `in_flight` counts
@@ -153,9 +171,8 @@ impl AdaptiveCap {
         _remote_in_flight: u32,
     ) -> bool {
         let mut state = self.state.lock();
-        if let Some(sample) = state.backlog.end(now, ending, in_flight) {
-            state.mode.observe(&sample);
-        }
+        state.end(now, ending);
+        state.backlog.reconcile(in_flight.saturating_sub(1));
         self.publish(&state)
     }
 
@@ -165,7 +182,7 @@ impl AdaptiveCap {
     pub fn has_room_after_all(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         let clock = state.backlog.clock(now);
-        if let Mode::Limited(controller) = &mut state.mode {
+        if let Some(controller) = &mut state.controller {
             controller.record_limit_reached(clock);
         }
         self.publish(&state)
@@ -173,9 +190,9 @@ impl AdaptiveCap {
 
     /// Updates the atomic that workers read. Returns whether the limit rose.
     fn publish(&self, state: &State) -> bool {
-        let limit = match &state.mode {
-            Mode::Unlimited(_) => self.max,
-            Mode::Limited(controller) => {
+        let limit = match &state.controller {
+            None => self.max,
+            Some(controller) => {
                 controller.max_backlog().saturating_add(state.backlog.in_service()).min(self.max)
             }
         };
@@ -183,19 +200,61 @@ impl AdaptiveCap {
     }
 }
 
-impl Mode {
-    fn observe(&mut self, sample: &Sample) {
-        match self {
-            Mode::Unlimited(detector) => {
-                if let Some(overload) = detector.observe(sample) {
-                    *self = Mode::Limited(Controller::new(&overload, sample.at, sample.latency));
+impl State {
+    fn begin(&mut self, sent_at: Instant) {
+        let ahead = self.backlog.begin(sent_at);
+        self.ramp.begin(sent_at, ahead);
+    }
+
+    fn end(&mut self, now: Instant, Ending { took, tells }: Ending) {
+        let sent_at = now.checked_sub(took).unwrap_or(now);
+        let latency = took.as_secs_f64();
+        if tells == Tells::AtLeast {
+            self.record_loss(now, sent_at);
+        }
+        match self.backlog.end(now, sent_at, latency, tells) {
+            Departure::Sampled(sample) => return self.observe(&sample, now),
+            Departure::Bypassed => self.losses.record_timely_response(),
+            Departure::Failed => {
+                if let Some(controller) = &mut self.controller {
+                    controller.record_failure();
                 }
             }
-            Mode::Limited(controller) => {
-                if let Some(calm) = controller.observe(sample) {
-                    *self = Mode::Unlimited(Detector::resume(calm, sample));
+            Departure::Overtaken => {}
+        }
+        self.ramp.end(sent_at, latency);
+    }
+
+    fn observe(&mut self, sample: &Sample, now: Instant) {
+        self.ramp.end(sample.sent_at, sample.latency);
+        self.losses.observe(sample);
+        match &mut self.controller {
+            Some(controller) if controller.is_unused(sample.at) => self.controller = None,
+            Some(controller) => controller.observe(sample),
+            None => {
+                let queuing = self.ramp.observe(sample, now);
+                if let Some(overload) = queuing.or(self.contention.observe(sample)) {
+                    self.controller = Some(Controller::new(overload, sample.at));
                 }
             }
+        }
+    }
+
+    /// Starts a limit if too many requests are lost, or starts again if that happens under a limit.
+    #[cold]
+    fn record_loss(&mut self, now: Instant, sent_at: Instant) {
+        if self.backlog.is_overtaken(sent_at) {
+            return self.losses.record_overtaken((now - sent_at).as_secs_f64());
+        }
+        let Some(loss) = self.backlog.mark_lost(now, sent_at) else { return };
+        let clock = self.backlog.clock(now);
+        let calm_latency = match &self.controller {
+            Some(controller) if !controller.was_settled_at(clock - loss.waited) => return,
+            Some(controller) => Some(controller.calm_latency()),
+            None => self.ramp.idle_latency(),
+        };
+        if let Some(overload) = self.losses.record(loss, calm_latency, self.controller.is_some()) {
+            self.controller = Some(Controller::new(overload, clock));
         }
     }
 }

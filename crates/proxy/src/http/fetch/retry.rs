@@ -197,6 +197,9 @@ impl<C: Caller> Fetch<'_, C> {
     fn hold_slot(&self, mut connection: BackendConnection) {
         // The latency is reported when the backend has finished.
         let timed_since = connection.timed_since.take();
+        if let Some(sent_at) = timed_since {
+            connection.lease.report_abandoned(sent_at);
+        }
         self.report_failure(&AttemptError::ClientGone, &connection);
         connection.lease.hold_abandoned(
             connection.backend,

@@ -87,6 +87,14 @@ impl Lease {
         );
     }
 
+    /// Reports to the adaptive concurrency limit that the client of a request has left. The result of
+    /// the request must still be reported.
+    pub(crate) fn report_abandoned(&self, sent_at: Instant) {
+        if let Some(adaptive) = &self.backend().adaptive {
+            adaptive.record_abandoned(time::now(), sent_at);
+        }
+    }
+
     /// Reports a finished request to the adaptive concurrency limit, if there is one, and serves
     /// the queue when the limit allows more requests. `sample_kind` states whether the elapsed time
     /// is the latency, a lower bound on it, or meaningless.

@@ -1,8 +1,12 @@
 //! Each case runs on one node and on three, with fixed seeds.
 
+mod queue;
+mod random_sites;
+mod scenario;
 mod site;
 
-use self::site::{Flow, flow, simulate, simulate_with_upgrades};
+use self::scenario::{Flow, Limit, Scenario, flow};
+use self::site::simulate;
 use super::*;
 
 const SEEDS: u32 = 10;
@@ -10,18 +14,18 @@ const SEEDS: u32 = 10;
 /// Requires a mean percentage of timely responses for each flow.
 #[track_caller]
 fn assert_on_time(workers: usize, expected: &[(Flow, f64)]) {
-    assert_on_time_with_upgrades(workers, expected, &[]);
+    assert_on_time_at(Scenario::new(&[], Some(workers)), expected);
 }
 
 #[track_caller]
-fn assert_on_time_with_upgrades(workers: usize, expected: &[(Flow, f64)], upgrades: &[f64]) {
-    let flows: Vec<Flow> = expected.iter().map(|(flow, _)| flow.clone()).collect();
+fn assert_on_time_at(mut scenario: Scenario, expected: &[(Flow, f64)]) {
+    scenario.flows = expected.iter().map(|(flow, _)| flow.clone()).collect();
     let results = [1, 3].map(|nodes| {
-        let mut means = vec![0.0; flows.len()];
+        scenario.nodes = nodes;
+        let mut means = vec![0.0; expected.len()];
         for seed in 0..SEEDS {
-            let report =
-                simulate_with_upgrades(&flows, Some(workers), nodes, seed.into(), upgrades);
-            for (mean, on_time) in means.iter_mut().zip(report.on_time) {
+            let report = simulate(&scenario, Limit::Auto, seed.into());
+            for (mean, on_time) in means.iter_mut().zip(report.percent_by_flow()) {
                 *mean += on_time / f64::from(SEEDS);
             }
         }
@@ -38,7 +42,8 @@ fn assert_on_time_with_upgrades(workers: usize, expected: &[(Flow, f64)], upgrad
 fn assert_harmless(flows: &[Flow]) {
     for nodes in [1, 3] {
         for seed in 0..SEEDS {
-            let queued = simulate(flows, None, nodes, seed.into()).queued;
+            let scenario = Scenario { nodes, ..Scenario::new(flows, None) };
+            let queued = simulate(&scenario, Limit::Auto, seed.into()).queued;
             assert_eq!(queued, 0, "{nodes} nodes, seed {seed}");
         }
     }
@@ -114,15 +119,18 @@ fn long_polls_cannot_fill_a_lowered_limit() {
 #[test]
 fn limit_is_lifted_after_the_overload() {
     let flows = [flow(7, 0.5, 0..10), flow(24, 0.5, 10..30), flow(2, 0.5, 30..120)];
-    assert!(simulate(&flows[..2], Some(3), 1, 0).ends_limited);
-    assert!(!simulate(&flows, Some(3), 1, 0).ends_limited);
+    assert!(simulate(&Scenario::new(&flows[..2], Some(3)), Limit::Auto, 0).ends_limited);
+    assert!(!simulate(&Scenario::new(&flows, Some(3)), Limit::Auto, 0).ends_limited);
 }
 
 #[test]
 fn limit_persists_across_an_upgrade() {
     let (before, after) = (flow(24, 0.5, 10..30), flow(24, 0.5, 30..60));
     let expected = [(flow(7, 0.5, 0..10), 99.0), (before, 43.0), (after, 45.0)];
-    assert_on_time_with_upgrades(3, &expected, &[30.0]);
+    assert_on_time_at(
+        Scenario { upgrade_at: Some(30.0), ..Scenario::new(&[], Some(3)) },
+        &expected,
+    );
 }
 
 #[test]
@@ -131,16 +139,18 @@ fn tunnels_of_the_old_process_do_not_fill_the_inherited_limit() {
     let (calm, before, after) =
         (flow(7, 0.5, 10..60), flow(24, 0.5, 60..80), flow(24, 0.5, 80..99));
     let expected = [(tunnels, 99.0), (calm, 99.0), (before, 0.0), (after, 40.0)];
-    assert_on_time_with_upgrades(3, &expected, &[80.0]);
+    assert_on_time_at(
+        Scenario { upgrade_at: Some(80.0), ..Scenario::new(&[], Some(3)) },
+        &expected,
+    );
 }
 
 #[test]
 fn limit_of_an_idle_backend_does_not_count_as_overload() {
     let now = Instant::now();
     let cap = AdaptiveCap::new(u32::MAX, now, Duration::ZERO);
-    let overload =
-        detector::Overload { calm_latency: 0.5, is_calm_measured: true, throughput: 6.0 };
-    cap.state.lock().mode = Mode::Limited(Controller::new(&overload, 0.0, 1.0));
+    let overload = controller::Overload { calm_latency: 0.5, latency: 1.0, throughput: 6.0 };
+    cap.state.lock().controller = Some(Controller::new(overload, 0.0));
     assert!(cap.learned_limit(now + Duration::from_secs(9)).is_some());
     assert!(cap.learned_limit(now + Duration::from_secs(11)).is_none());
 }
@@ -177,9 +187,9 @@ fn streamed_llm_responses_are_not_limited() {
 
 #[test]
 fn abandoned_long_polls_and_llm_requests_are_not_limited() {
-    let polls = Flow { cancelled_after: 3.0, ..flow(10, 30.0, 10..60) };
+    let polls = Flow { patience: 3.0, closes_when_abandoned: true, ..flow(10, 30.0, 10..60) };
     assert_harmless(&[flow(5, 0.05, 0..60), polls]);
-    assert_harmless(&[Flow { cancelled_after: 4.0, ..flow(6, 4.0, 0..60) }]);
+    assert_harmless(&[Flow { patience: 4.0, closes_when_abandoned: true, ..flow(6, 4.0, 0..60) }]);
 }
 
 #[test]
@@ -194,22 +204,91 @@ fn slower_dependency_is_not_limited() {
 }
 
 #[test]
-fn small_jump_shows_overload_only_if_responses_fall_behind() {
-    let calm = Sample {
-        at: 0.0,
-        latency: 0.3,
-        interval: 1.0,
-        sent: 1.0,
-        cleared: 1.0,
-        backlog: 0.0,
-        overtaken: 0.0,
+fn wave_of_slower_requests_at_a_quiet_site_is_not_limited() {
+    assert_harmless(&[flow(2, 0.3, 0..65), flow(30, 1.5, 20..65)]);
+}
+
+#[test]
+fn slower_requests_after_a_surge_are_served() {
+    let searches = |period| Flow { needs_worker: false, patience: 15.0, ..flow(30, 1.5, period) };
+    let (before, surge) = (flow(12, 0.25, 0..10), flow(64, 0.25, 10..25));
+    assert_on_time(
+        4,
+        &[(before, 99.0), (surge, 45.0), (searches(25..40), 65.0), (searches(40..70), 95.0)],
+    );
+}
+
+#[test]
+fn fast_responses_do_not_hide_overload() {
+    let cached = Flow { needs_worker: false, ..flow(10, 0.002, 0..55) };
+    assert_on_time(
+        4,
+        &[(flow(12, 0.25, 0..15), 99.0), (flow(64, 0.25, 15..55), 43.0), (cached, 50.0)],
+    );
+}
+
+#[test]
+fn limit_that_is_enabled_during_an_overload_ends_it() {
+    let scenario = Scenario { enabled_at: 15.0, ..Scenario::new(&[], Some(4)) };
+    assert_on_time_at(scenario, &[(flow(48, 0.25, 0..35), 0.0), (flow(48, 0.25, 35..60), 58.0)]);
+}
+
+#[test]
+fn slow_requests_of_low_priority_leave_workers_to_the_others() {
+    let crawler =
+        Flow { is_low_priority: true, sigma: 0.3, patience: 15.0, ..flow(4, 4.0, 15..55) };
+    assert_on_time(
+        4,
+        &[(flow(6, 0.1, 0..15), 99.0), (flow(6, 0.1, 15..55), 80.0), (crawler, 38.0)],
+    );
+}
+
+#[test]
+fn low_priority_is_not_limited_with_spare_capacity() {
+    let crawler = |period| Flow { is_low_priority: true, ..flow(10, 1.0, period) };
+    assert_harmless(&[flow(6, 0.1, 0..50), crawler(15..50)]);
+    assert_harmless(&[flow(6, 0.1, 0..30), flow(6, 1.0, 30..50), crawler(0..50)]);
+}
+
+#[test]
+fn streams_of_low_priority_do_not_keep_its_cap_full() {
+    let low = |flow| Flow { is_low_priority: true, ..flow };
+    let streams = Flow { streams_for: 600.0, ..low(flow(10, 0.005, 10..15)) };
+    let (crawler, later) = (low(flow(4, 4.0, 15..25)), low(flow(4, 0.1, 50..70)));
+    assert_on_time(
+        4,
+        &[(flow(6, 0.1, 0..70), 85.0), (streams, 99.0), (crawler, 0.0), (later, 99.0)],
+    );
+}
+
+/// The backend gets 100 requests per second, which time out after 2 s while it hangs.
+#[test]
+fn limit_falls_during_timeouts_and_recovers() {
+    let mut now = Instant::now();
+    let cap = AdaptiveCap::new(500, now, Duration::ZERO);
+    let mut in_flight = std::collections::VecDeque::new();
+    let mut limit_after = |seconds: u32, took: Duration, tells: Tells| {
+        for _ in 0..100 * seconds {
+            now += Duration::from_millis(10);
+            while in_flight.front().is_some_and(|sent_at| now >= *sent_at + took) {
+                let took = now - in_flight.pop_front().unwrap();
+                cap.end(now, Ending { took, tells }, in_flight.len() as u32 + 1, 0);
+            }
+            if (in_flight.len() as u32) < cap.limit() {
+                cap.begin_at(now);
+                in_flight.push_back(now);
+            } else {
+                cap.has_room_after_all(now);
+            }
+        }
+        cap.limit()
     };
-    for (latency, cleared, expected) in [(1.5, 1.0, true), (1.5, 2.0, false), (3.0, 1.0, false)] {
-        let mut detector = Detector::resume(detector::Calm { latency: 0.3, rate: 1.0 }, &calm);
-        let slow = Sample { latency, interval: 0.5, sent: 2.5, cleared, backlog: 8.0, ..calm };
-        let mut samples = [10.0, 10.5, 11.0].into_iter().map(|at| Sample { at, ..slow });
-        assert_eq!(samples.any(|sample| detector.observe(&sample).is_some()), expected, "{slow:?}");
-    }
+    let (latency, timeout) = (Duration::from_millis(100), Duration::from_secs(2));
+    assert_eq!(limit_after(5, latency, Tells::Latency), 500);
+    assert!(limit_after(3, timeout, Tells::AtLeast) < 20);
+    assert!(limit_after(60, timeout, Tells::AtLeast) < 20);
+    assert!(limit_after(5, 10 * timeout, Tells::AtLeast) < 30, "silence must not lift the limit");
+    assert_eq!(limit_after(20, latency, Tells::Latency), 500);
 }
 
 /// Two requests arrive for each response of a single worker.

@@ -1,262 +1,274 @@
-//! Simulates clients, nodes and two backends in virtual time. Times are in seconds.
+//! Simulates clients, nodes and backends in virtual time. Times are in seconds.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::f64::consts::TAU;
-use std::ops::Range;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::{AdaptiveCap, Ending, Tells};
+use super::queue::Queue;
+use super::scenario::{Limit, Report, Request, Scenario};
+use crate::{AdaptiveCap, Ending, LowPriorityCap, Tells};
 
-const BACKENDS: usize = 2;
-const DEADLINE: f64 = 3.0;
-const QUEUE_TIMEOUT: f64 = 2.0;
+const RECHECK_INTERVAL: f64 = 1.0;
+const ABANDONED_HOLD: f64 = 30.0;
 /// The time from the start of a new process until it accepts requests.
 const UPGRADE_TIME: f64 = 1.0;
 
-/// Poisson arrivals with log-normal service times.
-#[derive(Clone)]
-pub(super) struct Flow {
-    pub(super) rate: u32,
-    pub(super) mean: f64,
-    pub(super) sigma: f64,
-    pub(super) period: Range<u32>,
-    pub(super) needs_worker: bool,
-    /// After this much work, the request yields its worker, as a thread yields its CPU.
-    pub(super) time_slice: f64,
-    /// How long the slot stays taken after the response has started.
-    pub(super) streams_for: f64,
-    /// The backend closes the connection after this time, because the client has left.
-    pub(super) cancelled_after: f64,
-}
-
-pub(super) fn flow(rate: u32, mean: f64, period: Range<u32>) -> Flow {
-    Flow {
-        rate,
-        mean,
-        sigma: 0.5,
-        period,
-        needs_worker: true,
-        time_slice: f64::INFINITY,
-        streams_for: 0.0,
-        cancelled_after: f64::INFINITY,
-    }
-}
-
-pub(super) struct Report {
-    /// The percentage of each flow whose response started before the deadline.
-    pub(super) on_time: Vec<f64>,
-    /// The number of requests that found all backends full.
-    pub(super) queued: u32,
-    pub(super) ends_limited: bool,
-}
-
-struct Request {
-    flow: usize,
-    arrived_at: f64,
-    work: f64,
+#[derive(Clone, Copy)]
+struct Attempt {
+    request: Request,
+    backend: usize,
+    sent_at: Instant,
 }
 
 enum Event {
     Arrival(Request),
-    Yield { backend: usize, sent_at: Instant, request: Request },
-    Response { backend: usize, sent_at: Instant, tells: Tells, streams_for: f64 },
-    Release { backend: usize },
+    Recheck,
+    Yield(Attempt),
+    Abandon(Attempt),
+    End(Attempt, Tells),
+    Release(Attempt),
     Prepare,
-    TakeOver(Box<[AdaptiveCap; BACKENDS]>),
+    TakeOver(Vec<AdaptiveCap>),
 }
 
 struct Node {
-    caps: [AdaptiveCap; BACKENDS],
-    in_flight: [u32; BACKENDS],
-    queue: VecDeque<Request>,
-    queue_empty_at: f64,
-    /// Earlier requests belong to an old process, so they only count as in flight.
-    took_over_at: Instant,
+    caps: Vec<AdaptiveCap>,
+    in_flight: Vec<u32>,
+    low_priority_cap: LowPriorityCap,
+    low_priority_in_flight: u32,
+    /// The queues of normal and low priority.
+    queues: [Queue; 2],
+    /// Earlier requests are unknown to `caps`, so they only count as in flight.
+    started_at: Instant,
 }
 
 struct Site<'a> {
-    flows: &'a [Flow],
+    scenario: &'a Scenario,
+    limit: Limit,
     rng: StdRng,
     origin: Instant,
-    phases: [Duration; BACKENDS],
+    phases: Vec<f64>,
     now: f64,
-    /// The events with their nodes, by time and sequence number.
-    events: BTreeMap<(Duration, u64), (usize, Event)>,
+    /// The events with their nodes, by time in nanoseconds and sequence number.
+    events: BTreeMap<(u64, u64), (usize, Event)>,
     sequence: u64,
     nodes: Vec<Node>,
-    /// The time at which each worker becomes free.
-    workers: [Vec<f64>; BACKENDS],
+    /// The time at which each worker of each backend becomes free.
+    workers: Vec<Vec<f64>>,
     report: Report,
 }
 
-/// Plays `flows` against backends with this many `workers`. `None` means that they never queue.
-pub(super) fn simulate(flows: &[Flow], workers: Option<usize>, nodes: usize, seed: u64) -> Report {
-    simulate_with_upgrades(flows, workers, nodes, seed, &[])
-}
-
-/// Like [`simulate`], but upgrades all nodes at each time in `upgrades`.
-pub(super) fn simulate_with_upgrades(
-    flows: &[Flow],
-    workers: Option<usize>,
-    nodes: usize,
-    seed: u64,
-    upgrades: &[f64],
-) -> Report {
+/// A seed yields the same requests under every `limit`.
+pub(super) fn simulate(scenario: &Scenario, limit: Limit, seed: u64) -> Report {
     let mut rng = StdRng::seed_from_u64(seed);
-    let origin = Instant::now();
-    let phases = [(); BACKENDS].map(|()| Duration::from_secs_f64(64.0 * rng.random::<f64>()));
-    let new_node = |_| Node {
-        caps: phases.map(|phase| AdaptiveCap::new(u32::MAX, origin, phase)),
-        in_flight: [0; BACKENDS],
-        queue: VecDeque::new(),
-        queue_empty_at: 0.0,
-        took_over_at: origin,
-    };
+    let counts = vec![0.0; scenario.flows.len()];
     let mut site = Site {
-        flows,
+        scenario,
+        limit,
+        phases: (0..scenario.backends).map(|_| rng.random_range(0.0..64.0)).collect(),
         rng,
-        origin,
-        phases,
+        origin: Instant::now(),
         now: 0.0,
         events: BTreeMap::new(),
         sequence: 0,
-        nodes: (0..nodes).map(new_node).collect(),
-        workers: [(); BACKENDS].map(|()| vec![0.0; workers.unwrap_or(0)]),
-        report: Report { on_time: vec![0.0; flows.len()], queued: 0, ends_limited: false },
+        nodes: Vec::new(),
+        workers: vec![vec![0.0; scenario.workers.unwrap_or(0)]; scenario.backends],
+        report: Report { requests: counts.clone(), on_time: counts, ..Report::default() },
     };
-    site.schedule_arrivals();
-    for &at in upgrades {
-        (0..nodes).for_each(|node| site.schedule(at, node, Event::Prepare));
+    let node_count = if limit == Limit::Ideal { 1 } else { scenario.nodes };
+    (0..node_count).for_each(|_| site.add_node());
+    for request in scenario.draw_requests(&mut site.rng) {
+        let node = site.rng.random_range(0..node_count);
+        site.report.requests[request.flow] += site.weight(&request);
+        site.schedule(request.arrived_at, node, Event::Arrival(request));
     }
     while let Some(((at, _), (node, event))) = site.events.pop_first() {
-        site.now = site.now.max(at.as_secs_f64());
+        site.now = site.now.max(at as f64 / 1e9);
         site.handle(node, event);
+        site.dispatch(node);
     }
     let mut caps = site.nodes.iter().flat_map(|node| &node.caps);
     Report { ends_limited: caps.any(|cap| cap.limit() < u32::MAX), ..site.report }
 }
 
-impl Flow {
-    fn count(&self) -> u32 {
-        self.rate * (self.period.end - self.period.start)
-    }
-}
-
 impl Site<'_> {
-    fn instant(&self) -> Instant {
-        self.origin + Duration::from_secs_f64(self.now)
+    fn instant(&self, at: f64) -> Instant {
+        self.origin + Duration::from_secs_f64(at)
     }
 
     fn schedule(&mut self, at: f64, node: usize, event: Event) {
         self.sequence += 1;
-        self.events.insert((Duration::from_secs_f64(at), self.sequence), (node, event));
+        self.events.insert(((at * 1e9) as u64, self.sequence), (node, event));
     }
 
-    fn schedule_arrivals(&mut self) {
-        for (index, flow) in self.flows.iter().enumerate() {
-            for _ in 0..flow.count() {
-                let period = f64::from(flow.period.start)..f64::from(flow.period.end);
-                let arrived_at = self.rng.random_range(period);
-                let radius = (-2.0 * (1.0 - self.rng.random::<f64>()).ln()).sqrt();
-                let normal = radius * (TAU * self.rng.random::<f64>()).cos();
-                let work = flow.mean * (flow.sigma * (normal - flow.sigma / 2.0)).exp().min(15.0);
-                let node = self.rng.random_range(0..self.nodes.len());
-                let request = Request { flow: index, arrived_at, work };
-                self.schedule(arrived_at, node, Event::Arrival(request));
-            }
+    /// 1 if the report counts the request, or else 0.
+    fn weight(&self, request: &Request) -> f64 {
+        f64::from(request.arrived_at >= self.scenario.measured_from)
+    }
+
+    fn new_caps(&self, at: f64) -> Vec<AdaptiveCap> {
+        let phases = self.phases.iter().map(|phase| Duration::from_secs_f64(phase + at));
+        phases.map(|phase| AdaptiveCap::new(u32::MAX, self.instant(at), phase)).collect()
+    }
+
+    fn add_node(&mut self) {
+        if let Some(at) = self.scenario.upgrade_at {
+            self.schedule(at, self.nodes.len(), Event::Prepare);
         }
+        self.nodes.push(Node {
+            caps: self.new_caps(self.scenario.enabled_at),
+            in_flight: vec![0; self.scenario.backends],
+            low_priority_cap: LowPriorityCap::default(),
+            low_priority_in_flight: 0,
+            queues: [Queue::new(self.origin), Queue::new(self.origin)],
+            started_at: self.instant(self.scenario.enabled_at),
+        });
     }
 
     fn handle(&mut self, index: usize, event: Event) {
-        let now = self.instant();
+        let now = self.instant(self.now);
         let node = &mut self.nodes[index];
-        node.queue.retain(|request| self.now - request.arrived_at < QUEUE_TIMEOUT);
-        if node.queue.is_empty() {
-            node.queue_empty_at = self.now;
-        }
-        let is_arrival = matches!(event, Event::Arrival(_));
         match event {
-            Event::Arrival(request) => node.queue.push_back(request),
-            Event::Yield { backend, sent_at, request } => {
-                self.work(index, backend, sent_at, request)
-            }
-            Event::Response { backend, sent_at, tells, streams_for } => {
-                let ending = Ending { took: now - sent_at, tells };
-                if sent_at > node.took_over_at {
-                    node.caps[backend].end(now, ending, node.in_flight[backend], 0);
+            Event::Arrival(request) => self.arrive(index, request),
+            Event::Yield(attempt) => self.work(index, attempt),
+            Event::Abandon(Attempt { request, backend, sent_at }) => {
+                let priority = usize::from(self.scenario.flows[request.flow].is_low_priority);
+                node.queues[priority].record_abandoned(&request, sent_at);
+                if self.limit == Limit::Auto && sent_at > node.started_at {
+                    node.caps[backend].record_abandoned(now, sent_at);
                 }
-                self.schedule(self.now + streams_for, index, Event::Release { backend });
             }
-            Event::Release { backend } => node.in_flight[backend] -= 1,
+            Event::End(Attempt { request, backend, sent_at }, tells)
+                if sent_at > node.started_at =>
+            {
+                let ending = Ending { took: now - sent_at, tells };
+                node.caps[backend].end(now, ending, node.in_flight[backend], 0);
+                if tells == Tells::Latency && self.now < request.leaves_at {
+                    node.low_priority_cap.end(sent_at, now);
+                }
+            }
+            Event::Release(Attempt { request, backend, .. }) => {
+                node.in_flight[backend] -= 1;
+                node.low_priority_in_flight -=
+                    u32::from(self.scenario.flows[request.flow].is_low_priority);
+            }
             Event::Prepare => self.prepare_upgrade(index),
-            Event::TakeOver(caps) => (node.caps, node.took_over_at) = (*caps, now),
+            Event::TakeOver(caps) => (node.caps, node.started_at) = (caps, now),
+            Event::Recheck | Event::End(..) => {}
         }
-        while let Some((request, backend)) = self.dequeue(index) {
-            self.send(index, backend, request);
-        }
-        self.report.queued += u32::from(is_arrival && !self.nodes[index].queue.is_empty());
     }
 
     fn prepare_upgrade(&mut self, node: usize) {
-        let now = self.instant();
-        let caps =
-            self.phases.map(|phase| AdaptiveCap::new(u32::MAX, now, phase + (now - self.origin)));
+        let now = self.instant(self.now);
+        let caps = self.new_caps(self.now);
         for (new, old) in caps.iter().zip(&self.nodes[node].caps) {
             if let Some(learned) = old.learned_limit(now) {
                 new.resume(learned, now);
             }
         }
-        self.schedule(self.now + UPGRADE_TIME, node, Event::TakeOver(Box::new(caps)));
+        self.schedule(self.now + UPGRADE_TIME, node, Event::TakeOver(caps));
     }
 
-    /// Applies least connections and adaptive LIFO.
-    fn dequeue(&mut self, index: usize) -> Option<(Request, usize)> {
-        let now = self.instant();
-        let node = &mut self.nodes[index];
-        node.queue.front()?;
-        let mut backends: [usize; BACKENDS] = std::array::from_fn(|backend| backend);
-        backends.shuffle(&mut self.rng);
+    fn arrive(&mut self, node: usize, request: Request) {
+        let flow = &self.scenario.flows[request.flow];
+        if self.limit == Limit::Ideal && !flow.needs_worker {
+            return self.record_response(&request, self.now + request.work);
+        }
+        let priority = usize::from(flow.is_low_priority);
+        self.nodes[node].queues[priority].push(request, self.now);
+        self.dispatch(node);
+        if self.nodes[node].queues[priority].has_waiters(self.now) {
+            self.report.queued += 1;
+            self.schedule(self.now + RECHECK_INTERVAL, node, Event::Recheck);
+        }
+    }
+
+    fn dispatch(&mut self, node: usize) {
+        for is_low_priority in [false, true] {
+            let priority = usize::from(is_low_priority);
+            while self.nodes[node].queues[priority].has_waiters(self.now)
+                && let Some(backend) = self.select_backend(node, is_low_priority)
+            {
+                if let Some(request) = self.nodes[node].queues[priority].pop(self.now) {
+                    self.send(node, backend, request);
+                }
+            }
+        }
+    }
+
+    /// Applies least connections within the limits.
+    fn select_backend(&mut self, node: usize, is_low_priority: bool) -> Option<usize> {
+        let now = self.instant(self.now);
+        let node = &mut self.nodes[node];
+        if is_low_priority && !node.low_priority_cap.allows(now, node.low_priority_in_flight) {
+            return None;
+        }
+        let mut backends: Vec<usize> = (0..self.scenario.backends).collect();
+        backends.rotate_left(self.rng.random_range(0..self.scenario.backends));
         backends.sort_by_key(|backend| node.in_flight[*backend]);
-        let backend = backends.into_iter().find(|&backend| {
-            let has_room = || node.in_flight[backend] < node.caps[backend].limit();
-            has_room() || node.caps[backend].has_room_after_all(now) && has_room()
-        })?;
-        let is_standing = self.now - node.queue_empty_at > 1.0;
-        let request = if is_standing { node.queue.pop_back() } else { node.queue.pop_front() };
-        Some((request?, backend))
+        backends.into_iter().find(|&backend| {
+            let (cap, in_flight) = (&node.caps[backend], node.in_flight[backend]);
+            if self.limit == Limit::Ideal && now > node.started_at {
+                return (in_flight as usize) < self.workers[backend].len();
+            }
+            in_flight < cap.limit() || cap.has_room_after_all(now) && in_flight < cap.limit()
+        })
     }
 
-    fn send(&mut self, node: usize, backend: usize, request: Request) {
+    fn send(&mut self, index: usize, backend: usize, request: Request) {
         self.now += 1e-6;
-        let sent_at = self.instant();
-        self.nodes[node].in_flight[backend] += 1;
-        self.nodes[node].caps[backend].begin_at(sent_at);
-        self.work(node, backend, sent_at, request);
+        let sent_at = self.instant(self.now);
+        let is_low_priority = self.scenario.flows[request.flow].is_low_priority;
+        let node = &mut self.nodes[index];
+        node.in_flight[backend] += 1;
+        node.low_priority_in_flight += u32::from(is_low_priority);
+        if self.limit == Limit::Auto && sent_at > node.started_at {
+            node.caps[backend].begin_at(sent_at);
+            if !is_low_priority {
+                node.low_priority_cap.begin(sent_at, node.low_priority_in_flight);
+            }
+        }
+        self.work(index, Attempt { request, backend, sent_at });
     }
 
-    fn work(&mut self, node: usize, backend: usize, sent_at: Instant, mut request: Request) {
-        let flow = &self.flows[request.flow];
-        let mut end = self.now + request.work.min(flow.cancelled_after).min(flow.time_slice);
+    /// Queues one time slice of a request at its backend.
+    fn work(&mut self, node: usize, mut attempt: Attempt) {
+        let Request { flow, work, leaves_at, .. } = attempt.request;
+        let flow = &self.scenario.flows[flow];
+        let mut end = self.now + work.min(flow.time_slice);
         if flow.needs_worker
-            && let Some(free_at) = self.workers[backend].iter_mut().min_by(|a, b| a.total_cmp(b))
+            && let Some(free_at) =
+                self.workers[attempt.backend].iter_mut().min_by(|a, b| a.total_cmp(b))
         {
             end += (*free_at - self.now).max(0.0);
             *free_at = end;
         }
-        if request.work > flow.time_slice {
-            request.work -= flow.time_slice;
-            return self.schedule(end, node, Event::Yield { backend, sent_at, request });
+        if (self.now..end).contains(&leaves_at) {
+            self.schedule(leaves_at, node, Event::Abandon(attempt));
         }
-        if end - request.arrived_at < DEADLINE {
-            self.report.on_time[request.flow] += 100.0 / f64::from(flow.count());
+        if work > flow.time_slice {
+            attempt.request.work -= flow.time_slice;
+            return self.schedule(end, node, Event::Yield(attempt));
         }
-        let tells =
-            if request.work > flow.cancelled_after { Tells::AtLeast } else { Tells::Latency };
-        let streams_for = flow.streams_for;
-        self.schedule(end, node, Event::Response { backend, sent_at, tells, streams_for });
+        self.record_response(&attempt.request, end);
+        let hold = match self.limit {
+            Limit::Ideal => f64::INFINITY,
+            _ if flow.closes_when_abandoned => 0.0,
+            _ => ABANDONED_HOLD,
+        };
+        let tells = if end > leaves_at + hold { Tells::AtLeast } else { Tells::Latency };
+        let end = end.min(leaves_at + hold);
+        if self.limit == Limit::Auto {
+            self.schedule(end, node, Event::End(attempt, tells));
+        }
+        self.schedule(end + flow.streams_for, node, Event::Release(attempt));
+    }
+
+    fn record_response(&mut self, request: &Request, at: f64) {
+        if at < request.leaves_at {
+            self.report.on_time[request.flow] += self.weight(request);
+        }
     }
 }
