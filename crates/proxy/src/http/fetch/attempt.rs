@@ -91,6 +91,7 @@ impl<C: Caller> Fetch<'_, C> {
         if is_timed && attempt.upload.is_complete() {
             connection.timed_since = Some(connection.connected_at);
             attempt.lease.report_request_sent(connection.connected_at);
+            self.pool.record_sent(self.caller.ticket(), connection.connected_at);
         }
         let mut is_timed_after_body = is_timed && connection.timed_since.is_none();
         let is_new = !connection.is_reused && !is_resumed;
@@ -112,6 +113,9 @@ impl<C: Caller> Fetch<'_, C> {
             if is_timed_after_body && polled.is_pending() && attempt.upload.is_complete() {
                 is_timed_after_body = false;
                 connection.timed_since = attempt.lease.report_body_sent(connection.connected_at);
+                if let Some(sent_at) = connection.timed_since {
+                    self.pool.record_sent(self.caller.ticket(), sent_at);
+                }
             }
             polled
         });
@@ -127,6 +131,9 @@ impl<C: Caller> Fetch<'_, C> {
                 return Err(error);
             }
         };
+        if let Some(sent_at) = connection.timed_since {
+            self.pool.record_response(self.caller.ticket(), sent_at, received_at);
+        }
 
         let timing = ResponseTiming {
             status,

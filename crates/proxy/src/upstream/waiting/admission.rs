@@ -1,5 +1,8 @@
 //! The part of fair queuing that applies before and after a request waits.
 
+use std::sync::Arc;
+use std::time::Instant;
+
 use tidegate_base::common::{KeyHash, time};
 use tidegate_limits::CapKey;
 use tidegate_limits::fair_order::{Priority, low_priority_slots};
@@ -48,7 +51,35 @@ impl Pool {
         is_allowed && usage.count(ticket, limit.as_ref())
     }
 
-    /// Returns `None` unless `ticket` has low priority and the number of slots is fixed.
+    /// Reports a completely sent request to the adaptive limit of low priority.
+    #[inline]
+    pub(crate) fn record_sent(&self, ticket: Option<&Arc<Ticket>>, sent_at: Instant) {
+        if self.watches_latency_of(ticket) {
+            self.queue().slot_usage().record_sent(sent_at);
+        }
+    }
+
+    /// Reports the response to a request that was passed to [`Pool::record_sent`].
+    #[inline]
+    pub(crate) fn record_response(
+        &self,
+        ticket: Option<&Arc<Ticket>>,
+        sent_at: Instant,
+        now: Instant,
+    ) {
+        if self.watches_latency_of(ticket) {
+            self.queue().slot_usage().record_response(sent_at, now);
+        }
+    }
+
+    #[inline]
+    fn watches_latency_of(&self, ticket: Option<&Arc<Ticket>>) -> bool {
+        ticket.is_some_and(|ticket| ticket.priority != Priority::Low)
+            && self.plan().adaptive
+            && self.plan().has_fair_queue
+    }
+
+    /// Returns `None` unless `ticket` has low priority and the backends have a limit.
     pub(in crate::upstream) fn low_priority_limit(
         &self,
         ticket: &Ticket,
@@ -56,7 +87,14 @@ impl Pool {
         if ticket.priority != Priority::Low {
             return None;
         }
-        let total = self.view().load().total_slots()?;
+        let is_adaptive = self.plan().adaptive;
+        let Some(total) = self.view().load().total_slots() else {
+            return is_adaptive.then_some(LowPriorityLimit {
+                slots: u32::MAX,
+                permits: None,
+                is_adaptive,
+            });
+        };
         let slots = low_priority_slots(total.count);
         let permits = match self.plan().shared_caps {
             Some(limit) if total.is_cluster_wide => {
@@ -66,6 +104,6 @@ impl Pool {
             _ => None,
         };
         self.queue().keep_low_priority_permits(permits.clone());
-        Some(LowPriorityLimit { slots, permits })
+        Some(LowPriorityLimit { slots, permits, is_adaptive })
     }
 }

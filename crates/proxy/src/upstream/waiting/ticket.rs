@@ -13,7 +13,7 @@ use tidegate_base::common::time;
 use tidegate_limits::fair_order::{Class, Priority};
 use tidegate_limits::geoip::GeoValue;
 use tidegate_limits::refusals::{ClientName, Refusals};
-use tidegate_limits::{PermitQueue, SharedCap};
+use tidegate_limits::{LowPriorityCap, PermitQueue, SharedCap};
 
 /// Clients are hashed into this many counters, as in stochastic fair queuing. Counting then needs no
 /// lock, and its memory does not depend on the number of clients.
@@ -72,6 +72,8 @@ pub(super) struct SlotUsage {
     /// The watched counters that have changed.
     changed: Mutex<Vec<Bucket>>,
     low_priority: AtomicU32,
+    /// Used only under an adaptive limit.
+    low_priority_cap: Mutex<LowPriorityCap>,
     /// Set by requests above low priority, which saves them from reading the clock.
     has_other_arrival: AtomicBool,
     reserved_until: Mutex<Option<Instant>>,
@@ -85,6 +87,8 @@ pub(in crate::upstream) struct LowPriorityLimit {
     pub(super) slots: u32,
     /// Set if the slots are counted across the cluster.
     pub(super) permits: Option<Arc<SharedCap>>,
+    /// Whether the pool's [`LowPriorityCap`] applies too.
+    pub(super) is_adaptive: bool,
 }
 
 impl QueueClient {
@@ -179,6 +183,7 @@ impl SlotUsage {
             by_client: (0..BUCKETS).map(|_| AtomicU32::new(0)).collect(),
             changed: Mutex::default(),
             low_priority: AtomicU32::new(0),
+            low_priority_cap: Mutex::default(),
             has_other_arrival: AtomicBool::new(false),
             reserved_until: Mutex::new(None),
             queue,
@@ -221,9 +226,23 @@ impl SlotUsage {
 
     /// Whether another low-priority request may take a slot.
     pub(super) fn allows_low_priority(&self, limit: &LowPriorityLimit) -> bool {
-        let is_within_limit = self.low_priority.load(SeqCst) < limit.slots
+        let (now, in_flight) = (time::now(), self.low_priority.load(SeqCst));
+        if limit.is_adaptive && !self.low_priority_cap.lock().allows(now, in_flight) {
+            return false;
+        }
+        let is_within_limit = in_flight < limit.slots
             && limit.permits.as_ref().is_none_or(|permits| permits.free() > 0);
-        !self.has_other_traffic(time::now()) || is_within_limit
+        !self.has_other_traffic(now) || is_within_limit
+    }
+
+    /// See [`LowPriorityCap::begin`].
+    pub(super) fn record_sent(&self, sent_at: Instant) {
+        self.low_priority_cap.lock().begin(sent_at, self.low_priority.load(Relaxed));
+    }
+
+    /// See [`LowPriorityCap::end`].
+    pub(super) fn record_response(&self, sent_at: Instant, now: Instant) {
+        self.low_priority_cap.lock().end(sent_at, now);
     }
 
     pub(super) fn record_shed(&self, ticket: &Ticket) {

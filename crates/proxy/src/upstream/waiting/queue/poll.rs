@@ -72,7 +72,7 @@ impl Queue {
     async fn request_low_priority_permit(&self, permits: &PermitStore) {
         let limit =
             self.state.lock().demand.as_ref().and_then(|demand| demand.low_priority.clone());
-        if let Some(LowPriorityLimit { slots, permits: Some(shared_cap) }) = limit
+        if let Some(LowPriorityLimit { slots, permits: Some(shared_cap), .. }) = limit
             && shared_cap.free() == 0
             && permits.request(shared_cap.key(), slots).await == OwnerReply::Nobody
             && permits.acquire_shared_unconfirmed(&shared_cap)
