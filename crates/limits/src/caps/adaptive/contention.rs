@@ -9,12 +9,13 @@ use super::controller::Overload;
 
 /// The latency must rise by this factor in two consecutive doublings of the concurrency.
 const RISE_PER_DOUBLING: f64 = 1.4;
-const MIN_SAMPLES: f64 = 3.0;
+const MIN_SAMPLES: f64 = 2.0;
 /// The latency of a level averages about this many samples.
 const LEVEL_SAMPLES: f64 = 8.0;
 /// The lowest of the three levels is usually contended too, so the calm latency is lower.
-const CALM_FRACTION: f64 = 0.5;
-const MIN_CONCURRENCY: f64 = 16.0;
+const CALM_FRACTION: f64 = 0.25;
+/// A lower concurrency often doubles by chance.
+const MIN_CONCURRENCY: f64 = 64.0;
 
 #[derive(Debug, Default)]
 pub(super) struct Contention {

@@ -26,9 +26,9 @@ const MAX_PROBE_INTERVAL: u32 = 4096;
 /// A later probe allows this share of the requests that the backend serves concurrently.
 const PROBE_FRACTION: f64 = 0.6;
 /// A probe raises the calm latency by at most this factor.
-const MAX_CALM_RISE: f64 = 1.5;
+const MAX_CALM_RISE: f64 = 1.25;
 /// The backend is still working off its queue while the latency falls by this factor per round.
-const DRAIN_FACTOR: f64 = 0.75;
+const DRAIN_FACTOR: f64 = 0.9;
 /// The limit does harm if the throughput falls below this share of the expected throughput.
 const MIN_THROUGHPUT_SHARE: f64 = 0.6;
 

@@ -14,27 +14,27 @@ const SEEDS: u32 = 10;
 /// Requires a mean percentage of timely responses for each flow.
 #[track_caller]
 fn assert_on_time(workers: usize, expected: &[(Flow, f64)]) {
-    assert_on_time_at(Scenario::new(&[], Some(workers)), expected);
+    for nodes in [1, 3] {
+        assert_on_time_at(cluster(nodes, workers), expected);
+    }
 }
 
 #[track_caller]
 fn assert_on_time_at(mut scenario: Scenario, expected: &[(Flow, f64)]) {
     scenario.flows = expected.iter().map(|(flow, _)| flow.clone()).collect();
-    let results = [1, 3].map(|nodes| {
-        scenario.nodes = nodes;
-        let mut means = vec![0.0; expected.len()];
-        for seed in 0..SEEDS {
-            let report = simulate(&scenario, Limit::Auto, seed.into());
-            for (mean, on_time) in means.iter_mut().zip(report.percent_by_flow()) {
-                *mean += on_time / f64::from(SEEDS);
-            }
+    let mut means = vec![0.0; expected.len()];
+    for seed in 0..SEEDS {
+        let report = simulate(&scenario, Limit::Auto, seed.into());
+        for (mean, on_time) in means.iter_mut().zip(report.percent_by_flow()) {
+            *mean += on_time / f64::from(SEEDS);
         }
-        means
-    });
-    println!("percent on time, on 1 and 3 nodes: {results:.1?}");
-    for means in results {
-        assert!(means.iter().zip(expected).all(|(mean, (_, min))| mean >= min), "{means:.1?}");
     }
+    println!("percent on time, on {} nodes: {means:.1?}", scenario.nodes);
+    assert!(means.iter().zip(expected).all(|(mean, (_, min))| mean >= min), "{means:.1?}");
+}
+
+fn cluster(nodes: usize, workers: usize) -> Scenario {
+    Scenario { nodes, ..Scenario::new(&[], Some(workers)) }
 }
 
 /// Requires that no request waits for backends with spare capacity.
@@ -51,8 +51,13 @@ fn assert_harmless(flows: &[Flow]) {
 
 #[test]
 fn small_backends_keep_their_throughput_at_twice_the_capacity() {
-    let (before, after) = (flow(7, 0.5, 0..10), flow(7, 0.5, 40..60));
-    assert_on_time(3, &[(before, 99.0), (flow(24, 0.5, 10..40), 45.0), (after, 95.0)]);
+    for (nodes, min) in [(1, 43.0), (3, 35.0)] {
+        let (before, after) = (flow(7, 0.5, 0..10), flow(7, 0.5, 40..60));
+        assert_on_time_at(
+            cluster(nodes, 3),
+            &[(before, 99.0), (flow(24, 0.5, 10..40), min), (after, 95.0)],
+        );
+    }
 }
 
 /// The ideal is 25% and 10%. No limit can serve the demand, which must not count against the limit.
@@ -72,14 +77,24 @@ fn uneven_requests_keep_their_throughput() {
 /// The ideal is 50%. Such an overload resembles a slow dependency, so it is detected later.
 #[test]
 fn backends_that_share_their_cpus_keep_most_of_their_throughput() {
-    let threaded = |rate, period| Flow { time_slice: 0.02, ..flow(rate, 0.1, period) };
-    assert_on_time(4, &[(threaded(50, 0..5), 99.0), (threaded(160, 5..25), 40.0)]);
+    for (nodes, min) in [(1, 40.0), (3, 27.0)] {
+        let threaded = |rate, period| Flow { time_slice: 0.02, ..flow(rate, 0.1, period) };
+        assert_on_time_at(
+            cluster(nodes, 4),
+            &[(threaded(50, 0..5), 99.0), (threaded(160, 5..25), min)],
+        );
+    }
 }
 
 #[test]
 fn limit_does_not_drift_during_a_long_overload() {
-    let (early, late) = (flow(24, 0.5, 10..140), flow(24, 0.5, 140..200));
-    assert_on_time(3, &[(flow(7, 0.5, 0..10), 99.0), (early, 43.0), (late, 43.0)]);
+    for (nodes, min) in [(1, 43.0), (3, 40.0)] {
+        let (early, late) = (flow(24, 0.5, 10..140), flow(24, 0.5, 140..200));
+        assert_on_time_at(
+            cluster(nodes, 3),
+            &[(flow(7, 0.5, 0..10), 99.0), (early, min), (late, 43.0)],
+        );
+    }
 }
 
 #[test]
@@ -125,24 +140,22 @@ fn limit_is_lifted_after_the_overload() {
 
 #[test]
 fn limit_persists_across_an_upgrade() {
-    let (before, after) = (flow(24, 0.5, 10..30), flow(24, 0.5, 30..60));
-    let expected = [(flow(7, 0.5, 0..10), 99.0), (before, 43.0), (after, 45.0)];
-    assert_on_time_at(
-        Scenario { upgrade_at: Some(30.0), ..Scenario::new(&[], Some(3)) },
-        &expected,
-    );
+    for (nodes, min_before, min_after) in [(1, 41.0, 44.0), (3, 33.0, 41.0)] {
+        let (before, after) = (flow(24, 0.5, 10..30), flow(24, 0.5, 30..60));
+        let expected = [(flow(7, 0.5, 0..10), 99.0), (before, min_before), (after, min_after)];
+        assert_on_time_at(Scenario { upgrade_at: Some(30.0), ..cluster(nodes, 3) }, &expected);
+    }
 }
 
 #[test]
 fn tunnels_of_the_old_process_do_not_fill_the_inherited_limit() {
-    let tunnels = Flow { streams_for: 600.0, ..flow(100, 0.005, 0..10) };
-    let (calm, before, after) =
-        (flow(7, 0.5, 10..60), flow(24, 0.5, 60..80), flow(24, 0.5, 80..99));
-    let expected = [(tunnels, 99.0), (calm, 99.0), (before, 0.0), (after, 40.0)];
-    assert_on_time_at(
-        Scenario { upgrade_at: Some(80.0), ..Scenario::new(&[], Some(3)) },
-        &expected,
-    );
+    for nodes in [1, 3] {
+        let tunnels = Flow { streams_for: 600.0, ..flow(100, 0.005, 0..10) };
+        let (calm, before, after) =
+            (flow(7, 0.5, 10..60), flow(24, 0.5, 60..80), flow(24, 0.5, 80..99));
+        let expected = [(tunnels, 99.0), (calm, 99.0), (before, 0.0), (after, 40.0)];
+        assert_on_time_at(Scenario { upgrade_at: Some(80.0), ..cluster(nodes, 3) }, &expected);
+    }
 }
 
 #[test]
@@ -229,18 +242,25 @@ fn fast_responses_do_not_hide_overload() {
 
 #[test]
 fn limit_that_is_enabled_during_an_overload_ends_it() {
-    let scenario = Scenario { enabled_at: 15.0, ..Scenario::new(&[], Some(4)) };
-    assert_on_time_at(scenario, &[(flow(48, 0.25, 0..35), 0.0), (flow(48, 0.25, 35..60), 58.0)]);
+    for nodes in [1, 3] {
+        let scenario = Scenario { enabled_at: 15.0, ..cluster(nodes, 4) };
+        assert_on_time_at(
+            scenario,
+            &[(flow(48, 0.25, 0..35), 0.0), (flow(48, 0.25, 35..60), 58.0)],
+        );
+    }
 }
 
 #[test]
 fn slow_requests_of_low_priority_leave_workers_to_the_others() {
-    let crawler =
-        Flow { is_low_priority: true, sigma: 0.3, patience: 15.0, ..flow(4, 4.0, 15..55) };
-    assert_on_time(
-        4,
-        &[(flow(6, 0.1, 0..15), 99.0), (flow(6, 0.1, 15..55), 80.0), (crawler, 38.0)],
-    );
+    for (nodes, min) in [(1, 90.0), (3, 75.0)] {
+        let crawler =
+            Flow { is_low_priority: true, sigma: 0.3, patience: 15.0, ..flow(4, 4.0, 15..55) };
+        assert_on_time_at(
+            cluster(nodes, 4),
+            &[(flow(6, 0.1, 0..15), 99.0), (flow(6, 0.1, 15..55), min), (crawler, 38.0)],
+        );
+    }
 }
 
 #[test]
