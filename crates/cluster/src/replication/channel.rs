@@ -181,7 +181,15 @@ impl Channel {
 
     /// Runs only the handshake with the node at `to`.
     pub async fn test_keys(&self, to: SocketAddr) -> Authentication {
-        let mut stream = match self.open(to.ip().into(), to, TEST_CONNECT_TIMEOUT).await {
+        let mut result = self.open(to.ip().into(), to, TEST_CONNECT_TIMEOUT).await;
+        // On a busy host, a starting process can send its ClientHello so late that the peer no
+        // longer expects TLS. A frozen peer causes a timeout instead, and gets no second attempt.
+        let was_interrupted = matches!(&result, Err(Error::Handshake(error))
+            if !is_unknown_key(error) && error.kind() != io::ErrorKind::TimedOut);
+        if was_interrupted {
+            result = self.open(to.ip().into(), to, TEST_CONNECT_TIMEOUT).await;
+        }
+        let mut stream = match result {
             Ok(stream) => stream,
             Err(Error::Handshake(error)) if is_unknown_key(&error) => {
                 return Authentication::Failed;
