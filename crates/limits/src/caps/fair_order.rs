@@ -16,7 +16,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(1);
 /// backlog of a greedy client therefore does not change the order among modest clients.
 const TIERS: usize = 6;
 /// A client with at most this many requests can rank like a client with one. A browser sends six.
-const MAX_MODEST_REQUESTS: u32 = 8;
+pub const MAX_MODEST_REQUESTS: u32 = 8;
 /// Low priority leaves one in this many slots to other requests.
 const RESERVE_DIVISOR: u32 = 6;
 

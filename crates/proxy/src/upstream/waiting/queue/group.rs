@@ -5,12 +5,15 @@
 //! also depends on the other clients, but is updated only when the client's own requests change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidegate_limits::Rank;
-use tidegate_limits::fair_order::{Class, FairOrder, Position, Priority};
+use tidegate_limits::fair_order::{Class, FairOrder, MAX_MODEST_REQUESTS, Position, Priority};
 
 use crate::upstream::waiting::ticket::Bucket;
+
+/// Requests of one client that arrive this close together form a burst.
+const BURST_GAP: Duration = Duration::from_millis(20);
 
 /// Identifies a waiter, and sorts by arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +45,8 @@ pub(super) struct WaiterGroup {
     ends_by_class: BTreeMap<Class, BTreeSet<WaiterKey>>,
     /// The number of lanes with exactly one waiter, by priority.
     crowds: [u32; 3],
+    /// The next waiter of a burst that is partly served. Under LIFO, new arrivals would overtake it.
+    burst: Option<(Lane, WaiterKey)>,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +65,22 @@ impl WaiterGroup {
         self.put_lane(lane, waiters);
     }
 
+    /// Records that `served` gets a slot. Only under LIFO does its lane have an older waiter.
+    pub(super) fn record_served(&mut self, lane: Lane, served: WaiterKey) {
+        self.burst = None;
+        if let Some(waiters) = self.lanes.get(&lane)
+            && waiters.keys.len() <= MAX_MODEST_REQUESTS as usize
+            && let Some(older) = waiters.keys.range(..served).next_back()
+            && served.enqueued_at <= older.enqueued_at + BURST_GAP
+        {
+            self.burst = Some((lane, *older));
+        }
+    }
+
     pub(super) fn remove(&mut self, lane: Lane, key: WaiterKey) {
+        if self.burst == Some((lane, key)) {
+            self.burst = None;
+        }
         if let Some(mut waiters) = self.take_lane(lane) {
             self.count -= u32::from(waiters.keys.remove(&key));
             self.put_lane(lane, waiters);
@@ -102,6 +122,11 @@ impl WaiterGroup {
 
     pub(super) fn first(&self, order: &FairOrder) -> Option<Candidate> {
         let (class, keys) = self.ends_by_class.first_key_value()?;
+        if let Some((lane, key)) = self.burst
+            && self.class_of(lane) == Some(*class)
+        {
+            return Some(Candidate::new(order, *class, key));
+        }
         ends(keys).map(|key| Candidate::new(order, *class, key)).min()
     }
 
@@ -149,13 +174,26 @@ fn ends(keys: &BTreeSet<WaiterKey>) -> impl Iterator<Item = WaiterKey> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use proptest::prelude::*;
     use tidegate_base::common::time;
     use tidegate_limits::fair_order::Loss;
 
     use super::*;
+
+    #[test]
+    fn burst_is_finished_before_other_waiters() {
+        let (mut group, order, now) = (WaiterGroup::default(), FairOrder::default(), time::now());
+        let lane = |client| Lane { client: Some(client), priority: Priority::Normal };
+        let key = |id| WaiterKey { enqueued_at: now, id };
+        for (id, client) in [(0, 1), (1, 2), (2, 2), (3, 3)] {
+            group.insert(lane(client), key(id), 0);
+        }
+        for (served, next) in [(2, 1), (1, 0)] {
+            group.record_served(lane(2), key(served));
+            group.remove(lane(2), key(served));
+            assert_eq!(group.first(&order).unwrap().key, key(next));
+        }
+    }
 
     proptest! {
         #[test]

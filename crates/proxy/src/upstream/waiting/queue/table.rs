@@ -177,6 +177,10 @@ impl WaiterTable {
             *ticket.grant.lock() =
                 Some(Grant { class, enqueued_at: key.enqueued_at, served_at: now });
         }
+        let lane = self.lane(request);
+        if let Some(group) = self.groups.get_mut(&GroupKey::of(request)) {
+            group.record_served(lane, served.key);
+        }
         self.order.record_served(now, served.class, served.key.enqueued_at);
     }
 
