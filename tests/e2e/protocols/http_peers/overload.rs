@@ -18,11 +18,13 @@ const REQUIREMENTS: [Requirement; 5] =
 /// The number of requests that each backend handles concurrently.
 const BACKEND_CONCURRENCY: u64 = 8;
 
-/// Starts the manual's example with these backends. Also returns the rule's address.
+/// Starts the manual's example with these backends and an adaptive limit.
+/// Also returns the rule's address.
 fn start_example(backends: [SocketAddr; 2]) -> (Node, SocketAddr) {
     let example = example_with(&["balance: peak_ewma"]);
     let web = free_loopback_addr();
     let text = example
+        .replace("{ limit: 500 }", "{ limit: 500, adaptive: true }")
         .replace("0.0.0.0:8080", &web.to_string())
         .replace("10.0.1.1:8081", &backends[0].to_string())
         .replace("10.0.1.2:8081", &backends[1].to_string());

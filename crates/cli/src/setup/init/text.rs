@@ -48,7 +48,7 @@ const HTTP_EXAMPLES: &str = "    # health_check: { type: http, path: /healthz, i
     # rate_limit: { requests_per_second: 300, burst: 300 }               # per client IP, across the cluster
     # retries: { on: [connect, refused, 502, 503], attempts: 2 }
     # compression: {}
-    # backend_connection_limit: auto                                     # queues requests when the backends are overloaded
+    # backend_connection_limit: 100                                      # concurrent requests per backend
 ";
 
 const STAGING_EXAMPLE: &str = "        # directory: letsencrypt-staging   # for testing: higher rate limits, but untrusted certificates\n";
