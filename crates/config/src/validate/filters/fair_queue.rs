@@ -88,7 +88,7 @@ impl Coverage {
             [("fair_by", !fair_by.is_empty()), ("queue_priority", priority.is_some())]
         {
             if is_set && !self.has_fair_queue {
-                let hint = "give the backends `backend_connection_limit: auto`, or a fixed limit \
+                let hint = "give the backends a `backend_connection_limit` \
                             and `backend_queue: { order: fair }`";
                 diagnostics.error(&format!("{path}.{key}"), "requires a fair queue", hint);
             }
@@ -178,6 +178,7 @@ mod tests {
     fn settings_without_effect_are_errors() {
         for (base, keys, expected) in [
             (FIXED, "queue_priority: low", "queue_priority: requires a fair queue"),
+            (FIXED, "fair_by: subnet", "a `backend_connection_limit` and `backend_queue"),
             (
                 FIXED,
                 "routes: [{ backends: ['b:1'], fair_by: subnet }]",
