@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 /// Under FIFO, the evidence grows while more than 25% of the requests are lost.
 const FIFO_LOSS_WEIGHT: u32 = 3;
+/// A wasted request has already counted as served, and has also cost another request its slot.
+const WASTE_WEIGHT: u32 = 2 * FIFO_LOSS_WEIGHT;
 /// Under LIFO, the evidence lasts while more than 10% of the requests are lost.
 const LIFO_LOSS_WEIGHT: u32 = 9;
 const REQUIRED_EVIDENCE: u32 = 30;
@@ -25,8 +27,10 @@ const IMPATIENT_LIFO_PERIOD: Duration = Duration::from_secs(60);
 pub enum Loss {
     /// The queue was full, or the wait timed out.
     Shed,
-    /// The client gave up.
+    /// The client gave up in the queue.
     Abandoned,
+    /// The client gave up after its request had reached a backend.
+    Wasted,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,7 +82,13 @@ impl LifoSwitch {
             return;
         }
         self.consecutive_losses += 1;
-        let weight = if self.is_lifo() { LIFO_LOSS_WEIGHT } else { FIFO_LOSS_WEIGHT };
+        let weight = if self.is_lifo() {
+            LIFO_LOSS_WEIGHT
+        } else if loss == Loss::Wasted {
+            WASTE_WEIGHT
+        } else {
+            FIFO_LOSS_WEIGHT
+        };
         self.evidence = (self.evidence + weight).min(MAX_EVIDENCE);
         match self.state {
             State::Fifo if self.evidence >= REQUIRED_EVIDENCE => {
@@ -87,9 +97,7 @@ impl LifoSwitch {
             State::Confirming { since } if now >= since + CONFIRMATION_TIME => {
                 self.state = State::Lifo { since: now };
             }
-            State::Lifo { .. } => {
-                self.excess_abandoned += if loss == Loss::Abandoned { 1 } else { -1 }
-            }
+            State::Lifo { .. } => self.excess_abandoned += if loss == Loss::Shed { -1 } else { 1 },
             _ => {}
         }
     }
@@ -169,6 +177,16 @@ mod tests {
         model.now += 2 * TIMEOUT;
         // The twelfth client is at the backend during the stall.
         assert_eq!(model.run(12, 500), 11);
+    }
+
+    #[test]
+    fn wasted_work_starts_lifo_within_twelve_requests() {
+        let (mut switch, start) = (LifoSwitch::default(), Instant::now());
+        for step in 0..12 {
+            switch.record_served(start + STEP * step, TIMEOUT);
+            switch.record_lost(start + STEP * step, TIMEOUT, Loss::Wasted);
+        }
+        assert!(switch.is_lifo());
     }
 
     #[test]

@@ -199,7 +199,7 @@ impl WaiterTable {
     pub(super) fn record_abandoned(&mut self, grant: Grant, now: Instant) {
         let Grant { class, enqueued_at, served_at } = grant;
         if self.is_fair() && served_at.duration_since(enqueued_at) > now.duration_since(served_at) {
-            self.order.record_lost(now, class, enqueued_at, Loss::Abandoned);
+            self.order.record_lost(now, class, enqueued_at, Loss::Wasted);
         }
     }
 
