@@ -78,7 +78,7 @@ fn majority_reclaims_permits_when_it_declares_the_failure() {
 
 #[test]
 fn owner_without_a_majority_reclaims_permits_only_after_the_timeout() {
-    for (nodes, side_size) in [(2, 1), (3, 1), (4, 2), (5, 2), (7, 3)] {
+    for (nodes, side_size) in cases([(4, 2), (2, 1), (3, 1), (5, 2), (7, 3)]) {
         let mut sim = Simulation::new(80, LAN, nodes, 8);
         let owner = sim.owner();
         let hosts: Vec<usize> = (0..nodes).map(|offset| (owner + offset) % nodes).collect();
