@@ -174,7 +174,8 @@ async fn test_peer(channel: &Channel, peer: SocketAddr) -> (SocketAddr, Authenti
 }
 
 fn count_undecryptable(cluster: &Cluster) -> u64 {
-    let labels = [Reason::UnknownKey.label(), Reason::AuthFailed.label()];
+    // A rotation changes the key ID. Other failures also result from a new label or node ID.
+    let unknown_key = Reason::UnknownKey.label();
     let dropped = cluster.metrics().dropped;
-    dropped.iter().filter(|(label, _)| labels.contains(label)).map(|(_, count)| count).sum()
+    dropped.iter().filter(|(label, _)| *label == unknown_key).map(|(_, count)| count).sum()
 }
