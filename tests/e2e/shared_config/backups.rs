@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use super::count_private_files;
@@ -155,6 +156,32 @@ fn standalone_node_gets_its_own_files_back_and_external_files_are_listed() {
     new.start();
     new.wait_for(|status| status["ready"] == true);
     assert_eq!([(); 3].map(|()| request(new, &key)), [200, 200, 429]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn restore_neither_follows_nor_replaces_symbolic_links() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let (outside, page) = (site.path("outside"), site.path("outside/page.html"));
+    fs::create_dir(&outside).unwrap();
+    fs::write(&page, "old").unwrap();
+    let node = site.add_configured_host();
+    let dir = node.dir.path().to_owned();
+    symlink(&outside, dir.join("pages")).unwrap();
+    symlink(&page, dir.join("link.html")).unwrap();
+    let rules = rules(81, "    error_pages: { 502: pages/page.html, 503: link.html }\n");
+    let config = format!("state_dir: state\nadmin: {{ token_file: token }}\n{rules}");
+    fs::write(dir.join("lb.yaml"), config).unwrap();
+    node.start();
+    node.wait_for(|status| status["ready"] == true);
+    node.run("backup backup.tar.gz").expect(true, &[]);
+    node.kill();
+    fs::write(&page, "new").unwrap();
+
+    restore(node, "--force").expect(true, &["pages is a symbolic link"]);
+    assert_eq!(fs::read_to_string(dir.join("link.html")).unwrap(), "new");
+    assert_eq!(fs::read_dir(outside).unwrap().count(), 1);
 }
 
 fn restore(host: &Member, options: &str) -> Output {

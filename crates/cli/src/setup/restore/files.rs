@@ -70,6 +70,14 @@ impl<'a> Destination<'a> {
         let private = Access { owner: self.owner, ..Access::PRIVATE };
         for (path, bytes) in &backup.files {
             let location = self.dir.join(path);
+            if let Some(link) = self.find_link(path) {
+                print_note(format_args!(
+                    "warning: {} was not restored, because {} is a symbolic link",
+                    location.display(),
+                    link.display()
+                ));
+                continue;
+            }
             self.create_parents(&location).map_err(|error| write_error(&location, error))?;
             install(&location, bytes, private)?;
         }
@@ -115,6 +123,13 @@ impl<'a> Destination<'a> {
             lchown(entry.path(), user, group)?;
         }
         File::open(dir)?.sync_all()
+    }
+
+    /// Finds a symbolic link in the relative `path` of a referenced file. Following the link could
+    /// leave the directory, and replacing it would cut the node off from renewed certificates.
+    fn find_link(&self, path: &Path) -> Option<PathBuf> {
+        let prefixes = path.ancestors().filter(|prefix| !prefix.as_os_str().is_empty());
+        prefixes.map(|prefix| self.dir.join(prefix)).find(|location| location.is_symlink())
     }
 
     /// Creates the missing directories above `path`, so that the service's user can enter them.
