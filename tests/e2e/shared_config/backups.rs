@@ -179,6 +179,12 @@ fn restore_neither_follows_nor_replaces_symbolic_links() {
     node.kill();
     fs::write(&page, "new").unwrap();
 
+    for (name, target) in [("lock", outside.join("lock")), ("before-restore", outside.clone())] {
+        let link = dir.join("state").join(name);
+        symlink(target, &link).unwrap();
+        restore(node, "--force").expect(false, &[name, "is a symbolic link; delete it"]);
+        fs::remove_file(link).unwrap();
+    }
     restore(node, "--force").expect(true, &["pages is a symbolic link"]);
     assert_eq!(fs::read_to_string(dir.join("link.html")).unwrap(), "new");
     assert_eq!(fs::read_dir(outside).unwrap().count(), 1);

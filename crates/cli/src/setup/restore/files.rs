@@ -1,8 +1,8 @@
 //! Writes the files of a restored node to the two directories that `tidegate join` uses.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, chown, lchown};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown, lchown};
 use std::path::{Path, PathBuf};
 
 use tidegate_base::common::time;
@@ -58,6 +58,7 @@ impl<'a> Destination<'a> {
         mut host: NewHost<'_>,
     ) -> Result<(), CliError> {
         let state_dir = self.state_dir.display();
+        reject_link(&LOCK.path(&self.state_dir)).map_err(failed)?;
         // The lock also keeps a node from starting with only some of the files.
         let _lock = StateDir::open(&self.state_dir)
             .map_err(|_| failed(format!("a running node uses {state_dir}; stop it first")))?;
@@ -91,20 +92,28 @@ impl<'a> Destination<'a> {
         Ok(())
     }
 
-    /// Installs the state once all of it is on disk, so that a full disk leaves the previous state
-    /// in place. Returns the new location of the previous state, if there was any.
+    /// Returns the new location of the previous state, if there was any.
     fn replace_state(&self, backup: &mut Contents) -> io::Result<Option<PathBuf>> {
+        let Some((user, group)) = self.owner else { return self.install_state(backup) };
+        // The service's user could otherwise swap in a link, and become the owner of its target.
+        let result = take_over(&self.state_dir).and_then(|()| self.install_state(backup));
+        chown(&self.state_dir, Some(user), Some(group))?;
+        result
+    }
+
+    /// Installs the state once all of it is on disk, so that a full disk leaves the previous state
+    /// in place.
+    fn install_state(&self, backup: &mut Contents) -> io::Result<Option<PathBuf>> {
         let (user, group) = self.owner.unzip();
+        lchown(LOCK.path(&self.state_dir), user, group)?;
+        let previous = previous_state_dir(&self.state_dir)?;
         let staging_dir = BEFORE_RESTORE.path(&self.state_dir).with_added_extension("new");
         // An interrupted restore may have left the directory behind.
         let _ = fs::remove_dir_all(&staging_dir);
         DirBuilder::new().mode(0o700).create(&staging_dir)?;
-        chown(&self.state_dir, user, group)?;
-        lchown(LOCK.path(&self.state_dir), user, group)?;
         let staged = backup.write_state(&staging_dir).and_then(|()| self.hand_over(&staging_dir));
         staged.inspect_err(|_| drop(fs::remove_dir_all(&staging_dir)))?;
 
-        let previous = BEFORE_RESTORE.path(&self.state_dir).join(time::unix_ms().to_string());
         move_items(&self.state_dir, &previous)?;
         move_items(&staging_dir, &self.state_dir)?;
         fs::remove_dir(staging_dir)?;
@@ -142,6 +151,32 @@ impl<'a> Destination<'a> {
     }
 }
 
+/// Chooses the directory for the state that a restore replaces.
+fn previous_state_dir(state_dir: &Path) -> io::Result<PathBuf> {
+    let parent = BEFORE_RESTORE.path(state_dir);
+    reject_link(&parent)?;
+    if parent.is_dir() {
+        take_over(&parent)?;
+    }
+    let dir = parent.join(time::unix_ms().to_string());
+    reject_link(&dir)?;
+    Ok(dir)
+}
+
+/// Prevents other users from changing the entries of `dir`.
+fn take_over(dir: &Path) -> io::Result<()> {
+    chown(dir, Some(rustix::process::geteuid().as_raw()), None)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o700))
+}
+
+/// The service's user controls `state_dir`, so root must not follow a link in it.
+fn reject_link(path: &Path) -> io::Result<()> {
+    if path.is_symlink() {
+        return Err(io::Error::other(format!("{} is a symbolic link; delete it", path.display())));
+    }
+    Ok(())
+}
+
 /// Moves all declared items, including the host's own. Otherwise, the last good configuration or an
 /// archive in `other-clusters` could bring earlier state back.
 fn move_items(from: &Path, to: &Path) -> io::Result<()> {
@@ -156,4 +191,25 @@ fn move_items(from: &Path, to: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    #[test]
+    fn other_users_lose_access_to_the_previous_state() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let parent = BEFORE_RESTORE.path(state_dir.path());
+        fs::create_dir(&parent).unwrap();
+        let user = parent.metadata().unwrap().uid();
+        fs::set_permissions(&parent, Permissions::from_mode(0o777)).unwrap();
+        // Only root can give the directory away. Other users test the permissions alone.
+        let _ = chown(&parent, Some(65534), None);
+        previous_state_dir(state_dir.path()).unwrap();
+        let metadata = parent.metadata().unwrap();
+        assert_eq!((metadata.uid(), metadata.mode() & 0o777), (user, 0o700));
+    }
 }
