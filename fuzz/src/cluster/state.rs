@@ -1,11 +1,18 @@
-//! A state file either loads or yields a descriptive error. Saved overrides merge safely.
+//! A state or key file either loads or yields a descriptive error. Saved overrides merge safely.
 
 use tidegate::base::time;
 use tidegate::cluster::overrides::{MAX_BACKEND_OVERRIDES, MAX_BANS, Overrides};
 use tidegate::cluster::state::{MAX_SAVED_PEERS, SavedState};
+use tidegate::cluster::transport::keyring::{Keyring, MAX_KEYS};
+
+/// Parses `file` as a node's saved state, and as a gossip key file.
+pub fn fuzz(file: &[u8]) {
+    check_saved_state(file);
+    check_key_file(&String::from_utf8_lossy(file));
+}
 
 /// Decodes `file` as a node's saved state, and checks that its peers and overrides are bounded.
-pub fn fuzz(file: &[u8]) {
+fn check_saved_state(file: &[u8]) {
     match SavedState::decode(file) {
         Ok(saved) => {
             assert!(saved.node.0 != 0 && saved.state.peers.len() <= MAX_SAVED_PEERS);
@@ -14,5 +21,16 @@ pub fn fuzz(file: &[u8]) {
             assert!(overrides.rows(time::now()).len() <= MAX_BANS + MAX_BACKEND_OVERRIDES);
         }
         Err(error) => assert!(!error.is_empty()),
+    }
+}
+
+/// Checks that saving a keyring preserves its keys and its history.
+fn check_key_file(text: &str) {
+    match Keyring::parse(text) {
+        Ok(keyring) => {
+            assert!(keyring.ids().len() <= MAX_KEYS && keyring.retired().len() <= MAX_KEYS);
+            assert_eq!(Keyring::parse(&keyring.to_text()), Ok(keyring));
+        }
+        Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
