@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::Tells;
-use super::losses::Loss;
 
 /// The shared clock starts below this many seconds, which every probe interval divides.
 const CLOCK_PERIOD: f64 = 65_536.0;
@@ -69,6 +68,15 @@ pub(super) struct Sample {
     pub(super) concurrency: u32,
     /// Whether the client had already left.
     pub(super) is_lost: bool,
+}
+
+/// A request in the backlog that has timed out, or whose client has left.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Loss {
+    pub(super) waited: f64,
+    pub(super) backlog: f64,
+    /// The age of the oldest request in the backlog.
+    pub(super) backlog_age: f64,
 }
 
 impl Backlog {

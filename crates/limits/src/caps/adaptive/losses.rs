@@ -3,7 +3,7 @@
 //! Only requests in the backlog count. An abandoned long poll has usually been overtaken, so it was
 //! not waiting for a worker.
 
-use super::backlog::Sample;
+use super::backlog::{Loss, Sample};
 use super::controller::Overload;
 
 /// A client that leaves sooner has probably not run out of time. The bound falls to ten times the
@@ -37,15 +37,6 @@ pub(super) struct Losses {
     last_latency: f64,
     /// The time after which the last abandoned long poll ended.
     long_poll_wait: f64,
-}
-
-/// A request in the backlog that has timed out, or whose client has left.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Loss {
-    pub(super) waited: f64,
-    pub(super) backlog: f64,
-    /// The age of the oldest request in the backlog.
-    pub(super) backlog_age: f64,
 }
 
 impl Losses {
