@@ -179,9 +179,9 @@ impl StateOwner {
         self.record.lock().clone()
     }
 
-    /// Whether the key file was replaced rather than rotated, and the state is still unverified.
+    /// Whether the key file was replaced rather than rotated, and no peer has followed yet.
     pub(crate) fn has_new_key_file(&self) -> bool {
-        self.record.lock().doubt.is_some_and(|doubt| doubt.keys)
+        self.record.lock().has_new_key_file
     }
 
     /// Why this node does not gossip with a node that has the same keys and label.

@@ -26,6 +26,9 @@ pub(crate) struct OwnerRecord {
     /// The `salt_hash` before the last change of the key file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) previous_keys: Option<String>,
+    /// Whether the key file is new to this state, and no peer has been active with it yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_new_key_file: bool,
     pub(super) seeds: BTreeSet<String>,
     /// Since when the state has been used with this key file, in Unix milliseconds.
     pub(super) since_ms: u64,
@@ -83,7 +86,10 @@ impl OwnerRecord {
         let doubt = Doubt { keys: keys || earlier.keys, seeds: seeds || earlier.seeds };
         let since_ms = if keys { fresh.since_ms } else { self.since_ms };
         let is_replaced = keys && self.salt_hash.is_some() && fresh.salt_hash.is_some();
+        let has_new_key_file =
+            if keys { self.previous_keys != fresh.salt_hash } else { self.has_new_key_file };
         OwnerRecord {
+            has_new_key_file,
             previous_keys: if keys { self.salt_hash.clone() } else { self.previous_keys.clone() },
             unchecked: if is_replaced { self.nodes.clone() } else { self.unchecked.clone() },
             since_ms,
@@ -131,6 +137,9 @@ impl OwnerRecord {
         }
         for member in members.iter().filter(|member| member.state.is_active()) {
             self.unchecked.remove(&member.node_id);
+            if !member.is_local {
+                self.has_new_key_file = false;
+            }
         }
         self.nodes.extend(members.iter().map(|member| member.node_id));
     }
@@ -152,4 +161,21 @@ impl OwnerRecord {
 /// The first 16 characters of the digest of `bytes`.
 fn hash(bytes: &[u8]) -> String {
     Digest::of(bytes).as_str()[..16].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn previous_key_file_is_not_new_when_it_returns() {
+        let settings =
+            |salt: &str| OwnerRecord { salt_hash: Some(salt.to_owned()), ..OwnerRecord::default() };
+        let mut record = settings("a");
+        for (salt, is_new) in [("a", false), ("b", true), ("b", true), ("a", false), ("a", false)] {
+            let saved = serde_json::to_vec(&record.with_settings_of(&settings(salt))).unwrap();
+            record = serde_json::from_slice(&saved).unwrap();
+            assert_eq!(record.has_new_key_file, is_new, "{record:?}");
+        }
+    }
 }
