@@ -1,15 +1,15 @@
 //! Collects the peers' confirmations that overrides have arrived.
 //!
 //! Two rules keep a script fast. Concurrent commands share one call, and a peer that has failed to
-//! confirm is not awaited again until it responds to a call in the background.
+//! confirm is not awaited again until it responds to a call in the background, or the commands pause.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tidegate_base::common::NodeName;
+use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::calls::{MAX_QUERY_SIZE, RESPONSE_TIMEOUT};
 use tidegate_cluster::overrides::OverrideReceipt;
 use tidegate_cluster::{Cluster, PeerResponse};
@@ -21,6 +21,8 @@ use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 
 /// How long a command waits for a call that includes a peer that has failed before.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+/// After this long without a call, every peer gets the full time to confirm again.
+const FAILURE_TTL: Duration = Duration::from_secs(10);
 /// Bounds the wait behind other calls, so that the command ends before its client gives up.
 const TOTAL_TIMEOUT: Duration = RESPONSE_TIMEOUT.saturating_add(Duration::from_millis(750));
 /// Leaves room for the name of the query.
@@ -34,8 +36,7 @@ type Waiter = (OverrideReceipt, oneshot::Sender<Unconfirmed>);
 pub(crate) struct Confirmations {
     cluster: Arc<Cluster>,
     waiting: Mutex<VecDeque<Waiter>>,
-    /// The peers whose latest call has failed.
-    failures: Mutex<Unconfirmed>,
+    failures: Mutex<RecentFailures>,
     /// The call that continues in the background. The lock also serializes the batches.
     probe: tokio::sync::Mutex<Option<JoinHandle<()>>>,
 }
@@ -96,7 +97,7 @@ impl Confirmations {
         probe: &mut Option<JoinHandle<()>>,
     ) -> Unconfirmed {
         let mut peers = self.active_peers();
-        let mut unconfirmed = self.failures.lock().clone();
+        let mut unconfirmed = self.failures.lock().current(time::now());
         unconfirmed.retain(|name, _| peers.iter().any(|peer| *peer.0 == **name));
         if unconfirmed.is_empty() {
             return self.call(None, query).await;
@@ -122,11 +123,7 @@ impl Confirmations {
     async fn call(&self, peer: Option<&NodeName>, query: Vec<u8>) -> Unconfirmed {
         let responses = self.cluster.call_peers(peer, query).await;
         let unconfirmed: Unconfirmed = responses.iter().filter_map(failure).collect();
-        let mut failures = self.failures.lock();
-        if peer.is_none() {
-            failures.clear();
-        }
-        failures.extend(unconfirmed.clone());
+        self.failures.lock().record_call(peer, unconfirmed.clone(), time::now());
         unconfirmed
     }
 
@@ -134,6 +131,32 @@ impl Confirmations {
         let members = self.cluster.members();
         let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
         peers.map(|peer| peer.name.clone()).collect()
+    }
+}
+
+/// The peers whose latest call has failed.
+#[derive(Default)]
+struct RecentFailures {
+    peers: Unconfirmed,
+    expires_at: Option<Instant>,
+}
+
+impl RecentFailures {
+    fn current(&self, now: Instant) -> Unconfirmed {
+        if self.expires_at.is_some_and(|at| now < at) {
+            self.peers.clone()
+        } else {
+            Unconfirmed::new()
+        }
+    }
+
+    /// Records the `failures` of a call to one peer or to all peers.
+    fn record_call(&mut self, peer: Option<&NodeName>, failures: Unconfirmed, now: Instant) {
+        if peer.is_none() {
+            self.peers.clear();
+        }
+        self.peers.extend(failures);
+        self.expires_at = Some(now + FAILURE_TTL);
     }
 }
 
@@ -147,4 +170,19 @@ fn failure(response: &PeerResponse) -> Option<(String, String)> {
         Err(error) => error.to_string(),
     };
     Some((response.node.to_string(), reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_is_forgotten_when_the_commands_pause() {
+        let (mut failures, now) = (RecentFailures::default(), time::now());
+        let failed = Unconfirmed::from([("n2".to_owned(), "timed out".to_owned())]);
+        failures.record_call(None, failed.clone(), now);
+        failures.record_call(Some(&NodeName::from("n1")), Unconfirmed::new(), now);
+        assert_eq!(failures.current(now + RESPONSE_TIMEOUT), failed);
+        assert!(failures.current(now + FAILURE_TTL).is_empty());
+    }
 }
