@@ -3,7 +3,7 @@
 //! Anyone can send a datagram that cannot be decrypted, so a node with rules relies only on the TLS
 //! handshakes that it starts with known peers. The check ends for good when the node finds a peer.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use tidegate_cluster::replication::channel::{Authentication, Channel};
 use tidegate_cluster::wire::Reason;
 use tidegate_cluster::{Cluster, ClusterPlan, resolve_seeds};
 use tidegate_net::Resolver;
+use tidegate_net::resolver::interface_addresses;
 use tokio::time::sleep;
 
 use super::key_evidence::{KeyEvidence, KeyStatus};
@@ -93,7 +94,9 @@ impl KeyCheck {
             seed.is_ipv4() == local.is_ipv4() && seed.ip().is_loopback() == local.ip().is_loopback()
         });
         let mut peers = cluster.initial_state().known_peers(&seeds);
-        peers.retain(|peer| *peer != local && *peer != plan.bind);
+        // A handshake with this node itself would succeed with any key.
+        let host_ips = interface_addresses().unwrap_or_default();
+        peers.retain(|peer| *peer != local && !reaches_socket(*peer, plan.bind, &host_ips));
         let tested = peers.into_iter().take(MAX_TESTED_PEERS);
         tested.map(|peer| plan.presumed_sync_address(peer)).collect()
     }
@@ -173,9 +176,38 @@ async fn test_peer(channel: &Channel, peer: SocketAddr) -> (SocketAddr, Authenti
     (peer, Box::pin(channel.test_keys(peer)).await)
 }
 
+/// Whether traffic to `address` arrives at the local socket that is bound to `bind`.
+fn reaches_socket(address: SocketAddr, bind: SocketAddr, host_ips: &[IpAddr]) -> bool {
+    if bind.ip().is_unspecified() {
+        address.port() == bind.port() && host_ips.contains(&address.ip())
+    } else {
+        address == bind
+    }
+}
+
 fn count_undecryptable(cluster: &Cluster) -> u64 {
     // A rotation changes the key ID. Other failures also result from a new label or node ID.
     let unknown_key = Reason::UnknownKey.label();
     let dropped = cluster.metrics().dropped;
     dropped.iter().filter(|(label, _)| *label == unknown_key).map(|(_, count)| count).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seed_on_another_local_interface_is_not_a_peer() {
+        let host_ips = [[10, 0, 0, 1], [10, 1, 0, 1]].map(IpAddr::from);
+        for (seed, bind, is_local) in [
+            ("10.1.0.1:9090", "0.0.0.0:9090", true),
+            ("10.1.0.1:9091", "0.0.0.0:9090", false),
+            ("10.1.0.2:9090", "0.0.0.0:9090", false),
+            ("10.1.0.1:9090", "10.0.0.1:9090", false),
+            ("10.0.0.1:9090", "10.0.0.1:9090", true),
+        ] {
+            let result = reaches_socket(seed.parse().unwrap(), bind.parse().unwrap(), &host_ips);
+            assert_eq!(result, is_local, "{seed} with {bind}");
+        }
+    }
 }
