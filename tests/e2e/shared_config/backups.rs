@@ -78,6 +78,28 @@ fn month_old_backup_restores_the_whole_cluster_at_other_addresses() {
 
 #[test]
 #[ignore = "needs root"]
+fn former_member_joins_a_restored_cluster_without_its_later_state() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(2);
+    for command in ["backup backup.tar.gz", "keys rotate", "ban 203.0.113.1"] {
+        site.nodes[0].run(command).expect(true, &[]);
+    }
+    let [lb1, lb2] = &mut site.nodes[..] else { unreachable!() };
+    lb2.stop();
+    lb1.stop();
+    restore(lb1, "--force").expect(true, &[]);
+    lb1.start();
+    lb1.wait_for(|status| status["ready"] == true);
+    join(lb2, &format!("{} --force", invite(lb1)), "lb2").expect(true, &[]);
+    lb2.start();
+    site.wait_for_voters(&[0, 1]);
+    for node in &site.nodes {
+        assert!(!node.run("bans").expect(true, &[]).contains("203.0.113.1"));
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
 fn missing_usage_is_reported_and_a_complete_backup_is_kept() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);

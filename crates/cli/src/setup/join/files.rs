@@ -8,8 +8,11 @@ use std::path::{Path, PathBuf};
 use tidegate_base::common::hex;
 use tidegate_base::common::whole_file::{Access, create, replace};
 use tidegate_cluster::replication::join::Admission;
+use tidegate_cluster::transport::keyring::Keyring;
+use tidegate_cluster::transport::keyring::rotated::ActiveKeys;
 use tidegate_config::node_template::{NewNode, NodeTemplate};
 use tidegate_node::INVITED_MARKER;
+use tidegate_node::registry::ROTATED_KEYS;
 
 use crate::console::{CliError, failed, print, print_note};
 use crate::setup::init::files::back_up;
@@ -88,6 +91,7 @@ impl<'a> Destination<'a> {
             install(&self.dir.join(name), text.as_bytes(), Access { owner, ..Access::PRIVATE })?;
             node.settings.push((field, name.to_owned()));
         }
+        remove_superseded_keys(&self.dir.join(state_dir), admission)?;
         let (settings, warnings) = template.render(&node);
         let text = format!("{HEADER}\n{SHARED_RULES}{settings}");
         install(self.file, text.as_bytes(), config_access(owner))?;
@@ -143,6 +147,18 @@ impl Drop for Destination<'_> {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.staging_dir);
     }
+}
+
+/// Removes the host's rotated keys of the inviting cluster, which would override the keys in `admission`.
+/// They differ if the cluster was restored from a backup that precedes a rotation.
+fn remove_superseded_keys(state_dir: &Path, admission: &Admission) -> Result<(), CliError> {
+    if let Ok(Some(rotated)) = ActiveKeys::read(state_dir)
+        && Keyring::parse(&admission.keys).is_ok_and(|keys| keys.is_same_cluster(&rotated.keyring))
+    {
+        let path = state_dir.join(ROTATED_KEYS.name);
+        fs::remove_file(&path).map_err(|error| write_error(&path, error))?;
+    }
+    Ok(())
 }
 
 /// The permissions of a configuration, which may contain secrets such as the URL of a webhook.

@@ -113,14 +113,17 @@ impl StateOwner {
         // If the settings leave the owner in doubt, the seeds may be able to settle it.
         let mut source = None;
         if !is_foreign
-            && record.doubt.is_some()
+            && (record.doubt.is_some() || is_invited)
             && let Some(channel) = &channel
         {
             let revisions = dir.map(stored_revisions).unwrap_or_default();
             let own = Evidence { revisions, ..record.evidence(time::unix_ms()) };
             let seeds = query_seeds(cluster, channel, resolver, &addresses).await;
-            source = own.destination(&seeds).cloned();
-            is_foreign = source.is_some();
+            if record.doubt.is_some() {
+                source = own.destination(&seeds).cloned();
+            }
+            // A cluster that was restored from a backup has the old keys, but only new members.
+            is_foreign = source.is_some() || is_invited && shares_no_member(&own, &seeds);
         }
 
         if predecessor.is_some() {
@@ -152,7 +155,7 @@ impl StateOwner {
             archive::restore(dir, &record).map_err(describe)?;
         }
         if let Some(marker) = marker {
-            // A marker that remains has no effect while the keys stay the same.
+            // A marker that remains has no effect while the node stays in this cluster.
             let _ = std::fs::remove_file(marker);
         }
         let checks_peers = cluster.shared_config
@@ -204,6 +207,13 @@ impl StateOwner {
         let is_foreign = self.record.lock().is_foreign;
         is_foreign.then(|| "its state belongs to another cluster: restart the node".to_owned())
     }
+}
+
+/// Whether the `seeds` know none of the nodes with which the `own` state has been used.
+fn shares_no_member(own: &Evidence, seeds: &[Evidence]) -> bool {
+    // An older version reports no nodes.
+    let is_unrelated = |seed: &Evidence| seed.node.is_some() && seed.nodes.is_disjoint(&own.nodes);
+    !own.nodes.is_empty() && !seeds.is_empty() && seeds.iter().all(is_unrelated)
 }
 
 /// The record for a node that has none. The owner of any state in `dir` is then in doubt.
