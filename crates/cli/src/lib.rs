@@ -142,8 +142,8 @@ enum Command {
     Drain(DrainCommandArgs),
     /// Return a drained backend to service
     Undrain(BackendSelectorArgs),
-    /// Add, remove or reweight a backend on every node. The override lasts until a reload changes
-    /// that backend's configuration
+    /// Add, remove or reweight a backend on every node. The override ends once all nodes run a
+    /// configuration that supersedes it
     #[command(subcommand)]
     Backend(BackendCommand),
     /// Show or change a route's group weights on every node
