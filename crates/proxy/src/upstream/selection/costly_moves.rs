@@ -24,6 +24,7 @@ pub(super) struct GraceWait {
     is_tied: bool,
     /// The schedule and the deadline, once the client waits.
     waiter: Option<(RestartWaiter, Instant)>,
+    pub(super) waited_ms: u32,
 }
 
 impl GraceWait {
@@ -137,6 +138,7 @@ impl Selection<'_> {
         }
         let waited_ms = time::now().saturating_duration_since(now).as_millis() as u32;
         self.queued_ms = self.queued_ms.saturating_add(waited_ms);
+        wait.waited_ms = wait.waited_ms.saturating_add(waited_ms);
         wait.is_tied = false;
         Ok(std::mem::take(&mut wait.backends))
     }

@@ -50,6 +50,14 @@ impl Selection<'_> {
         }
     }
 
+    /// The rest of the queue timeout. A wait for a restart does not count, because all of its clients
+    /// move on together and then need the queue.
+    pub(super) fn remaining_queue_time(&self) -> Duration {
+        let restart_ms = self.failures.as_ref().map_or(0, |failures| failures.grace_wait.waited_ms);
+        let queued = Duration::from_millis(self.queued_ms.saturating_sub(restart_ms).into());
+        self.pool.plan().queue.timeout.saturating_sub(queued)
+    }
+
     /// Waits for a restarting backend if that avoids a costly move, and applies the limit on attempts.
     async fn prepare_further_attempt(&mut self) -> Result<(), WaitingDialError> {
         let Some(mut failures) = self.failures.take() else { return Ok(()) };

@@ -156,7 +156,7 @@ impl Selection<'_> {
         let size = self.queue_size();
         let timeout = match size {
             0 => CONFIRMATION_TIMEOUT,
-            _ => pool.plan().queue.timeout.saturating_sub(self.queue_time()),
+            _ => self.remaining_queue_time(),
         };
         let deadline = time::now().checked_add(timeout).unwrap_or(arrived_at);
         pool.queue().enqueue(size, arrived_at..deadline, request)

@@ -172,6 +172,25 @@ async fn client_moves_after_the_default_wait_for_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for two timeouts"]
+async fn wait_for_a_restart_does_not_use_up_the_queue_timeout() {
+    let keys = "protocol: http, backend_connection_limit: 1, connect_retry_for: 3s, \
+                backend_queue: { size: 9, timeout: 2s }";
+    let mut site = Site::start(1, keys, true).await;
+    site.other.set_pages(Mode::Frozen);
+    site.home.stop().await;
+    let stopped_at = Instant::now();
+    // One client takes the backup's only slot, and the other times out in the queue.
+    let status = tokio::select! {
+        status = get(&site.nodes[0]) => status,
+        status = get(&site.nodes[0]) => status,
+    };
+    assert_eq!(status, 503);
+    // A busy host can only lengthen the waits.
+    assert!(stopped_at.elapsed() >= Duration::from_secs(4), "the client did not queue");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn explicit_settings_turn_off_the_wait_for_a_short_restart() {
     for keys in ["connect_attempts: 3", "connect_retry_for: 0", "outlier: { failures: 5 }"] {
         let mut site = Site::start(1, &format!("{COOKIE}, {keys}"), false).await;
