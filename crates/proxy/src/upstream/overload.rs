@@ -10,9 +10,11 @@ use super::waiting::ticket::Ticket;
 
 /// A pool counts as shedding for this long after its last shed client. Error rates cover the same time.
 const SHEDDING_PERIOD: Duration = Duration::from_secs(6);
+/// Shedding low priority is an incident too if no backend has responded for this long.
+const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 impl Pool {
-    /// Whether the backend queue has recently shed a client above low priority.
+    /// Whether the backend queue has recently shed a client, except for intended shedding of low priority.
     #[doc(hidden)]
     pub fn is_shedding(&self, now: Instant) -> bool {
         self.queue().shed_at.lock().is_some_and(|shed_at| now < shed_at + SHEDDING_PERIOD)
@@ -36,12 +38,24 @@ impl Pool {
         backends.any(|backend| backend.is_overloaded() && backend.learned_limit(now).is_some())
     }
 
+    /// Whether any backend has recently responded to an HTTP request.
+    pub(crate) fn is_responding(&self, now: Instant) -> bool {
+        let set = self.view().load();
+        set.inputs().backends.iter().any(|backend| {
+            let latest = backend.counters.activity.latest_response();
+            latest.is_some_and(|latest| backend.counters.age(now) < latest + MAX_SILENCE)
+        })
+    }
+
     /// Records that the queue has shed a client.
     pub(super) fn record_shedding(&self, ticket: Option<&Ticket>) {
+        let now = time::now();
         let shed_at = match ticket {
-            Some(ticket) if ticket.priority == Priority::Low => &self.queue().low_priority_shed_at,
+            Some(ticket) if ticket.priority == Priority::Low && self.is_responding(now) => {
+                &self.queue().low_priority_shed_at
+            }
             _ => &self.queue().shed_at,
         };
-        *shed_at.lock() = Some(time::now());
+        *shed_at.lock() = Some(now);
     }
 }

@@ -259,15 +259,18 @@ async fn overflowing_sticky_request_keeps_its_cookie() {
 async fn shedding_only_low_priority_is_a_notice() {
     for (size, scope) in CLUSTERS {
         let (backend, keys) = backend_with_one_slot(scope).await;
-        let queue = "backend_queue: { timeout: 20ms, order: fair }, queue_priority: low";
+        let queue = "backend_queue: { timeout: 250ms, order: fair }, queue_priority: low";
         let nodes = start_cluster(size, &format!("{keys}, {queue}")).await;
-        let _running = (send(&nodes[0], "a").await, accept(&backend, "a").await);
         let shedding = &nodes[size - 1];
+        // A response that never ends keeps the only slot.
+        let (mut client, mut running) = (send(shedding, "a").await, accept(&backend, "a").await);
+        running.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nx").await.unwrap();
+        read_head(&mut client).await;
         wait_until("the overview has the notice and the requests", || async {
             assert!(exchange(shedding, false).await.starts_with("http/1.1 503 "));
             assert!(overloads(shedding).await.is_empty());
             let overview: Value = nodes[0].get_json("/api/v1/overview").await;
-            overview["rules"][0]["rate"].as_f64() > Some(1.0)
+            overview["rules"][0]["rate"].as_f64() > Some(0.0)
                 && overview["verdict"]["text"]
                     .as_str()
                     .unwrap()
@@ -275,6 +278,22 @@ async fn shedding_only_low_priority_is_a_notice() {
         })
         .await;
         assert!(shedding.metrics().await.contains("\ntidegate_low_priority_shed_total{"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shedding_low_priority_is_an_incident_if_no_backend_responds() {
+    for (size, scope) in CLUSTERS {
+        let (backend, keys) = backend_with_one_slot(scope).await;
+        let queue = "backend_queue: { timeout: 500ms, order: fair }, queue_priority: low";
+        let nodes = start_cluster(size, &format!("{keys}, {queue}")).await;
+        let _running = (send(&nodes[0], "a").await, accept(&backend, "a").await);
+        wait_until("the overload is reported", || async {
+            assert!(exchange(&nodes[0], false).await.starts_with("http/1.1 503 "));
+            !overloads(&nodes[0]).await.is_empty()
+        })
+        .await;
+        assert!(!nodes[0].metrics().await.contains("\ntidegate_low_priority_shed_total{"));
     }
 }
 

@@ -324,12 +324,12 @@ impl<'c> RequestRecord<'c> {
     /// queue, whose side is the proxy, has no priorities.
     #[cold]
     fn is_shed_with_low_priority(&self, reason: RequestReason, side: Side) -> bool {
+        let Some(route) = self.route.as_ref() else { return false };
+        let Action::Forward(groups) = &route.action else { return false };
         matches!(reason, RequestReason::Connection(Reason::QueueFull | Reason::QueueTimeout))
             && side != Side::Proxy
-            && self
-                .route
-                .as_ref()
-                .is_some_and(|route| route.options.queue_priority == Priority::Low)
+            && route.options.queue_priority == Priority::Low
+            && groups.pools().any(|pool| pool.is_responding(time::now()))
     }
 
     /// Shows the ending `request` to a tail that started after it.

@@ -20,6 +20,8 @@ const DROP_MEMORY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct Activity {
     last_response: Mark,
+    /// Without a comparison of backends, a response does not excuse the timeouts of other requests.
+    last_uncompared_response: Mark,
     /// Cleared by the next success.
     last_failure: Mark,
     /// The first failed connection attempt since one succeeded.
@@ -41,6 +43,16 @@ impl Activity {
     /// Whether the backend has responded to any request after it had the given `age`.
     pub(in crate::upstream) fn has_responded_since(&self, age: Duration) -> bool {
         self.last_response.get().is_some_and(|response| response > age)
+    }
+
+    #[inline]
+    pub(in crate::upstream) fn record_uncompared_response(&self, age: Duration) {
+        self.last_uncompared_response.set(age);
+    }
+
+    /// The backend's age at its latest response of either kind.
+    pub(in crate::upstream) fn latest_response(&self) -> Option<Duration> {
+        self.last_response.get().max(self.last_uncompared_response.get())
     }
 
     pub(in crate::upstream) fn record_failure(&self, age: Duration) {

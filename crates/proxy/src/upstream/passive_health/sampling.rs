@@ -53,8 +53,10 @@ impl Lease {
         result: RequestResult,
         (sent_at, now): (Instant, Instant),
     ) {
-        let Some(sampler) = &self.backend().sampler else { return };
         let counters = self.counters();
+        let Some(sampler) = &self.backend().sampler else {
+            return counters.activity.record_uncompared_response(counters.age(now));
+        };
         counters.activity.record_response(counters.age(now));
         if let Some(sample) = sample {
             sample.finish(result, now);
