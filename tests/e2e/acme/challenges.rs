@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::ca::{Ca, CaOptions, EAB_KEY};
 use super::client::Connection;
-use super::front::{CHALLENGE, NEW_ACCOUNT};
+use super::front::NEW_ACCOUNT;
 use super::scenario;
 use super::site::{GATEWAY, REDIRECT, Site, https, ip, rules, served, wait_for};
 use crate::harness::backend::Backend;
@@ -82,7 +82,7 @@ fn failed_challenge_falls_back_to_the_next_type_and_blocks_no_other_name() {
         // A renewal starts with the type that worked.
         site.run(0, "certificates renew ok.test");
         site.wait_for_renewal(&ca, "ok.test", &serial);
-        assert_eq!(ca.front().calls(CHALLENGE).len(), 5);
+        assert_eq!(ca.counts(), [1, 5, 2]);
 
         site.change_dns("clear-servfail", &json!({"host": "gone.test."}));
         site.run(0, "certificates renew gone.test");
