@@ -22,7 +22,10 @@ fn unknown_keys_share_rate_limited_fetches() {
     let (issuer, web) = (Issuer::start(), free_loopback_addr());
     let [old, new, unknown] = sign(&issuer.url, ["ES256", "EdDSA", "ES384"]);
     issuer.publish(&key_set([&old]));
-    let _node = Node::start(Host::local(), "n", &config(web, &format!("issuer: '{}'", issuer.url)));
+    let node = Node::start(Host::local(), "n", &config(web, &format!("issuer: '{}'", issuer.url)));
+    // A token that arrives before the first keys could request a fetch, and start the cooldown.
+    let poll = paced(|| node.metric("tidegate_jwks_keys", &[]).filter(|keys| *keys > 0.0));
+    wait_until("the node has the first keys", DEFAULT_TIMEOUT, poll);
     wait_for_status(web, &old.token, 200);
 
     issuer.publish(&key_set([&new]));
