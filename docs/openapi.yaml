@@ -1646,14 +1646,6 @@ components:
 
   schemas:
     # These bodies have no complete type in the admin code, so their schemas are written by hand.
-    BrokenLink:
-      type: "object"
-      required: ["node", "peer"]
-      description: "Two live members that reach each other only through other nodes."
-      properties:
-        node: {type: "string", description: "The name of one node."}
-        peer: {type: "string", description: "The name of the other node."}
-
     Error:
       type: object
       required: [error]
@@ -2034,6 +2026,14 @@ components:
       properties:
         answer: {$ref: "#/components/schemas/Bans", description: "The same content as without `?nodes=all`."}
         node: {type: "string", description: "Node name."}
+
+    BrokenLink:
+      type: "object"
+      required: ["node", "peer"]
+      description: "Two live members that reach each other only through other nodes."
+      properties:
+        node: {type: "string", description: "The name of one node."}
+        peer: {type: "string", description: "The name of the other node."}
 
     BucketUsage:
       type: "object"
