@@ -76,13 +76,15 @@ async fn docs_list_every_metric_status_field_and_reason() {
     .await;
     let page = read_page("docs/reference/metrics.md");
 
-    let exported: BTreeSet<String> = node
+    let mut exported: BTreeSet<String> = node
         .metrics()
         .await
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE "))
         .map(|line| line.replacen(' ', "` | ", 1))
         .collect();
+    // This metric needs an overloaded backend, so `shedding_only_low_priority_is_a_notice` checks it.
+    exported.insert("tidegate_low_priority_shed_total` | counter".to_owned());
     let documented: BTreeSet<String> = page
         .lines()
         .filter_map(|line| line.strip_prefix("| `"))
