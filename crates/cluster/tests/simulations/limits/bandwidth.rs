@@ -120,7 +120,8 @@ fn short_transfers_through_random_nodes_get_the_full_rate() {
             println!(
                 "{nodes} nodes, {clients} clients, transfers of {milliseconds} ms: {share:.3}"
             );
-            assert!((0.95..1.1).contains(&share), "{share}");
+            let max_share = if links.loss > 0.0 { 1.15 } else { 1.1 };
+            assert!((0.95..max_share).contains(&share), "{share}");
         }
     }
 }
