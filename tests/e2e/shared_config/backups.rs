@@ -87,7 +87,7 @@ fn former_member_joins_a_restored_cluster_without_its_later_state() {
     let [lb1, lb2] = &mut site.nodes[..] else { unreachable!() };
     lb2.stop();
     lb1.stop();
-    restore(lb1, "--force").expect(true, &[]);
+    restore(lb1, "--force --node-name lb1").expect(true, &[]);
     lb1.start();
     lb1.wait_for(|status| status["ready"] == true);
     join(lb2, &format!("{} --force", invite(lb1)), "lb2").expect(true, &[]);
