@@ -31,7 +31,7 @@ pub struct Manifest {
     pub version: String,
     /// The name of the node that wrote it.
     pub node: String,
-    /// That node's gossip address, or `None` for a standalone node.
+    /// The writing node's gossip address, or `None` for a standalone node.
     pub address: Option<SocketAddr>,
     /// The TCP cluster ports of the members and the seeds, as `HOST:PORT`.
     pub members: BTreeSet<String>,

@@ -150,7 +150,7 @@ impl Drop for Destination<'_> {
 }
 
 /// Removes the host's rotated keys of the inviting cluster, which would override the keys in `admission`.
-/// They differ if the cluster was restored from a backup that precedes a rotation.
+/// The two keyrings differ if the cluster was restored from a backup that precedes a rotation.
 fn remove_superseded_keys(state_dir: &Path, admission: &Admission) -> Result<(), CliError> {
     if let Ok(Some(rotated)) = ActiveKeys::read(state_dir)
         && Keyring::parse(&admission.keys).is_ok_and(|keys| keys.is_same_cluster(&rotated.keyring))

@@ -24,9 +24,9 @@ const MAX_BLIND_RETRANSMITS: usize = 3;
 /// Whether a peer implements the usage protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::limits) enum ProtocolSupport {
-    /// It has sent a usage message.
+    /// The peer has sent a usage message.
     Current,
-    /// It sends other gossip, but ignores usage requests.
+    /// The peer sends other gossip, but ignores usage requests.
     Legacy,
     /// There is no evidence yet.
     Unknown,

@@ -86,7 +86,7 @@ impl OverrideDelivery {
         let Some(cluster) = &self.cluster else { return absent };
         let members = cluster.members();
         for node in self.attendance.absent_members() {
-            // That list is updated periodically, so it can include a node that has just joined.
+            // Absences are updated periodically, so `node` may have joined since.
             let has_joined = members.iter().any(|member| {
                 member.state.is_active() && member.address.0.to_string() == node.address
             });

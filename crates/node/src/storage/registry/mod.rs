@@ -15,11 +15,11 @@ pub struct Item {
     pub name: &'static str,
     /// Describes the contents in messages, as in "the revoked API keys".
     pub contents: &'static str,
-    /// What happens when the host moves to another cluster.
+    /// The policy for a host that moves to another cluster.
     pub scope: Scope,
-    /// What happens when the item is deleted while the node runs.
+    /// The policy for an item that is deleted while the node runs.
     pub repair: Repair,
-    /// What happens when the item is unreadable at startup.
+    /// The policy for an item that is unreadable at startup.
     pub damage: Damage,
     /// How the item enters a backup.
     pub backup: Backup,
