@@ -344,7 +344,7 @@ async fn auto_moves_the_queue_from_the_backend_to_the_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn auto_limits_a_backend_whose_clients_give_up() {
-    const PATIENCE: Duration = Duration::from_millis(600);
+    const CLIENT_TIMEOUT: Duration = Duration::from_millis(600);
     for size in [1, 3] {
         let backend = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = backend.local_addr().unwrap();
@@ -355,7 +355,7 @@ async fn auto_limits_a_backend_whose_clients_give_up() {
             clients.push(send(node, "a").await);
             at_backend.push(accept(&backend, "a").await);
         }
-        sleep(PATIENCE).await;
+        sleep(CLIENT_TIMEOUT).await;
         assert!(!has_limit(&nodes[0]).await);
         for (client, stream) in clients.into_iter().zip(&mut at_backend) {
             abandon(client, stream).await;

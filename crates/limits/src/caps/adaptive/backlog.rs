@@ -145,11 +145,11 @@ impl Backlog {
         now: Instant,
         sent_at: Instant,
         latency: f64,
-        tells: Tells,
+        sample_kind: Tells,
     ) -> Departure {
         self.last_end_at = now;
         let position = self.count_until(sent_at);
-        let has_response = tells == Tells::Latency;
+        let has_response = sample_kind == Tells::Latency;
         if has_response {
             let max = if position == 0 { MAX_TYPICAL_IF_OVERTAKEN } else { MAX_TYPICAL };
             self.typical_latency += (latency.min(max) - self.typical_latency) / 16.0;

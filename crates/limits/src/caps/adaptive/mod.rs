@@ -206,13 +206,13 @@ impl State {
         self.ramp.begin(sent_at, ahead);
     }
 
-    fn end(&mut self, now: Instant, Ending { took, tells }: Ending) {
+    fn end(&mut self, now: Instant, Ending { took, tells: sample_kind }: Ending) {
         let sent_at = now.checked_sub(took).unwrap_or(now);
         let latency = took.as_secs_f64();
-        if tells == Tells::AtLeast {
+        if sample_kind == Tells::AtLeast {
             self.record_loss(now, sent_at);
         }
-        match self.backlog.end(now, sent_at, latency, tells) {
+        match self.backlog.end(now, sent_at, latency, sample_kind) {
             Departure::Sampled(sample) => return self.observe(&sample, now),
             Departure::Bypassed => self.losses.record_timely_response(),
             Departure::Failed => {

@@ -200,9 +200,9 @@ fn streamed_llm_responses_are_not_limited() {
 
 #[test]
 fn abandoned_long_polls_and_llm_requests_are_not_limited() {
-    let polls = Flow { patience: 3.0, closes_when_abandoned: true, ..flow(10, 30.0, 10..60) };
+    let polls = Flow { timeout: 3.0, closes_when_abandoned: true, ..flow(10, 30.0, 10..60) };
     assert_harmless(&[flow(5, 0.05, 0..60), polls]);
-    assert_harmless(&[Flow { patience: 4.0, closes_when_abandoned: true, ..flow(6, 4.0, 0..60) }]);
+    assert_harmless(&[Flow { timeout: 4.0, closes_when_abandoned: true, ..flow(6, 4.0, 0..60) }]);
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn wave_of_slower_requests_at_a_quiet_site_is_not_limited() {
 
 #[test]
 fn slower_requests_after_a_surge_are_served() {
-    let searches = |period| Flow { needs_worker: false, patience: 15.0, ..flow(30, 1.5, period) };
+    let searches = |period| Flow { needs_worker: false, timeout: 15.0, ..flow(30, 1.5, period) };
     let (before, surge) = (flow(12, 0.25, 0..10), flow(64, 0.25, 10..25));
     assert_on_time(
         4,
@@ -255,7 +255,7 @@ fn limit_that_is_enabled_during_an_overload_ends_it() {
 fn slow_requests_of_low_priority_leave_workers_to_the_others() {
     for (nodes, min) in [(1, 90.0), (3, 75.0)] {
         let crawler =
-            Flow { is_low_priority: true, sigma: 0.3, patience: 15.0, ..flow(4, 4.0, 15..55) };
+            Flow { is_low_priority: true, sigma: 0.3, timeout: 15.0, ..flow(4, 4.0, 15..55) };
         assert_on_time_at(
             cluster(nodes, 4),
             &[(flow(6, 0.1, 0..15), 99.0), (flow(6, 0.1, 15..55), min), (crawler, 38.0)],
@@ -287,12 +287,12 @@ fn limit_falls_during_timeouts_and_recovers() {
     let mut now = Instant::now();
     let cap = AdaptiveCap::new(500, now, Duration::ZERO);
     let mut in_flight = std::collections::VecDeque::new();
-    let mut limit_after = |seconds: u32, took: Duration, tells: Tells| {
+    let mut limit_after = |seconds: u32, took: Duration, sample_kind: Tells| {
         for _ in 0..100 * seconds {
             now += Duration::from_millis(10);
             while in_flight.front().is_some_and(|sent_at| now >= *sent_at + took) {
                 let took = now - in_flight.pop_front().unwrap();
-                cap.end(now, Ending { took, tells }, in_flight.len() as u32 + 1, 0);
+                cap.end(now, Ending { took, tells: sample_kind }, in_flight.len() as u32 + 1, 0);
             }
             if (in_flight.len() as u32) < cap.limit() {
                 cap.begin_at(now);

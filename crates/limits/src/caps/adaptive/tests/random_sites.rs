@@ -69,7 +69,7 @@ fn draw_site(is_overloaded: bool, rng: &mut StdRng) -> Scenario {
         flows.push(draw_wave(&pages, (peak - load) * all_workers, rng));
     } else if is_overloaded {
         // No limit helps if the work alone takes longer than the clients wait.
-        slowdown = (peak / load).min(pages.patience / pages.mean / 3.0);
+        slowdown = (peak / load).min(pages.timeout / pages.mean / 3.0);
         load = (peak / slowdown).min(0.8);
     } else {
         slowdown = peak / load;
@@ -104,7 +104,7 @@ fn draw_pages(all_workers: f64, rng: &mut StdRng) -> Flow {
     let mean = log_uniform(0.03..1.0, rng).max(all_workers / MAX_CAPACITY);
     Flow {
         sigma: rng.random_range(0.2..1.2),
-        patience: log_uniform(2.0..15.0, rng).max(6.0 * mean),
+        timeout: log_uniform(2.0..15.0, rng).max(6.0 * mean),
         cancelled_share: sometimes(0.5, 0.0..0.1, rng),
         closes_when_abandoned: rng.random_bool(0.3),
         ..flow(0, mean, 0..END)
@@ -116,8 +116,8 @@ fn draw_mix(pages: Flow, busy_workers: f64, rng: &mut StdRng) -> [Flow; 2] {
     let share = sometimes(0.4, 0.02..0.2, rng);
     let mean = pages.mean * rng.random_range(3.0..10.0);
     let rate = busy_workers / (pages.mean + share * mean);
-    let patience = pages.patience.max(3.0 * mean);
-    [Flow { rate, ..pages.clone() }, Flow { rate: share * rate, mean, patience, ..pages }]
+    let timeout = pages.timeout.max(3.0 * mean);
+    [Flow { rate, ..pages.clone() }, Flow { rate: share * rate, mean, timeout, ..pages }]
 }
 
 /// Draws additional traffic for the event, which may be slower or have a low priority.
@@ -127,7 +127,7 @@ fn draw_wave(pages: &Flow, busy_workers: f64, rng: &mut StdRng) -> Flow {
         rate: busy_workers / mean,
         mean,
         period: EVENT,
-        patience: pages.patience.max(4.0 * mean),
+        timeout: pages.timeout.max(4.0 * mean),
         is_low_priority: rng.random_bool(0.3),
         ..pages.clone()
     }
@@ -147,7 +147,7 @@ fn draw_workerless_flows(pages: &Flow, rng: &mut StdRng) -> [Flow; 2] {
         mean: rng.random_range(10.0..30.0),
         sigma: 0.1,
         period: rng.random_range(0..60)..END,
-        patience: rng.random_range(10.0..60.0),
+        timeout: rng.random_range(10.0..60.0),
         ..cached.clone()
     };
     [cached, polls]

@@ -43,7 +43,7 @@ pub(super) struct Flow {
     /// How long the slot stays taken after the response has started.
     pub(super) streams_for: f64,
     /// A client leaves after this time.
-    pub(super) patience: f64,
+    pub(super) timeout: f64,
     /// The share of clients that leave early for no reason, as when a tab is closed.
     pub(super) cancelled_share: f64,
     /// The backend closes the connection when the client leaves, but still does the work.
@@ -79,7 +79,7 @@ pub(super) fn flow(rate: impl Into<f64>, mean: f64, period: Range<u32>) -> Flow 
         is_low_priority: false,
         time_slice: f64::INFINITY,
         streams_for: 0.0,
-        patience: (3.0 * mean).max(3.0),
+        timeout: (3.0 * mean).max(3.0),
         cancelled_share: 0.0,
         closes_when_abandoned: false,
     }
@@ -115,11 +115,11 @@ impl Flow {
         let radius = (-2.0 * (1.0 - rng.random::<f64>()).ln()).sqrt();
         let normal = radius * (TAU * rng.random::<f64>()).cos();
         let work = self.mean * (self.sigma * (normal - self.sigma / 2.0)).exp().min(15.0);
-        let mut patience = self.patience;
+        let mut timeout = self.timeout;
         if rng.random_bool(self.cancelled_share) {
-            patience = patience.min(rng.random_range(0.0..2.0 * self.mean));
+            timeout = timeout.min(rng.random_range(0.0..2.0 * self.mean));
         }
-        Request { flow, arrived_at, leaves_at: arrived_at + patience, work }
+        Request { flow, arrived_at, leaves_at: arrived_at + timeout, work }
     }
 }
 

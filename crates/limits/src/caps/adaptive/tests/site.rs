@@ -140,12 +140,12 @@ impl Site<'_> {
                     node.caps[backend].record_abandoned(now, sent_at);
                 }
             }
-            Event::End(Attempt { request, backend, sent_at }, tells)
+            Event::End(Attempt { request, backend, sent_at }, sample_kind)
                 if sent_at > node.started_at =>
             {
-                let ending = Ending { took: now - sent_at, tells };
+                let ending = Ending { took: now - sent_at, tells: sample_kind };
                 node.caps[backend].end(now, ending, node.in_flight[backend], 0);
-                if tells == Tells::Latency && self.now < request.leaves_at {
+                if sample_kind == Tells::Latency && self.now < request.leaves_at {
                     node.low_priority_cap.end(sent_at, now);
                 }
             }
@@ -258,10 +258,10 @@ impl Site<'_> {
             _ if flow.closes_when_abandoned => 0.0,
             _ => ABANDONED_HOLD,
         };
-        let tells = if end > leaves_at + hold { Tells::AtLeast } else { Tells::Latency };
+        let sample_kind = if end > leaves_at + hold { Tells::AtLeast } else { Tells::Latency };
         let end = end.min(leaves_at + hold);
         if self.limit == Limit::Auto {
-            self.schedule(end, node, Event::End(attempt, tells));
+            self.schedule(end, node, Event::End(attempt, sample_kind));
         }
         self.schedule(end + flow.streams_for, node, Event::Release(attempt));
     }
