@@ -62,6 +62,28 @@ fn one_of_two_nodes_with_different_keys_is_always_ready() {
     lb2.wait_for_output("health", "locked out");
 }
 
+#[test]
+#[ignore = "release: needs root, and waits for several restarts"]
+fn wiped_nodes_with_a_retired_key_do_not_confirm_each_other() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_and_rotate(3);
+    let (healthy, wiped) = site.nodes.split_first_mut().unwrap();
+    wiped.iter_mut().for_each(Member::kill);
+    for node in &mut *wiped {
+        fs::remove_dir_all(node.state_path("")).unwrap();
+        node.start();
+    }
+    for node in &*wiped {
+        node.wait_for_output("health", "locked out: this node has no rules");
+    }
+    healthy.kill();
+    healthy.start();
+    healthy.wait_for(|status| runs(status, 1));
+    for node in &*wiped {
+        node.wait_for_output("health", "locked out: this node has no rules");
+    }
+}
+
 /// Starts a cluster with rules, and retires the key that is in the key files.
 fn start_and_rotate(size: usize) -> Site {
     let site = Site::start(size);

@@ -1,7 +1,7 @@
 //! Detects that a node has started with gossip keys that its cluster no longer accepts.
 //!
 //! Anyone can send a datagram that cannot be decrypted, so a node with rules relies only on the TLS
-//! handshakes that it starts with known peers. The check ends for good when the node finds a peer.
+//! handshakes that it starts with known peers. The check ends for good when a peer confirms the keys.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -11,13 +11,14 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidegate_base::common::time;
 use tidegate_cluster::replication::channel::{Authentication, Channel};
+use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_cluster::wire::Reason;
 use tidegate_cluster::{Cluster, ClusterPlan, resolve_seeds};
 use tidegate_net::Resolver;
 use tidegate_net::resolver::interface_addresses;
 use tokio::time::sleep;
 
-use super::key_evidence::{KeyEvidence, KeyStatus};
+use super::key_evidence::{DATAGRAM_TTL, KeyEvidence, KeyStatus};
 use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::{ActiveConfig, Tasks};
 use crate::storage::state_owner::StateOwner;
@@ -37,6 +38,8 @@ pub(crate) struct KeyCheck {
     channel: Option<Arc<Channel>>,
     resolver: Resolver,
     is_successor: bool,
+    started: Instant,
+    initial_keys: Option<Arc<Keyring>>,
     evidence: Mutex<KeyEvidence>,
 }
 
@@ -58,7 +61,17 @@ impl KeyCheck {
         let needs_test =
             channel.is_some() && !is_successor && !has_new_keys && (has_seeds || has_saved_peers);
         let evidence = Mutex::new(KeyEvidence::new(needs_test));
-        KeyCheck { config, cluster, channel, resolver, is_successor, evidence }
+        let initial_keys = cluster.as_ref().and_then(|cluster| cluster.keyring());
+        KeyCheck {
+            config,
+            cluster,
+            channel,
+            resolver,
+            is_successor,
+            started: time::now(),
+            initial_keys,
+            evidence,
+        }
     }
 
     /// Why the node must neither be ready nor hold a floating IP.
@@ -69,8 +82,11 @@ impl KeyCheck {
         }
         let cause = match self.status(time::now()) {
             KeyStatus::Usable => return None,
-            _ if self.cluster.as_ref()?.has_active_peer() => return None,
+            _ if self.is_confirmed_by_peer(self.cluster.as_ref()?) => return None,
             KeyStatus::Untested => return Some("starting: testing the gossip keys".to_owned()),
+            KeyStatus::Rejected if self.awaits_rules() => {
+                "this node has no rules, and a peer rejects its gossip key or label"
+            }
             KeyStatus::Rejected => "most peers reject this node's gossip key or label",
             KeyStatus::CannotDecrypt => "this node has no rules and cannot decrypt incoming gossip",
         };
@@ -83,6 +99,19 @@ impl KeyCheck {
     fn status(&self, now: Instant) -> KeyStatus {
         let has_rules = !self.config.plan().rules.is_empty();
         self.evidence.lock().status(has_rules, now)
+    }
+
+    /// Whether the node has no rules, and expects them from the shared configuration.
+    fn awaits_rules(&self) -> bool {
+        let plan = self.config.plan();
+        plan.rules.is_empty() && plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config)
+    }
+
+    /// Wiped hosts with the same retired key accept each other. A peer therefore counts only once
+    /// this node has rules, or has replaced the keys with which it started.
+    fn is_confirmed_by_peer(&self, cluster: &Cluster) -> bool {
+        cluster.has_active_peer()
+            && (!self.awaits_rules() || cluster.keyring() != self.initial_keys)
     }
 
     /// The push/pull addresses of the seeds and of the members that `state_dir` lists.
@@ -106,12 +135,16 @@ impl KeyCheck {
     async fn poll(&self, channel: &Channel) -> Option<Vec<SocketAddr>> {
         let (cluster, plan) = (self.cluster.as_ref()?, self.config.boot_plan.cluster.as_ref()?);
         let now = time::now();
-        if self.status(now) == KeyStatus::Untested && !cluster.has_active_peer() {
+        let is_confirmed = self.is_confirmed_by_peer(cluster);
+        if self.status(now) == KeyStatus::Untested && !is_confirmed {
             return Some(self.known_peers(cluster, plan).await);
         }
         let has_rules = !self.config.plan().rules.is_empty();
         let mut evidence = self.evidence.lock();
-        if cluster.has_active_peer() || has_rules && evidence.rejecting_peers().is_empty() {
+        // The members of an existing cluster would have contacted this node by now.
+        let is_new_cluster =
+            cluster.has_active_peer() && evidence.is_clear() && now >= self.started + DATAGRAM_TTL;
+        if is_confirmed || is_new_cluster || has_rules && !evidence.needs_handshakes() {
             *evidence = KeyEvidence::default();
             channel.set_accepting(true);
             return None;
@@ -123,7 +156,7 @@ impl KeyCheck {
     fn record(&self, channel: &Channel, results: &[(SocketAddr, Authentication)]) {
         let now = time::now();
         let previous = self.status(now);
-        self.evidence.lock().record_handshakes(results, now);
+        self.evidence.lock().record_handshakes(results, self.awaits_rules(), now);
         let (status, peers) = (self.status(now), self.evidence.lock().rejecting_peers().to_vec());
         if status == KeyStatus::Rejected && previous != status {
             tracing::error!(target: LOG_TARGET, ?peers, "peers reject this node's gossip key or label");

@@ -1,4 +1,4 @@
-//! Decides whether a node that has not found a peer yet is locked out of its cluster.
+//! Decides whether a node that has just started is locked out of its cluster.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -10,14 +10,14 @@ const RETEST_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many rounds without a response, the node presumes that it is the last one running.
 const MAX_SILENT_ROUNDS: u32 = 3;
 /// How long an undecryptable datagram counts. Nodes contact a missing seed at least once a minute.
-const DATAGRAM_TTL: Duration = Duration::from_secs(90);
+pub(super) const DATAGRAM_TTL: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyStatus {
     /// The handshakes at startup have not finished.
     Untested,
     Usable,
-    /// Most peers rejected the keys at startup, and at least one of them still does.
+    /// Peers rejected the keys at startup, and at least one of them still does.
     Rejected,
     /// The node has no rules, and receives gossip with other keys.
     CannotDecrypt,
@@ -28,6 +28,8 @@ pub(super) struct KeyEvidence {
     needs_test: bool,
     /// The peers that locked this node out at startup.
     rejecting_peers: Vec<SocketAddr>,
+    /// The peers of a startup test that has had no success, and too few failures for a lockout.
+    undecided_peers: Vec<SocketAddr>,
     tested_at: Option<Instant>,
     silent_rounds: u32,
     undecryptable_count: u64,
@@ -60,16 +62,31 @@ impl KeyEvidence {
         &self.rejecting_peers
     }
 
+    /// Whether further handshakes can change the status.
+    pub(super) fn needs_handshakes(&self) -> bool {
+        self.needs_test || !self.rejecting_peers.is_empty() || !self.undecided_peers.is_empty()
+    }
+
+    /// Whether neither handshakes nor datagrams leave any doubt about the keys.
+    pub(super) fn is_clear(&self) -> bool {
+        !self.needs_handshakes() && self.undecryptable_at.is_none()
+    }
+
     /// The peers to test again now.
     pub(super) fn due_peers(&self, now: Instant) -> Vec<SocketAddr> {
         let is_due = self.tested_at.is_none_or(|at| now >= at + RETEST_INTERVAL);
-        if is_due { self.rejecting_peers.clone() } else { Vec::new() }
+        if !is_due {
+            return Vec::new();
+        }
+        self.rejecting_peers.iter().chain(&self.undecided_peers).copied().collect()
     }
 
-    /// Records one round of handshakes. Only the first round can lock the node out.
+    /// Records one round of handshakes. A later round can lock the node out only if the first round
+    /// had a failure, and no handshake has succeeded since.
     pub(super) fn record_handshakes(
         &mut self,
         results: &[(SocketAddr, Authentication)],
+        awaits_rules: bool,
         now: Instant,
     ) {
         let is_first_round = std::mem::take(&mut self.needs_test);
@@ -81,10 +98,24 @@ impl KeyEvidence {
         self.tested_at = Some(now);
         self.silent_rounds =
             if failed.is_empty() { self.silent_rounds.saturating_add(1) } else { 0 };
-        if results.iter().any(|(_, result)| *result == Authentication::Succeeded) {
+        let successes =
+            results.iter().filter(|(_, result)| *result == Authentication::Succeeded).count();
+        let is_rejected = if awaits_rules {
+            // The peers that accept the keys may have been wiped together with this node.
+            !failed.is_empty() && failed.len() >= successes
+        } else {
+            successes == 0 && failed.len() * 2 > results.len()
+        };
+        if is_rejected {
+            if is_first_round || !self.undecided_peers.is_empty() {
+                self.rejecting_peers = failed;
+                self.undecided_peers.clear();
+            }
+        } else if successes > 0 {
             self.rejecting_peers.clear();
-        } else if is_first_round && failed.len() * 2 > results.len() {
-            self.rejecting_peers = failed;
+            self.undecided_peers.clear();
+        } else if is_first_round && !failed.is_empty() {
+            self.undecided_peers = results.iter().map(|(peer, _)| *peer).collect();
         }
     }
 
@@ -106,12 +137,17 @@ mod tests {
     use super::*;
 
     fn status_after(rounds: &[&[Authentication]]) -> KeyStatus {
+        evidence_after(rounds, false).status(true, time::now())
+    }
+
+    fn evidence_after(rounds: &[&[Authentication]], awaits_rules: bool) -> KeyEvidence {
         let (mut evidence, now) = (KeyEvidence::new(true), time::now());
         for round in rounds {
             let peers = (1..).map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
-            evidence.record_handshakes(&Vec::from_iter(peers.zip(round.iter().copied())), now);
+            let results = Vec::from_iter(peers.zip(round.iter().copied()));
+            evidence.record_handshakes(&results, awaits_rules, now);
         }
-        evidence.status(true, now)
+        evidence
     }
 
     #[test]
@@ -121,6 +157,27 @@ mod tests {
         assert_eq!(status_after(&[&[Failed, Unknown]]), Usable);
         assert_eq!(status_after(&[&[Unknown], &[Failed]]), Usable);
         assert_eq!(status_after(&[&[]]), Usable);
+    }
+
+    #[test]
+    fn startup_test_continues_after_a_failure_until_it_is_decided() {
+        let first = &[Failed, Unknown];
+        let undecided = evidence_after(&[first], false);
+        assert!(undecided.needs_handshakes());
+        assert_eq!(undecided.due_peers(time::now() + RETEST_INTERVAL).len(), 2);
+        assert_eq!(status_after(&[first, &[Unknown, Unknown], &[Failed, Failed]]), Rejected);
+        assert_eq!(status_after(&[first, &[Failed, Succeeded], &[Failed, Failed]]), Usable);
+        assert!(evidence_after(&[&[Unknown, Unknown]], false).is_clear());
+    }
+
+    #[test]
+    fn node_without_rules_needs_more_successes_than_failures() {
+        let status =
+            |round: &[Authentication]| evidence_after(&[round], true).status(false, time::now());
+        assert_eq!(status(&[Failed, Succeeded]), Rejected);
+        assert_eq!(status(&[Failed, Unknown]), Rejected);
+        assert_eq!(status(&[Failed, Succeeded, Succeeded]), Usable);
+        assert_eq!(status(&[Unknown, Unknown]), Usable);
     }
 
     #[test]
