@@ -313,11 +313,26 @@ pub(super) fn check_peers(facts: &Facts) -> CheckResult {
             Some(arrived) => !arrived,
             None => is_established && age_s.is_none_or(|age_s| age_s > max_silence),
         };
-        if is_blocked(link.reached_back, link.heard_s) {
+        // The probe needs TCP. If it has no result, gossip still detects that UDP is blocked.
+        let is_broken = link.reached.is_none()
+            && gossip.broken_links.iter().any(|broken| {
+                let ends = [&broken.node, &broken.peer];
+                ends.contains(&&node.status.node) && ends.contains(&&link.node)
+            });
+        if is_broken && link.reached_back != Some(true) {
+            let problem = "UDP is blocked in one or both directions".to_owned();
+            let command = format!("{} && {}", allow_inbound("udp"), allow_outbound("udp"));
+            add_finding(problem, "UDP to and from the peer", command);
+        } else if is_blocked(link.reached_back, link.heard_s) {
             let problem = "no UDP datagrams arrive from the peer".to_owned();
             add_finding(problem, "UDP from the peer", allow_inbound("udp"));
         }
-        if (link.asked || link.reached.is_some()) && is_blocked(link.reached, link.hears_s) {
+        let is_outbound_blocked = if is_broken {
+            link.reached_back == Some(true)
+        } else {
+            (link.asked || link.reached.is_some()) && is_blocked(link.reached, link.hears_s)
+        };
+        if is_outbound_blocked {
             let problem = "no UDP datagrams from this node reach the peer".to_owned();
             add_finding(problem, "UDP to the peer", allow_outbound("udp"));
         }

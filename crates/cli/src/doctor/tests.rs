@@ -2,8 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use tidegate_admin::api_types::{
-    AbsentPeerLink, Backend, CertificateStatus, GossipStatus, Member, PeerLink, PeerLinks,
-    StateStatus, UnservedRule,
+    AbsentPeerLink, Backend, BrokenLink, CertificateStatus, GossipStatus, Member, PeerLink,
+    PeerLinks, StateStatus, UnservedRule,
 };
 
 use super::host::ConnectionCounts;
@@ -534,6 +534,26 @@ fn absent_peer_is_diagnosed_from_probe_results() {
             assert!(finding.measured.contains(expected_text), "{}", finding.measured);
             assert!(!finding.needed.is_empty() && !finding.why.is_empty());
         }
+    }
+}
+
+#[test]
+fn broken_link_reveals_blocked_udp_while_tcp_is_blocked_too() {
+    for (other_end, reached_back, expected) in [
+        ("lb1", None, vec!["UDP to and from the peer", "TCP to the peer"]),
+        ("lb1", Some(true), vec!["UDP to the peer", "TCP to the peer"]),
+        ("lb3", None, vec!["TCP to the peer"]),
+    ] {
+        let mut facts = healthy_facts();
+        let link = link_mut(&mut facts);
+        link.asked = false;
+        link.reached_back = reached_back;
+        link.fault = Some("timed out".to_owned());
+        let broken = BrokenLink { node: other_end.to_owned(), peer: "lb2".to_owned() };
+        node_mut(&mut facts).status.gossip.as_mut().unwrap().broken_links = vec![broken];
+        let findings = super::cluster::check_peers(&facts).unwrap();
+        let needed: Vec<_> = findings.iter().map(|finding| finding.needed.as_str()).collect();
+        assert_eq!(needed, expected);
     }
 }
 
