@@ -74,6 +74,7 @@ impl<'a> Destination<'a> {
         template: &NodeTemplate,
         mut node: NewNode,
         admission: &Admission,
+        keyring: &Keyring,
     ) -> Result<(), CliError> {
         let location = Location::for_file(self.file);
         let state_dir = location.state_dir.unwrap_or(DEFAULT_STATE_DIR);
@@ -91,7 +92,7 @@ impl<'a> Destination<'a> {
             install(&self.dir.join(name), text.as_bytes(), Access { owner, ..Access::PRIVATE })?;
             node.settings.push((field, name.to_owned()));
         }
-        remove_superseded_keys(&self.dir.join(state_dir), admission)?;
+        remove_superseded_keys(&self.dir.join(state_dir), keyring)?;
         let (settings, warnings) = template.render(&node);
         let text = format!("{HEADER}\n{SHARED_RULES}{settings}");
         install(self.file, text.as_bytes(), config_access(owner))?;
@@ -149,11 +150,11 @@ impl Drop for Destination<'_> {
     }
 }
 
-/// Removes the host's rotated keys of the inviting cluster, which would override the keys in `admission`.
+/// Removes the host's rotated keys of the inviting cluster, which would override `keyring`.
 /// The two keyrings differ if the cluster was restored from a backup that precedes a rotation.
-fn remove_superseded_keys(state_dir: &Path, admission: &Admission) -> Result<(), CliError> {
+fn remove_superseded_keys(state_dir: &Path, keyring: &Keyring) -> Result<(), CliError> {
     if let Ok(Some(rotated)) = ActiveKeys::read(state_dir)
-        && Keyring::parse(&admission.keys).is_ok_and(|keys| keys.is_same_cluster(&rotated.keyring))
+        && keyring.is_same_cluster(&rotated.keyring)
     {
         let path = state_dir.join(ROTATED_KEYS.name);
         fs::remove_file(&path).map_err(|error| write_error(&path, error))?;

@@ -83,9 +83,9 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
     destination.check_paths(&paths)?;
     let local = LocalNode::new(args, bind, source_ip)?;
 
-    let admission = redeem(&args.member, &token, &local)?;
+    let (admission, keyring) = redeem(&args.member, &token, &local)?;
     let template = NodeTemplate::parse(&admission.settings).map_err(failed)?;
-    destination.write(&template, local.into_settings(args, &admission), &admission)?;
+    destination.write(&template, local.into_settings(args, &admission), &admission, &keyring)?;
     if admission.has_local_rules {
         print_note(format_args!(
             "warning: the member's rules are only in its own file, so this node serves nothing \
@@ -153,14 +153,18 @@ fn read_token(args: &JoinArgs) -> Result<JoinToken, CliError> {
 }
 
 /// Uses up `token`, and checks that the response comes from the cluster that issued it.
-fn redeem(member: &Endpoint, token: &JoinToken, local: &LocalNode) -> Result<Admission, CliError> {
+fn redeem(
+    member: &Endpoint,
+    token: &JoinToken,
+    local: &LocalNode,
+) -> Result<(Admission, Keyring), CliError> {
     let request = JoinRequest::Redeem { name: local.name.clone(), address: local.advertised };
     let (response, _) = member::send(member, token, &request)?;
     let JoinResponse::Admission(admission) = response else {
         return Err(member::rejection(member, response));
     };
-    if !Keyring::parse(&admission.keys).is_ok_and(|keyring| token.is_for_cluster(&keyring)) {
-        return Err(failed(format!("{member} is not in the cluster that issued the token")));
+    match Keyring::parse(&admission.keys) {
+        Ok(keyring) if token.is_for_cluster(&keyring) => Ok((admission, keyring)),
+        _ => Err(failed(format!("{member} is not in the cluster that issued the token"))),
     }
-    Ok(admission)
 }
