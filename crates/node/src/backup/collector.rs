@@ -132,7 +132,8 @@ impl Collector {
         }
         let (plan, state_dir) = (self.config.plan(), state_dir.to_owned());
         output.write(move |archive| local_files::add_settings(archive, &plan)).await?;
-        output.write(move |archive| local_files::add_state(archive, &state_dir)).await
+        let recovered = self.credentials.is_refilled().then_some(&registry::CREDENTIALS);
+        output.write(move |archive| local_files::add_state(archive, &state_dir, recovered)).await
     }
 
     /// Why `state_dir` lacks the cluster's current revision, if it does.

@@ -9,7 +9,7 @@ use tidegate_config::node_template::SavedSettings;
 
 use super::archive::Writer;
 use super::manifest::{FILES_DIR, SETTINGS, STATE_DIR};
-use crate::storage::registry::{self, Backup, Entry};
+use crate::storage::registry::{self, Backup, Entry, Item};
 
 /// Adds the running settings, and the referenced files in the configuration's directory.
 pub(super) fn add_settings(archive: &mut Writer, plan: &Plan) -> io::Result<()> {
@@ -26,12 +26,15 @@ pub(super) fn add_settings(archive: &mut Writer, plan: &Plan) -> io::Result<()> 
     Ok(())
 }
 
-/// Adds the items that the registry marks as [`Backup::Copy`].
-pub(super) fn add_state(archive: &mut Writer, state_dir: &Path) -> io::Result<()> {
+/// Adds the items that the registry marks as [`Backup::Copy`], and warns about damaged items
+/// other than `recovered`.
+pub(super) fn add_state(
+    archive: &mut Writer,
+    state_dir: &Path,
+    recovered: Option<&Item>,
+) -> io::Result<()> {
     for name in sorted_names(state_dir)? {
-        if let Some(Entry::Damaged(item)) = name.to_str().and_then(registry::classify)
-            && item.backup != Backup::Omit
-        {
+        if let Some(item) = incomplete_item(&name, recovered) {
             archive.manifest.warnings.push(format!(
                 "{} may be incomplete, because the node has set {} aside",
                 item.contents,
@@ -53,6 +56,16 @@ pub(super) fn is_copied(path: &Path) -> bool {
             }
             _ => false,
         })
+}
+
+/// The item that a backup may lack in part, if `name` is its damaged file.
+fn incomplete_item(name: &Path, recovered: Option<&Item>) -> Option<&'static Item> {
+    match registry::classify(name.to_str()?)? {
+        Entry::Damaged(item) if item.backup != Backup::Omit && recovered != Some(item) => {
+            Some(item)
+        }
+        _ => None,
+    }
 }
 
 fn add_tree(archive: &mut Writer, state_dir: &Path, path: &Path) -> io::Result<()> {
@@ -102,6 +115,15 @@ mod tests {
         for path in ["shared-config/quorum.json", "acme/write.new", "state.json", "acme2", ""] {
             assert!(!is_copied(Path::new(path)), "{path}");
         }
+    }
+
+    #[test]
+    fn damaged_file_causes_a_warning_until_its_item_is_recovered() {
+        let item = &registry::CREDENTIALS;
+        let name = PathBuf::from(format!("{}.damaged", item.name));
+        assert_eq!(incomplete_item(&name, None), Some(item));
+        assert_eq!(incomplete_item(&name, Some(&registry::USAGE)), Some(item));
+        assert_eq!(incomplete_item(&name, Some(item)), None);
     }
 
     #[test]

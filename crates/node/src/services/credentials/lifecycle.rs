@@ -100,8 +100,7 @@ impl Service for Arc<CredentialService> {
         let freshness = *self.store.freshness.borrow();
         let unconfirmed = (freshness == Freshness::Unconfirmed)
             .then(|| { "no peer has confirmed them since this node started; start or forget the absent nodes".to_owned() });
-        let is_refilled = self.expects_peers() && freshness == Freshness::Current;
-        let damage = if is_refilled { None } else { self.store.damage.clone() };
+        let damage = if self.is_refilled() { None } else { self.store.damage.clone() };
         let disk_error = self.store.disk_error();
         let problems = [
             ("API keys and tokens may be outdated", unconfirmed),

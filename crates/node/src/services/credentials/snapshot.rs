@@ -21,6 +21,11 @@ impl CredentialService {
         Ok(batch)
     }
 
+    /// Whether the peers have supplied any entries that this node lost with a damaged file.
+    pub(crate) fn is_refilled(&self) -> bool {
+        self.expects_peers() && *self.store.freshness.borrow() == Freshness::Current
+    }
+
     /// Why an export may lack some of the cluster's keys and tokens, if it may.
     pub(crate) fn export_gap(&self) -> Option<String> {
         if *self.store.freshness.borrow() != Freshness::Current {
