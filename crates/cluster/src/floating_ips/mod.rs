@@ -13,6 +13,7 @@ mod connectivity;
 mod coverage;
 #[cfg(test)]
 mod coverage_tests;
+mod detours;
 mod election;
 #[cfg(test)]
 mod partial_failure_tests;

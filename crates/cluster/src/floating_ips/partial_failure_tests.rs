@@ -118,7 +118,7 @@ fn only_ready_node_holds_whichever_gossip_is_lost() {
     for seed in seeds(12) {
         let (count, ready) = (2 + seed as usize % 2, seed as usize / 2 % 2);
         for lost in [[true, false], [false, true], [true, true]] {
-            // Two holders that hear only a third node do not know of each other.
+            // This case needs relayed heartbeats, which `tests/simulations` covers.
             if count == 3 && lost == [true, true] {
                 continue;
             }

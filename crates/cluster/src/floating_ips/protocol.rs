@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, NodeName};
 
+use super::detours::Detours;
 use super::election::{HEARTBEAT_INTERVAL, STANDBY_INTERVAL, TAKEOVER_TIMEOUT, UPGRADE_TIMEOUT};
 use super::shared::{FloatingIps, Sender, State};
 use super::tenure::{Cause, Holding};
@@ -16,6 +17,7 @@ use crate::protocol::{Context, MemberEvent, Protocol, Received};
 use crate::wire::records::{
     Condition, Heartbeat, HeartbeatDetails, HeartbeatRow, MAX_FLOATING_IPS, PoolReport, Record,
 };
+use crate::wire::usage::Relay;
 use crate::wire::{Kind, Reason};
 
 /// Interval between heartbeats to members that have never sent one, such as older versions.
@@ -63,14 +65,12 @@ impl Protocol for FloatingIpProtocol {
     }
 
     fn receive(&mut self, cx: &mut Context<'_>, from: Identity, record: &Record) -> Received {
-        if !matches!(
-            record,
-            Record::Heartbeat(_) | Record::HeartbeatDetails(_) | Record::PoolReport(_)
-        ) {
+        if !record.is_heartbeat_part() {
             return Received::Unrecognized;
         }
         // Plaintext is rejected from a boot that has a session, so a session proves authenticity.
-        if !cx.sessions.is_some_and(|sessions| sessions.has_session(from.actor)) {
+        // A node that rejects all plaintext needs none with the origin of a relayed heartbeat.
+        if !cx.encrypts_to(from.actor) {
             return Received::Rejected(Reason::Plaintext);
         }
         // Details and pool reports precede their heartbeat, so they are kept until it arrives.
@@ -221,9 +221,15 @@ impl FloatingIpProtocol {
         });
         let recipients: Vec<Identity> = recipients.map(|member| member.identity).collect();
         (self.sent_rows, self.sent_upgrading) = (rows, state.is_upgrading);
-        for payload in state.next_heartbeat(now) {
+        state.detours = plan_detours(cx, state, &recipients);
+        let payloads = state.next_heartbeat(now);
+        let copies = state.detours.copies(state.seq, &payloads);
+        for payload in payloads {
             // Throttling a heartbeat would move the address, so it is exempt from the traffic cap.
             cx.outbox.send_admitted(Kind::Meta, &recipients, payload);
+        }
+        for (via, payload) in copies {
+            cx.outbox.send_admitted(Kind::Meta, &[via], payload);
         }
         // Record the recipients for the thread that sends heartbeats while this one is busy.
         let peers = cx.members.rows().map(|member| member.identity).filter(|peer| {
@@ -232,6 +238,25 @@ impl FloatingIpProtocol {
         let peers = peers.collect();
         state.audience = cx.sessions.map(|sessions| (sessions.encryptor.clone(), peers));
     }
+}
+
+/// Chooses the recipients that also get the heartbeat through a third node. A standby sends copies
+/// only to the holder if it knows one, so that their number grows linearly with the cluster.
+fn plan_detours(cx: &Context<'_>, state: &State, recipients: &[Identity]) -> Detours {
+    let holders: Vec<_> =
+        state.elections.values().map(|election| election.remote_holder(cx.now)).collect();
+    let mut detours = Detours::default();
+    for peer in recipients {
+        if holders.contains(&None) || holders.contains(&Some(peer.actor.node)) {
+            detours.ends.push(Relay { from: cx.local.actor, to: peer.actor });
+        }
+    }
+    for member in cx.members.rows().filter(|member| member.state.is_active()) {
+        if cx.sessions.is_some_and(|sessions| sessions.has_session(member.identity.actor)) {
+            detours.relays.push(member.identity);
+        }
+    }
+    detours
 }
 
 /// Returns whether `deadline` has passed, and if so sets the next one.

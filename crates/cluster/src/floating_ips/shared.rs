@@ -14,14 +14,15 @@ use tokio::sync::Notify;
 
 use super::connectivity::Observation;
 use super::coverage::Pools;
+use super::detours::Detours;
 use super::election::Election;
 use super::plan::{FloatingIpPlan, aliases};
 use super::tenure::{Cause, Holding, MoveError, SavedElection};
 use crate::membership::identity::Identity;
 use crate::transport::encryptor::Encryptor;
-use crate::wire::pack;
+use crate::wire::pack_within;
 use crate::wire::records::{
-    Fitness, Heartbeat, HeartbeatDetails, HookState, MAX_FLOATING_IPS, Record,
+    Fitness, Heartbeat, HeartbeatDetails, HookState, MAX_FLOATING_IPS, MAX_RELAYED_PAYLOAD, Record,
 };
 
 /// A handle to the elections of a node.
@@ -98,7 +99,8 @@ pub(super) struct State {
     /// The holders whose exit has not been passed on to the permit protocol yet.
     pub(super) exits: Vec<Actor>,
     /// The sequence number of the last heartbeat.
-    seq: u64,
+    pub(super) seq: u64,
+    pub(super) detours: Detours,
     hosts: Hosts,
     /// Set while the agent runs.
     pub(super) socket: Option<GossipSocket>,
@@ -141,13 +143,14 @@ impl State {
             .elections
             .iter()
             .filter_map(|(address, election)| election.coverage.report(seq, *address));
-        pack(reports.map(Record::PoolReport).chain(records).map(|record| record.to_bytes()))
+        let records = reports.map(Record::PoolReport).chain(records);
+        pack_within(MAX_RELAYED_PAYLOAD, records.map(|record| record.to_bytes()))
     }
 }
 
 impl FloatingIps {
     /// Connects the elections to the gossip agent, which `waker` wakes.
-    pub(crate) fn attach(&self, node: NodeId, name: NodeName, waker: Arc<Notify>) {
+    pub fn attach(&self, node: NodeId, name: NodeName, waker: Arc<Notify>) {
         self.state.lock().agent = Some((node, name, waker));
     }
 

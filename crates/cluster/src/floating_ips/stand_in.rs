@@ -44,20 +44,20 @@ impl FloatingIps {
         let (Some(lent), Some((encryptor, peers))) = (&state.socket, &state.audience) else {
             return;
         };
+        let mut messages = state.detours.copies(state.seq, &payloads);
         for peer in peers {
+            messages.extend(payloads.iter().map(|payload| (*peer, payload.clone())));
+        }
+        for (peer, payload) in &messages {
             let to = match peer.address.ip() {
                 IpAddr::V4(ip) if lent.is_ipv6 => {
                     SocketAddr::from((ip.to_ipv6_mapped(), peer.address.port()))
                 }
                 _ => peer.address,
             };
-            for payload in &payloads {
-                if let Some(datagram) =
-                    encryptor.encrypt(Kind::Meta, Some(peer.actor), None, payload)
-                {
-                    // The socket does not block, and the elections tolerate loss.
-                    let _ = lent.socket.send_to(&datagram, to);
-                }
+            if let Some(datagram) = encryptor.encrypt(Kind::Meta, Some(peer.actor), None, payload) {
+                // The socket does not block, and the elections tolerate loss.
+                let _ = lent.socket.send_to(&datagram, to);
             }
         }
     }

@@ -168,16 +168,14 @@ impl GossipMachine {
             }
             // Two holders must find each other before the membership has merged after a partition,
             // and a new process must keep its addresses while it rejoins.
-            (
-                Kind::Meta,
-                record @ (Record::Heartbeat(_)
-                | Record::HeartbeatDetails(_)
-                | Record::PoolReport(_)),
-            ) => self.dispatch(
+            (Kind::Meta, record) if record.is_heartbeat_part() => self.dispatch(
                 now,
                 Identity { actor: sender, address: from, generation: 0 },
                 &record,
             ),
+            (Kind::Meta, Record::Relayed(relayed)) => {
+                self.receive_relayed_heartbeat(now, sender, relayed)
+            }
             (_, record) => {
                 let peer = self.active_peer(sender)?;
                 // Secrets travel only in `Tickets` datagrams, which are never plaintext.

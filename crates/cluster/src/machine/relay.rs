@@ -1,4 +1,5 @@
-//! Sends permit and bandwidth messages directly or through a third node, and relays them for peers.
+//! Sends permit and bandwidth messages directly or through a third node, and relays these messages
+//! and floating IP heartbeats for peers.
 
 use std::time::Instant;
 
@@ -69,6 +70,39 @@ impl GossipMachine {
             }
         }
         Ok(())
+    }
+
+    /// Handles or forwards the copy of a heartbeat. Both hops must be authenticated. Copies also
+    /// travel while the direct link works, so they do not affect the routes of permits.
+    pub(super) fn receive_relayed_heartbeat(
+        &mut self,
+        now: Instant,
+        sender: Actor,
+        relayed: Relayed,
+    ) -> Result<(), Reason> {
+        if !self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(sender)) {
+            return Err(Reason::Plaintext);
+        }
+        if relayed.payload.len() > MAX_RELAYED_PAYLOAD {
+            return Err(Reason::TooLong);
+        }
+        let Relay { from, to } = relayed.ends;
+        if to != self.setup.actor {
+            if from == sender
+                && let Ok(recipient) = self.active_peer(to)
+            {
+                // This priority exempts the copy from the traffic cap, like the heartbeat itself.
+                let payload = Record::Relayed(relayed).to_bytes();
+                self.send(now, Kind::Meta, recipient, &payload, Priority::Counters);
+            }
+            return Ok(());
+        }
+        let Ok(origin) = self.active_peer(from) else { return Ok(()) };
+        let records = decode_records(&relayed.payload).map_err(|_| Reason::Undecodable)?;
+        if !records.iter().all(Record::is_heartbeat_part) {
+            return Err(Reason::Undecodable);
+        }
+        records.iter().try_for_each(|record| self.dispatch(now, origin, record))
     }
 
     /// A payload that exceeds the traffic budget is dropped, and retried like any lost datagram.

@@ -115,10 +115,18 @@ impl Kind {
 
 /// Packs encoded records into as few payloads as possible, preserving their order.
 pub fn pack(records: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+    pack_within(MAX_PAYLOAD, records)
+}
+
+/// Like [`pack`], for payloads of at most `max_size` bytes.
+pub(crate) fn pack_within(
+    max_size: usize,
+    records: impl IntoIterator<Item = Vec<u8>>,
+) -> Vec<Vec<u8>> {
     let mut payloads: Vec<Vec<u8>> = Vec::new();
     for record in records {
         match payloads.last_mut() {
-            Some(last) if last.len() + record.len() <= MAX_PAYLOAD => last.extend(record),
+            Some(last) if last.len() + record.len() <= max_size => last.extend(record),
             _ => payloads.push(record),
         }
     }

@@ -6,6 +6,7 @@ mod calls;
 mod dns_seeds;
 mod encryption;
 mod fabric;
+mod floating_ips;
 mod limits;
 mod loopback;
 mod malformed;

@@ -10,7 +10,7 @@ use crate::wire::usage::Relay;
 /// payload's length.
 pub const MAX_RELAYED_PAYLOAD: usize = MAX_PAYLOAD - (3 + 2 * 18 + 3);
 
-/// Permit and bandwidth records that travel through a third node.
+/// Permit and bandwidth records, or a heartbeat, that travel through a third node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Relayed {
     /// The origin and the final recipient.

@@ -232,7 +232,12 @@ impl Record {
         )
     }
 
-    /// Whether the record may appear inside [`Relayed`].
+    /// Whether the record belongs to a floating IP heartbeat.
+    pub fn is_heartbeat_part(&self) -> bool {
+        matches!(self, Record::Heartbeat(_) | Record::HeartbeatDetails(_) | Record::PoolReport(_))
+    }
+
+    /// Whether the record may appear inside a [`Relayed`] that is not a heartbeat.
     pub fn is_relayable(&self) -> bool {
         matches!(
             self,
