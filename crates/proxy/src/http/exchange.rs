@@ -203,6 +203,12 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
                 return Disposition::Reset(error.outcome());
             }
         }
+        Reply::Error(error)
+            if error.has_reason(Reason::QueueFull) || error.has_reason(Reason::QueueTimeout) =>
+        {
+            cx.record.is_shed_as_intended =
+                cx.request.ticket.as_ref().is_some_and(|ticket| ticket.is_shed_as_intended());
+        }
         _ => {}
     }
     let unread_body = cx.request.body.as_ref().filter(|body| !body.reader.has_ended());

@@ -39,7 +39,7 @@ impl Pool {
     }
 
     /// Whether any backend has recently responded to an HTTP request.
-    pub(crate) fn is_responding(&self, now: Instant) -> bool {
+    fn is_responding(&self, now: Instant) -> bool {
         let set = self.view().load();
         set.inputs().backends.iter().any(|backend| {
             let latest = backend.counters.activity.latest_response();
@@ -47,15 +47,17 @@ impl Pool {
         })
     }
 
-    /// Records that the queue has shed a client.
+    /// Records that the queue has shed a client, and notes in `ticket` whether that was intended.
     pub(super) fn record_shedding(&self, ticket: Option<&Ticket>) {
         let now = time::now();
-        let shed_at = match ticket {
-            Some(ticket) if ticket.priority == Priority::Low && self.is_responding(now) => {
-                &self.queue().low_priority_shed_at
+        let mut shed_at = &self.queue().shed_at;
+        if let Some(ticket) = ticket {
+            let is_intended = ticket.priority == Priority::Low && self.is_responding(now);
+            ticket.is_shed_as_intended.get_or_init(|| is_intended);
+            if is_intended {
+                shed_at = &self.queue().low_priority_shed_at;
             }
-            _ => &self.queue().shed_at,
-        };
+        }
         *shed_at.lock() = Some(now);
     }
 }

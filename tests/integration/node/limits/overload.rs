@@ -297,6 +297,40 @@ async fn shedding_low_priority_is_an_incident_if_no_backend_responds() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn responding_group_does_not_hide_the_errors_of_a_silent_group() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let responding = Backend::start(|mut stream| async move {
+        read_head(&mut stream).await;
+        stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        let _ = stream.read_u8().await;
+    })
+    .await;
+    let groups = [silent.local_addr().unwrap().to_string(), responding.address.to_string()]
+        .map(|address| format!("{{ weight: 1, backends: ['{address}'] }}"))
+        .join(", ");
+    let keys = format!(
+        "{HTTP}, backend_connection_limit: 1, backend_queue: {{ timeout: 20ms, order: fair }}, \
+         routes: [{{ name: split, queue_priority: low, groups: [{groups}] }}]"
+    );
+    let nodes = start_cluster(1, &keys).await;
+    // One request fills each group, and the other 38 are shed.
+    let _clients = join_all((0..40).map(|_| send(&nodes[0], "a"))).await;
+    let count = async |series: &str| -> u32 {
+        let metrics = nodes[0].metrics().await;
+        let value = metrics.lines().find_map(|line| line.strip_prefix(series));
+        value.map_or(0, |value| value.trim().parse().unwrap())
+    };
+    let failed = r#"tidegate_requests_total{rule="web",route="split",code="5xx"}"#;
+    let intended = r#"tidegate_low_priority_shed_total{rule="web",route="split"}"#;
+    wait_until("both groups are full", || async { count(failed).await == 38 }).await;
+    let before = count(intended).await;
+    join_all((0..40).map(|_| exchange(&nodes[0], false))).await;
+    wait_until("all requests are counted", || async { count(failed).await == 78 }).await;
+    let added = count(intended).await - before;
+    assert!((1..40).contains(&added), "{added} of 40 requests were shed as intended");
+}
+
 /// The backend has two workers, and receives twice its capacity after a calm start.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "sends a surge for several seconds"]

@@ -14,7 +14,6 @@ use tidegate_base::common::{ClientAddr, time};
 use tidegate_http::cache_rules::status::CacheResult;
 use tidegate_http::compression::ContentEncoding;
 use tidegate_http::grpc::GrpcStatus;
-use tidegate_limits::fair_order::Priority;
 use tidegate_limits::request_limits::ShadowRejections;
 use tidegate_net::ByteCounter;
 
@@ -48,6 +47,8 @@ pub(super) struct RequestRecord<'c> {
     pub(super) meter: Option<Meter>,
     /// Set once the rate limits have admitted the request.
     pub(super) limit_admission: Option<ShadowRejections>,
+    /// Set if the response reports the intended shedding of low priority.
+    pub(super) is_shed_as_intended: bool,
     /// `None` without an access log or a tail.
     log_fields: Option<Box<LogFields>>,
     /// Whether the request had `log_fields` from its start.
@@ -140,6 +141,7 @@ impl<'c> RequestRecord<'c> {
             timings: BackendTimings::new(request.started_at),
             meter: None,
             limit_admission: None,
+            is_shed_as_intended: false,
             log_fields,
             is_observed,
             first_byte: Duration::ZERO,
@@ -289,7 +291,7 @@ impl<'c> RequestRecord<'c> {
             let latency = if status == 101 { self.first_byte } else { total };
             if status == 503 && self.is_fixed_response(reason) {
                 stats.observe_maintenance(worker.index, latency);
-            } else if status == 503 && self.is_shed_with_low_priority(reason, side) {
+            } else if status == 503 && self.is_shed_as_intended {
                 stats.observe_low_priority_shed(worker.index, latency);
             } else {
                 stats.observe(worker.index, status, latency);
@@ -318,18 +320,6 @@ impl<'c> RequestRecord<'c> {
     fn is_fixed_response(&self, reason: RequestReason) -> bool {
         reason == Reason::Ok.into()
             && self.route.as_ref().is_some_and(|route| matches!(route.action, Action::Respond(_)))
-    }
-
-    /// Whether a backend queue has shed the request as `queue_priority: low` intends. A route's own
-    /// queue, whose side is the proxy, has no priorities.
-    #[cold]
-    fn is_shed_with_low_priority(&self, reason: RequestReason, side: Side) -> bool {
-        let Some(route) = self.route.as_ref() else { return false };
-        let Action::Forward(groups) = &route.action else { return false };
-        matches!(reason, RequestReason::Connection(Reason::QueueFull | Reason::QueueTimeout))
-            && side != Side::Proxy
-            && route.options.queue_priority == Priority::Low
-            && groups.pools().any(|pool| pool.is_responding(time::now()))
     }
 
     /// Shows the ending `request` to a tail that started after it.

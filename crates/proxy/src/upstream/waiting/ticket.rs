@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
@@ -47,6 +47,8 @@ pub(crate) struct Ticket {
     claim: Mutex<Option<Claim>>,
     /// Set if the request has received its slot from the queue.
     pub(super) grant: Mutex<Option<Grant>>,
+    /// Set by the first pool that sheds the request. The client gets its error if all fallbacks fail.
+    pub(in crate::upstream) is_shed_as_intended: OnceLock<bool>,
 }
 
 /// A wait that has ended with a slot.
@@ -130,7 +132,13 @@ impl Ticket {
             priority,
             claim: Mutex::new(None),
             grant: Mutex::new(None),
+            is_shed_as_intended: OnceLock::new(),
         })
+    }
+
+    /// Whether a pool has shed the request as `queue_priority: low` intends, which is not an error.
+    pub(crate) fn is_shed_as_intended(&self) -> bool {
+        self.is_shed_as_intended.get() == Some(&true)
     }
 
     /// Stops counting the request. This may serve the queue, so its lock must not be held.
