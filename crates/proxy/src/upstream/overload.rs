@@ -42,8 +42,7 @@ impl Pool {
     fn is_responding(&self, now: Instant) -> bool {
         let set = self.view().load();
         set.inputs().backends.iter().any(|backend| {
-            let latest = backend.counters.activity.latest_response();
-            latest.is_some_and(|latest| backend.counters.age(now) < latest + MAX_SILENCE)
+            backend.counters.activity.has_responded_within(MAX_SILENCE, backend.counters.age(now))
         })
     }
 

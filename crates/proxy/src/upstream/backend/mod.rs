@@ -406,9 +406,11 @@ impl PoolBackend {
 
     /// Whether the backend has responded to other requests since `started_at`. A timeout then means
     /// overload, and ejecting the backend would only overload its peers. A circuit breaker counts
-    /// every timeout, because its purpose is to shed load.
+    /// every timeout, because its purpose is to shed load. So does a pool that does not compare its
+    /// backends, because nothing else would detect a slow backend.
     pub(super) fn is_merely_busy(&self, started_at: Instant) -> bool {
         self.breaker.is_none()
+            && self.sampler.is_some()
             && self.counters.activity.has_responded_since(self.counters.age(started_at))
     }
 

@@ -20,8 +20,6 @@ const DROP_MEMORY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct Activity {
     last_response: Mark,
-    /// Without a comparison of backends, a response does not excuse the timeouts of other requests.
-    last_uncompared_response: Mark,
     /// Cleared by the next success.
     last_failure: Mark,
     /// The first failed connection attempt since one succeeded.
@@ -45,14 +43,13 @@ impl Activity {
         self.last_response.get().is_some_and(|response| response > age)
     }
 
-    #[inline]
-    pub(in crate::upstream) fn record_uncompared_response(&self, age: Duration) {
-        self.last_uncompared_response.set(age);
-    }
-
-    /// The backend's age at its latest response of either kind.
-    pub(in crate::upstream) fn latest_response(&self) -> Option<Duration> {
-        self.last_response.get().max(self.last_uncompared_response.get())
+    /// Whether the backend has responded during the `period` that ends at `age`.
+    pub(in crate::upstream) fn has_responded_within(
+        &self,
+        period: Duration,
+        age: Duration,
+    ) -> bool {
+        self.last_response.get().is_some_and(|response| age < response + period)
     }
 
     pub(in crate::upstream) fn record_failure(&self, age: Duration) {

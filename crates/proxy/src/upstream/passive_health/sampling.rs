@@ -54,10 +54,8 @@ impl Lease {
         (sent_at, now): (Instant, Instant),
     ) {
         let counters = self.counters();
-        let Some(sampler) = &self.backend().sampler else {
-            return counters.activity.record_uncompared_response(counters.age(now));
-        };
         counters.activity.record_response(counters.age(now));
+        let Some(sampler) = &self.backend().sampler else { return };
         if let Some(sample) = sample {
             sample.finish(result, now);
             return;
