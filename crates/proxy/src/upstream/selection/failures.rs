@@ -53,9 +53,13 @@ impl Selection<'_> {
     /// The rest of the queue timeout. A wait for a restart does not count, because all of its clients
     /// move on together and then need the queue.
     pub(super) fn remaining_queue_time(&self) -> Duration {
-        let restart_ms = self.failures.as_ref().map_or(0, |failures| failures.grace_wait.waited_ms);
-        let queued = Duration::from_millis(self.queued_ms.saturating_sub(restart_ms).into());
-        self.pool.plan().queue.timeout.saturating_sub(queued)
+        let queued_ms = self.queued_ms.saturating_sub(self.restart_wait_ms());
+        self.pool.plan().queue.timeout.saturating_sub(Duration::from_millis(queued_ms.into()))
+    }
+
+    /// The part of `queued_ms` that the client has spent waiting for a restart.
+    pub(super) fn restart_wait_ms(&self) -> u32 {
+        self.failures.as_ref().map_or(0, |failures| failures.grace_wait.waited_ms)
     }
 
     /// Waits for a restarting backend if that avoids a costly move, and applies the limit on attempts.

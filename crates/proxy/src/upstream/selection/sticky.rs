@@ -160,6 +160,8 @@ impl Selection<'_> {
         };
         let wait_context =
             WaitContext { client: self.wait_context.client, entry: self.wait_context.entry.take() };
+        // The inner selection has no failures, so it cannot subtract this wait itself.
+        let restart_wait_ms = self.restart_wait_ms();
         let mut sticky_selection = Selection {
             pool: self.pool,
             wait_context,
@@ -173,7 +175,7 @@ impl Selection<'_> {
             tried_count: self.tried_count,
             failures: None,
             may_queue: self.may_queue,
-            queued_ms: self.queued_ms,
+            queued_ms: self.queued_ms.saturating_sub(restart_wait_ms),
             retryable: self.retryable,
             ticket: self.ticket,
         };
@@ -188,7 +190,7 @@ impl Selection<'_> {
             }
         };
         let Selection { excluded, queued_ms, .. } = sticky_selection;
-        (self.excluded, self.queued_ms) = (excluded, queued_ms);
+        (self.excluded, self.queued_ms) = (excluded, queued_ms.saturating_add(restart_wait_ms));
         match result {
             Ok(lease) => Ok(Some(lease)),
             Err(WaitingDialError::Failed(_)) => {

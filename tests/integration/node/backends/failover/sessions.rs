@@ -191,6 +191,31 @@ async fn wait_for_a_restart_does_not_use_up_the_queue_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for two timeouts"]
+async fn session_gets_the_full_queue_timeout_after_a_restart() {
+    let limit = "backend_connection_limit: 1, backend_queue: { size: 9, timeout: 3s }";
+    let keys = format!("{COOKIE}, connect_retry_for: 20s, {limit}");
+    let mut site = Site::start(1, &keys, false).await;
+    site.home.set_pages(Mode::Frozen);
+    site.home.stop().await;
+    // One request takes the only slot of the restarted backend, and the other overflows.
+    let overflow = async {
+        tokio::select! {
+            statuses = visit(&site.nodes, &site.cookie) => statuses,
+            statuses = visit(&site.nodes, &site.cookie) => statuses,
+        }
+    };
+    let restart = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        site.home.start().await;
+        Instant::now()
+    };
+    let (statuses, restarted_at) = tokio::join!(overflow, restart);
+    assert_eq!(statuses, [MOVED]);
+    assert!(restarted_at.elapsed() >= Duration::from_secs(2), "the request did not queue");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn explicit_settings_turn_off_the_wait_for_a_short_restart() {
     for keys in ["connect_attempts: 3", "connect_retry_for: 0", "outlier: { failures: 5 }"] {
         let mut site = Site::start(1, &format!("{COOKIE}, {keys}"), false).await;
