@@ -363,6 +363,9 @@ pub struct Occupancy {
     pub waiting: u64,
     /// Seconds for which the oldest queue entry has waited.
     pub longest_wait_s: f64,
+    /// Like `longest_wait_s`, without requests of low priority. Routes and older nodes lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority_wait_s: Option<f64>,
 }
 
 impl Occupancy {

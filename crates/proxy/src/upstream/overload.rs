@@ -27,6 +27,13 @@ impl Pool {
         shed_at.is_some_and(|shed_at| now < shed_at + SHEDDING_PERIOD) && !self.is_shedding(now)
     }
 
+    /// How long the oldest queued client above low priority has waited.
+    #[doc(hidden)]
+    pub fn longest_wait_above_low_priority(&self, now: Instant) -> Duration {
+        let oldest = self.queue().oldest_above_low_priority();
+        oldest.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+
     /// Whether the adaptive limit of any backend is holding requests back.
     #[doc(hidden)]
     pub fn has_lowered_limit(&self, now: Instant) -> bool {

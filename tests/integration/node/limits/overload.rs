@@ -331,6 +331,36 @@ async fn responding_group_does_not_hide_the_errors_of_a_silent_group() {
     assert!((1..40).contains(&added), "{added} of 40 requests were shed as intended");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_long_waits_above_low_priority_are_reported_beside_the_notice() {
+    let (backend, keys) = backend_with_one_slot("node").await;
+    let host = unique_host();
+    let config = |priority: &str| {
+        let queue = "backend_queue: { size: 1, timeout: 5m, order: fair }";
+        web_rule(host, &format!("{keys}, {queue}, queue_priority: {priority}"))
+    };
+    let node = TestNode::start(host, &config("low")).await;
+    let (mut client, mut running) = (send(&node, "a").await, accept(&backend, "a").await);
+    running.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nx").await.unwrap();
+    read_head(&mut client).await;
+    let reports = async |text: &str| {
+        assert!(exchange(&node, false).await.starts_with("http/1.1 503 "));
+        assert!(overloads(&node).await.is_empty());
+        let overview: Value = node.get_json("/api/v1/overview").await;
+        overview["rules"][0]["longest_wait_s"].as_f64() >= Some(1.0)
+            && overview["verdict"]["text"].as_str().unwrap().contains(text)
+    };
+    let mut low = send(&node, "a").await;
+    wait_for_queued(&node, 1).await;
+    wait_until("the overview has only the notice", || reports("shedding low priority")).await;
+
+    assert_eq!(node.reload(&config("normal")).await, ReloadOutcome::Applied);
+    let _normal = send(&node, "a").await;
+    assert!(read_head(&mut low).await.starts_with("http/1.1 503 "));
+    assert_eq!(node.reload(&config("low")).await, ReloadOutcome::Applied);
+    wait_until("the overview has the warning", || reports("is queuing clients")).await;
+}
+
 /// The backend has two workers, and receives twice its capacity after a calm start.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "sends a surge for several seconds"]

@@ -111,7 +111,14 @@ fn an_older_peer_contributes_rates_but_no_backend_metrics() {
 #[test]
 fn long_queue_waits_are_reported_and_per_node_limits_are_summed() {
     let queued_report = |shared, waiting, longest_wait_s| {
-        let occupancy = Occupancy { active: 7, limit: Some(10), shared, waiting, longest_wait_s };
+        let occupancy = Occupancy {
+            active: 7,
+            limit: Some(10),
+            shared,
+            waiting,
+            longest_wait_s,
+            priority_wait_s: None,
+        };
         NodeReport { fullness: vec![(web_key(None), occupancy)], ..report_with_rate(0.0) }
     };
     let two_node_overview = |shared, longest| {

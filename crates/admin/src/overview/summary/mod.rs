@@ -138,9 +138,15 @@ pub fn summarize(
     problems.extend(overload_problems(reports));
     let shedding: BTreeSet<&String> =
         reports.iter().flat_map(|(_, report)| &report.shedding_low_priority).collect();
-    // Requests with low priority are meant to wait until they are shed.
-    let rules = rules.filter(|rule| !shedding.contains(&rule.rule));
-    problems.extend(rules.filter_map(|rule| queue_wait_problem(rule, now)));
+    for rule in rules {
+        // Requests with low priority are meant to wait until they are shed.
+        let wait_s = if shedding.contains(&rule.rule) {
+            longest_priority_wait_s(rule, reports)
+        } else {
+            rule.longest_wait_s
+        };
+        problems.extend(queue_wait_problem(rule, wait_s, now));
+    }
     add_certificate_problems(overview, &mut problems);
     problems.extend(overview.acme.iter().flat_map(|acme| &acme.problems).map(acme_problem));
     // The sort is stable, so nodes stay ahead of backends within a level.
@@ -285,13 +291,23 @@ fn overload_problems(reports: &[(String, &NodeReport)]) -> Vec<Problem> {
 
 /// Reports a rule whose oldest queued client has waited at least `LONG_WAIT_S`. Shorter waits are
 /// normal for a configured queue. `now` is in Unix seconds.
-fn queue_wait_problem(rule: &RuleRow, now: f64) -> Option<Problem> {
-    (rule.longest_wait_s >= LONG_WAIT_S).then(|| {
+fn queue_wait_problem(rule: &RuleRow, wait_s: f64, now: f64) -> Option<Problem> {
+    (wait_s >= LONG_WAIT_S).then(|| {
         let text = format!("Rule {} is queuing clients at a concurrency limit", rule.rule);
-        let since = (now - rule.longest_wait_s).round();
+        let since = (now - wait_s).round();
         Problem::new(Severity::Warn, text, Some(since), "rules", OVERLOAD_HELP)
             .with_key(format!("queue/{}", rule.rule))
     })
+}
+
+/// The longest wait above low priority in the queues of `rule` on any node.
+fn longest_priority_wait_s(rule: &RuleRow, reports: &[(String, &NodeReport)]) -> f64 {
+    reports
+        .iter()
+        .flat_map(|(_, report)| &report.fullness)
+        .filter(|(key, _)| key.rule == rule.rule && key.route.is_none())
+        .map(|(_, occupancy)| occupancy.priority_wait_s.unwrap_or(occupancy.longest_wait_s))
+        .fold(0.0, f64::max)
 }
 
 fn acme_problem(problem: &AcmeProblem) -> Problem {

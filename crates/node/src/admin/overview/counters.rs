@@ -73,14 +73,19 @@ pub(super) fn occupancies(rules: &[Arc<Rule>]) -> impl Iterator<Item = (SeriesKe
 /// Concurrency and queue usage of the rule and its routes, where there is a limit or a queue.
 fn rule_occupancy(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> Vec<(SeriesKey, Occupancy)> {
     let now = time::now();
+    let mut total = cap_occupancy(rule.caps.as_deref(), now);
+    let mut priority_wait_s = total.longest_wait_s;
     let mut queues = HashMap::new();
     for pool in rule.pools() {
         let status = pools.totals(pool);
         let queue = (u64::from(status.queued), status.longest_wait.as_secs_f64());
         queues.insert(&pool.plan().rule, queue);
+        if status.queued > 0 {
+            let wait = pool.longest_wait_above_low_priority(now);
+            priority_wait_s = priority_wait_s.max(wait.as_secs_f64());
+        }
     }
     // Routes can share an upstream, whose queue counts once in the rule's total.
-    let mut total = cap_occupancy(rule.caps.as_deref(), now);
     for &(waiting, wait_s) in queues.values() {
         total.add_waiting(waiting, wait_s);
     }
@@ -88,6 +93,7 @@ fn rule_occupancy(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> Vec<(SeriesK
     for route in rule.http.iter().flat_map(|http| http.routes()) {
         let mut occupancy = cap_occupancy(route.parts.caps.as_deref(), now);
         total.add_waiting(occupancy.waiting, occupancy.longest_wait_s);
+        priority_wait_s = priority_wait_s.max(occupancy.longest_wait_s);
         for pool in &route.parts.pools {
             if let Some(&(waiting, wait_s)) = queues.get(&pool.plan().rule) {
                 occupancy.add_waiting(waiting, wait_s);
@@ -95,6 +101,7 @@ fn rule_occupancy(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> Vec<(SeriesK
         }
         entries.push((series_key(rule, Some(&route.name)), occupancy));
     }
+    total.priority_wait_s = Some(priority_wait_s);
     entries.insert(0, (series_key(rule, None), total));
     entries.retain(|(_, occupancy)| occupancy.limit.is_some() || occupancy.waiting > 0);
     entries

@@ -102,6 +102,12 @@ impl WaiterGroup {
         self.ends_by_class.keys().copied()
     }
 
+    pub(super) fn oldest_above_low_priority(&self) -> Option<&WaiterKey> {
+        let classes =
+            self.ends_by_class.iter().filter(|(class, _)| class.priority != Priority::Low);
+        classes.filter_map(|(_, keys)| keys.first()).min()
+    }
+
     /// The class of the waiters in `lane`, if there are any.
     pub(super) fn class_of(&self, lane: Lane) -> Option<Class> {
         self.lanes.get(&lane).map(|waiters| waiters.class)

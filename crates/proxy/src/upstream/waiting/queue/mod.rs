@@ -166,6 +166,11 @@ impl Queue {
         self.state.lock().waiters.oldest().map(|(key, _)| key.enqueued_at)
     }
 
+    /// The time at which the oldest waiter above low priority joined.
+    pub(in crate::upstream) fn oldest_above_low_priority(&self) -> Option<Instant> {
+        self.state.lock().waiters.oldest_above_low_priority().map(|key| key.enqueued_at)
+    }
+
     /// Joins the queue from `enqueued_at` until `deadline`, if it has fewer than `size` waiters. A
     /// slot that is already free is handed over immediately.
     pub(in crate::upstream) fn enqueue(

@@ -52,6 +52,10 @@ impl WaiterTable {
         self.by_arrival.first_key_value()
     }
 
+    pub(super) fn oldest_above_low_priority(&self) -> Option<&WaiterKey> {
+        self.groups.values().filter_map(WaiterGroup::oldest_above_low_priority).min()
+    }
+
     pub(super) fn has_subsets(&self) -> bool {
         self.groups.keys().any(|group| group.subset.is_some())
     }
