@@ -17,6 +17,9 @@ use crate::console::{CliError, block_on, failed, print, print_note, terminal_wid
 
 /// A reset queries all nodes twice for each batch of limits, and each query can take 2 s.
 const KEY_TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_CLIENTS: usize = 20;
+/// A crawler with many addresses would otherwise fill the table.
+const DEFAULT_SHED_CLIENTS: usize = 10;
 
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -34,9 +37,10 @@ pub(crate) struct LimitsArgs {
     /// Show only this client: an IP address, network, identity or rate limit key
     #[arg(long, value_name = "CLIENT", requires = "clients")]
     client: Option<String>,
-    /// Show at most this many clients, starting with the most rejected
-    #[arg(long, value_name = "COUNT", default_value_t = 20, requires = "clients")]
-    top: usize,
+    /// Show at most this many clients, starting with the most rejected. The default is 20, and the table
+    /// then has at most 10 shed clients
+    #[arg(long, value_name = "COUNT", requires = "clients")]
+    top: Option<usize>,
     /// Query only this node instead of the whole cluster
     #[arg(long, requires = "clients", conflicts_with = "all_nodes")]
     local: bool,
@@ -80,7 +84,7 @@ pub(crate) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
         );
     }
     args.client.as_deref().map_or(Ok(()), check_client)?;
-    let top = args.top.to_string();
+    let top = args.top.unwrap_or(DEFAULT_CLIENTS).to_string();
     let query = [
         ("rule", args.rule.as_deref()),
         ("client", args.client.as_deref()),
@@ -91,7 +95,7 @@ pub(crate) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
     print_view_checked::<LimitedClients>(
         &args.scope.view,
         &path,
-        tables::render_limited_clients,
+        |view, width| tables::render_limited_clients(&clients_for_table(view, args.top), width),
         async |client, response| match &args.rule {
             Some(rule) if response.clients.is_empty() && response.limits.is_empty() => {
                 NameValidator { client, local: args.local }.check_rule(rule, true).await
@@ -99,6 +103,19 @@ pub(crate) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
             _ => Ok(()),
         },
     )
+}
+
+/// Omits the shed clients beyond `DEFAULT_SHED_CLIENTS`, unless the user has passed `--top`.
+fn clients_for_table(view: &LimitedClients, top: Option<usize>) -> LimitedClients {
+    let max_shed = top.unwrap_or(DEFAULT_SHED_CLIENTS);
+    let (mut shown, mut shed_count) = (view.clone(), 0_usize);
+    shown.clients.retain(|client| {
+        let is_shed = client.counts == "queued requests";
+        shed_count += usize::from(is_shed);
+        !is_shed || shed_count <= max_shed
+    });
+    shown.left_out += shed_count.saturating_sub(max_shed) as u64;
+    shown
 }
 
 /// Shows or resets a key. A reset fails if any node did not confirm it.
@@ -141,4 +158,23 @@ fn read_key() -> Result<String, CliError> {
     let read = io::stdin().lock().take(2 * MAX_KEY_BYTES as u64).read_line(&mut line);
     read.map_err(|error| failed(format!("cannot read the key from standard input: {error}")))?;
     Ok(line.trim_start_matches('\u{feff}').trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_admin::api::limited_clients::LimitedClient;
+
+    use super::*;
+
+    #[test]
+    fn table_has_ten_shed_clients_by_default() {
+        let client = |counts: &str| LimitedClient { counts: counts.into(), ..Default::default() };
+        let mut clients = vec![client("queued requests"); 15];
+        clients.push(client("requests"));
+        let view = LimitedClients { clients, left_out: 2, ..Default::default() };
+        let shown = clients_for_table(&view, None);
+        assert_eq!((shown.clients.len(), shown.left_out), (11, 7));
+        assert_eq!(shown.clients[10].counts, "requests");
+        assert_eq!(clients_for_table(&view, Some(20)), view);
+    }
 }
