@@ -28,7 +28,7 @@ pub(super) struct KeyEvidence {
     needs_test: bool,
     /// The peers that locked this node out at startup.
     rejecting_peers: Vec<SocketAddr>,
-    /// The peers of a startup test that has had no success, and too few failures for a lockout.
+    /// The peers of a startup test that has had failures, but too few to lock out a node with rules.
     undecided_peers: Vec<SocketAddr>,
     tested_at: Option<Instant>,
     silent_rounds: u32,
@@ -78,7 +78,11 @@ impl KeyEvidence {
         if !is_due {
             return Vec::new();
         }
-        self.rejecting_peers.iter().chain(&self.undecided_peers).copied().collect()
+        if self.undecided_peers.is_empty() {
+            self.rejecting_peers.clone()
+        } else {
+            self.undecided_peers.clone()
+        }
     }
 
     /// Records one round of handshakes. A later round can lock the node out only if the first round
@@ -100,22 +104,24 @@ impl KeyEvidence {
             if failed.is_empty() { self.silent_rounds.saturating_add(1) } else { 0 };
         let successes =
             results.iter().filter(|(_, result)| *result == Authentication::Succeeded).count();
-        let is_rejected = if awaits_rules {
-            // The peers that accept the keys may have been wiped together with this node.
-            !failed.is_empty() && failed.len() >= successes
-        } else {
-            successes == 0 && failed.len() * 2 > results.len()
-        };
-        if is_rejected {
-            if is_first_round || !self.undecided_peers.is_empty() {
+        if is_first_round && !failed.is_empty() {
+            self.undecided_peers = results.iter().map(|(peer, _)| *peer).collect();
+        }
+        let is_undecided = !self.undecided_peers.is_empty();
+        if is_undecided && successes == 0 && failed.len() * 2 > results.len() {
+            self.rejecting_peers = failed;
+            self.undecided_peers.clear();
+        } else if awaits_rules && !failed.is_empty() && failed.len() >= successes {
+            // The peers that accept the keys may have been wiped together with this node. The test
+            // stays undecided, because the node may still activate its stored rules.
+            if is_undecided {
                 self.rejecting_peers = failed;
-                self.undecided_peers.clear();
             }
         } else if successes > 0 {
             self.rejecting_peers.clear();
             self.undecided_peers.clear();
-        } else if is_first_round && !failed.is_empty() {
-            self.undecided_peers = results.iter().map(|(peer, _)| *peer).collect();
+        } else if is_undecided && !awaits_rules {
+            self.rejecting_peers.clear();
         }
     }
 
@@ -178,6 +184,16 @@ mod tests {
         assert_eq!(status(&[Failed, Unknown]), Rejected);
         assert_eq!(status(&[Failed, Succeeded, Succeeded]), Usable);
         assert_eq!(status(&[Unknown, Unknown]), Usable);
+    }
+
+    #[test]
+    fn stored_rules_end_a_lockout_by_a_minority() {
+        let mut evidence = evidence_after(&[&[Failed, Unknown]], true);
+        let now = time::now() + RETEST_INTERVAL;
+        let results = Vec::from_iter(evidence.due_peers(now).into_iter().zip([Failed, Unknown]));
+        evidence.record_handshakes(&results, false, now);
+        assert_eq!(evidence.status(true, now), Usable);
+        assert!(evidence.needs_handshakes());
     }
 
     #[test]
