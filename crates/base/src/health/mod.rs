@@ -27,6 +27,7 @@ pub mod failover;
 mod peers;
 mod plan;
 mod rise_fall;
+mod role;
 mod selection;
 mod slow_start;
 mod tracker;
@@ -51,6 +52,8 @@ pub use error_rate::{ErrorRate, RequestTotals};
 pub use peers::{CombinedVerdict, NoVotes, VoteSource, join};
 pub use plan::{CheckKind, CheckPlan, OutlierPlan, Password};
 pub use rise_fall::RiseFall;
+#[doc(hidden)]
+pub use role::{Role, ServerRole};
 pub use selection::{Condition, Eligibility, Selection, select};
 pub use slow_start::SlowStart;
 pub use tracker::{CheckEffect, HealthTracker, Transition, VoteEffect};

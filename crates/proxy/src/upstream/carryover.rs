@@ -128,5 +128,8 @@ fn key(plan: &PoolPlan, backend: &PoolBackend) -> String {
     if let Some(request) = &plan.check_request {
         check += &format!(" {request:?}");
     }
+    if plan.role.is_some() {
+        check += " role";
+    }
     format!("{} {:x}", backend_key(plan, backend), stable_hash(0, check.as_bytes()))
 }

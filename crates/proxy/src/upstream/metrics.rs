@@ -100,6 +100,8 @@ mod tests {
             label: Some("app1".into()),
             address: None,
             state,
+            role: None,
+            is_standby: false,
             weight: 1,
             backup: false,
             active: 7,

@@ -9,7 +9,9 @@ use std::time::Duration;
 use tidegate_base::balance::{HashBalanceFactor, Policy};
 use tidegate_base::common::{Endpoint, LimitId, Ratio, RuleName};
 use tidegate_base::health::failover::FailoverPlan;
-use tidegate_base::health::{BackupPolicy, BreakerPlan, CheckPlan, DatagramCheck, OutlierPlan};
+use tidegate_base::health::{
+    BackupPolicy, BreakerPlan, CheckPlan, DatagramCheck, OutlierPlan, Password, Role,
+};
 use tidegate_limits::Rates;
 use tidegate_net::HeaderVersion;
 use tidegate_net::tls::OriginatePlan;
@@ -40,6 +42,8 @@ pub struct PoolPlan {
     pub backends: Vec<BackendPlan>,
     /// The load balancing algorithm.
     pub policy: Policy,
+    /// All nodes send their clients to one backend. [`Policy`] is part of the stable API.
+    pub active_standby: bool,
     /// Replaces the default load bound of consistent hashing. It is `None` for sticky sessions.
     pub hash_factor: Option<HashBalanceFactor>,
     /// Keep traffic in the zone in which it arrives, as far as that zone's capacity allows.
@@ -53,6 +57,10 @@ pub struct PoolPlan {
     pub datagram_check: Option<Arc<DatagramCheck>>,
     /// The method and the headers of an HTTP check, unless both have their defaults.
     pub check_request: Option<Arc<CheckRequest>>,
+    /// The role that backends must report to `check`. With a role, an HTTP check queries Patroni.
+    pub role: Option<Role>,
+    /// The password of a MySQL check, which the stable `CheckKind` cannot hold.
+    pub mysql_password: Option<Password>,
     /// Whether health checks use TLS.
     pub check_tls: CheckTls,
     /// The backends that have their own health check port.
@@ -115,12 +123,15 @@ impl PoolPlan {
             is_mirror: false,
             backends: Vec::new(),
             policy: Policy::WeightedRoundRobin,
+            active_standby: false,
             hash_factor: None,
             prefer_zone: false,
             local_zone: None,
             check: CheckPlan::default(),
             datagram_check: None,
             check_request: None,
+            role: None,
+            mysql_password: None,
             check_tls: CheckTls::default(),
             check_ports: HashMap::new(),
             backup_policy: BackupPolicy::default(),
@@ -154,6 +165,11 @@ impl PoolPlan {
         &self,
     ) -> (Policy, Option<HashBalanceFactor>, BackendProtocol, Option<HeaderVersion>) {
         (self.policy, self.hash_factor, self.protocol, self.send_proxy)
+    }
+
+    /// Whether healthy backends can be standbys, which must receive no clients.
+    pub fn has_standbys(&self) -> bool {
+        self.active_standby || self.role.is_some()
     }
 
     /// Whether an ejected backend keeps its tied clients and outranks the backups at first. An

@@ -441,6 +441,8 @@ impl Pool {
         let all_changed = old.check.kind != next.check.kind
             || old.datagram_check != next.datagram_check
             || old.check_request != next.check_request
+            || old.role.is_some() != next.role.is_some()
+            || old.mysql_password != next.mysql_password
             || discriminant(&old.check_tls) != discriminant(&next.check_tls);
         let check_changed =
             |backend: &Endpoint| all_changed || old.check_port(backend) != next.check_port(backend);

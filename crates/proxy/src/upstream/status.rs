@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, Endpoint};
-use tidegate_base::health::{CircuitState, HealthReport, Vote};
+use tidegate_base::health::{CircuitState, HealthReport, ServerRole, Vote};
 use tidegate_http::RequestCounts;
 
 /// The current state of a pool.
@@ -12,7 +12,7 @@ pub struct PoolStatus {
     /// In configured order, followed by added backends. A name has one entry per address, or one
     /// entry without an address while it is unresolved.
     pub backends: Vec<BackendStatus>,
-    /// The number of healthy backends that are not drained.
+    /// The number of healthy backends that are neither drained nor standbys.
     pub usable: usize,
     /// The total number of backends.
     pub total: usize,
@@ -35,6 +35,10 @@ pub struct BackendStatus {
     pub address: Option<BackendSocket>,
     /// Whether the backend receives traffic.
     pub state: BackendState,
+    /// The role that the server reports, if the pool has a `role`.
+    pub role: Option<ServerRole>,
+    /// The backend is up, but receives no clients. [`BackendState`] is part of the stable API.
+    pub is_standby: bool,
     /// Configured weight.
     pub weight: u32,
     /// The configured or discovered zone.

@@ -15,7 +15,7 @@ use tidegate_base::common::events::EventKind;
 use tidegate_base::common::weak_map::WeakMap;
 use tidegate_base::common::{BackendSocket, Publisher};
 use tidegate_base::health::failover::Affinity;
-use tidegate_base::health::{Transition, Verdict};
+use tidegate_base::health::{CheckSharing, Transition, Verdict};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce};
 
@@ -114,6 +114,9 @@ impl PoolInner {
         now: Instant,
     ) {
         let Transition { verdict, first } = transition;
+        if verdict == Verdict::Down {
+            entry.health.role = None;
+        }
         if verdict == Verdict::Up && (!first || entry.health.added_at_runtime) {
             entry.health.begin_slow_start(now);
         }
@@ -221,7 +224,12 @@ impl PoolInner {
             return false;
         }
         // Call the vote source outside the lock, because its implementation is arbitrary.
-        let sharing = self.deps.peers.check_sharing();
+        let sharing = if self.plan.has_standbys() {
+            // Votes do not carry roles, and a failover needs the verdict of every node.
+            CheckSharing::alone()
+        } else {
+            self.deps.peers.check_sharing()
+        };
         // On another node, the same socket path is another server.
         let is_shared = |entry: &&BackendEntry| entry.backend.name.unix_path().is_none();
         let verdicts: Vec<_> = self
@@ -283,6 +291,7 @@ impl PoolInner {
             return;
         }
         state.exclusions = None;
+        state.assign_standbys(&self.plan);
         self.publish_set(state, now, backends_changed);
         // Readiness never reverts. A backend that is added later is checked before use anyway.
         if !self.ready.initialized() && state.is_ready(&self.plan) {

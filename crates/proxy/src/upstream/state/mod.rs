@@ -3,6 +3,7 @@
 
 mod ejection;
 mod rotation;
+mod standby;
 mod unlisted;
 
 use std::collections::{HashMap, HashSet};
@@ -15,7 +16,7 @@ use tidegate_base::health::failover::{
 };
 use tidegate_base::health::{
     BreakerPlan, Circuit, CombinedVerdict, Condition, Ejection, Eligibility, ErrorRate,
-    HealthTracker, RequestTotals, SlowStart,
+    HealthTracker, RequestTotals, ServerRole, SlowStart,
 };
 use tidegate_http::RequestCounts;
 use tokio::sync::Notify;
@@ -100,6 +101,10 @@ pub(super) struct BackendEntry {
 pub(super) struct BackendHealth {
     pub(super) tracker: HealthTracker,
     pub(super) checks: CheckHistory,
+    /// The role that the server last reported; `None` while it is down.
+    pub(super) role: Option<ServerRole>,
+    /// The backend receives no clients even if it is healthy. Assigned before each publication.
+    pub(super) is_standby: bool,
     pub(super) ejection: Ejection,
     pub(super) suspension: Suspension,
     pub(super) slot: EjectionSlot,
@@ -170,7 +175,7 @@ impl BackendEntry {
         InheritedBackend {
             backend: Arc::clone(&self.backend),
             verdict: Arc::clone(&self.verdict),
-            health: self.health.clone(),
+            health: Box::new(BackendHealth { is_standby: false, ..(*self.health).clone() }),
         }
     }
 
@@ -210,6 +215,8 @@ impl BackendEntry {
             label: self.backend.label.clone(),
             address: Some(counters.address.clone()),
             state: self.state(plan),
+            role: self.health.role,
+            is_standby: self.health.is_standby,
             weight: self.backend.weight,
             zone: self.backend.zone.clone(),
             backup: self.backend.is_backup(),
@@ -375,7 +382,8 @@ impl PoolState {
                 let status = entry.status(plan, now);
                 let state =
                     if self.is_drained(entry) { BackendState::Draining } else { status.state };
-                BackendStatus { state, ..status }
+                let is_standby = status.is_standby && state == BackendState::Up;
+                BackendStatus { state, is_standby, ..status }
             }));
             // A name without addresses still gets a row, which shows the reason.
             if entries.is_empty() {
@@ -388,6 +396,8 @@ impl PoolState {
                         Some(_) => BackendState::Down,
                         None => BackendState::Unchecked,
                     },
+                    role: None,
+                    is_standby: false,
                     weight: configured.weight,
                     zone: configured.zone.clone(),
                     backup: configured.backup,

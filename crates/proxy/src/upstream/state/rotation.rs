@@ -52,11 +52,11 @@ impl BackendEntry {
         let awaits_probe = self.health.circuit_open
             && !self.health.circuit_opened_unreachable
             && verdict != CombinedVerdict::Bad;
-        if awaits_probe || (is_withheld && are_ejections_final) {
+        if self.health.is_standby || awaits_probe || (is_withheld && are_ejections_final) {
             return Standing::Barred;
         }
-        let is_last_resort =
-            self.health.checks.allows_last_resort(self.check_scope, &plan.failover);
+        let is_last_resort = !plan.has_standbys()
+            && self.health.checks.allows_last_resort(self.check_scope, &plan.failover);
         let is_slow = self.health.suspension.withheld_for(now) == Some(Cause::Delays);
         match Standing::of(verdict, is_withheld, is_last_resort) {
             Standing::Healthy if is_slow => Standing::Slow,
@@ -141,12 +141,16 @@ impl PoolState {
         affinity: Affinity,
         now: Instant,
     ) -> Eligibility {
+        let backup = entry.order_key.rank > 0;
+        if entry.health.is_standby {
+            return Eligibility { weight: 0, backup, condition: Condition::Out };
+        }
         let is_drained = self.is_drained(entry);
         let is_dismissed = is_drained && self.is_listed(&self.dismissed, entry);
         Eligibility {
             // Weight 0 excludes it even in panic mode, and from the healthy share.
             weight: if is_drained { 0 } else { entry.order_key.weight },
-            backup: entry.order_key.rank > 0,
+            backup,
             condition: if is_dismissed || entry.is_withheld(plan, affinity, now) {
                 Condition::Out
             } else {
@@ -279,7 +283,7 @@ impl PoolState {
     /// The contribution of one backend to the pool's counts. Each count is 0 or 1.
     fn exclusions_of(&self, entry: &BackendEntry, plan: &PoolPlan, now: Instant) -> Exclusions {
         let is_undrained = !self.is_drained(entry);
-        let is_candidate = is_undrained && entry.backend.weight > 0;
+        let is_candidate = is_undrained && entry.backend.weight > 0 && !entry.health.is_standby;
         let state = entry.state(plan);
         let is_in_use = is_candidate && matches!(state, BackendState::Up | BackendState::Unchecked);
         Exclusions {
