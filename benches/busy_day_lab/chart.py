@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Draws the README's chart from the `--json` files of `busy_day.py --only overload`.
 
 Each bar is the mean of all files. The SVG goes to standard output.
@@ -11,7 +10,7 @@ from html import escape
 from pathlib import Path
 from statistics import fmean
 
-from busy_day_lab.report import Row
+from .report import Row
 
 # The benchmark's setups, under the heading of their group.
 GROUPS = {
