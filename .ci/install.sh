@@ -35,6 +35,9 @@ stage_release_packages() {
     install_missing docker:docker.io docker-compose:docker-compose debootstrap:debootstrap lintian:lintian \
         testssl:testssl.sh sslscan:sslscan spin:spin nft:nftables dnsperf:dnsperf sockperf:sockperf \
         lighttpd:lighttpd /usr/share/tomcat10/bin/catalina.sh:tomcat10-common /usr/bin/django-admin:python3-django
+    # Replicated databases and their clients.
+    install_missing patroni:patroni /usr/bin/etcd:etcd-server wsrep_sst_rsync:mariadb-server \
+        /usr/lib/python3/dist-packages/{etcd:python3-etcd,psycopg2:python3-psycopg2,pymysql:python3-pymysql,redis:python3-redis}
     # An S3 server, and a client that verifies checksums, which Debian 12's boto3 does not do by default.
     command -v minio || micromamba create --yes --quiet --prefix "$tools/minio" --channel conda-forge minio-server=2025.01 ||
         { echo 'install MinIO, or micromamba to download it'; return 1; }

@@ -109,3 +109,12 @@ stage_peers() {
     TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check
     TG_BIN=$binary benches/incidents.py --runs 3 --parallel 6 --check --nodes 3
 }
+
+# Fails over real Redis, Patroni and Galera servers, behind three nodes and behind one.
+stage_databases() {
+    [ -n "${TIDEGATE_BIN:-}" ] || cargo build --locked --release --package tidegate
+    local binary=${TIDEGATE_BIN:-$target/release/tidegate}
+    python3 -B -m doctest benches/databases/report.py
+    benches/databases/compare.py "$binary" --check
+    benches/databases/compare.py "$binary" --check --nodes 1
+}

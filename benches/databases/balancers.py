@@ -1,0 +1,90 @@
+"""Configures and runs the balancers. Each host has one tidegate node and one HAProxy process."""
+
+import json
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import product
+from pathlib import Path
+
+from database import SERVERS, Database
+from processes import spawn, stop
+
+HOSTS = ["127.0.2.1", "127.0.2.2", "127.0.2.3"]
+PORTS = {"tidegate": 7001, "haproxy": 7002, "haproxy+peers": 7003}
+PROGRAMS = ["tidegate", "haproxy"]
+FIRST_GID = 61000  # The firewall recognizes a host's processes by their group.
+
+
+@contextmanager
+def balancers(database: Database, hosts: list[str]) -> Iterator[None]:
+    """Runs new balancers, which have no stored state."""
+    if not Path("keys").exists():
+        spawn("keys", '"$TG_BIN" keys generate --file keys').wait()
+    for host in hosts:
+        Path(f"tidegate-{host}.yaml").write_text(tidegate_config(database, host, hosts))
+        Path(f"haproxy-{host}.cfg").write_text(haproxy_config(database, host, hosts))
+    if spawn("check", f'"$TG_BIN" check tidegate-{hosts[0]}.yaml').wait():
+        sys.exit(Path("check.log").read_text())
+    for program, host in product(PROGRAMS, hosts):
+        start(program, host)
+    yield
+    for program, host in product(PROGRAMS, hosts):
+        stop(f"{program}-{host}")
+
+
+def restart_first(program: str) -> None:
+    """Restarts a program on the first host, as a service manager does."""
+    stop(f"{program}-{HOSTS[0]}", signal.SIGTERM)
+    start(program, HOSTS[0])
+
+
+@contextmanager
+def unreachable_from_first(server: str) -> Iterator[None]:
+    """Drops the first host's packets to a server. They are dropped on input, so that the sender gets no error."""
+    subprocess.run(["nft", "-f", "-"], check=True, text=True, input=f"""table ip cut {{
+        chain tag {{ type filter hook output priority 0; skgid {FIRST_GID} ip daddr {server} mark set 1; }}
+        chain discard {{ type filter hook input priority 0; mark 1 drop; }}\n}}\n""")
+    yield
+    subprocess.run(["nft", "delete table ip cut"], check=True)
+
+
+def start(program: str, host: str) -> None:
+    name = f"{program}-{host}"
+    command = f'"$TG_BIN" run {name}.yaml' if program == "tidegate" else f"haproxy -db -L {host} -f {name}.cfg"
+    spawn(name, command, group=FIRST_GID + HOSTS.index(host))
+
+
+def tidegate_config(database: Database, host: str, hosts: list[str]) -> str:
+    config = f"""\
+workers: 1
+shutdown_timeout: 1s
+state_dir: {tempfile.mkdtemp(dir=Path.cwd())}
+admin: {{ listen: "{host}:9900" }}
+rules:
+  - name: writes
+    listen: "{host}:{PORTS['tidegate']}"
+    backends: {json.dumps([f"{server}:{database.port}" for server in SERVERS])}
+    health_check: {database.health_check}
+"""
+    if len(hosts) > 1:
+        cluster = {"enabled": True, "bind_addr": f"{host}:9090", "node_name": f"node{host[-1]}", "keys_file": "keys",
+                   "peers": [f"{peer}:9090" for peer in hosts]}
+        config += f"cluster: {json.dumps(cluster)}\n"
+    return config
+
+
+def haproxy_config(database: Database, host: str, hosts: list[str]) -> str:
+    lines = ["global", "nbthread 1", "maxconn 100", "defaults", "mode tcp", "retries 2", "timeout connect 4s",
+             "timeout client 30m", "timeout server 30m", "peers all", *(f"peer {peer} {peer}:9091" for peer in hosts)]
+    for name in "haproxy", "haproxy+peers":
+        lines += [f"listen port{PORTS[name]}", f"bind {host}:{PORTS[name]}", database.haproxy]
+        for server in SERVERS:
+            backup = " backup" if server in database.haproxy_backups else ""
+            lines.append(f"server {server} {server}:{database.port} check on-marked-down shutdown-sessions{backup}")
+        if name == "haproxy+peers":
+            lines += ["stick-table type integer size 2 peers all", "stick on int(1)"]
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,65 @@
+"""Three MariaDB servers in a Galera cluster. All of them accept writes."""
+
+import re
+import shutil
+import signal
+from pathlib import Path
+from typing import Any
+
+import pymysql
+
+from database import SERVERS, SqlDatabase, wait
+from processes import running, spawn, stop
+
+
+class Galera(SqlDatabase):
+    """HAProxy has Galera's mysql-check, plus backups to get one writer. A switchover restarts that writer."""
+
+    port = 3306
+    health_check = "{ type: mysql, user: tidegate, role: primary }"
+    haproxy = "option mysql-check user tidegate"
+    haproxy_backups = tuple(SERVERS[1:])
+
+    def __init__(self) -> None:
+        shutil.chown(".", "mysql")
+        for host in SERVERS:
+            Path(f"{host}.cnf").write_text("\n".join((
+                f"[mysqld] datadir={Path.cwd()}/{host} socket={Path.cwd()}/{host}.sock tmpdir={Path.cwd()} "
+                f"bind_address={host} skip_name_resolve binlog_format=ROW innodb_autoinc_lock_mode=2 "
+                "innodb_log_file_size=8M innodb_buffer_pool_size=32M wsrep_provider=/usr/lib/galera/libgalera_smm.so "
+                f"wsrep_cluster_address=gcomm://{','.join(SERVERS)} wsrep_node_address={host} wsrep_node_name={host} "
+                f"wsrep_provider_options='gmcast.listen_addr=tcp://{host}:4567;gcache.size=16M'").split()))
+            Path(host).mkdir()
+            shutil.chown(host, "mysql")
+        first = f"--defaults-file={Path.cwd()}/{SERVERS[0]}.cnf"
+        spawn("install", f"mariadb-install-db {first} --auth-root-authentication-method=normal", user="mysql").wait()
+        spawn(SERVERS[0], f"mariadbd {first} --wsrep-on --wsrep-new-cluster", user="mysql")
+        wait("the first server", lambda: self.query("CREATE TABLE writes (id char(32) PRIMARY KEY)") == [])
+        self.query("CREATE USER tidegate")
+        for host in SERVERS[1:]:
+            self.start(host)
+
+    def start(self, host: str) -> None:
+        command = f"mariadbd --defaults-file={Path.cwd()}/{host}.cnf --wsrep-on"
+        if Path(host, "grastate.dat").exists():  # As the systemd unit does.
+            spawn(host, f"{command} --wsrep-recover", user="mysql").wait()
+            position = re.findall(r"Recovered position: (\S+)", Path(f"{host}.log").read_text())[-1]
+            command += f" --wsrep-start-position={position}"
+        spawn(host, command, user="mysql")
+        wait(host, lambda: self.query("SHOW STATUS LIKE 'wsrep_ready'", self.connect(host, self.port)) == ["ON"])
+
+    def connect(self, host: str, port: int) -> Any:
+        return pymysql.connect(host=host, port=port, user="root", database="test", autocommit=True)
+
+    def write(self, connection: Any, key: str) -> str:
+        return str(self.query(f"INSERT INTO writes VALUES ('{key}') RETURNING @@wsrep_node_name", connection)[0])
+
+    def primary(self) -> str:
+        return next(host for host in SERVERS if host in running)
+
+    def members(self) -> int:
+        return int(self.query("SHOW STATUS LIKE 'wsrep_cluster_size'")[0])
+
+    def switch_over(self, old: str) -> None:
+        stop(old, signal.SIGTERM)
+        self.start(old)
