@@ -18,6 +18,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "cache",
     "capacity",
     "concepts",
+    "databases",
     "deployment",
     "failures",
     "first-cluster",
