@@ -11,7 +11,7 @@ const CARDS = [
   { title: "TLS", keys: ["tls", "backend_tls"], extra: backendTls, none: "TLS is not configured." },
   { title: "Limits", keys: ["rate_limit", "connection_limit", "bandwidth_limit", "backend_connection_limit", "backend_queue", "fair_by", "queue_priority", "hold_abandoned_for", "signal_abandoned"], none: "No limits are configured." },
   { title: "Access control", keys: ["access", "auth", "authorization"] },
-  { title: "Load balancing", keys: ["upstream", "balance", "hash_balance_factor", "groups", "sticky", "slow_start", "panic_threshold", "retries", "mirror"] },
+  { title: "Load balancing", keys: ["upstream", "balance", "hash_balance_factor", "hash_ignore_port", "groups", "sticky", "slow_start", "panic_threshold", "retries", "mirror"] },
   { title: "Health checks", keys: ["health_check", "outlier", "circuit_breaker"] },
   { title: "Cache", keys: ["cache"] },
   { title: "Local response", keys: ["redirect", "respond"] },

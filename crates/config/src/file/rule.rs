@@ -28,6 +28,7 @@ rule_and_route! {
     inherited balance: Balance = Balance::WeightedRoundRobin => optional(Balance::KIND);
     inherited hash_balance_factor: Option<HashFactor>
         => optional(Text(any::<HashBalanceFactor>)), omit_if "Option::is_none";
+    inherited hash_ignore_port: bool => optional(Bool), omit_if "is_false";
     rule backends: Option<Items<Backend>> => required_unless(BACKENDS, &["routes", "upstream"]);
     rule upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
     inherited backup_policy: BackupPolicy = BackupPolicy::All

@@ -13,6 +13,7 @@ section! {
         balance: Balance = Rule::default().balance => rule_key("balance");
         hash_balance_factor: Option<HashFactor>
             => rule_key("hash_balance_factor"), omit_if "Option::is_none";
+        hash_ignore_port: bool => rule_key("hash_ignore_port"), omit_if "is_false";
         backup_policy: BackupPolicy = Rule::default().backup_policy => rule_key("backup_policy");
         prefer_zone: bool => rule_key("prefer_zone"), omit_if "is_false";
         health_check: HealthCheck => rule_key("health_check");
@@ -53,6 +54,7 @@ impl Upstream {
             backends: self.backends,
             balance: self.balance,
             hash_balance_factor: self.hash_balance_factor,
+            hash_ignore_port: self.hash_ignore_port,
             backup_policy: self.backup_policy,
             prefer_zone: self.prefer_zone,
             health_check: Box::new(self.health_check),

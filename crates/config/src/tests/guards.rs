@@ -64,7 +64,7 @@ rule.http.max_streams
 rule.http.allow_methods rule.http.forwarded_headers rule.error_pages
 rule.retries rule.retries.on rule.retries.attempts rule.retries.per_try_timeout rule.retries.budget rule.retries.methods
 rule.sticky rule.sticky.by rule.sticky.name rule.sticky.ttl rule.sticky.path rule.sticky.domain rule.sticky.secure
-rule.sticky.same_site rule.hash_by rule.hash_balance_factor
+rule.sticky.same_site rule.hash_by rule.hash_balance_factor rule.hash_ignore_port
 rule.compression rule.compression.enabled rule.compression.algorithms rule.compression.min_size rule.compression.types
 rule.cache rule.cache.enabled rule.cache.max_size rule.cache.max_object rule.cache.default_ttl
 rule.cache.stale_while_revalidate rule.cache.stale_if_error rule.cache.client_directives rule.cache.scope

@@ -12,7 +12,7 @@ const SUPPORTED: &str = "
 name listen protocol udp.* balance upstream backup_policy outlier.* panic_threshold slow_start connect_attempts
 dns_expire_after idle_timeout bandwidth_limit.* access.* health_check.* proxy_protocol proxy_protocol.send
 backends backends.address backends.srv backends.name backends.weight backends.backup backends.max_connections
-prefer_zone backends.zone backends.kubernetes backends.port backends.consul backends.tag
+hash_ignore_port prefer_zone backends.zone backends.kubernetes backends.port backends.consul backends.tag
 backends.check_port backend_connection_limit backend_connection_limit.limit backend_connection_limit.scope
 connection_limit connection_limit.per_client connection_limit.total connection_limit.scope
 rate_limit rate_limit.enabled rate_limit.requests_per_second rate_limit.connections_per_second rate_limit.burst

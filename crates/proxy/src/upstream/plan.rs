@@ -46,6 +46,8 @@ pub struct PoolPlan {
     pub active_standby: bool,
     /// Replaces the default load bound of consistent hashing. It is `None` for sticky sessions.
     pub hash_factor: Option<HashBalanceFactor>,
+    /// Consistent hashing identifies a backend by its IP address alone.
+    pub hash_ignore_port: bool,
     /// Keep traffic in the zone in which it arrives, as far as that zone's capacity allows.
     pub prefer_zone: bool,
     /// This node's zone, if `prefer_zone` is set.
@@ -125,6 +127,7 @@ impl PoolPlan {
             policy: Policy::WeightedRoundRobin,
             active_standby: false,
             hash_factor: None,
+            hash_ignore_port: false,
             prefer_zone: false,
             local_zone: None,
             check: CheckPlan::default(),

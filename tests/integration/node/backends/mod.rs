@@ -5,6 +5,7 @@ mod discovery;
 mod failover;
 mod hot_keys;
 mod pool_settings;
+mod same_host;
 mod unix_sockets;
 mod upstreams;
 mod zones;

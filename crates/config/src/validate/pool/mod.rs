@@ -82,6 +82,7 @@ pub(super) fn apply(
     if let Some(factor) = settings.hash_balance_factor {
         pool.hash_factor = Some(factor.0);
     }
+    pool.hash_ignore_port = settings.hash_ignore_port.copied().unwrap_or(pool.hash_ignore_port);
     pool.prefer_zone = settings.prefer_zone.copied().unwrap_or(pool.prefer_zone);
     pool.local_zone = if pool.prefer_zone { diagnostics.zone.clone() } else { None };
     if let Some(policy) = settings.backup_policy {

@@ -35,6 +35,9 @@ pub(in crate::validate) fn check_rule(
     if context.rule.hash_balance_factor.is_some() {
         check_hash_factor(rule.pool_uses(), path, diagnostics);
     }
+    if context.rule.hash_ignore_port {
+        check_hash_ignore_port(rule.pool_uses(), path, diagnostics);
+    }
     if context.rule.prefer_zone {
         check_prefer_zone(rule.pool_uses().filter(|pool| !pool.is_mirror), path, diagnostics);
     }
@@ -64,6 +67,9 @@ pub(in crate::validate) fn check_route(
     let pools = groups.iter().map(|group| &*group.pool);
     if config.hash_balance_factor.is_some() {
         check_hash_factor(pools.clone(), path, diagnostics);
+    }
+    if config.hash_ignore_port == Some(true) {
+        check_hash_ignore_port(pools.clone(), path, diagnostics);
     }
     if config.prefer_zone == Some(true) {
         check_prefer_zone(pools.clone(), path, diagnostics);
@@ -205,6 +211,19 @@ fn check_prefer_zone<'a>(
         format!("has no effect, because {reason}"),
         hint,
     );
+}
+
+/// Warns if none of `pools` hashes. An upstream is not checked, because `sticky` can make it hash.
+fn check_hash_ignore_port<'a>(
+    mut pools: impl Iterator<Item = &'a PoolPlan>,
+    path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    if !pools.any(|pool| pool.policy == Policy::ConsistentHash) {
+        let message = "has no effect, because no backend is selected by a hash";
+        let hint = "add `balance: consistent_hash`, or remove it";
+        diagnostics.warn(&format!("{path}.hash_ignore_port"), message, hint);
+    }
 }
 
 /// Warns if none of `pools` applies the `hash_balance_factor` that is set at `path`.

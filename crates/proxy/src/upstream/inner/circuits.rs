@@ -275,7 +275,7 @@ impl PoolState {
             return false;
         }
         if pool.plan.policy == Policy::ConsistentHash && waited < HASH_MATCH_WAIT {
-            return self.would_hash_to(request.hash_key, &entry.backend);
+            return self.would_hash_to(pool, request.hash_key, &entry.backend);
         }
         true
     }
@@ -287,11 +287,17 @@ impl PoolState {
     }
 
     /// Whether consistent hashing would select `backend` for `hash_key` if its circuit were closed.
-    fn would_hash_to(&self, hash_key: u64, backend: &PoolBackend) -> bool {
-        let others = self.backends().filter(|other| {
-            !other.health.circuit_open && other.backend.weight > 0 && !self.is_drained(other)
-        });
-        belongs_to(hash_key, &weighted(backend), others.map(|other| weighted(&other.backend)))
+    fn would_hash_to(&self, pool: &PoolInner, hash_key: u64, backend: &PoolBackend) -> bool {
+        let (mut candidate, mut others) = (None, Vec::new());
+        for (entry, key) in self.backends().zip(self.order_keys(&pool.plan)) {
+            let weighted = WeightedBackend { id: key.id, weight: key.weight };
+            if entry.backend.id == backend.id {
+                candidate = Some(weighted);
+            } else if !entry.health.circuit_open && key.weight > 0 && !self.is_drained(entry) {
+                others.push(weighted);
+            }
+        }
+        candidate.is_some_and(|candidate| belongs_to(hash_key, &candidate, others.into_iter()))
     }
 
     /// The backends with a due probe. Excludes those that fail their health checks, and backups
@@ -333,8 +339,4 @@ impl PoolState {
 /// When the backend's circuit admits its next probe.
 fn next_probe(entry: &BackendEntry) -> Option<Instant> {
     entry.backend.counters.circuit().with(|circuit| circuit.next_probe())
-}
-
-fn weighted(backend: &PoolBackend) -> WeightedBackend {
-    WeightedBackend { id: backend.id, weight: backend.weight }
 }

@@ -319,7 +319,7 @@ impl PoolInner {
             panic_threshold: self.plan.panic_threshold,
             backup_policy: self.plan.backup_policy,
             backends: state.map_backends(|entry| Arc::clone(&entry.backend)).into(),
-            order_keys: state.map_backends(|entry| entry.order_key),
+            order_keys: state.order_keys(&self.plan),
             eligibility: eligibility.clone(),
             tied_eligibility,
             standings,

@@ -2,6 +2,7 @@
 //! and publishes the result.
 
 mod ejection;
+mod order_keys;
 mod rotation;
 mod standby;
 mod unlisted;
