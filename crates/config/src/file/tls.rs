@@ -66,6 +66,7 @@ section! {
             => guard(Text(sni_pattern), "the route matches any server name");
         alpn: Items<String>
             => guard(List(&Text(application_protocol)), "the route matches any protocol");
+        not_tls: bool => optional(Bool), omit_if "is_false";
         backends: Items<Scalar<BackendName>>
             => required_unless(Kind::NonEmptyList(&Text(any::<BackendName>)), &["upstream"]);
         upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";

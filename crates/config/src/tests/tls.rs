@@ -319,6 +319,12 @@ fn server_names_must_be_valid_and_unique() {
 }
 
 #[test]
+fn not_tls_route_requires_passthrough() {
+    let reported = Dir::new().errors("tls: { routes: [{ not_tls: true, backends: ['b:1'] }] }");
+    assert!(reported.iter().any(|error| error.contains("only TLS clients")), "{reported:?}");
+}
+
+#[test]
 fn tls_routes_require_a_unique_name_or_alpn_match() {
     let dir = Dir::new();
     let passthrough = |routes: &str| {
@@ -347,6 +353,9 @@ fn tls_routes_require_a_unique_name_or_alpn_match() {
             "routes[1]: ",
             "`a.b` with `h2` is already matched by routes[0]",
         ),
+        ("{ not_tls: false, TO }", "routes[0]: ", "has no match condition"),
+        ("{ not_tls: true, alpn: [h2], TO }", "routes[0].not_tls: ", "sends no server name"),
+        ("{ not_tls: true, TO }, { not_tls: true, TO }", "routes[1]: ", "already matched"),
         ("{ alpn: [h2, h3, h2], TO }", "routes[0].alpn: ", "`h2` appears twice"),
         ("{ alpn: [\"\"], TO }", "routes[0].alpn[0]: ", "is not an ALPN protocol name"),
     ] {

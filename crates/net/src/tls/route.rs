@@ -24,6 +24,17 @@ enum NameMatch {
 }
 
 impl TlsRoute {
+    /// The protocol by which a client without TLS is routed. A configured ALPN name cannot collide
+    /// with it, because validation rejects two words.
+    #[doc(hidden)]
+    pub const NOT_TLS: &'static str = "not TLS";
+
+    /// Whether this is the route for clients that do not use TLS.
+    #[doc(hidden)]
+    pub fn is_for_plaintext(&self) -> bool {
+        self.alpn == [Self::NOT_TLS.as_bytes()]
+    }
+
     /// Whether the server name matches this route, ignoring ALPN.
     pub fn matches_name(&self, name: Option<&str>) -> bool {
         self.name_match(name).is_some()

@@ -1,7 +1,7 @@
 //! Predicts the result of a TLS handshake.
 
 use tidegate_base::common::time;
-use tidegate_net::tls::{ServedPlan, Terminator, TlsMode};
+use tidegate_net::tls::{ServedPlan, Terminator, TlsMode, TlsRoute};
 
 use super::report::{DryRun, Explanation};
 use crate::outcome::Reason;
@@ -25,6 +25,10 @@ pub(super) fn negotiate(
         out.note("the identity is ignored, because the rule requests no client certificate");
     }
     let Some(tls) = &rule.tls else { return Ok(()) };
+    if !run.uses_tls && tls.routes_plaintext() {
+        (run.server_name, run.alpn) = (None, vec![TlsRoute::NOT_TLS.into()]);
+        return Ok(());
+    }
     if !run.uses_tls {
         out.note("the rule expects TLS; use an https:// URL");
         return Err(Reason::NotTls);

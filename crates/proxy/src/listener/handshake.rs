@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidegate_base::common::{Identity, time};
 use tidegate_net::client_hello::{ClientHello, ClientHelloError, read_hello};
 use tidegate_net::proxy_header::{self, Header, HeaderFault};
-use tidegate_net::tls::{HandshakeFault, Session, Terminator, respond_to_challenge};
+use tidegate_net::tls::{HandshakeFault, Session, Terminator, TlsRoute, respond_to_challenge};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{timeout, timeout_at};
@@ -89,6 +89,17 @@ pub(crate) struct ClientTls {
     pub(crate) session: Option<Box<Session>>,
 }
 
+impl ClientTls {
+    /// The details of a client for the `not_tls` route.
+    fn plaintext() -> Self {
+        ClientTls { alpn: vec![TlsRoute::NOT_TLS.into()], ..ClientTls::default() }
+    }
+
+    pub(super) fn is_plaintext(&self) -> bool {
+        self.alpn == [TlsRoute::NOT_TLS.as_bytes()]
+    }
+}
+
 /// The details to log for a failed handshake.
 #[derive(Default)]
 pub(super) struct PartialHandshake {
@@ -121,12 +132,18 @@ pub(super) async fn tls_handshake(
 ) -> Result<ClientTls, Outcome> {
     let mut deadline = time::now() + tls.handshake_timeout;
     let reading = read_client_hello(stream, peeked, EvictionNotice::for_slot(slot.as_ref()));
-    let Ok(hello) = timeout_at(deadline.into(), reading).await else {
-        return Err(Outcome::new(Reason::TlsTimeout, Side::Client));
+    let read = timeout_at(deadline.into(), reading).await;
+    let hello = match read {
+        Ok(hello) => hello?,
+        // In protocols such as SMTP and MySQL, the client waits for the server's greeting.
+        Err(_) if peeked.is_empty() && tls.routes_plaintext() => Err(ClientHelloError::NotTls),
+        Err(_) => return Err(Outcome::new(Reason::TlsTimeout, Side::Client)),
     };
-    let hello = hello?;
     let is_validation_only = record.is_validation_only();
     match &hello {
+        Err(ClientHelloError::NotTls) if !is_validation_only && tls.routes_plaintext() => {
+            return Ok(ClientTls::plaintext());
+        }
         Ok(hello) => partial.server_name.clone_from(&hello.server_name),
         Err(error) => partial.error = Some(error.to_string()),
     }

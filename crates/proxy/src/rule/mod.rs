@@ -148,6 +148,11 @@ impl RuleTls {
         RuleTls::with_cipher_suites(plan, &CipherSuites::default(), tickets)
     }
 
+    /// Whether clients that do not use TLS have a route.
+    pub(crate) fn routes_plaintext(&self) -> bool {
+        self.terminator.is_none() && self.routes.iter().any(TlsRoute::is_for_plaintext)
+    }
+
     /// Like [`RuleTls::new`], but accepts only `suites`.
     #[doc(hidden)]
     pub fn with_cipher_suites(

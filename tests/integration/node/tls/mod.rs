@@ -7,5 +7,6 @@ mod cipher_suites;
 mod client_hello;
 mod fallbacks;
 mod modes;
+mod not_tls;
 mod sessions;
 mod tickets;

@@ -295,10 +295,21 @@ fn routes(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) 
     let mut index_by_match: HashMap<(Option<&str>, Option<&str>), usize> = HashMap::new();
     let mut routes = Vec::with_capacity(tls.routes.len());
     for (i, route) in tls.routes.iter().enumerate() {
-        let Some(file::TlsRoute { server_name, alpn, backends, .. }) = route else { continue };
+        let Some(file::TlsRoute { server_name, alpn, not_tls, backends, .. }) = route else {
+            continue;
+        };
         let field = format!("{field_path}.routes[{i}]");
         let name = server_name.as_ref().map(|name| &*name.0);
-        let protocols: Vec<_> = alpn.iter().flatten().map(String::as_str).collect();
+        let mut protocols: Vec<_> = alpn.iter().flatten().map(String::as_str).collect();
+        if *not_tls {
+            check_plaintext_route(
+                tls,
+                name.is_some() || !protocols.is_empty(),
+                &field,
+                diagnostics,
+            );
+            protocols = vec![TlsRoute::NOT_TLS];
+        }
         if name.is_none() && protocols.is_empty() {
             let message = "has no match condition";
             let hint = "add `server_name:` or `alpn:`, or list its backends in `backends`";
@@ -325,7 +336,7 @@ fn routes(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) 
             }
         }
         // With passthrough, the backend negotiates the protocol.
-        if tls.mode == Mode::Terminate {
+        if tls.mode == Mode::Terminate && !*not_tls {
             check_protocols_are_offered(tls, &protocols, &field, diagnostics);
         }
         routes.push(TlsRoute {
@@ -335,6 +346,23 @@ fn routes(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) 
         });
     }
     routes
+}
+
+/// Reports a `not_tls` route that no client could match.
+fn check_plaintext_route(
+    tls: &file::Tls,
+    has_tls_condition: bool,
+    field: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let field = format!("{field}.not_tls");
+    if tls.mode != Mode::Passthrough {
+        let message = "a rule that terminates TLS accepts only TLS clients";
+        diagnostics.error(&field, message, "write `mode: passthrough`, or remove the route");
+    } else if has_tls_condition {
+        let message = "a client without TLS sends no server name or ALPN protocol";
+        diagnostics.error(&field, message, "move `server_name` and `alpn` to another route");
+    }
 }
 
 /// Warns about the `protocols` of the route at `field` that the listener does not offer.

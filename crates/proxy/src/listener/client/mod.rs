@@ -381,6 +381,7 @@ impl Authenticated {
     fn received(&self) -> ReceivedData {
         match self.client_tls.as_deref() {
             Some(ClientTls { session: Some(session), .. }) => session.received_data(),
+            Some(client_tls) if client_tls.is_plaintext() => self.admitted.client.received(false),
             // With passthrough, the ClientHello is forwarded.
             client_tls => self.admitted.client.received(client_tls.is_some()),
         }
