@@ -12,6 +12,8 @@ pub enum EditVariable {
     Backend,
     /// `{backend}` in the `Host` header, which cannot contain the path of a Unix socket.
     BackendHost,
+    /// `{backend_host}`.
+    ConfiguredHost,
     /// `{trace_id}`.
     TraceId,
 }
@@ -21,6 +23,7 @@ impl EditVariable {
         match word.strip_prefix("header:") {
             Some(name) if is_token(name) => Some(EditVariable::Header(name.to_ascii_lowercase())),
             None if word == "backend" => Some(EditVariable::Backend),
+            None if word == "backend_host" => Some(EditVariable::ConfiguredHost),
             None if word == "trace_id" => Some(EditVariable::TraceId),
             _ => None,
         }

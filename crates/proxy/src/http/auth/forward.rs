@@ -31,7 +31,9 @@ use crate::http::stream::{BodyError, BodyReader, BodyRules, OutgoingHead};
 use crate::http::trace::{Purpose, Trace};
 use crate::outcome::Reason;
 use crate::plan::auth_plan::ForwardPlan;
-use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, PrivateScope, SelectionParams};
+use crate::upstream::{
+    ConnectionOwner, Lease, Pool, PrivateConnections, PrivateScope, SelectionParams,
+};
 use crate::worker::context::WorkerContext;
 
 /// Maximum size of a response body. A denial with a larger one reaches the client without it.
@@ -240,7 +242,7 @@ impl Caller for Subrequest<'_> {
         CallerIo { timer: self.timer, client: None, body: None }
     }
 
-    fn write_head(&self, out: &mut OutgoingHead) {
+    fn write_head(&self, out: &mut OutgoingHead, _: &Lease) {
         match &self.trace {
             Some(trace) => {
                 self.auth.write_head(&mut trace.propagate(out, Edits::NONE), self.is_unconditional)

@@ -32,7 +32,7 @@ use crate::http::sticky::Binding;
 use crate::http::stream::{BodyReader, BodyRules, OutgoingHead, YIELD_BUDGET_BYTES};
 use crate::http::trace::{Purpose, Trace};
 use crate::outcome::Reason;
-use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, SelectionParams, Ticket};
+use crate::upstream::{ConnectionOwner, Lease, Pool, PrivateConnections, SelectionParams, Ticket};
 
 /// Fetches the response into `sink`, with the route's retries.
 pub(super) async fn fetch_from_backend(sink: &mut FillSink) {
@@ -176,9 +176,10 @@ impl Caller for FillCaller<'_> {
         CallerIo { timer: &mut self.timer, client: None, body: None }
     }
 
-    fn write_head(&self, out: &mut OutgoingHead) {
+    fn write_head(&self, out: &mut OutgoingHead, lease: &Lease) {
         let keep = |name: &str| self.sink.plan.is_passthrough || !is_condition_or_range(name);
-        let (head, edits) = (&self.request.head, &self.request.route.request_edits.edits);
+        let route_edits = &self.request.route.request_edits;
+        let (head, edits) = (self.request.head.for_backend(lease, route_edits), &route_edits.edits);
         match &self.trace {
             Some(trace) => head.write(&mut trace.propagate(out, edits), keep, self.validators()),
             None => head.write(out, keep, self.validators()),

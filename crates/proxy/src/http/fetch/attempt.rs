@@ -253,7 +253,7 @@ impl<C: Caller> Fetch<'_, C> {
                 stream.set_caller(self.caller.memory(), self.caller.request().grpc.is_some());
             }
             let mut head = OutgoingHead::for_stream(attempt.backend);
-            self.caller.write_head(&mut head);
+            self.caller.write_head(&mut head, attempt.lease);
             Some(head)
         };
         let body = if is_resumed && self.is_body_lost { None } else { self.caller.io().body };

@@ -50,8 +50,8 @@ pub(in crate::http) trait Caller: Send + Sync {
     /// Borrows the timer, the client's stream and the request body for an attempt.
     fn io(&mut self) -> CallerIo<'_>;
 
-    /// Encodes the head of the request. This is called once per attempt.
-    fn write_head(&self, out: &mut OutgoingHead);
+    /// Encodes the head of the request for the backend of `lease`. This is called once per attempt.
+    fn write_head(&self, out: &mut OutgoingHead, lease: &Lease);
 
     /// Identifies the requests with which this one may share an HTTP/2 backend connection.
     fn client_key(&self) -> ClientKey;

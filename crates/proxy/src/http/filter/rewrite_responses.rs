@@ -134,7 +134,12 @@ fn edited_host(request: &Request, route: &Route) -> HeaderList {
     let mut edited = HeaderList::default();
     let edits = &route.request_edits;
     edits.edits.write_host(&mut edited, &|out, index| {
-        edits.write(out, index, || request.template_values(None), |_, _| {});
+        edits.write(
+            out,
+            index,
+            || request.template_values(None),
+            |out, variable| request.write_variable(out, variable, &None),
+        );
     });
     edited
 }

@@ -150,6 +150,14 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
         self.cx.session.listener.worker.http.lock().random_below(bound)
     }
 
+    /// Takes `{backend_host}` from the `lease` of the latest attempt, if it got one.
+    #[inline]
+    fn set_backend_host(&mut self, lease: Option<&Lease>) {
+        if self.route.uses_backend_host {
+            self.cx.request.backend_host = lease.map(|lease| lease.configured_host().into());
+        }
+    }
+
     /// Ties the client's sticky session to the backend of `lease`, which is in `pool`.
     fn bind_sticky_session(&mut self, pool: &Pool, lease: &Lease) {
         if let Some(binding) = &mut self.cx.request.binding {
@@ -236,7 +244,7 @@ impl Caller for ProxiedRequest<'_, '_> {
         CallerIo { timer: cx.timer, client: Some(cx.client), body: cx.request.body.as_mut() }
     }
 
-    fn write_head(&self, out: &mut OutgoingHead) {
+    fn write_head(&self, out: &mut OutgoingHead, _: &Lease) {
         // A login needs its connection to stay open.
         let keep_alive = self.route.keeps_connections || self.private_scope.is_some();
         let (request, identity) = (&*self.cx.request, self.cx.info.identity());
@@ -413,6 +421,7 @@ impl Caller for ProxiedRequest<'_, '_> {
                 record.timings.record_connect(acquired);
                 record.set_backend_names(Some(&acquired.lease));
                 self.bind_sticky_session(pool, &acquired.lease);
+                self.set_backend_host(Some(&acquired.lease));
                 if let Some(binding) = &mut self.cx.request.binding {
                     binding.set_overflow(acquired.is_sticky_overflow);
                 }
@@ -421,10 +430,12 @@ impl Caller for ProxiedRequest<'_, '_> {
                 record.timings.backend = Some(lease.address());
                 record.set_backend_names(Some(lease));
                 self.bind_sticky_session(pool, lease);
+                self.set_backend_host(Some(lease));
             }
             FetchEvent::ConnectFailed(error) => {
                 record.timings.record_connect_failure(error);
                 record.set_backend_names(None);
+                self.set_backend_host(None);
             }
             FetchEvent::Waiting { is_request_sent: true } => {
                 record.report(Activity::Answering, |_| ())

@@ -30,7 +30,9 @@ use crate::http::request::timeouts::Timeouts;
 use crate::http::stream::{BodyReader, BodyRules, OutgoingHead, RequestBody};
 use crate::outcome::Reason;
 use crate::stats::mirror::{ComparedResponse, DropReason, ResponseEnd, TRUNCATED};
-use crate::upstream::{ConnectionOwner, IdleQuota, Pool, PrivateConnections, SelectionParams};
+use crate::upstream::{
+    ConnectionOwner, IdleQuota, Lease, Pool, PrivateConnections, SelectionParams,
+};
 use crate::worker::context::WorkerContext;
 
 /// A longer response is cancelled, so that the mirror's downloads take no bandwidth from clients.
@@ -182,8 +184,8 @@ impl Caller for MirrorCaller<'_> {
         CallerIo { timer: &mut self.timer, client: None, body: self.body.as_mut() }
     }
 
-    fn write_head(&self, out: &mut OutgoingHead) {
-        let head = &self.copy.head;
+    fn write_head(&self, out: &mut OutgoingHead, lease: &Lease) {
+        let head = self.copy.head.for_backend(lease, &self.copy.route.request_edits);
         out.start_request(self.method(), &head.path, head.query.as_deref());
         out.add_all(head.fields.iter());
         out.end_head();

@@ -9,10 +9,11 @@ use tidegate_http::headers::connection_auth::is_login;
 use tidegate_http::headers::cookie::CookieFilter;
 use tidegate_http::message::RequestHead;
 use tidegate_http::message::sink::HeadSink;
-use tidegate_http::template::Values;
+use tidegate_http::template::{EditVariable, Values};
 use tidegate_http::uri::path;
 
 use super::Request;
+use crate::http::backend_head::PENDING_HOST;
 use crate::http::route::Route;
 use crate::plan::auth_plan::ForwardPlan;
 
@@ -173,7 +174,11 @@ impl Request {
                     let values =
                         || Values { host: head.host, query, ..self.template_values(cert_identity) };
                     route.request_edits.write(out, index, values, |out, variable| {
-                        self.write_variable(out, variable, target.backend)
+                        if target.backend.is_none() && *variable == EditVariable::ConfiguredHost {
+                            out.extend_from_slice(PENDING_HOST);
+                        } else {
+                            self.write_variable(out, variable, target.backend);
+                        }
                     });
                 },
                 added_fields: &self.edits.added_headers,

@@ -1,4 +1,4 @@
-//! The values of `{header:NAME}`, `{backend}` and `{trace_id}` in header edits.
+//! The values of `{header:NAME}`, `{backend}`, `{backend_host}` and `{trace_id}` in header edits.
 
 use std::io::Write as _;
 
@@ -25,6 +25,9 @@ impl Request {
             (EditVariable::TraceId, _) => {
                 let id = self.trace.as_ref().map(|trace| &trace.context.trace_id);
                 with_trace_id_text(id, |text| out.extend(text.bytes()));
+            }
+            (EditVariable::ConfiguredHost, _) => {
+                out.extend(self.backend_host.as_deref().unwrap_or_default().bytes())
             }
             (EditVariable::BackendHost, Some(BackendSocket::Unix(_))) => out.extend(b"localhost"),
             // Writing to a vector cannot fail.

@@ -54,6 +54,8 @@ pub(super) struct Request {
     pub(super) head: OwnedRequestHead,
     /// The filters' changes for the backend. They are applied to `head` on each attempt.
     pub(super) edits: BackendEdits,
+    /// The value of `{backend_host}` for the latest attempt, if the route uses it.
+    pub(super) backend_host: Option<Box<str>>,
     pub(super) body: Option<RequestBody>,
     pub(super) started_at: Instant,
     /// Whether there is an access log.
@@ -148,6 +150,7 @@ impl Request {
         Box::new(Request {
             head: OwnedRequestHead::new(head, request_id, origin.host),
             edits: BackendEdits::default(),
+            backend_host: None,
             body: None,
             started_at: time::now(),
             is_logged: false,

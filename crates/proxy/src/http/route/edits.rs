@@ -23,6 +23,8 @@ use crate::plan::http_plan::{HeaderEdits, HttpOptions};
 pub(in crate::http) struct RouteEdits {
     pub(in crate::http) edits: Arc<Edits>,
     values: Vec<Template>,
+    /// The headers whose values contain `{backend_host}`.
+    pub(in crate::http) backend_host_headers: Vec<String>,
     /// Sorted lists of response statuses, each with the edits that replace these edits.
     by_status: Vec<(Arc<[u16]>, RouteEdits)>,
 }
@@ -43,12 +45,23 @@ impl RouteEdits {
         let edits = Edits::new(&names(&plan.set), &names(&plan.add), &remove)?;
         let values = plan.set.iter().chain(&plan.add).map(|(name, value)| parse_value(name, value));
         let values = values.collect::<Result<Vec<_>, _>>()?;
+        let mut backend_host_headers = Vec::new();
+        for ((name, _), value) in plan.set.iter().chain(&plan.add).zip(&values) {
+            if value.edit_variables().any(|variable| *variable == EditVariable::ConfiguredHost) {
+                backend_host_headers.push(name.clone());
+            }
+        }
         let host = plan.set.iter().zip(&values).find(|((name, _), _)| names_equal(name, "host"));
         match host {
             Some(((_, host_text), value)) if !can_be_host(value) => {
                 Err(HttpPlanError::HostValue(host_text.clone()))
             }
-            _ => Ok(RouteEdits { edits: Arc::new(edits), values, by_status: Vec::new() }),
+            _ => Ok(RouteEdits {
+                edits: Arc::new(edits),
+                values,
+                backend_host_headers,
+                by_status: Vec::new(),
+            }),
         }
     }
 
@@ -107,6 +120,12 @@ impl RouteEdits {
     pub(in crate::http) fn max_group(&self) -> usize {
         let by_status = self.by_status.iter().map(|(_, edits)| edits.max_group());
         self.values.iter().map(Template::max_group).chain(by_status).max().unwrap_or(0)
+    }
+
+    /// Whether any value contains `{backend_host}`.
+    pub(super) fn uses_backend_host(&self) -> bool {
+        !self.backend_host_headers.is_empty()
+            || self.by_status.iter().any(|(_, edits)| edits.uses_backend_host())
     }
 
     /// Writes the value of the edit at `index`.

@@ -77,6 +77,8 @@ pub struct Route {
     pub(super) sets_authorization: bool,
     /// Whether `hide_credentials` removes a cookie that carries a JWT.
     pub(super) hides_token_cookie: bool,
+    /// Whether a header edit contains `{backend_host}`.
+    pub(super) uses_backend_host: bool,
     /// Whether backend connections serve more than one request.
     pub(super) keeps_connections: bool,
     /// Whether the route or one of its backends limits the upload bandwidth.
@@ -161,6 +163,8 @@ impl Route {
                 plan.strip_prefix.as_deref(),
                 plan.rewrite_prefix.as_deref(),
             ),
+            uses_backend_host: request_edits.uses_backend_host()
+                || response_edits.uses_backend_host(),
             sets_authorization: request_edits.edits.writes("Authorization"),
             hides_token_cookie: plan.options.auth.as_ref().is_some_and(|auth| {
                 auth.hide_credentials

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::balance::BackendLoad;
-use tidegate_base::common::{BackendSocket, Endpoint, time};
+use tidegate_base::common::{BackendSocket, Endpoint, Host, time};
 use tidegate_base::health::failover::{Anomaly, Grade};
 use tidegate_base::health::{BreakerPlan, RequestTotals, SharedCircuit};
 use tidegate_http::RequestStats;
@@ -526,6 +526,17 @@ impl Lease {
     #[doc(hidden)]
     pub fn backend_name(&self) -> Option<&Arc<str>> {
         self.0.label.as_ref()
+    }
+
+    /// The backend's host as configured, in the syntax of a `Host` header without a port.
+    #[cold]
+    pub(crate) fn configured_host(&self) -> String {
+        let name = &self.0.name;
+        name.implied_host().unwrap_or_else(|| match &name.host {
+            Host::Ip(ip) if ip.is_ipv6() => format!("[{ip}]"),
+            Host::Ip(ip) => ip.to_string(),
+            Host::Name(name) => name.trim_end_matches('.').to_owned(),
+        })
     }
 
     pub(crate) fn uses_tls(&self) -> bool {

@@ -40,6 +40,39 @@ async fn header_edits_expand_headers_the_backend_and_the_trace_id() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backend_host_names_the_backend_of_each_attempt_and_of_the_mirror() {
+    for (cache, in_response) in [(false, Some("localhost")), (true, None)] {
+        let (sender, mut hosts) = mpsc::channel(4);
+        let fail = move |request: &str| {
+            _ = sender.try_send(header(request, "host").unwrap().to_owned());
+            "HTTP/1.1 503 Unavailable\r\nContent-Length: 0\r\n\r\n".to_owned()
+        };
+        let (failing, mirror) = (http_backend(fail.clone()).await, http_backend(fail).await);
+        let named = http_backend(echo).await;
+        let keys = format!(
+            "backends: [{}, {{ address: 'localhost:{}', backup: true }}], \
+             mirror: {{ backends: [{}] }}, cache: {{ enabled: {cache} }}, \
+             health_check: {{ type: none }}, retries: {{ on: [503] }}, \
+             request_headers: {{ set: {{ Host: '{{backend_host}}:81' }} }}, \
+             response_headers: {{ set: {{ X-From: '{{backend_host}}' }} }}",
+            failing.address,
+            named.address.port(),
+            mirror.address
+        );
+        let node = start(&named, "", &keys).await;
+        let response = send(&node, 2, "GET /", &["X-Text: {backend_host}"]).await;
+        let (_, request) = response.split_once("\r\n\r\n").unwrap();
+        assert_eq!(header(request, "host"), Some("localhost:81"), "{response}");
+        assert_eq!(header(request, "x-text"), Some("{backend_host}"));
+        assert_eq!(header(&response, "x-from"), in_response);
+        // One request is the failed attempt, and the other is the mirror's copy.
+        for _ in 0..2 {
+            assert_eq!(timeout(TEST_TIMEOUT, hosts.recv()).await.unwrap().unwrap(), "127.0.0.1:81");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn health_check_sends_its_method_and_headers() {
     let (sender, mut requests) = mpsc::channel(1);
     let backend = http_backend(move |request| {
