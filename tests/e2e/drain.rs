@@ -47,6 +47,11 @@ fn sigterm_fails_readiness_then_closes_listeners_and_drains() {
     assert_eq!(connection.check_alive(), Ok(()));
     assert_eq!(late_connection.check_alive(), Ok(()));
 
+    node.wait_for_log("waiting for connection");
+    let log = node.log();
+    let line = log.lines().find(|line| line.contains("waiting for connection")).unwrap();
+    assert!(line.contains("web") && line.contains(&backend.address().to_string()), "{line}");
+
     // The node exits once all clients have left, long before its shutdown timeout.
     drop((connection, late_connection));
     assert_eq!(node.wait_exit(DEFAULT_TIMEOUT).0.code(), Some(0));

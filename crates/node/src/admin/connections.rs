@@ -114,7 +114,10 @@ impl LiveConnections {
     }
 
     /// Lists the connections that match `query`.
-    async fn list_connections(&self, query: &ConnectionQuery) -> Result<Connections, CommandError> {
+    pub(crate) async fn list_connections(
+        &self,
+        query: &ConnectionQuery,
+    ) -> Result<Connections, CommandError> {
         let action = SurveyAim::List(query.sort, query.limit);
         let old_processes = &self.old_processes;
         let (survey, old_lists) = tokio::join!(

@@ -1,20 +1,23 @@
 //! Graceful shutdown. The node reports that it is not ready, keeps accepting for `drain_delay`,
 //! closes its listeners, waits for open connections, and leaves the cluster.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tidegate_admin::api::connections::{ConnectionFilter, ConnectionQuery};
 use tidegate_admin::caller;
 use tidegate_base::common::drain::DrainSignal;
 use tidegate_base::common::events::{EventKind, EventSink};
 use tidegate_base::common::{Draining, NodeName, time};
 use tidegate_cluster::Cluster;
-use tidegate_proxy::Workers;
+use tidegate_proxy::{ConnectionOrder, Workers};
 use tokio::time::{sleep, timeout};
 
 use super::requests::RunRequests;
 use super::upgrade::{OldProcesses, ProcessGroup};
+use crate::admin::connections::LiveConnections;
 use crate::admin::servers::AdminServers;
 use crate::events::EventRing;
 use crate::listeners::Listeners;
@@ -25,6 +28,10 @@ const LOG_TARGET: &str = "tidegate::node::drain";
 
 /// Maximum wait for connections to close after they were cut, and for old processes to exit.
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Ordinary requests finish within this time, so they are not reported as delaying the shutdown.
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_REPORTED_CONNECTIONS: usize = 10;
 
 /// How a drain ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +55,7 @@ pub(crate) struct Shutdown {
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) event_ring: Arc<Mutex<EventRing>>,
     pub(crate) events: EventSink,
+    pub(crate) connections: Arc<LiveConnections>,
     pub(crate) processes: Arc<ProcessGroup>,
     pub(crate) services: Arc<Services>,
     pub(crate) requests: Arc<RunRequests>,
@@ -113,13 +121,46 @@ impl Shutdown {
     async fn wait_for_connections(&self, shutdown_timeout: Duration) -> DrainOutcome {
         let old_processes = &self.old_processes;
         let finished = async { tokio::join!(self.workers.idle(), old_processes.all_exited()) };
-        if timeout(shutdown_timeout, finished).await.is_ok() {
+        let is_complete = tokio::select! {
+            result = timeout(shutdown_timeout, finished) => result.is_ok(),
+            never = self.report_open_connections() => match never {},
+        };
+        if is_complete {
             return DrainOutcome::Complete;
         }
         let remaining =
             old_processes.connections() + close_remaining_connections(&self.workers).await;
         let _ = timeout(CUT_TIMEOUT, old_processes.all_exited()).await;
         DrainOutcome::TimedOut(remaining)
+    }
+
+    /// Periodically logs the oldest open connections, including those of old processes.
+    async fn report_open_connections(&self) -> Infallible {
+        let query = ConnectionQuery {
+            filter: ConnectionFilter::default(),
+            sort: ConnectionOrder::Oldest,
+            limit: MAX_REPORTED_CONNECTIONS,
+        };
+        sleep(FIRST_REPORT_DELAY).await;
+        loop {
+            // Only an invalid filter fails.
+            let list = self.connections.list_connections(&query).await.unwrap_or_default();
+            for connection in &list.connections {
+                tracing::info!(
+                    target: LOG_TARGET,
+                    rule = %connection.rule,
+                    client = %connection.client,
+                    backends = %connection.backends.join(","),
+                    protocol = %connection.protocol,
+                    state = %connection.state,
+                    age_s = connection.age_s,
+                    idle_s = connection.idle_s,
+                    connections = list.total,
+                    "waiting for connection"
+                );
+            }
+            sleep(REPORT_INTERVAL).await;
+        }
     }
 }
 

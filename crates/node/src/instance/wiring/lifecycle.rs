@@ -38,6 +38,7 @@ impl Lifecycle {
             old_processes: core.old_processes.clone(),
             event_ring: core.event_ring.clone(),
             events: core.rule_deps.events.clone(),
+            connections: serving.connections.clone(),
             processes: serving.processes.clone(),
             services: services.clone(),
             requests: requests.clone(),
