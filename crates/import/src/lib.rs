@@ -15,6 +15,7 @@ mod masking;
 mod matcher;
 pub mod nginx;
 mod output;
+mod port_ranges;
 mod priority;
 mod retries;
 mod route;

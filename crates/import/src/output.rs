@@ -9,7 +9,7 @@ use crate::directive::{Directive, Finding, Position};
 use crate::route::Route;
 use crate::values::Names;
 use crate::yaml::{self, COMMENT, DISABLED};
-use crate::{closed, priority};
+use crate::{closed, port_ranges, priority};
 
 /// The result of an import.
 #[derive(Debug, PartialEq, Eq)]
@@ -191,7 +191,12 @@ impl Output {
         let mut names = Names::default();
         let (mut translated, mut used) = (HashSet::new(), HashSet::new());
         for Rule { name, addresses, mut settings } in self.rules {
-            let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
+            // HTTP/3 does not support port ranges.
+            let addresses = if settings["http3"].is_null() {
+                port_ranges::join(&addresses)
+            } else {
+                addresses.iter().map(SocketAddr::to_string).collect()
+            };
             settings["name"] = names.unique(&name, "rule").into();
             settings["listen"] = yaml::one_or_many(&addresses);
             collect_upstreams(&settings, &mut translated);

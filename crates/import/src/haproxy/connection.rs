@@ -11,18 +11,20 @@ use super::section::{Globals, Section};
 use super::{certificates, rate_limit};
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
-use crate::{closed, values, yaml};
+use crate::{closed, port_ranges, values, yaml};
 
 /// Parses the comma-separated addresses of a `bind` line. With `v4v6`, the IPv6 wildcard also adds
 /// the IPv4 wildcard.
 pub(super) fn addresses(bind: &Directive) -> Option<Vec<SocketAddr>> {
     let mut addresses = Vec::new();
     for text in bind.arg(0).split(',') {
-        let address = values::listen_address(text.trim_start_matches("ipv4@"))?;
-        if bind.has("v4v6") && address.is_ipv6() && address.ip().is_unspecified() {
-            addresses.push((Ipv4Addr::UNSPECIFIED, address.port()).into());
+        let range = port_ranges::expand(text.trim_start_matches("ipv4@"))?;
+        for address in &range {
+            if bind.has("v4v6") && address.is_ipv6() && address.ip().is_unspecified() {
+                addresses.push(SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())));
+            }
         }
-        addresses.push(address);
+        addresses.extend(range);
     }
     Some(addresses)
 }

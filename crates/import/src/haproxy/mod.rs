@@ -50,9 +50,16 @@ pub fn import(source: &Source) -> Result<Translation, Finding> {
     for section in sections.iter().filter(|section| section.header.name != "frontend") {
         let mut routes = Vec::new();
         let mut proxy_protocol = None;
+        let keeps_port = keeps_port(section, &sections);
         for port in client_ports(section, &sections) {
             let mut route = backend_route(section, &globals, port, &mut output);
             proxy_protocol = yaml::remove(&mut route, "proxy_protocol");
+            if keeps_port {
+                // One upstream serves all ports, and lists its servers with the lowest one.
+                route["keep_port"] = true.into();
+                routes.push((None, route));
+                break;
+            }
             routes.push((port, route));
         }
         let content_rule = section
@@ -91,6 +98,27 @@ fn client_ports(backend: &Section<'_>, sections: &[Section<'_>]) -> Vec<Option<u
         .flatten();
     let ports: BTreeSet<_> = addresses.map(|address| Some(address.port())).collect();
     ports.into_iter().collect()
+}
+
+/// Whether a backend serves a port range, and `keep_port` can replace its upstream for each port. The
+/// setting applies to a whole TCP rule, so the frontends must use no other backend.
+fn keeps_port(backend: &Section<'_>, sections: &[Section<'_>]) -> bool {
+    let servers = backend.all("server");
+    if backend.is_http()
+        || servers.is_empty()
+        || !servers.into_iter().all(server::keeps_client_port)
+    {
+        return false;
+    }
+    let mut has_range = false;
+    for frontend in sections.iter().filter(|section| section.uses_backend(backend.name())) {
+        let has_conditions = frontend.all("use_backend").iter().any(|line| line.peek().len() > 1);
+        if frontend.is_http() || has_conditions {
+            return false;
+        }
+        has_range |= frontend.all("bind").iter().any(|bind| bind.arg(0).contains('-'));
+    }
+    has_range
 }
 
 /// Returns the settings of a route to this backend. The route is closed if the section may restrict

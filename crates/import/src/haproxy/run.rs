@@ -32,9 +32,10 @@ pub(super) struct Backend<'a> {
 
 impl Backend<'_> {
     pub(super) fn route(&self, client_port: u16) -> &Value {
-        let entry =
-            self.routes.iter().find(|(port, _)| port.is_none_or(|port| port == client_port));
-        entry.map_or(&Value::Null, |(_, route)| route)
+        // The routes are sorted by port, and a range can have thousands.
+        let found =
+            self.routes.binary_search_by_key(&client_port, |(port, _)| port.unwrap_or(client_port));
+        found.map_or(&Value::Null, |index| &self.routes[index].1)
     }
 }
 

@@ -35,6 +35,11 @@ pub(super) fn uses_client_port(line: &Directive) -> bool {
     line.peek().get(1).is_some_and(|address| relative_address(address).is_some())
 }
 
+/// Whether a `server` line uses the port to which the client connected, without an offset.
+pub(super) fn keeps_client_port(line: &Directive) -> bool {
+    line.peek().get(1).is_some_and(|address| matches!(relative_address(address), Some((_, 0))))
+}
+
 /// Translates the `server` lines of a section, each with the `default-server` options before it. An
 /// untranslatable server is reported and omitted. Fails if that leaves no server, or if a
 /// `default-server` line cannot be translated.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::scope::Scope;
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
-use crate::{values, yaml};
+use crate::{port_ranges, values, yaml};
 
 const LISTEN_OPTIONS: &str = "default default_server ssl http2 quic udp proxy_protocol reuseport deferred bind \
     spdy ipv6only=* backlog=* rcvbuf=* sndbuf=* so_keepalive=* fastopen=*";
@@ -23,6 +23,12 @@ pub(super) fn address(listen: &Directive, output: &mut Output) -> Option<SocketA
         output.report(listen.unsupported("listen"));
     }
     address
+}
+
+/// Like [`address`], but also accepts the port range of a `stream` server.
+pub(super) fn stream_addresses(listen: &Directive, output: &mut Output) -> Vec<SocketAddr> {
+    listen.take(LISTEN_OPTIONS);
+    port_ranges::expand(listen.arg(0)).unwrap_or_else(|| Vec::from_iter(address(listen, output)))
 }
 
 /// Translates client certificate verification and the real IP directives into rule settings. It may

@@ -14,11 +14,15 @@ pub(super) fn translate(stream: &Scope<'_>, output: &mut Output) {
     for block in stream.block.children("server") {
         let scope = stream.enter(block, Context::StreamServer, output);
         listener::add_access_log(&scope, output);
+        let mut first_port = None;
         for listen in block.children("listen") {
-            let Some(address) = listener::address(listen, output) else { continue };
-            match rule(&scope, listen, output) {
+            let addresses = listener::stream_addresses(listen, output);
+            let Some(port) = addresses.first().map(|address| address.port()) else { continue };
+            match rule(&scope, listen, *first_port.get_or_insert(port), output) {
                 Ok(rule) => {
-                    output.add_rule(&format!("stream-{}", address.port()), address, rule, listen)
+                    for address in addresses {
+                        output.add_rule(&format!("stream-{port}"), address, rule.clone(), listen);
+                    }
                 }
                 // A rule needs backends, so the port stays closed.
                 Err(finding) => output.report_blocking(finding),
@@ -29,10 +33,22 @@ pub(super) fn translate(stream: &Scope<'_>, output: &mut Output) {
 
 /// Translates a stream server into the TCP or UDP rule for one `listen` directive. Fails if it has
 /// no usable backend. Untranslatable access or TLS settings make the rule reject all clients.
-fn rule(scope: &Scope<'_>, listen: &Directive, output: &mut Output) -> Result<Value, Finding> {
+/// A backend on `$server_port` is listed with `first_port`, so that the server's ports share a rule.
+fn rule(
+    scope: &Scope<'_>,
+    listen: &Directive,
+    first_port: u16,
+    output: &mut Output,
+) -> Result<Value, Finding> {
     let pass = scope.get("proxy_pass").ok_or_else(|| scope.block.unsupported("backends"))?;
     let kind = if listen.has("udp") { Kind::Udp } else { Kind::Tcp };
-    let mut rule = upstream::translate(scope, pass, pass.arg(0), kind, output)?;
+    let same_port =
+        pass.arg(0).strip_suffix(":$server_port").map(|host| format!("{host}:{first_port}"));
+    let authority = same_port.as_deref().unwrap_or(pass.arg(0));
+    let mut rule = upstream::translate(scope, pass, authority, kind, output)?;
+    if same_port.is_some() {
+        rule["keep_port"] = true.into();
+    }
     rule["protocol"] = if listen.has("udp") { "udp" } else { "tcp" }.into();
     rule["idle_timeout"] =
         values::from_milliseconds(scope.milliseconds("proxy_timeout", output).unwrap_or(600_000));

@@ -3,6 +3,7 @@
 mod arguments;
 mod directives;
 mod kept;
+mod layer4;
 
 use crate::{Finding, Source, Translation, haproxy, nginx};
 

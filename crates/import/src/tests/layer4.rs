@@ -1,0 +1,46 @@
+//! Port ranges and the affinity of TCP services.
+
+use super::{Importer, active, run};
+use crate::{haproxy, nginx};
+
+/// The YAML of a translation that must be complete.
+fn translated(import: Importer, text: &str) -> String {
+    let translation = run(import, text).unwrap();
+    assert!(translation.findings.is_empty(), "{:?}", translation.findings);
+    active(&translation.yaml)
+}
+
+#[test]
+fn range_is_one_rule_that_keeps_the_port_unless_the_backend_has_one() {
+    let section = "listen ftp\n bind :21,:30000-30999\n server a app@\n";
+    let stream = "stream { server { listen 21; listen 30000-30999; proxy_pass app@; } }";
+    for (import, text, port) in [
+        (haproxy::import as Importer, section, ""),
+        (haproxy::import, section, ":21"),
+        (nginx::import, stream, ":$server_port"),
+        (nginx::import, stream, ":21"),
+    ] {
+        let yaml = translated(import, &text.replace('@', port));
+        assert_eq!(yaml.matches("listen:").count(), 1, "{yaml}");
+        assert!(yaml.contains("0.0.0.0:30000-30999") && yaml.contains("app:21"), "{yaml}");
+        assert_eq!(yaml.contains("keep_port: true"), port != ":21", "{yaml}");
+    }
+}
+
+#[test]
+fn port_offset_needs_a_rule_for_each_port() {
+    let yaml = translated(haproxy::import, "listen a\n bind :81-83\n server a app:+1000\n");
+    assert_eq!(yaml.matches("listen:").count(), 3, "{yaml}");
+    assert!(yaml.contains("app:1083") && !yaml.contains("keep_port"), "{yaml}");
+}
+
+#[test]
+fn invalid_and_overlapping_ranges_are_reported() {
+    for range in ["90-85", "0-5", "90-", "90-65536", "80-82"] {
+        let text = format!(
+            "listen a\n bind :81\n server a a:1\nlisten b\n bind :{range}\n server b b:1\n"
+        );
+        let findings = run(haproxy::import, &text).unwrap().findings;
+        assert!(findings.iter().any(|line| line.starts_with("in:5: ")), "{range}: {findings:?}");
+    }
+}
