@@ -74,9 +74,18 @@ pub(super) fn translate(
         {
             pool["balance"] = "consistent_hash".into();
             output.note(line.finding("a hash of the client's address replaces the table"));
+        } else if matches!(line.words()[..], ["on", "dst" | "dst_port" | "int(1)"])
+            && route["hash_by"].is_null()
+        {
+            // All clients of a listener have the same key, so they share one server.
+            use_one_backend(&mut pool, line, output);
         } else {
             output.report(line.finding("use `sticky` or `balance: consistent_hash`"));
         }
+    }
+    // HAProxy maps a client to a position in the list, whatever the port of that server.
+    if pool["balance"] == "consistent_hash" && route["hash_by"].is_null() {
+        pool["hash_ignore_port"] = true.into();
     }
     let ramps_up = pool["balance"] == "least_connections" || pool["balance"] == "power_of_two";
     if ramps_up && pool["slow_start"].is_null() {
@@ -102,6 +111,19 @@ pub(super) fn translate(
     }
     route["upstream"] = output.upstream(section.name(), pool, &section.header.position);
     Ok(route)
+}
+
+/// Replaces a stick table with a single entry by `active_standby`.
+fn use_one_backend(pool: &mut Value, stick: &Directive, output: &mut Output) {
+    pool["balance"] = "active_standby".into();
+    // Only a health check can cause a failover.
+    if pool["health_check"]["type"] == "none" {
+        pool["health_check"]["type"] = "tcp".into();
+    }
+    for key in ["panic_threshold", "outlier", "slow_start", "backup_policy"] {
+        yaml::remove(pool, key);
+    }
+    output.note(stick.finding("all clients use one server until its health check fails, and a failover resets their connections"));
 }
 
 /// Translates `option http-buffer-request`, which waits for at most one of HAProxy's buffers.

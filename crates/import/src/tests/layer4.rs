@@ -44,3 +44,18 @@ fn invalid_and_overlapping_ranges_are_reported() {
         assert!(findings.iter().any(|line| line.starts_with("in:5: ")), "{range}: {findings:?}");
     }
 }
+
+#[test]
+fn affinity_by_source_ignores_ports_and_affinity_by_destination_keeps_one_server() {
+    for (line, expected) in [
+        ("balance source", "hash_ignore_port: true"),
+        ("stick on src", "hash_ignore_port: true"),
+        ("balance source\n stick on dst", "balance: active_standby"),
+    ] {
+        let text =
+            format!("listen db\n bind :81\n {line}\n server a a:1 check\n server b b:1 check\n");
+        let yaml = translated(haproxy::import, &text);
+        assert!(yaml.contains(expected), "{yaml}");
+        assert_eq!(yaml.contains("hash"), expected.contains("hash"), "{yaml}");
+    }
+}
