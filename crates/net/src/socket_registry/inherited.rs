@@ -11,59 +11,37 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 
-use serde::{Deserialize, Serialize};
 use socket2::{Domain, SockRef, Socket, Type};
 
-use super::{Registration, SocketKey, Transport};
+use super::groups::{SocketGroup, SocketGroups};
+use super::{Registration, Transport};
 use crate::options::{TcpOptions, bind_listener, set_freebind};
 use tidegate_base::common::ListenAddr;
 
 /// The accept queue length of a listener that takes no [`TcpOptions`].
 const DEFAULT_BACKLOG: i32 = 1024;
 
-/// Identifies a group of listening sockets to another process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SocketDescription {
-    /// The transport protocol.
-    pub transport: Transport,
-    /// The configured address, whose port may be 0.
-    pub requested: SocketAddr,
-    /// The address that the sockets are bound to.
-    pub bound: SocketAddr,
-}
-
-/// A listening socket, or a `SO_REUSEPORT` group of them.
-#[derive(Debug)]
-pub struct SocketGroup {
-    /// The protocol and address.
-    pub description: SocketDescription,
-    /// The sockets.
-    pub sockets: Vec<OwnedFd>,
-}
-
 /// The sockets of the predecessor, and those that replace them on the same port.
 #[derive(Debug, Default)]
 pub(super) struct InheritedSockets {
     /// In the order in which they were bound, which distinguishes several requests for port 0.
-    pub(super) unclaimed: Vec<SocketGroup>,
+    pub(super) unclaimed: SocketGroups,
     /// New sockets whose address overlaps an unclaimed one. They receive nothing until they are
     /// activated, because the kernel would prefer them to a wildcard socket of the predecessor.
     inactive: Vec<(Transport, Socket)>,
 }
 
-impl SocketDescription {
-    pub(super) fn key(&self) -> SocketKey {
-        SocketKey { transport: self.transport, address: self.bound }
-    }
-}
-
 impl InheritedSockets {
     pub(super) fn new(groups: Vec<SocketGroup>) -> Self {
-        InheritedSockets { unclaimed: groups, inactive: Vec::new() }
+        let mut unclaimed = SocketGroups::default();
+        for group in groups {
+            unclaimed.push(group);
+        }
+        InheritedSockets { unclaimed, inactive: Vec::new() }
     }
 
     pub(super) fn close_unclaimed(&mut self) {
-        self.unclaimed.clear();
+        self.unclaimed = SocketGroups::default();
     }
 
     /// Lets the sockets from `bind_inactive` receive traffic. A TCP socket starts to listen, and a
@@ -150,17 +128,18 @@ impl InheritedSockets {
         transport: Transport,
         address: SocketAddr,
     ) -> Option<Vec<OwnedFd>> {
-        let index = self.unclaimed.iter().position(|SocketGroup { description, .. }| {
+        let group = self.unclaimed.remove(address.port(), |description| {
             description.transport == transport
                 && (description.requested == address || description.bound == address)
         })?;
-        Some(self.unclaimed.remove(index).sockets)
+        Some(group.sockets)
     }
 
     /// Handles a change between a wildcard and a specific address on one port. Sets `SO_REUSEPORT` on
     /// the sockets that would conflict with `address`, and returns whether there are any.
     fn allow_overlap(&self, transport: Transport, address: SocketAddr) -> io::Result<bool> {
-        let conflicting = self.unclaimed.iter().filter(|SocketGroup { description, .. }| {
+        let same_port = self.unclaimed.on_port(address.port());
+        let conflicting = same_port.filter(|SocketGroup { description, .. }| {
             description.transport == transport
                 && ListenAddr(description.bound).overlaps(ListenAddr(address))
         });
@@ -188,8 +167,7 @@ impl Registration {
     ) -> io::Result<()> {
         group.iter().try_for_each(|listener| options.reapply(&SockRef::from(listener)))?;
         let mut groups = self.registry.sockets.lock();
-        let registered = groups.iter_mut().find(|group| group.description.key() == self.key);
-        let registered = registered.ok_or(io::ErrorKind::NotFound)?;
+        let registered = groups.get_mut(self.key).ok_or(io::ErrorKind::NotFound)?;
         while group.len() < count {
             let listener = bind_listener(self.key.address, options)?;
             registered.sockets.push(listener.try_clone()?.into());

@@ -6,6 +6,7 @@
 //!
 //! After a binary upgrade, binding an address returns the previous process's sockets for it.
 
+mod groups;
 mod inherited;
 mod udp_group;
 
@@ -18,16 +19,16 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::groups::SocketGroups;
+pub use self::groups::{SocketDescription, SocketGroup};
 use self::inherited::InheritedSockets;
-pub use self::inherited::{SocketDescription, SocketGroup};
 pub use self::udp_group::{UDP_BUFFER_SIZE, UdpGroup};
 use super::options::{TcpOptions, bind_listener, bind_listeners, bind_udp};
 
 /// The listening sockets of one node. Clones share the same registry.
 #[derive(Clone, Debug, Default)]
 pub struct SocketRegistry {
-    /// In the order of binding.
-    sockets: Arc<Mutex<Vec<SocketGroup>>>,
+    sockets: Arc<Mutex<SocketGroups>>,
     inherited: Arc<Mutex<InheritedSockets>>,
 }
 
@@ -158,7 +159,7 @@ impl SocketRegistry {
         let copy = |group: &SocketGroup| {
             Ok(SocketGroup { description: group.description, sockets: duplicate(&group.sockets)? })
         };
-        self.sockets.lock().iter().map(copy).collect()
+        self.sockets.lock().oldest_first().map(copy).collect()
     }
 
     /// Duplicates the descriptors of all registered sockets. The sockets keep their addresses and
@@ -189,7 +190,7 @@ impl SocketRegistry {
     ) -> io::Result<Registration> {
         let description = SocketDescription { transport, requested, bound };
         let (key, mut groups) = (description.key(), self.sockets.lock());
-        if groups.iter().any(|group| group.description.key() == key) {
+        if groups.on_port(bound.port()).any(|group| group.description.key() == key) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
         groups.push(SocketGroup { description, sockets: duplicate(sockets)? });
@@ -199,7 +200,8 @@ impl SocketRegistry {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.registry.sockets.lock().retain(|group| group.description.key() != self.key);
+        let key = self.key;
+        self.registry.sockets.lock().remove(key.address.port(), |group| group.key() == key);
     }
 }
 

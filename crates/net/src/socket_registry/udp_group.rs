@@ -67,9 +67,11 @@ impl SocketRegistry {
 
     /// Whether the previous process has passed on UDP sockets for `address` that are still unused.
     pub fn has_inherited_udp(&self, address: SocketAddr) -> bool {
-        self.inherited.lock().unclaimed.iter().any(|SocketGroup { description, .. }| {
-            description.transport == Transport::Udp && description.bound == address
-        })
+        self.inherited.lock().unclaimed.on_port(address.port()).any(
+            |SocketGroup { description, .. }| {
+                description.transport == Transport::Udp && description.bound == address
+            },
+        )
     }
 
     /// Checks that no other process uses `address`. An address that overlaps a socket of this node
@@ -86,8 +88,8 @@ impl SocketRegistry {
             description.transport == Transport::Udp
                 && (covers(description.bound, address) || covers(address, description.bound))
         };
-        let is_registered = self.sockets.lock().iter().any(overlaps);
-        is_registered || self.inherited.lock().unclaimed.iter().any(overlaps)
+        let is_registered = self.sockets.lock().on_port(address.port()).any(overlaps);
+        is_registered || self.inherited.lock().unclaimed.on_port(address.port()).any(overlaps)
     }
 }
 

@@ -10,6 +10,7 @@ use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::http_plan::{RouteMatch, RoutePlan};
 
 use super::match_hash::{http_match_text, match_hash, tls_match_text};
+use crate::listeners::PortIndex;
 
 /// Identifies a route. Another process may report only some of the properties, and a missing
 /// property is equal to no other.
@@ -74,11 +75,18 @@ impl RouteId {
 
     /// Whether a client can reach both routes at one address.
     pub(super) fn shares_address(&self, other: &RouteId) -> bool {
-        self.is_udp == other.is_udp && self.listen.iter().any(|address| other.listens_on(*address))
-    }
-
-    fn listens_on(&self, address: SocketAddr) -> bool {
-        self.listen.iter().any(|local| ListenAddr(address).overlaps(ListenAddr(*local)))
+        if self.is_udp != other.is_udp {
+            return false;
+        }
+        // Most rules have one address, which needs no index.
+        if let [only] = other.listen[..] {
+            return self
+                .listen
+                .iter()
+                .any(|address| ListenAddr(only).overlaps(ListenAddr(*address)));
+        }
+        let index = PortIndex::new(other.listen.iter().copied().map(ListenAddr));
+        self.listen.iter().any(|address| index.overlaps(ListenAddr(*address)))
     }
 
     fn in_rule(rule: &RuleSpec, name: RouteName, request_hash: u64, match_text: &str) -> Self {

@@ -1,6 +1,7 @@
 //! The node's listeners. A rule's address is bound once and stays open across every reload that
 //! still uses it.
 
+mod port_index;
 mod quic;
 mod udp;
 
@@ -16,6 +17,7 @@ use tidegate_net::socket_registry::{Registration, SocketRegistry, Transport};
 use tidegate_net::{TcpOptions, has_address, port_in_use_hint};
 use tidegate_proxy::{QuicRouter, Workers};
 
+pub(crate) use self::port_index::PortIndex;
 pub(crate) use self::quic::quic_addresses;
 use self::quic::{PendingQuic, QuicListeners};
 pub(crate) use self::udp::HeldSockets;
@@ -94,11 +96,12 @@ impl Listeners {
         self.check_udp_protocols(plan)?;
         let addresses: BTreeSet<ListenAddr> =
             listen_addresses(plan, Transport::Tcp).map(ListenAddr).collect();
+        let open = PortIndex::new(self.open.keys().copied());
         let mut sockets = Vec::new();
         for &address in addresses.iter().filter(|address| !self.open.contains_key(address)) {
             // The address cannot be bound exclusively while a wider or narrower listener, which
             // this reload closes, is still open.
-            let bound = if self.open.keys().any(|open| open.overlaps(address)) {
+            let bound = if open.overlaps(address) {
                 registry.bind_overlapping_tcp_group(address.0, workers, &plan.tcp)
             } else {
                 registry.bind_tcp_group(address.0, workers, &plan.tcp)
@@ -120,12 +123,11 @@ impl Listeners {
         plan: &Plan,
     ) -> Result<(), ListenError> {
         self.check_udp_protocols(plan)?;
+        let open = PortIndex::new(self.open.keys().copied());
         let (overlapping, separate): (Vec<SocketAddr>, Vec<SocketAddr>) =
             listen_addresses(plan, Transport::Tcp)
                 .filter(|address| !self.open.contains_key(&ListenAddr(*address)))
-                .partition(|address| {
-                    self.open.keys().any(|open| open.overlaps(ListenAddr(*address)))
-                });
+                .partition(|address| open.overlaps(ListenAddr(*address)));
         for address in overlapping {
             bind_without_listening(address).map_err(|error| ListenError::tcp(address, error))?;
         }

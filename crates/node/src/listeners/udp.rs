@@ -9,7 +9,7 @@ use tidegate_net::socket_registry::{Registration, SocketRegistry, Transport, Udp
 use tidegate_proxy::{UdpSocketId, Workers};
 
 use super::quic::quic_addresses;
-use super::{ListenError, listen_addresses, warn_if_unassigned};
+use super::{ListenError, PortIndex, listen_addresses, warn_if_unassigned};
 
 const LOG_TARGET: &str = "tidegate::node::listeners::udp";
 
@@ -23,7 +23,7 @@ pub(super) struct PendingUdp {
     groups: Vec<(ListenAddr, UdpGroup)>,
     addresses: BTreeSet<ListenAddr>,
     /// The addresses that a removed listener must make way for: the new groups and HTTP/3.
-    claimed: Vec<ListenAddr>,
+    claimed: PortIndex,
 }
 
 /// Inherited sockets that the previous process is still reading from.
@@ -57,7 +57,7 @@ impl UdpListeners {
             groups.push((address, group));
         }
         let new = groups.iter().map(|(address, _)| *address);
-        let claimed = new.chain(quic_addresses(plan).map(ListenAddr)).collect();
+        let claimed = PortIndex::new(new.chain(quic_addresses(plan).map(ListenAddr)));
         Ok(PendingUdp { groups, addresses, claimed })
     }
 
@@ -66,12 +66,15 @@ impl UdpListeners {
     pub(super) fn close_removed(&mut self, pending: &mut PendingUdp, workers: &Workers) {
         let removed = self.0.extract_if(.., |address, _| {
             // A rollback could not restore the flows, so a listener stays open during a probation.
-            let is_replaced = || pending.claimed.iter().any(|new| new.overlaps(*address));
+            let is_replaced = || pending.claimed.overlaps(*address);
             !pending.addresses.contains(address) && (!workers.is_on_probation() || is_replaced())
         });
-        for (address, _) in removed.collect::<Vec<_>>() {
+        let removed: Vec<_> = removed.collect();
+        if !removed.is_empty() {
             // The port must not be closed between a wildcard listener and its replacement.
             pending.activate();
+        }
+        for (address, _) in removed {
             workers.unlisten_udp(address);
         }
     }
@@ -81,7 +84,7 @@ impl UdpListeners {
         workers.set_probation(false);
         let addresses = listen_addresses(plan, Transport::Udp).map(ListenAddr).collect();
         self.close_removed(
-            &mut PendingUdp { groups: Vec::new(), addresses, claimed: Vec::new() },
+            &mut PendingUdp { groups: Vec::new(), addresses, claimed: PortIndex::default() },
             workers,
         );
     }
@@ -94,6 +97,7 @@ impl UdpListeners {
         workers: &Workers,
     ) -> HeldSockets {
         pending.activate();
+        let inherited: BTreeSet<SocketAddr> = inherited.iter().copied().collect();
         let mut held = HeldSockets::new();
         for (listener, UdpGroup { sockets, registration, .. }) in pending.groups {
             self.0.insert(listener, (registration, sockets.len()));

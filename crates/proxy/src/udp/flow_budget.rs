@@ -4,6 +4,7 @@
 //! of the others, each table keeps a small reserve, and can borrow a unit from a flooded table. The
 //! flooded table then evicts a flow in its next turn.
 
+use std::collections::BTreeMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -27,7 +28,7 @@ pub(crate) type EvictableFlows = [u32; 2];
 pub(crate) struct Budget {
     claimed: AtomicU32,
     tables: AtomicU32,
-    members: RwLock<Vec<Arc<Member>>>,
+    members: RwLock<BTreeMap<u64, Arc<Member>>>,
 }
 
 // The released `RuleStats` contains a budget and is unwind safe. A panic cannot leave the member list
@@ -48,6 +49,7 @@ struct Member {
 pub(crate) struct BudgetShare {
     budget: Arc<Budget>,
     member: Arc<Member>,
+    member_key: u64,
     claimed: u32,
     pub(crate) limit: u32,
 }
@@ -56,8 +58,10 @@ impl BudgetShare {
     pub(crate) fn new(budget: &Arc<Budget>, limit: u32) -> Self {
         budget.tables.fetch_add(1, Relaxed);
         let member = Arc::default();
-        budget.members.write().push(Arc::clone(&member));
-        BudgetShare { budget: Arc::clone(budget), member, claimed: 0, limit }
+        let mut members = budget.members.write();
+        let member_key = members.last_key_value().map_or(0, |(last, _)| last + 1);
+        members.insert(member_key, Arc::clone(&member));
+        BudgetShare { budget: Arc::clone(budget), member, member_key, claimed: 0, limit }
     }
 
     /// Claims one more flow or socket from the shared budget, for a table that already uses `used`.
@@ -92,7 +96,7 @@ impl BudgetShare {
                 let requested = member.requested_evictions.load(Relaxed);
                 member.evictable[stage].load(Relaxed).saturating_sub(requested)
             };
-            let others = members.iter().filter(|member| !Arc::ptr_eq(member, &self.member));
+            let others = members.values().filter(|member| !Arc::ptr_eq(member, &self.member));
             if let Some(largest) = others.max_by_key(|member| available(member))
                 && available(largest) > 2 * local
             {
@@ -148,7 +152,7 @@ impl Drop for BudgetShare {
     fn drop(&mut self) {
         self.budget.claimed.fetch_sub(self.claimed, Relaxed);
         self.budget.tables.fetch_sub(1, Relaxed);
-        self.budget.members.write().retain(|member| !Arc::ptr_eq(member, &self.member));
+        self.budget.members.write().remove(&self.member_key);
     }
 }
 

@@ -5,6 +5,8 @@ pub(crate) mod context;
 pub(crate) mod registry;
 pub(crate) mod udp_tasks;
 
+use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 
 use context::WorkerContext;
@@ -62,7 +64,7 @@ pub(crate) async fn run(
     mut drain: DrainWatch,
 ) {
     // An address has several sockets here if an upgrade has reduced the number of workers.
-    let mut accept_tasks: Vec<(ListenAddr, AcceptTask)> = Vec::new();
+    let mut accept_tasks: BTreeMap<ListenAddr, Vec<AcceptTask>> = BTreeMap::new();
     let mut stopping_tasks: Vec<JoinHandle<()>> = Vec::new();
     let mut udp_tasks = UdpTasks::default();
     let mut sessions_closed = false;
@@ -81,42 +83,45 @@ pub(crate) async fn run(
                 let context = Arc::new(ListenerContext::new(Arc::clone(&worker), address));
                 let accept_loop = |listener, stop| accept(listener, context, stop);
                 let task = spawn_accept_loop(address, socket, accept_loop);
-                accept_tasks.extend(task.map(|task| (address, task)));
+                accept_tasks.entry(address).or_default().extend(task);
             }
             Some(Command::ListenForCachePeers(address, socket, caches)) => {
                 let context = (Arc::clone(&worker), caches);
                 let accept_loop = |listener, stop| accept_peers(listener, context, stop);
                 let task = spawn_accept_loop(address, socket, accept_loop);
-                accept_tasks.extend(task.map(|task| (address, task)));
+                accept_tasks.entry(address).or_default().extend(task);
             }
             Some(Command::Unlisten(address)) => {
-                let removed = accept_tasks.extract_if(.., |(open, _)| *open == address);
-                stopping_tasks.extend(removed.map(|(_, task)| task.stop()));
+                let removed = accept_tasks.remove(&address).into_iter().flatten();
+                stopping_tasks.extend(removed.map(AcceptTask::stop));
             }
             Some(Command::ListenQuic(receiver)) => drop(tokio::spawn(receiver.run())),
             Some(Command::ListenUdp(id, socket, inherited)) => {
                 udp_tasks.start(&worker, id, socket, inherited);
             }
             Some(Command::UnlistenUdp(address)) => {
-                stopping_tasks.extend(udp_tasks.stop(|id| id.listener == address, || Stop::Close));
+                let id = |index| UdpSocketId { listener: address, index };
+                stopping_tasks.extend(udp_tasks.stop(id(0)..=id(usize::MAX), || Stop::Close));
             }
             Some(Command::ExportFlows(socket, batches)) => {
-                udp_tasks.stop(|id| id == socket, || Stop::Export(batches.clone()));
+                udp_tasks.stop(socket..=socket, || Stop::Export(batches.clone()));
             }
             Some(Command::UnlistenAll) => {
                 worker.start_stopping();
                 // Flows count as connections, so the node waits for them within its shutdown timeout.
-                udp_tasks.stop(|_| true, || Stop::Drain);
-                stopping_tasks.extend(accept_tasks.drain(..).map(|(_, task)| task.stop()));
+                udp_tasks.stop(.., || Stop::Drain);
+                let removed = mem::take(&mut accept_tasks).into_values().flatten();
+                stopping_tasks.extend(removed.map(AcceptTask::stop));
             }
             Some(Command::HandOver) => {
                 // The backlogs stay with the other process.
-                for (_, AcceptTask { stop: _stop, task }) in accept_tasks.drain(..) {
+                let removed = mem::take(&mut accept_tasks).into_values().flatten();
+                for AcceptTask { stop: _stop, task } in removed {
                     task.abort();
                     stopping_tasks.push(task);
                 }
                 // The other process does not use the UDP sockets whose flows were not exported.
-                udp_tasks.stop(|_| true, || Stop::Close);
+                udp_tasks.stop(.., || Stop::Close);
                 worker.start_draining();
             }
             Some(Command::Barrier(reply)) => {
@@ -129,7 +134,10 @@ pub(crate) async fn run(
             // Sending fails if the caller has stopped waiting.
             Some(Command::Ping(reply)) => drop(reply.send(())),
         }
-        stopping_tasks.retain(|task| !task.is_finished());
+        // Closing a port range takes thousands of commands, which share one scan.
+        if commands.is_empty() {
+            stopping_tasks.retain(|task| !task.is_finished());
+        }
     }
 }
 

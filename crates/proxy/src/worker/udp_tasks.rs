@@ -1,6 +1,8 @@
 //! The tasks that serve a worker's UDP sockets. Each socket has its own task and flow table.
 
+use std::collections::BTreeMap;
 use std::net::UdpSocket;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use tidegate_base::common::ListenAddr;
@@ -23,7 +25,7 @@ pub struct UdpSocketId {
 pub(crate) type InheritedFlows = mpsc::Receiver<Vec<ExportedFlow>>;
 
 #[derive(Default)]
-pub(crate) struct UdpTasks(Vec<(UdpSocketId, oneshot::Sender<Stop>, JoinHandle<()>)>);
+pub(crate) struct UdpTasks(BTreeMap<UdpSocketId, (oneshot::Sender<Stop>, JoinHandle<()>)>);
 
 impl UdpTasks {
     pub(crate) fn start(
@@ -35,17 +37,17 @@ impl UdpTasks {
     ) {
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(serve(Arc::clone(worker), id.listener, socket, inherited, stopped));
-        self.0.push((id, stop, task));
+        self.0.insert(id, (stop, task));
     }
 
     /// Tells the tasks of the selected sockets to stop, and returns them.
     pub(crate) fn stop(
         &mut self,
-        select: impl Fn(UdpSocketId) -> bool,
+        sockets: impl RangeBounds<UdpSocketId>,
         mode: impl Fn() -> Stop,
     ) -> Vec<JoinHandle<()>> {
-        let selected = self.0.extract_if(.., |(id, ..)| select(*id));
-        let tasks = selected.map(|(_, stop, task)| {
+        let selected = self.0.extract_if(sockets, |_, _| true);
+        let tasks = selected.map(|(_, (stop, task))| {
             // Sending fails if the task has already ended.
             let _ = stop.send(mode());
             task

@@ -3,7 +3,7 @@
 //! Unlike a TCP connection, a flow cannot finish in the old process, because its datagrams arrive on
 //! the listening socket. Flows move after the commit, so a failed upgrade never affects them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,8 @@ const LOG_TARGET: &str = "tidegate::node::upgrade::flows";
 
 /// Maximum wait for each message, in case the other process or a worker is frozen or has died.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limits the requests in flight, so that those of a port range do not time out in the queue.
+const MAX_CONCURRENT_SOCKETS: usize = 512;
 
 /// Sends UDP flows to the next process, and receives those of the previous one.
 pub(crate) struct FlowTransfer {
@@ -115,12 +117,11 @@ impl FlowTransfer {
         if sockets.is_empty() {
             return;
         }
+        let kept: BTreeSet<SocketAddr> = kept.iter().copied().collect();
         sockets.retain(|id| kept.contains(&id.listener.0));
         let transfer = async {
             call(link, Request::FlowsStart, Attachments::default()).await?;
-            let transfers: Vec<_> =
-                sockets.iter().map(|id| self.send_flows_of(*id, link)).collect();
-            let flows: Result<usize, String> = join_all(transfers).await.into_iter().sum();
+            let flows = self.send_flows_of_all(&sockets, link).await;
             let (counts, permit_requests) = self.processes.connection_counts();
             let report = Report {
                 counts,
@@ -137,6 +138,22 @@ impl FlowTransfer {
             Err(_) if kept.is_empty() => {}
             Err(error) => tracing::error!(target: LOG_TARGET, error, "cannot hand over UDP flows"),
         }
+    }
+
+    /// Sends the flows of all `sockets`, and returns the number of flows.
+    async fn send_flows_of_all(
+        &self,
+        sockets: &[UdpSocketId],
+        link: &Link,
+    ) -> Result<usize, String> {
+        let mut total = 0;
+        for chunk in sockets.chunks(MAX_CONCURRENT_SOCKETS) {
+            let transfers: Vec<_> = chunk.iter().map(|id| self.send_flows_of(*id, link)).collect();
+            for flows in join_all(transfers).await {
+                total += flows?;
+            }
+        }
+        Ok(total)
     }
 
     /// Sends the flows of the listening socket `id` and their backend sockets to the new process,
