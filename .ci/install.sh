@@ -34,7 +34,8 @@ stage_packages() {
 stage_release_packages() {
     install_missing docker:docker.io docker-compose:docker-compose debootstrap:debootstrap lintian:lintian \
         testssl:testssl.sh sslscan:sslscan spin:spin nft:nftables dnsperf:dnsperf sockperf:sockperf \
-        lighttpd:lighttpd /usr/share/tomcat10/bin/catalina.sh:tomcat10-common /usr/bin/django-admin:python3-django
+        lighttpd:lighttpd /usr/share/tomcat10/bin/catalina.sh:tomcat10-common /usr/bin/django-admin:python3-django \
+        /usr/lib/python3/dist-packages/pyftpdlib:python3-pyftpdlib
     # Replicated databases and their clients.
     install_missing patroni:patroni /usr/bin/etcd:etcd-server wsrep_sst_rsync:mariadb-server \
         /usr/lib/python3/dist-packages/{etcd:python3-etcd,psycopg2:python3-psycopg2,pymysql:python3-pymysql,redis:python3-redis}

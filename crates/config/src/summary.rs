@@ -29,7 +29,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         }
     }
     for rule in &plan.rules {
-        let listen: Vec<_> = rule.listen.iter().map(ToString::to_string).collect();
+        let listen: Vec<_> = rule.listen_ranges.iter().map(ToString::to_string).collect();
         let backends = count_distinct(backends(rule));
         let name = &rule.name;
         let _ =

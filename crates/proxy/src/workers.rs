@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use futures_util::future::join_all;
-use tidegate_base::common::{DrainWatch, ListenAddr, View, time};
+use tidegate_base::common::{DrainWatch, ListenAddr, View, stable_hash, time};
 use tidegate_http::cache::Caches;
 use tidegate_limits::Bans;
 use tokio::runtime;
@@ -70,7 +70,8 @@ impl Workers {
     /// Gives each worker one of `sockets`, all bound to `address`, and starts accepting
     /// immediately. Each connection looks up its rule by `address`, so publish the snapshot first.
     pub fn listen(&self, address: ListenAddr, sockets: Vec<TcpListener>) {
-        for (socket, handle) in sockets.into_iter().zip(self.0.iter().cycle()) {
+        let first = if sockets.len() < self.0.len() { self.first_worker(address) } else { 0 };
+        for (socket, handle) in sockets.into_iter().zip(self.0.iter().cycle().skip(first)) {
             handle.send(Command::Listen(address, socket));
         }
     }
@@ -162,7 +163,13 @@ impl Workers {
     }
 
     fn owner_of(&self, socket: UdpSocketId) -> &WorkerHandle {
-        &self.0[socket.index % self.0.len()]
+        &self.0[(self.first_worker(socket.listener) + socket.index) % self.0.len()]
+    }
+
+    /// The worker for the first socket of `address`, which spreads the ports of a range over the
+    /// workers. The port is hashed because some protocols, such as RTP, use only even ports.
+    fn first_worker(&self, address: ListenAddr) -> usize {
+        (stable_hash(0, &address.0.port().to_be_bytes()) >> 32) as usize % self.0.len()
     }
 
     /// Wakes the connections that are delayed by a limit, after a new snapshot was published.

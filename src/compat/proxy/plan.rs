@@ -50,6 +50,8 @@ impl RulePlan {
             udp: None,
             name: self.name.clone(),
             listen: self.listen.clone(),
+            listen_ranges: self.listen.iter().copied().map(Into::into).collect(),
+            keep_port: false,
             pool: self.pool.to_internal(),
             tls_pools: Vec::new(),
             idle_timeout: self.idle_timeout,

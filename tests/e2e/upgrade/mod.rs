@@ -12,6 +12,7 @@ mod jwt_keys;
 mod mirror;
 mod old_processes;
 mod overload;
+mod port_ranges;
 mod quotas;
 mod revocations;
 mod spans;

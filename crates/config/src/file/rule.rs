@@ -4,6 +4,7 @@ use tidegate_base::balance::HashBalanceFactor;
 use tidegate_base::common::Ratio;
 use tidegate_base::health::failover::FailoverPlan;
 use tidegate_limits::request_limits::MAX_COST;
+use tidegate_proxy::plan::ListenRange;
 use tidegate_proxy::upstream::PoolPlan;
 
 use super::http::hash_by::HASH_BY;
@@ -21,7 +22,7 @@ rule_and_route! {
     route respond: Option<Respond> => optional(Shorthand(Respond::KEYS));
 
     rule name: Option<String> => optional(NAME);
-    rule listen: Items<Scalar<SocketAddr>> => required(OneOrMore(&SOCKET_ADDRESS));
+    rule listen: Items<Scalar<ListenRange>> => required(OneOrMore(&Text(any::<ListenRange>)));
     rule protocol: Protocol = Protocol::Tcp => optional(Protocol::KIND);
     rule udp: Option<Udp> => optional(Section(Udp::KEYS)), omit_if "Option::is_none";
 
@@ -31,6 +32,7 @@ rule_and_route! {
     inherited hash_ignore_port: bool => optional(Bool), omit_if "is_false";
     rule backends: Option<Items<Backend>> => required_unless(BACKENDS, &["routes", "upstream"]);
     rule upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
+    rule keep_port: bool => optional(Bool), omit_if "is_false";
     inherited backup_policy: BackupPolicy = BackupPolicy::All
         => optional(BackupPolicy::KIND), omit_if "BackupPolicy::is_all";
     inherited prefer_zone: bool => optional(Bool), omit_if "is_false";
@@ -153,6 +155,11 @@ rule_and_route! {
 }
 
 impl Rule {
+    /// The listen addresses, with one entry for each port of a range.
+    pub(crate) fn listen_addresses(&self) -> Vec<SocketAddr> {
+        self.listen.iter().flatten().flat_map(|range| range.0.addresses()).collect()
+    }
+
     /// The rule's HTTP routes, including nested routes.
     pub(crate) fn all_routes(&self) -> impl Iterator<Item = &Route> {
         self.routes.iter().flatten().flat_map(|route| route.routes.iter().flatten().chain([route]))

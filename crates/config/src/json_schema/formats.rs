@@ -47,6 +47,13 @@ const FORMATS: &[Format] = &[
         pattern: r"^([A-Za-z]+://[^/]+|[^/]+:[0-9]+|unix:/.+|(srv|kubernetes|consul):.+)$",
         number_range: None,
     },
+    // Listen address of a rule. It can also be a single address, so it precedes that format.
+    Format {
+        valid_sample: "192.0.2.1:80-81",
+        invalid_sample: "192.0.2.1:81-80",
+        pattern: r"^(([0-9.]*|\[.+\]|\*|localhost):)?[0-9]+(-[0-9]+)?$",
+        number_range: Some((0.0, 65_535.0)),
+    },
     // Listen address.
     Format {
         valid_sample: "192.0.2.1:80",

@@ -147,7 +147,7 @@ fn canonical_rule(mut rule: Rule) -> String {
     let routes = std::mem::take(&mut rule.routes);
     let mut json = to_json(&rule);
     // Nodes may listen on different addresses, so only the ports count.
-    json["listen"] = rule.listen.iter().flatten().map(|listen| listen.0.port()).collect();
+    json["listen"] = rule.listen_addresses().iter().map(|address| address.port()).collect();
     fill_tls_defaults(&mut json);
     normalize_panic_threshold(&mut json);
     hide_keys(&mut json, Rule::KEYS);

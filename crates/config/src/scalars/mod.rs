@@ -4,6 +4,7 @@
 pub(crate) mod address;
 mod escape;
 mod http;
+mod listen_range;
 pub(crate) mod max_memory;
 mod ratio;
 mod size;
@@ -64,6 +65,7 @@ mod tests {
     use ipnet::IpNet;
     use proptest::prelude::*;
     use tidegate_base::common::Ratio;
+    use tidegate_proxy::plan::ListenRange;
 
     use super::*;
 
@@ -74,6 +76,7 @@ mod tests {
             let _ = Size::read(&text);
             let _ = Ratio::read(&text);
             let _ = SocketAddr::read(&text);
+            let _ = ListenRange::read(&format!("80-{text}"));
             let _ = BackendAddress::read(&text);
             let _ = BackendAddress::read(&format!("http://{text}"));
             let _ = IpNet::read(&text);

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use tidegate_base::common::{Endpoint, ListenAddr};
 use tidegate_proxy::RuleSpec;
+use tidegate_proxy::plan::ListenRange;
 
 use super::Diagnostics;
 use crate::file::{self, Items};
@@ -91,23 +92,29 @@ fn check_transport<'r>(
     }
     let mut listeners = ListenerIndex::default();
     for (i, rule) in rules {
-        for (listen_index, listen) in rule.listen.iter().enumerate() {
+        for (listen_index, &range) in rule.listen_ranges.iter().enumerate() {
             let field = format!("rules[{i}].listen[{listen_index}]");
-            check_overlap(*listen, rule, &field, &listeners, diagnostics);
-            if listen.port() != 0 {
-                for (key, node_address) in node_listeners
-                    .iter()
-                    .filter(|(_, node_address)| overlap(*node_address, *listen))
+            let earlier_errors = diagnostics.errors.len();
+            for listen in range.addresses() {
+                // Only the first overlapping port of a range is reported.
+                if diagnostics.errors.len() == earlier_errors {
+                    check_overlap(listen, rule, &field, &listeners, diagnostics);
+                }
+                listeners.add((listen, field.clone(), rule));
+            }
+            for &(key, node_address) in node_listeners {
+                if range
+                    .address(node_address.port())
+                    .is_some_and(|listen| overlap(node_address, listen))
                 {
                     let message = format!(
-                        "{listen} of rule `{}` conflicts with `{key}` ({node_address})",
+                        "{range} of rule `{}` conflicts with `{key}` ({node_address})",
                         rule.name
                     );
                     diagnostics.error(&field, message, "give one of them another port");
                 }
-                check_loop(*listen, rule, *i, diagnostics);
             }
-            listeners.add((*listen, field, rule));
+            check_loop(range, rule, *i, diagnostics);
         }
     }
 }
@@ -214,6 +221,10 @@ pub fn is_loop(listen: SocketAddr, backend: SocketAddr) -> bool {
     backend == listen || (is_local && backend.port() == listen.port())
 }
 
+fn reaches_range(range: ListenRange, backend: SocketAddr) -> bool {
+    range.address(backend.port()).is_some_and(|listen| is_loop(listen, backend))
+}
+
 /// Reports backends that point to the rule's own listeners.
 pub(super) fn check_own_listeners(
     rule: &file::Rule,
@@ -226,7 +237,7 @@ pub(super) fn check_own_listeners(
             backend.as_ref().and_then(|backend| backend.address.as_ref()?.0.endpoint.literal());
         let Some(address) = address else { continue };
         for listen in file::values(&rule.listen) {
-            if is_loop(listen, address) {
+            if reaches_range(listen, address) {
                 let message = format!(
                     "{address} is the rule's own listener {listen}, which would cause a loop"
                 );
@@ -239,12 +250,12 @@ pub(super) fn check_own_listeners(
 }
 
 /// Reports backends that would connect back to the rule's own listener.
-fn check_loop(listen: SocketAddr, rule: &RuleSpec, i: usize, diagnostics: &mut Diagnostics<'_>) {
+fn check_loop(listen: ListenRange, rule: &RuleSpec, i: usize, diagnostics: &mut Diagnostics<'_>) {
     // `upstream_uses` checks the backends of upstreams.
     let Some(inline) = rule.pool_uses().find(|pool| pool.rule == rule.name) else { return };
     for (backend_index, backend) in inline.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
-        if is_loop(listen, address) {
+        if reaches_range(listen, address) {
             let message =
                 format!("{address} is the rule's own listener {listen}, which would cause a loop");
             let field = match backend.routed {

@@ -18,6 +18,7 @@ mod networks;
 mod notify;
 mod otlp;
 mod pool;
+mod ports;
 mod protocol;
 mod route_context;
 mod rule;
@@ -303,6 +304,7 @@ fn check_trusted_proxies_are_used(rules: &[(usize, RuleSpec)], diagnostics: &mut
 /// Sorts IPv4 listeners first, because they cannot be bound after a dual-stack `[::]` listener.
 fn sort_listeners(mut rule: RuleSpec) -> RuleSpec {
     rule.listen.sort_by_key(SocketAddr::is_ipv6);
+    rule.listen_ranges.sort_by_key(|range| range.first().is_ipv6());
     rule
 }
 

@@ -15,7 +15,7 @@ use super::context::{FileContext, RuleContext};
 use super::http::mirror;
 use super::pool::{backends, settings, upstreams};
 use super::route_context::{RouteRecord, RoutesByRule};
-use super::{Diagnostics, authorization, filters, http, limits, pool, protocol, tls, udp};
+use super::{Diagnostics, authorization, filters, http, limits, pool, ports, protocol, tls, udp};
 use crate::error::quote;
 use crate::file::{self, File, Protocol, values};
 
@@ -38,6 +38,7 @@ pub(super) fn plans<'f>(
     let mut index_by_name: HashMap<RuleName, usize> = HashMap::new();
     let mut plans = Vec::with_capacity(rules.len());
     let is_unnamed = |i: usize| rules[i].as_ref().is_some_and(|rule| rule.name.is_none());
+    let mut port_budget = ports::PortBudget::default();
     for (i, rule) in rules.iter().enumerate() {
         let Some(rule) = rule else { continue };
         let path = format!("rules[{i}]");
@@ -53,11 +54,14 @@ pub(super) fn plans<'f>(
                 index_by_name.insert(name.clone(), i);
             }
         }
+        if !port_budget.admit(rule, &path, diagnostics) {
+            continue;
+        }
         if clustered
             && rule.name.is_none()
             && (rule.rate_limit.iter().chain(rule.shared_limits.values()).any(Option::is_some)
                 || has_cluster_wide_limit(rule))
-            && rule.listen.iter().flatten().any(|listen| !listen.0.ip().is_unspecified())
+            && rule.listen.iter().flatten().any(|listen| !listen.0.first().ip().is_unspecified())
         {
             let message = "the rule has a cluster-wide limit but no name; nodes match limits by \
                         rule name, which defaults to the listen address";
@@ -137,7 +141,9 @@ fn plan<'f>(
     let (rate_limit, limit_clients) = rate_limit.map(|plan| (plan.limit, plan.clients)).unzip();
     let spec = RuleSpec {
         name: context.name.clone(),
-        listen: values(&rule.listen),
+        listen: rule.listen_addresses(),
+        listen_ranges: values(&rule.listen),
+        keep_port: rule.keep_port,
         idle_timeout: rule.idle_timeout.0,
         rates: std::mem::take(&mut diagnostics.rates),
         strict_sni: rule.tls.as_ref().is_some_and(|tls| tls.strict_sni),
@@ -158,6 +164,7 @@ fn plan<'f>(
         http,
     };
     let authorization = authorization(&spec, context, diagnostics);
+    ports::check(&spec, context, diagnostics);
     settings::check_rule(&spec, context, diagnostics);
     (RuleSpec { authorization, ..spec }, routes)
 }

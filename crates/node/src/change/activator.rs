@@ -154,7 +154,7 @@ impl PlanActivator {
     /// Binds and releases the addresses that `plan` adds.
     pub(super) async fn try_new_ports(&self, plan: &Plan) -> Result<(), String> {
         let listeners = self.listeners.lock().await;
-        let result = listeners.check_bindable(&self.sockets, plan);
+        let result = listeners.check_bindable(&self.sockets, plan, self.config.boot_plan.workers);
         result.map_err(|error| error.to_string())
     }
 

@@ -194,8 +194,7 @@ impl Node {
             Box::pin(self.upgrades.successor.take_over(takeover, &mut pending, &self.tasks))
                 .await
                 .map_err(BootError::Takeover)?;
-            pending
-                .reconfigure(self.core.config.boot_plan.workers, &self.core.config.boot_plan.tcp);
+            pending.reconfigure(&self.core.config.boot_plan.tcp);
         } else if let Some(cluster) = &self.core.cluster {
             wait_for_peers(|| cluster.startup_sync()).await;
             self.serving.bans.publish_bans();
@@ -219,7 +218,7 @@ impl Node {
         for rule in &plan.rules {
             let protocol = rule.udp.is_some().then_some("udp");
             let http3 = rule.has_http3().then_some(true);
-            tracing::info!(target: LOG_TARGET, rule = %rule.name, listen = ?rule.listen, protocol, http3, "listening");
+            tracing::info!(target: LOG_TARGET, rule = %rule.name, listen = ?rule.listen_ranges, protocol, http3, "listening");
         }
         tracing::info!(
             target: LOG_TARGET, node = %self.core.name,

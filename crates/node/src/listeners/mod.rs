@@ -3,6 +3,7 @@
 
 mod port_index;
 mod quic;
+mod sizing;
 mod udp;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 use tidegate_base::common::{DrainWatch, Draining, ListenAddr};
 use tidegate_config::Plan;
@@ -20,6 +22,7 @@ use tidegate_proxy::{QuicRouter, Workers};
 pub(crate) use self::port_index::PortIndex;
 pub(crate) use self::quic::quic_addresses;
 use self::quic::{PendingQuic, QuicListeners};
+use self::sizing::{check_descriptors, socket_counts};
 pub(crate) use self::udp::HeldSockets;
 use self::udp::{PendingUdp, UdpListeners};
 
@@ -39,7 +42,8 @@ pub(crate) struct Listeners {
 #[derive(Debug)]
 pub(crate) struct PendingListeners {
     sockets: Vec<(ListenAddr, Vec<TcpListener>, Registration)>,
-    addresses: BTreeSet<ListenAddr>,
+    /// All TCP addresses of the plan, each with its number of sockets.
+    addresses: BTreeMap<ListenAddr, usize>,
     udp: PendingUdp,
     pub(crate) quic: PendingQuic,
 }
@@ -85,7 +89,7 @@ pub(crate) fn listen_addresses(
 }
 
 impl Listeners {
-    /// Binds the addresses of `plan` that are not open yet, with one socket per worker.
+    /// Binds the addresses of `plan` that are not open yet.
     pub(crate) fn bind(
         &self,
         registry: &SocketRegistry,
@@ -94,21 +98,27 @@ impl Listeners {
         workers: usize,
     ) -> Result<PendingListeners, ListenError> {
         self.check_udp_protocols(plan)?;
-        let addresses: BTreeSet<ListenAddr> =
-            listen_addresses(plan, Transport::Tcp).map(ListenAddr).collect();
+        check_descriptors(plan, workers)?;
+        let addresses = socket_counts(plan, Transport::Tcp, workers);
         let open = PortIndex::new(self.open.keys().copied());
         let mut sockets = Vec::new();
-        for &address in addresses.iter().filter(|address| !self.open.contains_key(address)) {
+        let mut checked_ips = BTreeSet::new();
+        for (&address, &count) in &addresses {
+            if self.open.contains_key(&address) {
+                continue;
+            }
             // The address cannot be bound exclusively while a wider or narrower listener, which
             // this reload closes, is still open.
             let bound = if open.overlaps(address) {
-                registry.bind_overlapping_tcp_group(address.0, workers, &plan.tcp)
+                registry.bind_overlapping_tcp_group(address.0, count, &plan.tcp)
             } else {
-                registry.bind_tcp_group(address.0, workers, &plan.tcp)
+                registry.bind_tcp_group(address.0, count, &plan.tcp)
             };
             let (group, registration) =
                 bound.map_err(|error| ListenError::tcp(address.0, error))?;
-            warn_if_unassigned(address.0);
+            if checked_ips.insert(address.0.ip()) {
+                warn_if_unassigned(address.0);
+            }
             sockets.push((address, group, registration));
         }
         let udp = self.udp.bind(registry, plan, workers)?;
@@ -121,7 +131,9 @@ impl Listeners {
         &self,
         registry: &SocketRegistry,
         plan: &Plan,
+        workers: usize,
     ) -> Result<(), ListenError> {
+        check_descriptors(plan, workers)?;
         self.check_udp_protocols(plan)?;
         let open = PortIndex::new(self.open.keys().copied());
         let (overlapping, separate): (Vec<SocketAddr>, Vec<SocketAddr>) =
@@ -167,7 +179,8 @@ impl Listeners {
         pending: &mut PendingListeners,
         workers: &Workers,
     ) {
-        let removed = self.open.extract_if(.., |address, _| !pending.addresses.contains(address));
+        let removed =
+            self.open.extract_if(.., |address, _| !pending.addresses.contains_key(address));
         for (address, registration) in removed {
             // The workers must hold the last descriptors, so that each socket closes as soon as its
             // queue is empty.
@@ -222,10 +235,10 @@ impl Listeners {
 }
 
 impl PendingListeners {
-    /// Adapts inherited sockets to the number of `workers` and to the `tcp` section.
-    pub(crate) fn reconfigure(&mut self, workers: usize, tcp: &TcpOptions) {
+    /// Adapts inherited sockets to the number of workers and to the `tcp` section.
+    pub(crate) fn reconfigure(&mut self, tcp: &TcpOptions) {
         for (address, group, registration) in &mut self.sockets {
-            if let Err(error) = registration.reconfigure(group, workers, tcp) {
+            if let Err(error) = registration.reconfigure(group, self.addresses[&*address], tcp) {
                 tracing::warn!(target: LOG_TARGET, listen = %address, %error, "cannot reconfigure an inherited listener");
             }
         }
@@ -310,6 +323,9 @@ fn bind_error_hint(error: &io::Error, address: &SocketAddr, transport: Transport
             "; ports below 1024 require CAP_NET_BIND_SERVICE: grant it, or choose another port"
         }
         io::ErrorKind::AddrNotAvailable => "; this host has no such address",
+        _ if Errno::from_io_error(error) == Some(Errno::MFILE) => {
+            "; raise `LimitNOFILE` or `ulimit -Hn`, or remove other listeners in a separate reload"
+        }
         _ => "",
     };
     hint.to_owned()

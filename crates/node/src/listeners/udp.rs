@@ -9,6 +9,7 @@ use tidegate_net::socket_registry::{Registration, SocketRegistry, Transport, Udp
 use tidegate_proxy::{UdpSocketId, Workers};
 
 use super::quic::quic_addresses;
+use super::sizing::socket_counts;
 use super::{ListenError, PortIndex, listen_addresses, warn_if_unassigned};
 
 const LOG_TARGET: &str = "tidegate::node::listeners::udp";
@@ -43,14 +44,19 @@ impl UdpListeners {
         plan: &Plan,
         workers: usize,
     ) -> Result<PendingUdp, ListenError> {
-        let addresses: BTreeSet<_> =
-            listen_addresses(plan, Transport::Udp).map(ListenAddr).collect();
+        let counts = socket_counts(plan, Transport::Udp, workers);
         let mut groups = Vec::new();
-        for &address in addresses.iter().filter(|address| !self.0.contains_key(address)) {
-            let group = registry.bind_udp_group(address.0, workers);
+        let mut checked_ips = BTreeSet::new();
+        for (&address, &count) in &counts {
+            if self.0.contains_key(&address) {
+                continue;
+            }
+            let group = registry.bind_udp_group(address.0, count);
             let group = group.map_err(|error| ListenError::udp(address.0, error))?;
-            warn_if_unassigned(address.0);
-            if group.sockets.len() < workers {
+            if checked_ips.insert(address.0.ip()) {
+                warn_if_unassigned(address.0);
+            }
+            if group.sockets.len() < count {
                 let sockets = group.sockets.len();
                 tracing::warn!(target: LOG_TARGET, listen = %address, sockets, workers, "UDP listener needs a restart to use all workers");
             }
@@ -58,7 +64,7 @@ impl UdpListeners {
         }
         let new = groups.iter().map(|(address, _)| *address);
         let claimed = PortIndex::new(new.chain(quic_addresses(plan).map(ListenAddr)));
-        Ok(PendingUdp { groups, addresses, claimed })
+        Ok(PendingUdp { groups, addresses: counts.into_keys().collect(), claimed })
     }
 
     /// Closes the listeners that `pending` no longer needs. During a probation, a removed listener

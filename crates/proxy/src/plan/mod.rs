@@ -5,6 +5,7 @@ pub mod cors;
 pub mod fair_by;
 pub mod http_plan;
 pub mod jwt_plan;
+mod listen_range;
 pub mod sign_in;
 
 use std::collections::{BTreeMap, HashMap};
@@ -21,6 +22,7 @@ use tidegate_limits::{
 };
 use tidegate_net::tls::{CipherSuites, ServedPlan, TlsMode, TlsPlan};
 
+pub use self::listen_range::ListenRange;
 use crate::upstream::PoolPlan;
 
 /// The complete configuration of one rule.
@@ -28,8 +30,12 @@ use crate::upstream::PoolPlan;
 pub struct RuleSpec {
     /// A unique name.
     pub name: RuleName,
-    /// At least one listen address.
+    /// At least one listen address. Each port of a range has an entry.
     pub listen: Vec<SocketAddr>,
+    /// The same addresses as they were written.
+    pub listen_ranges: Vec<ListenRange>,
+    /// Whether the listener's port replaces the configured port of each backend.
+    pub keep_port: bool,
     /// Backends.
     pub pool: PoolPlan,
     /// The pool of each TLS route, by index. A route without one selects backends from `pool`.

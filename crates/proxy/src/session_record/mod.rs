@@ -146,6 +146,13 @@ impl SessionRecord {
         recorded.unwrap_or(self.listener.address)
     }
 
+    /// Whether `keep_port` has replaced the backend's port. Such a session may use another protocol,
+    /// so it does not affect the backend's health.
+    pub(crate) fn uses_other_port(&self) -> bool {
+        self.rule.plan.keep_port
+            && matches!(self.backend, Some(BackendSocket::Tcp(backend)) if backend.port() != self.listener.address.0.port())
+    }
+
     /// Stores the `names` of the backend, if the access log needs them.
     pub(crate) fn record_backend_names(&mut self, names: impl FnOnce(&Self) -> BackendNames) {
         let names = if self.is_observed() { names(self) } else { return };

@@ -17,7 +17,8 @@ use crate::outcome::Outcome;
 use crate::session_record::SessionRecord;
 use crate::survey::live_connection::Activity;
 use crate::upstream::{
-    DialError, Dialed, Lease, Preamble, QueueEntry, Sample, WaitContext, WaitingDialError,
+    BackendFilter, DialError, Dialed, Lease, Preamble, QueueEntry, Sample, WaitContext,
+    WaitingDialError,
 };
 
 impl Authenticated {
@@ -93,7 +94,7 @@ impl Authenticated {
     /// Makes the session a sample for the comparison of the backends, if one is due. Its latency is
     /// the time until the backend first sends data.
     fn sample(&self, record: &SessionRecord, lease: &Lease) -> Option<Box<Sample>> {
-        if record.is_health_check {
+        if record.is_health_check || record.uses_other_port() {
             return None;
         }
         // Each TLS route can lead to another service, whose backends are not comparable.
@@ -127,6 +128,7 @@ impl Authenticated {
         let is_plain_tcp = self.client_tls.is_none()
             && client.peeked.is_empty()
             && record.rule.plan.pool.send_proxy.is_none()
+            && !record.rule.plan.keep_port
             && !record.is_health_check;
         let dialed = if is_plain_tcp {
             let waiting = WaitContext { client: Some(self.client_watch()), entry: None };
@@ -190,16 +192,19 @@ impl Authenticated {
         };
         let preamble = Preamble { header: &header, first: &client.peeked };
         let has_routes = rule.tls.as_ref().is_some_and(|tls| !tls.routes.is_empty());
-        let dialed: Result<_, WaitingDialError> = if has_routes || rule.authorization.is_some() {
-            let route = self.route(record);
-            let is_allowed = |name: &Endpoint, address: &BackendSocket| {
-                self.may_use_backend(record, route, name, address)
-            };
-            self.pool(record)
-                .dial_waiting(client.address, Some(&is_allowed), preamble, waiting)
-                .await
+        let route = self.route(record);
+        let is_allowed = |name: &Endpoint, address: &BackendSocket| {
+            self.may_use_backend(record, route, name, address)
+        };
+        let filter: Option<BackendFilter<'_>> =
+            if has_routes || rule.authorization.is_some() { Some(&is_allowed) } else { None };
+        let pool = self.pool(record);
+        let dialed: Result<_, WaitingDialError> = if rule.plan.keep_port {
+            let local = client.peer.0.stream.local_addr().unwrap_or(record.listener.address.0);
+            // Boxed, so that it does not enlarge the dial future of other rules.
+            Box::pin(pool.dial_keeping_port(local, client.address, filter, preamble, waiting)).await
         } else {
-            rule.pool.dial_waiting(client.address, None, preamble, waiting).await
+            pool.dial_waiting(client.address, filter, preamble, waiting).await
         };
         let dialed = dialed?;
         // The bytes that were read ahead have now reached the backend.

@@ -42,7 +42,10 @@ impl SessionWatch<'_> {
         let record = self.record;
         // The second count is the bytes that the client has received.
         let sent_no_data = !record.is_health_check && record.bytes().1 == 0;
-        if sent_no_data && is_early_backend_close(end, client, record.relay_duration()) {
+        if sent_no_data
+            && !record.uses_other_port()
+            && is_early_backend_close(end, client, record.relay_duration())
+        {
             self.lease.report_silent_close(record.client.ip());
         }
     }

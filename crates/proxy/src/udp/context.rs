@@ -2,6 +2,8 @@
 //! instead of keeping the rule under which they started. A rule on probation applies only to new
 //! flows, because a rollback could not return a flow to its backend and port.
 
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
@@ -15,7 +17,7 @@ use crate::plan::{BalanceEach, UdpPlan};
 use crate::rule::{Rule, Snapshot};
 use crate::stats::Shard;
 use crate::stats::udp::{DatagramCounts, DropReason};
-use crate::upstream::FlowBackends;
+use crate::upstream::{DialError, FlowBackend, FlowBackends};
 use crate::worker::context::WorkerContext;
 
 pub(super) struct RuleContext {
@@ -113,6 +115,34 @@ impl RuleContext {
             Some(CommittedRule { rule, plan, backends, .. }) => FlowRule { rule, plan, backends },
             None => FlowRule { rule: &self.rule, plan: &self.plan, backends: &self.backends },
         }
+    }
+
+    /// The address to which `flow` sends its datagrams for `backend`.
+    pub(super) fn destination(&self, flow: &FlowRecord, backend: &FlowBackend) -> SocketAddr {
+        let mut address = backend.address();
+        if self.rule_of(flow).rule.plan.keep_port {
+            address.set_port(flow.addresses.local.port());
+        }
+        address
+    }
+
+    /// Whether the failures of `flow` count against `backend`. With `keep_port`, any client can
+    /// choose a closed port, so only the configured port counts.
+    pub(super) fn affects_health(&self, flow: &FlowRecord, backend: &FlowBackend) -> bool {
+        self.destination(flow, backend) == backend.address()
+    }
+
+    /// Reports a refused or undeliverable datagram of `flow`, and returns it as a connect error.
+    pub(super) fn report_unreachable(
+        &self,
+        flow: &FlowRecord,
+        backend: &FlowBackend,
+        error: io::Error,
+    ) -> DialError {
+        if !self.affects_health(flow, backend) {
+            return backend.connect_error(error);
+        }
+        self.rule_of(flow).rule.pool.report_unreachable(backend, error)
     }
 
     /// The idle timeout of all flows. While a reload can still be rolled back, the longer of the

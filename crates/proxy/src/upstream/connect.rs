@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -96,7 +97,9 @@ impl Pool {
             } else {
                 // Boxed, because most connections are plain TCP without a preamble.
                 let mut accepted = false;
-                let connecting = connect_with_preamble(self, backend, preamble, &mut accepted);
+                let target = &backend.counters.address;
+                let connecting =
+                    connect_with_preamble(self, backend, target, preamble, &mut accepted);
                 match timeout(attempt_timeout, Box::pin(connecting)).await {
                     // The TCP connect succeeded, so it is the TLS handshake that timed out.
                     Err(_) if accepted => Ok(Err(tls_handshake_error("TLS handshake timed out"))),
@@ -122,6 +125,37 @@ impl Pool {
         }
     }
 
+    /// Connects to a port of `backend` other than its configured one, for a client of `listener`.
+    /// Failures do not count against the backend, because any client can choose a closed port.
+    pub(super) async fn connect_to_port_of(
+        &self,
+        listener: SocketAddr,
+        backend: &PoolBackend,
+        preamble: Preamble<'_>,
+        deadline: Instant,
+    ) -> Result<Connection, DialError> {
+        let (address, started_at) = (backend.counters.address.clone(), time::now());
+        let remaining = deadline.saturating_duration_since(started_at);
+        if remaining.is_zero() {
+            return Err(DialError::Deadline);
+        }
+        let connecting = async {
+            let target = with_port_of(listener, &address)?;
+            connect_with_preamble(self, backend, &target, preamble, &mut false).await
+        };
+        let result = timeout(self.plan().connect_timeout.min(remaining), connecting).await;
+        let connect_time = time::now().saturating_duration_since(started_at);
+        let took_us = u32::try_from(connect_time.as_micros()).unwrap_or(u32::MAX);
+        match result {
+            Ok(Ok((stream, session))) => {
+                backend.counters.record_connect();
+                Ok(Connection { stream, session, connect_time })
+            }
+            Ok(Err(error)) => Err(DialError::Connect { address, error, attempts: 1, took_us }),
+            Err(_) => Err(DialError::Timeout { address, attempts: 1, took_us }),
+        }
+    }
+
     /// Reports an attempt that began at `started_at` and failed because of the backend.
     #[cold]
     fn report_failed_attempt(&self, backend: &PoolBackend, error: &DialError, started_at: Instant) {
@@ -144,16 +178,29 @@ impl Pool {
     }
 }
 
+/// The address of `backend` with the port of `listener`. Validation cannot rule out the errors for
+/// backends that are resolved or added at run time.
+fn with_port_of(listener: SocketAddr, backend: &BackendSocket) -> io::Result<BackendSocket> {
+    let BackendSocket::Tcp(mut address) = *backend else {
+        return Err(io::Error::other("`keep_port` cannot use a Unix socket"));
+    };
+    if address.ip().to_canonical() == listener.ip().to_canonical() {
+        return Err(io::Error::other("forwarding loop: the backend is this listener"));
+    }
+    address.set_port(listener.port());
+    Ok(BackendSocket::Tcp(address))
+}
+
 /// Connects, then sends the PROXY header, performs the TLS handshake and sends the client's bytes.
 /// Sets `accepted` once the TCP connect has succeeded.
 async fn connect_with_preamble(
     pool: &Pool,
     backend: &PoolBackend,
+    target: &BackendSocket,
     preamble: Preamble<'_>,
-
     accepted: &mut bool,
 ) -> io::Result<(TcpStream, Option<Box<Session>>)> {
-    let mut stream = match &backend.counters.address {
+    let mut stream = match target {
         BackendSocket::Unix(path) => net::unix::connect(path).await?,
         BackendSocket::Tcp(address) => net::connect(*address, &pool.plan().tcp).await?,
     };

@@ -11,7 +11,6 @@ use tidegate_proxy::plan::auth_plan::{AuthMethod, ForwardPlan};
 use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan, RouteMatch};
 
 use super::{Diagnostics, RuleContext};
-use crate::file;
 use crate::validate::listeners::is_loop;
 use crate::validate::route_context::RouteRecord;
 
@@ -23,7 +22,7 @@ pub(super) fn check(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let listen = file::values(&context.rule.listen);
+    let listen = context.rule.listen_addresses();
     let calls_itself = |options: &HttpOptions| local_service(options, &listen).is_some();
     if !http.all_options().any(calls_itself) {
         return;

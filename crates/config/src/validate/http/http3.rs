@@ -21,7 +21,7 @@ pub(super) fn plan(
             "cannot be used with `proxy_protocol.accept`, because QUIC has no PROXY header";
         diagnostics.error(&field, message, "remove one of them");
     }
-    if rule.listen.iter().flatten().any(|listen| listen.0.port() == 0) {
+    if rule.listen.iter().flatten().any(|listen| listen.0.first().port() == 0) {
         let message = "cannot be used with port 0, because TCP and UDP would get different ports";
         diagnostics.error(&field, message, "write a fixed port in `listen`");
     }

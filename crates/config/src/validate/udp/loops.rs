@@ -1,14 +1,14 @@
 //! Forwarding loops among UDP rules. A single datagram would circulate forever, and open a new
 //! flow in each round.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use tidegate_base::common::{Endpoint, Host, ListenAddr};
 use tidegate_proxy::RuleSpec;
 
 use crate::plan::NodeSettings;
-use crate::validate::{Diagnostics, is_loop};
+use crate::validate::{Diagnostics, is_loop, ports};
 
 /// A backend that is the listener of a UDP rule, and that rule's position in the list of rules.
 type Hop<'a> = (&'a Endpoint, usize);
@@ -82,28 +82,36 @@ fn hops<'a>(rules: &'a [(usize, RuleSpec)], local_ips: &[IpAddr]) -> Vec<Vec<Hop
             {
                 continue;
             }
-            if let Some(next) = receiving_rule(&backend.address, &listeners, local_ips) {
-                hops[position].push((&backend.address, next));
+            if rule.keep_port && ports::leads_back(rule, &backend.address) {
+                continue;
             }
+            let Some(ip) = known_ip(&backend.address) else { continue };
+            let receiver = |port| receiving_rule(ip, port, &listeners, local_ips);
+            let receivers: BTreeSet<usize> = if rule.keep_port {
+                rule.listen.iter().map(SocketAddr::port).filter_map(receiver).collect()
+            } else {
+                receiver(backend.address.port).into_iter().collect()
+            };
+            hops[position].extend(receivers.into_iter().map(|next| (&backend.address, next)));
         }
     }
     hops
 }
 
-/// The position of the rule that receives the datagrams sent to `backend`.
+/// The position of the rule that receives the datagrams sent to `ip` and `port`.
 fn receiving_rule(
-    backend: &Endpoint,
+    ip: IpAddr,
+    port: u16,
     listeners: &HashMap<SocketAddr, usize>,
     local_ips: &[IpAddr],
 ) -> Option<usize> {
-    let ip = known_ip(backend)?;
     // The exact address has priority. A wildcard listener receives only for this host's addresses.
     let mut bound_ips = vec![ip];
     if ip.is_loopback() || local_ips.contains(&ip) {
         bound_ips.extend([IpAddr::from([0_u8; 4]), IpAddr::from([0_u8; 16])]);
     }
     for bound in bound_ips {
-        let listen = SocketAddr::new(bound, backend.port);
+        let listen = SocketAddr::new(bound, port);
         if ListenAddr(listen).covers(ip)
             && let Some(position) = listeners.get(&listen)
         {

@@ -44,7 +44,7 @@ fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
     let mut mirrors = route_mirrors(rule);
     let mut view = api_types::Rule {
         name: rule.plan.name.to_string(),
-        listen: rule.plan.listen.iter().map(ToString::to_string).collect(),
+        listen: rule.plan.listen_ranges.iter().map(ToString::to_string).collect(),
         udp: rule.plan.udp.is_some(),
         balance: policy_name(rule.plan.pool.policy).to_owned(),
         active: counts.active,

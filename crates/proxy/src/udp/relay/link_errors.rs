@@ -39,7 +39,7 @@ impl Relay {
     ) {
         let Some(backend) = &self.flows[id].links[index].backend else { return };
         for _ in 0..count {
-            self.rule_of(id).rule.pool.report_unreachable(backend, error.kind().into());
+            self.context.report_unreachable(&self.flows[id].record, backend, error.kind().into());
         }
     }
 
@@ -49,6 +49,7 @@ impl Relay {
         let (link, pool) = (&mut links[index], &self.context.rule_of(record).rule.pool);
         let sent_at = self.context.clock.to_instant(link.sent_at);
         if let Some(backend) = &link.backend
+            && self.context.affects_health(record, backend)
             && pool.report_silence(backend, record.client(), sent_at)
         {
             link.connect = ConnectState::Failed;

@@ -129,8 +129,11 @@ impl Relay {
                 Err(error) => {
                     // Without its code, a missing source address does not pass for port exhaustion.
                     let error = io::Error::other(error);
-                    last_error =
-                        Some(self.rule_of(id).rule.pool.report_unreachable(&backend, error));
+                    last_error = Some(self.context.report_unreachable(
+                        &self.flows[id].record,
+                        &backend,
+                        error,
+                    ));
                     tried.push(BackendSocket::Tcp(backend.address()));
                 }
             }
@@ -153,6 +156,7 @@ impl Relay {
             return Ok(index);
         }
         flow.record.attempts = flow.record.attempts.saturating_add(1);
+        let address = self.context.destination(&flow.record, backend);
         if address == flow.record.addresses.local {
             return Err(io::Error::other("forwarding loop: the backend is this listener"));
         }

@@ -234,9 +234,11 @@ impl Relay {
         tried.retain(|address| !earlier.contains(address));
         tried.extend(earlier);
         tried.extend(link.backend.iter().map(|backend| BackendSocket::Tcp(backend.address())));
-        let pool = &self.rule_of(id).rule.pool;
-        let last_error =
-            link.backend.as_ref().map(|backend| pool.report_unreachable(backend, error));
+        let record = &self.flows[id].record;
+        let last_error = link
+            .backend
+            .as_ref()
+            .map(|backend| self.context.report_unreachable(record, backend, error));
         self.release_link(link);
         let copies = datagrams.iter().map(|copy| &**copy);
         let payloads = Vec::from_iter(copies.chain(unsent.iter().map(|datagram| datagram.payload)));

@@ -20,6 +20,7 @@ use super::pool::Pool;
 use super::selection::subset::BackendFilter;
 use super::selection::{Selection, SelectionParams, WaitContext, WaitingDialError};
 
+mod keep_port;
 mod streams;
 
 /// A new connection to a backend.

@@ -103,6 +103,18 @@ impl Selection<'_> {
         error: DialError,
         connect_time: Duration,
     ) -> Result<(), DialError> {
+        self.skip_backend(lease, error, connect_time, true)
+    }
+
+    /// Like [`Self::skip_failed_backend`]. A failure on a port other than the configured one says
+    /// nothing about the backend, so it causes neither an ejection nor a wait for a restart.
+    pub(in crate::upstream) fn skip_backend(
+        &mut self,
+        lease: Lease,
+        error: DialError,
+        connect_time: Duration,
+        is_configured_port: bool,
+    ) -> Result<(), DialError> {
         if matches!(error, DialError::Deadline) {
             let last_error = self.failures.take().and_then(|failures| failures.last_error);
             return Err(last_error.unwrap_or(error));
@@ -116,13 +128,14 @@ impl Selection<'_> {
         let confirms_check =
             connect::is_backend_failure(&error) && self.with_order(|order, _, _| order.last_resort);
         let failure = error.connect_failure();
-        let may_be_restarting = failure != ConnectFailure::Other
+        let may_be_restarting = is_configured_port
+            && failure != ConnectFailure::Other
             && self.is_within_restart_window(lease.counters(), time::now());
         let mut failures = self.failures.take().unwrap_or_default();
         failures.round.record(failure);
         failures.connect_time = connect_time;
         failures.last_error = Some(if confirms_check { DialError::NoBackend } else { error });
-        if failure == ConnectFailure::Refused {
+        if is_configured_port && failure == ConnectFailure::Refused {
             failures.refusing.push(lease.address());
             self.consider_waiting(lease.backend(), &mut failures.grace_wait);
         }
