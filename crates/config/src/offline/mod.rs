@@ -43,13 +43,7 @@ impl OfflinePlan {
             variable_or_substitute(variable, &texts, &mut unset.borrow_mut())
         });
         let (mut draft, mut files) = (draft?, SubstituteFiles::default());
-        draft.file = files.replace_unreadable(&draft.written, dir).map_err(|error| {
-            let message = format!("cannot create substitutes for missing files: {error}");
-            ConfigErrors::new(
-                &name,
-                vec![file_error(message, "set TMPDIR to a writable directory")],
-            )
-        })?;
+        substitute_files(&mut draft, &mut files, &name, dir)?;
         if !has_node_settings(&draft.written) {
             draft.file.imply_node_settings();
         }
@@ -60,6 +54,32 @@ impl OfflinePlan {
             missing: unset.into_inner().into_keys().chain(files.missing.drain(..)).collect(),
         })
     }
+
+    /// Validates a node's configuration in `text`, and returns the files that were substituted.
+    ///
+    /// # Errors
+    /// The configuration has errors other than missing secrets.
+    pub fn validate(text: &str, name: &str) -> Result<BTreeSet<String>, ConfigErrors> {
+        let (texts, dir) = (vec![(String::new(), text.to_owned())], Path::new(""));
+        let mut draft = Draft::record(texts, name, &process_env).1?;
+        let mut files = SubstituteFiles::default();
+        substitute_files(&mut draft, &mut files, name, dir)?;
+        draft.into_loaded(name, dir, &FileCopies::new(), None)?;
+        Ok(files.missing.iter().cloned().collect())
+    }
+}
+
+fn substitute_files(
+    draft: &mut Draft,
+    files: &mut SubstituteFiles,
+    name: &str,
+    dir: &Path,
+) -> Result<(), ConfigErrors> {
+    draft.file = files.replace_unreadable(&draft.written, dir).map_err(|error| {
+        let message = format!("cannot create substitutes for missing files: {error}");
+        ConfigErrors::new(name, vec![file_error(message, "set TMPDIR to a writable directory")])
+    })?;
+    Ok(())
 }
 
 fn has_node_settings(written: &Yaml) -> bool {
