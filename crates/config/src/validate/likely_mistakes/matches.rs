@@ -3,7 +3,7 @@
 
 use tidegate_http::route::{Condition, PathPattern, Subject, ValueTest};
 use tidegate_proxy::http::{find_shadowed, matched_identity_headers};
-use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteMatch, RoutePlan};
+use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteAction, RouteMatch, RoutePlan};
 
 use crate::error::{Problem, quote};
 use crate::validate::Diagnostics;
@@ -14,6 +14,20 @@ use crate::validate::route_context::RouteRecord;
 pub(super) fn check(route: &RoutePlan, path: &str, diagnostics: &mut Diagnostics<'_>) {
     let (field, allowed) = (format!("{path}.match"), &route.options.allow_methods);
     check_match(&route.matches, &route.conditions, Some(&allowed[..]), &field, diagnostics);
+    if forwards_all_encoded_paths(route) {
+        let message = "takes every path with an escape such as `%20`, so these requests bypass the \
+                       `auth`, limits and backends of the other routes";
+        let hint = "if `tidegate import` wrote this route, follow \"Repairing an import from \
+                    0.5.0\" in docs/migrating.md";
+        diagnostics.warn(&format!("{field}.path_regex"), message, hint);
+    }
+}
+
+/// Recognizes the route to a kept nginx that the importer of 0.5.0 wrote.
+fn forwards_all_encoded_paths(route: &RoutePlan) -> bool {
+    let mut paths = route.matches.paths.iter();
+    matches!(route.action, RouteAction::Forward(_))
+        && paths.any(|path| matches!(path, PathMatch::Regex(text) if text == "(?i)%[0-7]"))
 }
 
 /// Warns about the conditions in the section `field` that no real request meets. `allowed_methods`
