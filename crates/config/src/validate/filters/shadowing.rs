@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use tidegate_http::route::{Bypass, MatchPlan, PathPattern, bypasses};
 use tidegate_proxy::http::{Protections, match_plans};
-use tidegate_proxy::plan::http_plan::HttpPlan;
+use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteAction, RoutePlan};
 
 use super::{Diagnostics, RouteRecord, exceptions};
 use crate::error::quote;
@@ -24,6 +24,7 @@ pub(super) fn check(
     }
     exceptions::check(http, routes, &plans, &route_indexes, diagnostics);
     let mut found = shadowed_by_host(&plans);
+    found.retain(|found| !is_other_spelling(&http.routes[route_indexes[found.shadowed]]));
     found.extend(bypassed_protections(http, &plans, &route_indexes));
     let mut warned = HashSet::new();
     for Shadowing { shadowed, winner, reason, hint } in found {
@@ -61,6 +62,18 @@ fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<Shadowing> {
         found.push(Shadowing { shadowed, winner, reason, hint });
     }
     found
+}
+
+/// Whether a route accepts a path without its trailing slash or with encoded slashes, as the routes
+/// that `tidegate import` adds do. Other hosts have no use for such a route.
+fn is_other_spelling(route: &RoutePlan) -> bool {
+    match (&route.matches.paths[..], &route.action) {
+        ([PathMatch::Exact(path)], RouteAction::Redirect { to, .. }) => {
+            to.strip_suffix("/{query}") == Some(path.as_str())
+        }
+        ([PathMatch::Regex(text)], _) => text.contains("(?:/|%2F|$)"),
+        _ => false,
+    }
 }
 
 fn is_shorter_prefix(path: &PathPattern, len: usize) -> bool {
