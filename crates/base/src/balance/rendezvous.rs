@@ -22,6 +22,9 @@ pub struct HashBalanceFactor {
 }
 
 impl HashBalanceFactor {
+    /// Keeps every key on its backend, whatever the load.
+    pub const UNBOUNDED: Self = HashBalanceFactor { percent: u16::MAX };
+
     /// Returns `None` unless `factor` is from 1 to 10.
     pub fn new(factor: f64) -> Option<Self> {
         let percent = (factor * 100.0).round() as u16;
@@ -66,6 +69,7 @@ pub(super) fn load_bound(
     };
     match factor {
         None => percent_of_share(125).saturating_add(SLACK),
+        Some(HashBalanceFactor::UNBOUNDED) => u64::MAX,
         Some(factor) => {
             percent_of_share(factor.percent).max(percent_of_share(100).saturating_add(FACTOR_SLACK))
         }
@@ -88,6 +92,7 @@ mod tests {
         let factor = HashBalanceFactor::new(1.5);
         assert_eq!(load_bound(7, 1, 4, factor), 2 + FACTOR_SLACK);
         assert_eq!(load_bound(999, 2, 4, factor), 750);
+        assert_eq!(load_bound(999, 1, 1000, Some(HashBalanceFactor::UNBOUNDED)), u64::MAX);
         assert_eq!([0.9, 150.0, f64::NAN].map(HashBalanceFactor::new), [None; 3]);
     }
 

@@ -1,5 +1,7 @@
 //! Port ranges and `keep_port`.
 
+use tidegate_base::balance::HashBalanceFactor;
+
 use super::*;
 
 fn listening_on(listen: &str) -> String {
@@ -36,6 +38,18 @@ fn each_mistake_has_one_error() {
     ] {
         let errors = error_lines(&listening_on(listen));
         assert!(matches!(&errors[..], [error] if error.contains(expected)), "{listen}: {errors:?}");
+    }
+}
+
+#[test]
+fn keep_port_removes_only_the_default_load_bound() {
+    for (keys, expected) in [
+        ("keep_port: false", None),
+        ("keep_port: true", Some(HashBalanceFactor::UNBOUNDED)),
+        ("keep_port: true, hash_balance_factor: 2", HashBalanceFactor::new(2.0)),
+    ] {
+        let text = listening_on(&format!("'127.0.0.1:21', balance: consistent_hash, {keys}"));
+        assert_eq!(load_valid(&text).plan.rules[0].pool.hash_factor, expected);
     }
 }
 

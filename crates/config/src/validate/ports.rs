@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 
+use tidegate_base::balance::{HashBalanceFactor, Policy};
 use tidegate_base::common::Endpoint;
 use tidegate_proxy::RuleSpec;
+use tidegate_proxy::upstream::PoolPlan;
 
 use super::context::RuleContext;
 use super::{Diagnostics, is_loop};
@@ -66,6 +68,14 @@ pub(super) fn check(rule: &RuleSpec, context: RuleContext<'_>, diagnostics: &mut
                 format!("the rule listens on the host of {address}, which would cause a loop");
             diagnostics.error(&field, message, "listen on an IP address that no backend uses");
         }
+    }
+}
+
+/// Keeps all connections of a client on one backend. Under a load bound, an FTP data connection
+/// could reach another server than its control connection.
+pub(super) fn remove_default_load_bound(pool: &mut PoolPlan) {
+    if pool.policy == Policy::ConsistentHash && pool.hash_factor.is_none() {
+        pool.hash_factor = Some(HashBalanceFactor::UNBOUNDED);
     }
 }
 

@@ -139,7 +139,7 @@ fn plan<'f>(
         (None, Vec::new(), limits.into_iter().next())
     };
     let (rate_limit, limit_clients) = rate_limit.map(|plan| (plan.limit, plan.clients)).unzip();
-    let spec = RuleSpec {
+    let mut spec = RuleSpec {
         name: context.name.clone(),
         listen: rule.listen_addresses(),
         listen_ranges: values(&rule.listen),
@@ -166,6 +166,9 @@ fn plan<'f>(
     let authorization = authorization(&spec, context, diagnostics);
     ports::check(&spec, context, diagnostics);
     settings::check_rule(&spec, context, diagnostics);
+    if spec.keep_port {
+        spec.update_pools(ports::remove_default_load_bound);
+    }
     (RuleSpec { authorization, ..spec }, routes)
 }
 
