@@ -21,6 +21,7 @@ mod retries;
 mod route;
 mod sites;
 mod source;
+mod spellings;
 #[cfg(test)]
 mod tests;
 mod values;

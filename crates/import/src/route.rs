@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::directive::{Position, is_listed};
 use crate::matcher::Matcher;
-use crate::{values, yaml};
+use crate::{closed, values, yaml};
 
 /// The key of a route's rate limits, as pairs of a name and settings. `sites` turns them into the
 /// rule's `shared_limits`.
@@ -25,6 +25,14 @@ impl Route {
             settings[yaml::COMMENT] = position.to_string().into();
         }
         Route { matcher, settings }
+    }
+
+    /// Whether the route rejects some or all of its requests.
+    pub(crate) fn is_protected(&self) -> bool {
+        let respond = &self.settings["respond"];
+        respond.get("status").unwrap_or(respond).as_u64() >= Some(400)
+            || closed::is_marked(&self.settings)
+            || ["auth", "access", LIMITS].iter().any(|key| !self.settings[key].is_null())
     }
 
     pub(crate) fn catch_all(settings: Value) -> Route {

@@ -112,6 +112,7 @@ fn name_hint(route: &Value) -> String {
         return "default".to_owned();
     }
     let candidates = [
+        &route["name"],
         &conditions["path"],
         &conditions["path_prefix"],
         &conditions["path_regex"],

@@ -1,5 +1,7 @@
 //! Adapts a location's regular expression, which nginx applies to the decoded path.
 
+use crate::spellings::tokens;
+
 /// Literal characters that stay percent-encoded in the path that tidegate matches.
 const PLAIN: &str = "#<>\"';@`";
 /// Like [`PLAIN`], for the characters that are literal only after a backslash.
@@ -9,12 +11,12 @@ const ESCAPED: &str = "\\?|()[]{}$*+^";
 /// `matches_newline`, `$` also matches before a final `%0A`, as it does in PCRE.
 pub(super) fn for_encoded_paths(regex: &str, matches_newline: bool) -> String {
     let mut adapted = String::new();
-    let mut rest = regex;
-    while !rest.is_empty() {
-        let (token, tail) = rest.split_at(token_len(rest));
+    for token in tokens(regex) {
         let codes: Vec<_> =
             literals(token).iter().map(|c| format!("%{:02x}", u32::from(*c))).collect();
-        if !codes.is_empty() {
+        if let Some(escapes) = only_encoded(token) {
+            adapted.push_str(escapes);
+        } else if !codes.is_empty() {
             adapted.push_str(&format!("(?:{token}|(?i:{}))", codes.join("|")));
         } else if token == "$" && matches_newline && !adapted.trim_end_matches(')').ends_with(".*")
         {
@@ -22,29 +24,27 @@ pub(super) fn for_encoded_paths(regex: &str, matches_newline: bool) -> String {
         } else {
             adapted.push_str(token);
         }
-        rest = tail;
     }
     adapted
 }
 
-/// Returns the length of the character, escape, class or group name with which `regex` starts.
-fn token_len(regex: &str) -> usize {
-    let mut depth = 0;
-    let mut is_escaped = false;
-    let is_name = regex.starts_with("(?<") || regex.starts_with("(?P<");
-    for (index, c) in regex.char_indices() {
-        match c {
-            _ if is_escaped => is_escaped = false,
-            '\\' => is_escaped = true,
-            '[' => depth += 1,
-            ']' => depth -= 1,
-            _ => {}
-        }
-        if !is_escaped && depth <= 0 && (!is_name || c == '>') {
-            return index + c.len_utf8();
-        }
+/// Whether `regex` has a class with a space or `%`, which [`for_encoded_paths`] does not adapt.
+pub(super) fn has_encoded_class(regex: &str) -> bool {
+    tokens(regex).any(|token| token.starts_with('[') && has_space_or_percent(token))
+}
+
+pub(super) fn has_space_or_percent(regex: &str) -> bool {
+    regex.contains([' ', '%']) || regex.contains("\\s")
+}
+
+/// Returns the expression for a token whose characters never appear unencoded.
+fn only_encoded(token: &str) -> Option<&'static str> {
+    match token {
+        " " | "\\ " => Some("(?:%20)"),
+        "%" | "\\%" => Some("(?:%25)"),
+        "\\s" => Some("(?i:%20|%0[9a-d])"),
+        _ => None,
     }
-    regex.len()
 }
 
 /// Lists the characters that `token` names and that a client can encode.

@@ -194,9 +194,7 @@ impl Translator<'_> {
             && routes.iter().any(|route| route.settings["upstream"] == nginx["upstream"])
         {
             self.kept.keep(server.index, origin);
-            if let Some(route) = kept::encoded_paths_route(&routes, &nginx) {
-                routes.insert(0, route);
-            }
+            kept::mark_spellings(&mut routes, &nginx);
         }
         if site.port == 80
             && self.certbot_names.contains(site.host)

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use super::scope::Scope;
 use super::{catalog, headers};
 use crate::directive::{Directive, Finding, is_listed};
-use crate::matcher::{Matcher, Pattern};
+use crate::matcher::Pattern;
 use crate::output::Output;
 use crate::route::Route;
-use crate::{values, yaml};
+use crate::{spellings, values};
 
 /// The header in which nginx receives the client's address.
 pub(super) const CLIENT_HEADER: &str = "X-Real-IP";
@@ -126,19 +126,43 @@ impl Origin {
     }
 }
 
-/// Returns a route to nginx for paths with encoded ASCII characters, if one of `routes` bypasses nginx.
-/// nginx decodes `/admin%2Fa` before it selects a location, and may then enforce a restriction that
-/// tidegate does not know.
-pub(super) fn encoded_paths_route(routes: &[Route], nginx: &Value) -> Option<Route> {
-    let mut upstreams = routes.iter().map(|route| &route.settings["upstream"]);
-    if upstreams.all(|upstream| upstream.is_null() || *upstream == nginx["upstream"]) {
-        return None;
+/// Whether a route with these settings forwards requests to a backend other than `nginx`.
+pub(super) fn is_direct(settings: &Value, nginx: &Value) -> bool {
+    !settings["upstream"].is_null() && settings["upstream"] != nginx["upstream"]
+}
+
+/// Marks the routes whose encoded spellings, such as `/admin%2Fa`, would reach the wrong proxy. Such a
+/// request would skip either nginx's restrictions or the later edits of tidegate's routes.
+pub(super) fn mark_spellings(routes: &mut [Route], nginx: &Value) {
+    if !routes.iter().any(|route| is_direct(&route.settings, nginx)) {
+        return;
     }
-    let matcher = Matcher::path(Pattern::regex("%[0-7]", true)?);
-    let mut settings = nginx.clone();
-    settings[yaml::COMMENT] =
-        "nginx selects the location for paths with encoded ASCII characters.".into();
-    Some(Route { matcher, settings })
+    for index in (0..routes.len()).rev() {
+        if needs_spellings(&routes[index], &routes[index + 1..], nginx) {
+            routes[index].settings[spellings::MARK] = true.into();
+        }
+    }
+}
+
+fn needs_spellings(route: &Route, later: &[Route], nginx: &Value) -> bool {
+    let path = &route.matcher.path;
+    if *path == Pattern::Any || path.is_catch_all_regex() {
+        return false;
+    }
+    // The ambiguity check covers all spellings of an exact path.
+    let is_exact = matches!(path, Pattern::Exact(_));
+    if route.is_protected() && !is_exact {
+        return true;
+    }
+    let is_kept = |route: &Route| route.settings["upstream"] == nginx["upstream"];
+    let mut rivals = later.iter().filter(|other| !other.matcher.path.excludes(path));
+    if is_kept(route) {
+        rivals.any(|other| !is_kept(other))
+    } else if is_direct(&route.settings, nginx) {
+        rivals.any(|other| is_kept(other) || other.settings[spellings::MARK] == true)
+    } else {
+        !is_exact && rivals.any(|other| is_direct(&other.settings, nginx))
+    }
 }
 
 /// Finds a directive in `tree` that would work differently behind tidegate, or cannot be copied.

@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 
 use super::catalog::{Context, is_page};
-use super::encoding::for_encoded_paths;
+use super::encoding::{for_encoded_paths, has_encoded_class, has_space_or_percent};
 use super::proxy::pass_directive;
 use super::scope::Scope;
 
 use crate::matcher::{Pattern, is_plain_path};
 use crate::output::Output;
-use crate::priority;
+use crate::{priority, spellings};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
@@ -139,6 +139,7 @@ fn add_locations<'a>(
             .unwrap_or("");
         let text = &written[modifier.len()..];
         let mut scope = parent.enter(block, Context::Location, output);
+        let encoded = spellings::encode(text);
         let (stage, path) = match modifier {
             "@" => {
                 output.report(block.finding(
@@ -148,15 +149,15 @@ fn add_locations<'a>(
             }
             "~" | "~*" if is_nested => continue,
             // nginx matches the decoded path, in which spaces and `%` are spelled differently.
-            "~" | "~*" if text.contains([' ', '%']) || text.contains("\\s") => (Stage::Regex, None),
+            "~" | "~*" if has_encoded_class(text) => (Stage::Regex, None),
             "~" | "~*" => {
                 let regex = for_encoded_paths(text, may_restrict(&scope));
                 (Stage::Regex, Pattern::regex(&regex, modifier == "~*"))
             }
-            _ if !is_plain_path(text) => (Stage::Exact, None),
-            "=" => (Stage::Exact, Some(Pattern::Exact(text.to_owned()))),
-            "^~" => (Stage::BeforeRegexes, Some(Pattern::path_prefix(text, false))),
-            _ => (prefix_stage, Some(Pattern::path_prefix(text, false))),
+            _ if !is_plain_path(&encoded.replace(['%', ';'], "_")) => (Stage::Exact, None),
+            "=" => (Stage::Exact, Some(Pattern::Exact(encoded))),
+            "^~" => (Stage::BeforeRegexes, Some(Pattern::path_prefix(&encoded, false))),
+            _ => (prefix_stage, Some(Pattern::path_prefix(&encoded, false))),
         };
         // tidegate rejects a second route for all paths, so no fallback may follow this location.
         let path = match path {
@@ -164,6 +165,14 @@ fn add_locations<'a>(
             other => other,
         };
         if path.is_none() {
+            output.note(block.finding(
+                "its route has a wider pattern, which also takes requests from other locations",
+            ));
+        }
+        // Rewrites and captures would see the escapes, so only the pattern is translated.
+        let has_escapes =
+            if stage == Stage::Regex { has_space_or_percent(text) } else { !is_plain_path(text) };
+        if path.is_none() || has_escapes {
             scope.blocker = Some(block.unsupported("match"));
         }
         if stage != Stage::Regex {

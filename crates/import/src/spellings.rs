@@ -1,0 +1,189 @@
+//! Regular expressions that match a path if its decoded form matches a pattern.
+//!
+//! nginx decodes a path, merges its slashes and resolves its dot segments before it selects a
+//! location. tidegate matches a path in which `%2F`, `%20` and similar escapes remain.
+
+use regex::bytes::RegexBuilder;
+
+use crate::matcher::{Pattern, escape};
+
+/// The key that marks a route which must also match the encoded spellings of its paths.
+pub(crate) const MARK: &str = "# spellings";
+
+const SLASH: &str = "(?:/|%2F)";
+/// An empty or `.` segment. tidegate itself rejects `..` next to an encoded slash.
+const EMPTY_SEGMENT: &str = r"(?:\.?(?:/|%2F|$))";
+/// PCRE's `$` also matches before a final newline.
+const FINAL_NEWLINE: &str = "(?:%0[aA])?";
+
+/// Returns an expression for all spellings of a prefix or an expression, with the same captures.
+pub(crate) fn all(pattern: &Pattern) -> String {
+    let regex = pattern.to_regex();
+    let (flag, regex) = regex.split_at(if regex.starts_with("(?i)") { 4 } else { 0 });
+    let adapted = adapt(regex);
+    if ["^", "/", "\\."].iter().any(|start| regex.starts_with(start)) {
+        return format!("{flag}{adapted}");
+    }
+    // The match must not start within an escape.
+    format!("{flag}^(?:[^%]|%..)*?(?:{adapted})")
+}
+
+/// Returns an expression for the spellings of an exact path or a prefix that the pattern itself does
+/// not match. It has one alternative for each slash at which a spelling can first differ.
+pub(crate) fn others(pattern: &Pattern) -> Option<String> {
+    let (text, end) = match pattern {
+        Pattern::Exact(text) => (text, "$"),
+        Pattern::Prefix { text, .. } => (text, ""),
+        Pattern::Any | Pattern::Regex(_) => return None,
+    };
+    let mut alternatives = Vec::new();
+    for (index, _) in text.match_indices('/') {
+        let start = escape(&text[..index]);
+        let rest = adapt(&escape(&text[index + 1..]));
+        alternatives.push(if index == 0 {
+            format!(r"/\.?%2F{EMPTY_SEGMENT}*{rest}")
+        } else if rest.is_empty() && end.is_empty() {
+            format!("{start}%2F")
+        } else {
+            format!(r"{start}(?:/\.?)?%2F{EMPTY_SEGMENT}*{rest}")
+        });
+    }
+    alternatives.reverse();
+    Some(format!("^(?:{}){end}", alternatives.join("|")))
+}
+
+/// Percent-encodes a decoded path as tidegate compares it.
+pub(crate) fn encode(path: &str) -> String {
+    let mut encoded = String::new();
+    for byte in path.bytes() {
+        if byte == b'/' || !stays_encoded(byte) {
+            encoded.push(char::from(byte));
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    encoded
+}
+
+/// Splits an expression into its characters, escapes, classes and group names.
+pub(crate) fn tokens(mut regex: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let (token, rest) = regex.split_at(token_len(regex));
+        regex = rest;
+        (!token.is_empty()).then_some(token)
+    })
+}
+
+/// Adapts the slashes, classes and end anchors of `regex`.
+fn adapt(regex: &str) -> String {
+    let mut adapted = String::new();
+    let mut rest = tokens(regex).peekable();
+    while let Some(token) = rest.next() {
+        let is_slash = matches!(token, "/" | "\\/" | "[/]");
+        let replacement = match rest.peek().copied() {
+            Some("?" | "*" | "+" | "{") if is_slash => format!("(?:{SLASH}{EMPTY_SEGMENT}*)"),
+            _ if is_slash && adapted == "^" => format!("/{EMPTY_SEGMENT}*"),
+            _ if is_slash => format!("{SLASH}{EMPTY_SEGMENT}*"),
+            _ if token == "$" && !adapted.ends_with(FINAL_NEWLINE) => format!("{FINAL_NEWLINE}$"),
+            _ => class_with_escapes(token).unwrap_or_else(|| token.to_owned()),
+        };
+        adapted.push_str(&replacement);
+    }
+    adapted
+}
+
+/// Makes a class treat each escape as one character. Returns `None` if `token` needs no change.
+fn class_with_escapes(token: &str) -> Option<String> {
+    if !token.starts_with(['.', '[', '\\']) || token == "\\." {
+        return None;
+    }
+    let class = RegexBuilder::new(&format!("^{token}$")).unicode(false).build().ok()?;
+    let (mut escapes, mut full_rows) = (Vec::new(), Vec::new());
+    for high in 0..16_u8 {
+        let lows: Vec<u8> = (0..16_u8).filter(|low| class.is_match(&[high * 16 + low])).collect();
+        if lows.len() == 16 {
+            full_rows.push(high);
+        } else if lows.iter().any(|low| stays_encoded(high * 16 + low)) {
+            escapes.push(format!("%{high:x}{}", hex_class(&lows)));
+        }
+    }
+    if !full_rows.is_empty() {
+        escapes.push(format!("%{}.", hex_class(&full_rows)));
+    }
+    let unencoded = match token {
+        "." => "[^%]".to_owned(),
+        _ if class.is_match(b"%") => format!("[{token}--%]"),
+        _ => token.to_owned(),
+    };
+    (!escapes.is_empty()).then(|| format!("(?:{unencoded}|(?i:{}))", escapes.join("|")))
+}
+
+/// Returns a short class for these hexadecimal digits.
+fn hex_class(digits: &[u8]) -> String {
+    let is_negated = (9..16).contains(&digits.len());
+    let listed = (0..16_u8).filter(|digit| digits.contains(digit) != is_negated);
+    let listed: String = listed.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
+    format!("[{}{listed}]", if is_negated { "^" } else { "" })
+}
+
+/// Whether tidegate matches the escape of `byte` without decoding it.
+fn stays_encoded(byte: u8) -> bool {
+    !byte.is_ascii_alphanumeric() && !b"-._~!$&'()*+,;=:@".contains(&byte)
+}
+
+/// Returns the length of the character, escape, class or group name with which `regex` starts.
+fn token_len(regex: &str) -> usize {
+    if regex.starts_with("\\x") && regex.is_char_boundary(4) {
+        return 4;
+    }
+    let mut depth = 0;
+    let mut is_escaped = false;
+    let is_name = regex.starts_with("(?<") || regex.starts_with("(?P<");
+    for (index, c) in regex.char_indices() {
+        match c {
+            _ if is_escaped => is_escaped = false,
+            '\\' => is_escaped = true,
+            '[' => depth += 1,
+            ']' => depth -= 1,
+            _ => {}
+        }
+        if !is_escaped && depth <= 0 && (!is_name || c == '>') {
+            return index + c.len_utf8();
+        }
+    }
+    regex.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expression_matches_as_if_the_path_were_decoded() {
+        for (regex, matching, other) in [
+            ("^/a/b/", "/%2Fa%2F.%2Fb/c", "/a%252Fb/"),
+            ("^/a/?$", "/a%2F.", "/a."),
+            ("^/a/[^/]+$", "/a/b%20c", "/a/b%2Fc"),
+            ("^/a.b$", "/a%20b", "/a%0Ab"),
+            (r"^/a\Wb\x20", "/a%25b%20", "/a_b%20"),
+            (r"\.php$", "/a.php%0A", "/a.php%20"),
+            (r"\d\.pdf", "/a%201.pdf", "/a%20.pdf"),
+        ] {
+            let adapted = all(&Pattern::regex(regex, false).unwrap());
+            let pattern = Pattern::regex(&adapted, false).unwrap();
+            assert!(pattern.matches(matching) && !pattern.matches(other), "{adapted}");
+        }
+    }
+
+    #[test]
+    fn other_spellings_exclude_the_prefix_itself() {
+        let regex = others(&Pattern::path_prefix("/a/b/", false)).unwrap();
+        let pattern = Pattern::regex(&regex, false).unwrap();
+        for path in ["/a%2Fb/c", "/a/b%2Fc", "/.%2Fa/b/", "/a/%2Fb%2F"] {
+            assert!(pattern.matches(path), "{path}");
+        }
+        for path in ["/a/b/c", "/a/b/%2Fc", "/a%2Fbc"] {
+            assert!(!pattern.matches(path), "{path}");
+        }
+    }
+}
