@@ -35,6 +35,8 @@ const IGNORED: &str = "user pid daemon master_process worker_* events load_modul
     proxy_cache_background_update proxy_cache_min_uses proxy_cache_convert_head proxy_ssl_ciphers \
     brotli_static random_index mp4* flv working_directory debug_points proxy_half_close";
 
+pub(super) const REAL_IP: &str = "set_real_ip_from real_ip_header real_ip_recursive";
+
 pub(super) const KEEP_NGINX: &str =
     "tidegate does not serve files or FastCGI; import with `--keep-nginx FILE`";
 
@@ -171,6 +173,7 @@ pub(super) fn review(block: &Directive, context: Context, output: &mut Output) -
             "auth_request" | "auth_request_set" => directive.unsupported("auth.forward"),
             "limit_except" => directive.unsupported("match.method"),
             "ssl_preread" => directive.unsupported("tls.routes"),
+            _ if is_listed(REAL_IP, name) => directive.finding("tidegate determines the client's address before it selects a route; move the real IP directives to the server"),
             _ => directive.unknown(),
         };
         output.report(finding.clone());

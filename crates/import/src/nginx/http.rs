@@ -147,7 +147,12 @@ impl Translator<'_> {
         }
         let (owners, unknown_name) = assign_hosts(members, default, named_hosts, self.output);
         let origin = kept::Origin { address, is_tls, default_server: default.index };
-        let site = Site { host: "", port: address.port(), is_tls };
+        let site = Site {
+            host: "",
+            port: address.port(),
+            is_tls,
+            is_loopback: address.ip().is_loopback(),
+        };
         let mut hosts = Vec::new();
         for (host, server) in owners {
             let routes = if listener::admission(&server.scope, is_tls, self.output) == admission {

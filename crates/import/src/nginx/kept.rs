@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use serde_json::{Value, json};
 
 use super::scope::Scope;
-use super::{catalog, headers};
+use super::{catalog, front_proxy, headers};
 use crate::directive::{Directive, Finding, is_listed};
 use crate::matcher::Pattern;
 use crate::output::Output;
@@ -81,7 +81,7 @@ impl Kept {
         Some(json!({
             "upstream": output.upstream(&format!("nginx-{port}"), pool, &server.block.position),
             "http": { "max_body": 0, "first_byte_timeout": 0, "idle_timeout": idle_timeout(server), "forwarded_headers": [] },
-            "request_headers": { "set": self.request_headers(origin, server.block) },
+            "request_headers": { "set": self.request_headers(origin, server) },
             "response_headers": { "remove": headers::HIDDEN },
         }))
     }
@@ -95,12 +95,12 @@ impl Kept {
     }
 
     /// Returns the headers that nginx needs. tidegate removes the forwarded headers of an untrusted
-    /// peer, so they are copied if nginx reads them, or if only a local proxy can be the peer.
-    fn request_headers(&self, origin: Origin, server: &Directive) -> Value {
+    /// peer, so they are copied if nginx reads them, or if the peer is a proxy.
+    fn request_headers(&self, origin: Origin, server: &Scope<'_>) -> Value {
         let mut names = self.shared_headers.clone();
-        names.extend(forwarded_headers_in(server));
-        if origin.address.ip().is_loopback() {
-            names.extend(["for", "host", "port", "proto"].map(|end| format!("x-forwarded-{end}")));
+        names.extend(forwarded_headers_in(server.block));
+        if origin.address.ip().is_loopback() || front_proxy::is_untrusted(server, false) {
+            names.extend(front_proxy::HEADERS.map(str::to_owned));
         }
         let mut headers = json!({ CLIENT_HEADER: "{client}" });
         for name in &names {
@@ -177,6 +177,11 @@ pub(super) fn obstacle(tree: &Directive) -> Option<Finding> {
             && !catalog::includes_stock_parameters(directive)
         {
             "cannot be read"
+        } else if name == "location"
+            && directive.block.iter().any(|inner| is_listed(catalog::REAL_IP, &inner.name))
+        {
+            // nginx replaces the address only once, and the kept server does so for tidegate.
+            "has real IP settings of its own"
         } else if name.contains("_by_lua") || is_listed("js_* perl*", name) {
             "runs code that may depend on the client's connection"
         } else if (uses_connection && name != "log_format")

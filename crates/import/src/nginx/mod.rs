@@ -6,6 +6,7 @@ mod certbot;
 mod encoding;
 mod error_pages;
 mod failover;
+mod front_proxy;
 mod guards;
 mod headers;
 mod http;

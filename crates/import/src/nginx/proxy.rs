@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::scope::Scope;
 use super::upstream::Kind;
 use super::variables::{self, Site};
-use super::{cache, failover, headers, upstream};
+use super::{cache, failover, front_proxy, headers, upstream};
 use crate::directive::{Directive, Finding};
 use crate::matcher::{Pattern, escape, is_plain_path};
 use crate::output::Output;
@@ -44,6 +44,7 @@ pub(super) fn translate(
         authority.trim_end_matches(if is_tls { ":443" } else { ":80" })
     };
     route["request_headers"] = headers::request(scope, site, pass, host, output);
+    front_proxy::copy_headers(&mut route, scope, site, pass, output);
 
     let mut pattern = path.clone();
     let mut redirect = (format!("{url}/"), "/".to_owned());

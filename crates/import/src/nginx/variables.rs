@@ -10,6 +10,7 @@ pub(super) struct Site<'a> {
     pub(super) host: &'a str,
     pub(super) port: u16,
     pub(super) is_tls: bool,
+    pub(super) is_loopback: bool,
 }
 
 /// Where a template is used, which decides the variables that it may contain.
