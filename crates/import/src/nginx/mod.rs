@@ -3,6 +3,7 @@
 mod cache;
 mod catalog;
 mod certbot;
+mod content_type;
 mod encoding;
 mod error_pages;
 mod failover;

@@ -23,7 +23,7 @@ const STOCK_FILES: [(&str, &str); 2] = [
 ];
 
 /// A configuration with its includes. An `include` remains only if it cannot be read, or if it
-/// names `mime.types`.
+/// names `mime.types`, whose content becomes its block.
 #[derive(Default)]
 pub(super) struct Parsed {
     pub(super) directives: Vec<Directive>,
@@ -129,7 +129,11 @@ impl Parser<'_> {
                 Token::Open => directive.block = self.block(lexer, depth + 1, Token::Close)?,
                 _ => return Err(directive.finding("is not terminated by `;`")),
             }
-            if directive.name != "include" || directive.arg(0).ends_with("mime.types") {
+            if directive.name != "include" {
+                directives.push(directive);
+            } else if directive.arg(0).ends_with("mime.types") {
+                directive.block = self.include(directive.clone(), depth)?;
+                directive.block.retain(|inner| inner.name == "types");
                 directives.push(directive);
             } else {
                 directives.extend(self.include(directive, depth)?);

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use serde_json::Value;
 
 use super::catalog::{self, Context};
+use super::content_type::includes_types;
 use crate::directive::{Directive, Finding};
 use crate::output::Output;
 use crate::values;
@@ -19,6 +20,8 @@ pub(super) struct Scope<'a> {
     pub(super) blocker: Option<Finding>,
     /// An untranslated directive that affects this block, but cannot restrict access.
     pub(super) omission: Option<Finding>,
+    /// Whether the input lacks the `http` block, which usually includes `mime.types`.
+    pub(super) is_fragment: bool,
     levels: Vec<Rc<HashMap<&'a str, Vec<&'a Directive>>>>,
     /// The `upstream` blocks, by their name in lowercase.
     pub(super) upstreams: Rc<HashMap<String, &'a Directive>>,
@@ -33,6 +36,7 @@ impl<'a> Scope<'a> {
             block,
             blocker: None,
             omission: None,
+            is_fragment: block.children("http").any(|http| !http.has_block),
             levels: Vec::new(),
             upstreams: Rc::default(),
             limit_zones: Rc::default(),
@@ -49,8 +53,12 @@ impl<'a> Scope<'a> {
     ) -> Scope<'a> {
         let mut by_name: HashMap<&str, Vec<_>> = HashMap::new();
         for directive in &block.block {
-            // `allow` and `deny` form one ordered list.
-            let name = if directive.name == "deny" { "allow" } else { &directive.name };
+            let name = match directive.name.as_str() {
+                // `allow` and `deny` form one ordered list.
+                "deny" => "allow",
+                _ if includes_types(directive) => "types",
+                name => name,
+            };
             by_name.entry(name).or_default().push(directive);
         }
         let mut upstreams = Rc::clone(&self.upstreams);
@@ -74,6 +82,7 @@ impl<'a> Scope<'a> {
             block,
             blocker,
             omission,
+            is_fragment: self.is_fragment,
             levels,
             upstreams,
             limit_zones,

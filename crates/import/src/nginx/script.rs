@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::content_type;
 use super::rewrite::{self, Target};
 use super::scope::Scope;
 use super::variables::{self, Site, Usage};
@@ -143,6 +144,8 @@ fn response(
         let usage = Usage::Url(path.groups());
         return route::redirect(&variables::template(text, scope, site, usage)?, status);
     }
-    let content_type = scope.get("default_type").map_or("text/plain", |default| default.arg(0));
-    route::respond(status, &variables::constant(text, scope)?, content_type)
+    if status < 300 && !text.is_empty() && content_type::varies(scope, path) {
+        return None;
+    }
+    route::respond(status, &variables::constant(text, scope)?, content_type::of(scope, path))
 }
