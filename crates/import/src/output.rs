@@ -80,6 +80,11 @@ impl Output {
         std::mem::replace(&mut self.findings, findings)
     }
 
+    /// Replaces the recorded notes, so that the caller can discard those of one step.
+    pub(crate) fn swap_notes(&mut self, notes: BTreeSet<Finding>) -> BTreeSet<Finding> {
+        std::mem::replace(&mut self.notes, notes)
+    }
+
     /// Returns `value`, and reports the directive if there is none.
     pub(crate) fn or_report(
         &mut self,
@@ -119,6 +124,7 @@ impl Output {
         mut settings: Value,
         position: &Position,
     ) -> Value {
+        self.note_sockets(&settings["backends"], position);
         let key = format!("{hint} {settings}");
         if let Some(name) = self.upstream_by_settings.get(&key) {
             return name.as_str().into();
@@ -130,6 +136,16 @@ impl Output {
         self.upstreams.push(settings);
         self.upstream_by_settings.insert(key, name.clone());
         name.into()
+    }
+
+    fn note_sockets(&mut self, backends: &Value, position: &Position) {
+        let addresses = backends.as_array().into_iter().flatten().map(|entry| &entry["address"]);
+        for path in addresses.filter_map(|address| address.as_str()?.strip_prefix("unix:")) {
+            self.note(position.finding(format_args!(
+                "tidegate's user needs write permission for the socket {path}; the packaged service \
+                 runs as `tidegate`, and sees no sockets in /tmp, /var/tmp or home directories"
+            )));
+        }
     }
 
     /// Adds a rule for one address. Addresses with equal settings share a rule.

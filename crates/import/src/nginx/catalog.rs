@@ -11,22 +11,25 @@ const HTTP: &str = "add_header allow deny satisfy auth_basic auth_basic_user_fil
     proxy_next_upstream_tries proxy_ssl_verify proxy_ssl_trusted_certificate proxy_ssl_name \
     proxy_ssl_certificate proxy_ssl_certificate_key root alias access_log keepalive_timeout \
     charset charset_types mirror mirror_request_body proxy_request_buffering proxy_cache_use_stale \
-    proxy_cache_key proxy_cache_bypass proxy_no_cache limit_req_dry_run resolver try_files";
+    proxy_cache_key proxy_cache_bypass proxy_no_cache limit_req_dry_run resolver try_files \
+    proxy_http_version proxy_ssl_server_name";
 const LISTENER: &str = "ssl ssl_certificate ssl_certificate_key ssl_protocols ssl_verify_client \
     ssl_client_certificate ssl_crl set_real_ip_from real_ip_header real_ip_recursive \
     client_header_timeout large_client_header_buffers";
 const STREAM: &str = "allow deny proxy_timeout proxy_connect_timeout proxy_protocol proxy_responses access_log \
-    proxy_next_upstream proxy_next_upstream_tries resolver";
+    proxy_next_upstream proxy_next_upstream_tries resolver proxy_ssl_server_name";
 
 /// Process settings, tuning, and definitions that matter only where another directive uses them.
+/// `differences` has the notes for the values that are not harmless.
 const IGNORED: &str = "user pid daemon master_process worker_* events load_module env pcre_jit error_log \
-    lock_file thread_pool timer_resolution log_* rewrite_log sendfile* tcp_* aio* directio *_hash_max_size \
+    lock_file thread_pool timer_resolution log_format log_not_found log_subrequest \
+    rewrite_log sendfile* tcp_* aio* directio *_hash_max_size \
     *_hash_bucket_size *_buffers *_buffer_size *_buffers_size *_buffering *_temp_path *_temp_file_size \
     *_temp_file_write_size open_file_cache* open_log_file_cache types index autoindex* server_tokens \
     keepalive_requests keepalive_disable keepalive_time reset_timedout_connection lingering_* \
-    *send_timeout client_body_timeout *_socket_keepalive proxy_http_version gzip_* http2* \
+    *send_timeout client_body_timeout *_socket_keepalive gzip_* http2* \
     ssl_session_* ssl_ciphers ssl_prefer_server_ciphers ssl_dhparam ssl_ecdh_curve ssl_stapling_verify \
-    proxy_ssl_server_name proxy_ssl_session_reuse proxy_cache_path proxy_cache_lock* \
+    proxy_ssl_session_reuse proxy_cache_path proxy_cache_lock* \
     proxy_cache_revalidate resolver_timeout map geo split_clients limit_req_zone \
     limit_conn_zone *_log_level fastcgi_* uwsgi_* scgi_* absolute_redirect port_in_redirect \
     chunked_transfer_encoding underscores_in_headers ssl_trusted_certificate ssl_stapling_* \

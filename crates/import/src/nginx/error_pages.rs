@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::catalog::is_page;
+use super::differences::TLS_STATUSES;
 use super::scope::Scope;
 use crate::directive::is_listed;
 use crate::matcher::is_plain_path;
@@ -18,6 +19,11 @@ pub(super) fn add(route: &mut Value, scope: &Scope<'_>, pages: &[&Scope<'_>], ou
     for directive in scope.all("error_page").iter().rev() {
         let mut statuses = directive.words();
         let uri = statuses.pop().unwrap_or_default();
+        // These errors occur before routing, and the listener reports them.
+        statuses.retain(|status| !is_listed(TLS_STATUSES, status));
+        if statuses.iter().all(|status| status.starts_with('=')) {
+            continue;
+        }
         // nginx itself never responds with 404 where it proxies or redirects.
         if statuses == ["404"] && route["respond"] != 404 {
             continue;

@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 use super::scope::Scope;
 use super::upstream;
 use crate::directive::{Directive, Finding};
+use crate::output::Output;
 use crate::route::LIMITS;
 use crate::{values, yaml};
 
 /// Returns the settings that protect a location.
-pub(super) fn translate(scope: &Scope<'_>) -> Result<Value, Finding> {
+pub(super) fn translate(scope: &Scope<'_>, output: &mut Output) -> Result<Value, Finding> {
     let mut route = json!({ "access": scope.access()? });
     if let Some(auth) = scope.get("auth_basic")
         && auth.arg(0) != "off"
@@ -30,6 +31,9 @@ pub(super) fn translate(scope: &Scope<'_>) -> Result<Value, Finding> {
     for directive in scope.all("limit_req") {
         let (zone, limit) =
             rate_limit(directive, scope).ok_or_else(|| directive.unsupported("rate_limit"))?;
+        if !limit["key"].is_null() {
+            output.report(directive.finding("nginx does not limit requests with an empty key, whereas tidegate counts them by their address; give them a route without the limit if they must pass"));
+        }
         yaml::push(&mut route[LIMITS], json!([zone, limit]));
     }
     Ok(route)

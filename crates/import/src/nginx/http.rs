@@ -10,7 +10,7 @@ use super::kept::{self, Kept};
 use super::locations::{self, Location};
 use super::scope::Scope;
 use super::variables::Site;
-use super::{certbot, listener, routes, script};
+use super::{certbot, differences, listener, routes, script};
 use crate::directive::{Directive, Finding};
 use crate::output::{Findings, Output};
 use crate::{sites, values};
@@ -33,6 +33,8 @@ pub(super) struct Translator<'a> {
     pub(super) stream_trusts_proxies: bool,
     /// The hosts whose certificates `certbot --nginx` manages.
     pub(super) certbot_names: BTreeSet<String>,
+    /// Becomes true once a route reaches a backend without passing through nginx.
+    pub(super) has_direct_backends: bool,
     pub(super) kept: &'a mut Kept,
     pub(super) output: &'a mut Output,
 }
@@ -128,6 +130,9 @@ impl Translator<'_> {
             let mut scopes = vec![&default.scope];
             scopes.extend(members.iter().map(|(server, _)| &server.scope));
             listener::apply(&mut rule, listener::tls(&scopes, listen), self.output);
+            for scope in scopes {
+                differences::report_tls_features(scope, self.output);
+            }
         }
         let admission = listener::admission(&default.scope, is_tls, self.output);
         listener::apply(&mut rule, admission.clone(), self.output);
@@ -195,11 +200,17 @@ impl Translator<'_> {
             output: self.output,
         };
         let mut routes = translator.routes(scope);
+        let is_direct = kept::has_direct_route(&routes, nginx.as_ref().unwrap_or(&Value::Null));
+        self.has_direct_backends |= is_direct;
         if let Some(nginx) = nginx
             && routes.iter().any(|route| route.settings["upstream"] == nginx["upstream"])
         {
             self.kept.keep(server.index, origin);
-            kept::mark_spellings(&mut routes, &nginx);
+            if is_direct {
+                kept::mark_spellings(&mut routes, &nginx);
+            } else if differences::has_backends(scope.block) {
+                self.output.note(scope.block.finding(kept::ALL_PROXYING));
+            }
         }
         if site.port == 80
             && self.certbot_names.contains(site.host)

@@ -18,6 +18,8 @@ use crate::{spellings, values};
 
 /// The header in which nginx receives the client's address.
 pub(super) const CLIENT_HEADER: &str = "X-Real-IP";
+pub(super) const ALL_PROXYING: &str = "nginx still does all the proxying for this server, so \
+    tidegate neither balances nor checks its backends; change them in nginx's file";
 /// tidegate's default `idle_timeout`.
 const MIN_IDLE_MS: u64 = 600_000;
 
@@ -126,17 +128,22 @@ impl Origin {
     }
 }
 
+/// Whether a request can reach a backend other than `nginx` through one of `routes`.
+pub(super) fn has_direct_route(routes: &[Route], nginx: &Value) -> bool {
+    routes.iter().enumerate().any(|(index, route)| {
+        is_direct(&route.settings, nginx)
+            && !routes[..index].iter().any(|earlier| earlier.matcher.covers(&route.matcher))
+    })
+}
+
 /// Whether a route with these settings forwards requests to a backend other than `nginx`.
-pub(super) fn is_direct(settings: &Value, nginx: &Value) -> bool {
+fn is_direct(settings: &Value, nginx: &Value) -> bool {
     !settings["upstream"].is_null() && settings["upstream"] != nginx["upstream"]
 }
 
 /// Marks the routes whose encoded spellings, such as `/admin%2Fa`, would reach the wrong proxy. Such a
 /// request would skip either nginx's restrictions or the later edits of tidegate's routes.
 pub(super) fn mark_spellings(routes: &mut [Route], nginx: &Value) {
-    if !routes.iter().any(|route| is_direct(&route.settings, nginx)) {
-        return;
-    }
     for index in (0..routes.len()).rev() {
         if needs_spellings(&routes[index], &routes[index + 1..], nginx) {
             routes[index].settings[spellings::MARK] = true.into();

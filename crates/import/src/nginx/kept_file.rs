@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::catalog::includes_stock_parameters;
+use super::differences::closes_connection;
 use super::kept::{CLIENT_HEADER, Kept, Origin};
 use super::parse::ASSUMED_STOCK;
 use crate::directive::{Directive, is_listed};
@@ -109,6 +110,11 @@ impl Writer<'_> {
         if includes_stock_parameters(directive) || words.iter().any(|word| uses_client_port(word)) {
             self.output.note(directive.finding(NO_CLIENT_PORT));
         }
+        if !is_listed("log_format *_param", &directive.name)
+            && words.iter().any(|word| describes_connection(word))
+        {
+            self.output.note(directive.finding("in the kept nginx, this describes tidegate's HTTP/1.1 connection instead of the client's"));
+        }
         if !directive.has_block {
             self.line(&format!("{};", words.join(" ")));
             if includes_stock_parameters(directive) {
@@ -131,6 +137,13 @@ impl Writer<'_> {
         let mut words = vec![directive.name.clone()];
         words.extend(args.iter().map(|arg| with_client_variables(arg)));
         match (directive.name.as_str(), &args[..]) {
+            // tidegate would take a closed connection for a failure of nginx. With a text, `return`
+            // sends a response.
+            ("return", _) if closes_connection(directive) => {
+                words.truncate(2);
+                words.push("\n".to_owned());
+            }
+            _ if closes_connection(directive) => words[1] = "429".to_owned(),
             // nginx recognizes these redirects by the literal `$scheme`.
             ("return", [url]) if url.starts_with("$scheme") => words.insert(1, "302".to_owned()),
             ("rewrite", [_, url] | [_, url, "last" | "break"]) if url.starts_with("$scheme") => {
@@ -174,6 +187,11 @@ impl Writer<'_> {
     fn line(&mut self, line: &str) {
         self.text.extend([&"    ".repeat(self.depth), line, "\n"]);
     }
+}
+
+fn describes_connection(text: &str) -> bool {
+    let text = text.replace("${", "$");
+    ["$server_protocol", "$server_addr", "$http2", "$http3"].iter().any(|name| text.contains(name))
 }
 
 fn uses_client_port(text: &str) -> bool {

@@ -1,15 +1,19 @@
 //! Lists the locations of a `server` in the order in which nginx selects them.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 
 use super::catalog::{Context, is_page};
 use super::encoding::{for_encoded_paths, has_encoded_class, has_space_or_percent};
 use super::proxy::pass_directive;
 use super::scope::Scope;
-
+use crate::directive::Directive;
 use crate::matcher::{Pattern, is_plain_path};
 use crate::output::Output;
 use crate::{priority, spellings};
+
+const NO_REDIRECTS: &str = "tidegate has no internal redirects and does not follow \
+    `X-Accel-Redirect`; import with `--keep-nginx FILE`";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
@@ -84,13 +88,14 @@ fn report_accel_redirects(server: &Scope<'_>, locations: &mut [Location<'_>], ou
         .map(str::to_owned)
         .collect();
     targets.dedup();
-    let mut omission = None;
+    let mut omission =
+        unlisted_target(server, locations, &targets).map(|target| target.finding(NO_REDIRECTS));
     for Location { scope, path, .. } in locations.iter_mut() {
         if let Some(internal) = scope.get("internal")
             && !is_page(scope.block)
             && !targets.iter().any(|target| path.matches(target))
         {
-            let finding = internal.finding("tidegate has no internal redirects and does not follow `X-Accel-Redirect`; import with `--keep-nginx FILE`");
+            let finding = internal.finding(NO_REDIRECTS);
             output.report(finding.clone());
             scope.blocker.get_or_insert_with(|| finding.clone());
             omission = Some(finding);
@@ -101,6 +106,26 @@ fn report_accel_redirects(server: &Scope<'_>, locations: &mut [Location<'_>], ou
             scope.omission.clone_from(&omission);
         }
     }
+}
+
+/// Finds a target for `X-Accel-Redirect` that is not among `locations`: a named location that no
+/// directive refers to, or a nested `internal` location.
+fn unlisted_target<'a>(
+    server: &Scope<'a>,
+    locations: &[Location<'_>],
+    targets: &[String],
+) -> Option<&'a Directive> {
+    let (blocks, others): (Vec<_>, Vec<_>) =
+        server.block.tree().into_iter().partition(|inner| inner.name == "location");
+    let arguments: HashSet<_> = others.into_iter().flat_map(Directive::peek).collect();
+    blocks.into_iter().find(|&block| {
+        let name = block.peek().concat();
+        if name.starts_with('@') {
+            return !arguments.contains(name.as_str()) && !targets.contains(&name);
+        }
+        block.children("internal").next().is_some()
+            && !locations.iter().any(|location| std::ptr::eq(location.scope.block, block))
+    })
 }
 
 fn paths_in(stage: Stage, locations: &[Location<'_>]) -> Vec<Pattern> {

@@ -4,6 +4,7 @@ mod cache;
 mod catalog;
 mod certbot;
 mod content_type;
+mod differences;
 mod encoding;
 mod error_pages;
 mod failover;
@@ -75,14 +76,20 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
         let mut translator = http::Translator {
             stream_trusts_proxies,
             certbot_names,
+            has_direct_backends: false,
             kept: &mut kept,
             output: &mut output,
         };
         translator.translate(&root, block);
+        if translator.has_direct_backends {
+            output.note(main.position.finding(differences::ACCEL_REDIRECT));
+        }
     }
     for block in main.children("stream") {
         stream::translate(&root.enter(block, Context::Stream, &mut output), &mut output);
     }
+    differences::note_values(&main, &mut output);
+    differences::note_forwarded_headers(&main, &mut output);
     ciphers::note_lists(&main.block, &mut output);
     output.report_leftovers(&main.block);
     let nginx = kept_file::render(&main, &kept, &directory, source, &mut output);

@@ -60,6 +60,13 @@ pub(super) fn translate(
     if pass.name == "grpc_pass" {
         route["http"]["backend_protocol"] = "h2".into();
     } else {
+        if let Some(version) = scope.get("proxy_http_version") {
+            match version.arg(0) {
+                "1.0" | "1.1" => {}
+                "2" => route["http"]["backend_protocol"] = "h2".into(),
+                _ => output.report(version.unsupported("http.backend_protocol")),
+            }
+        }
         // A backend learns the name of an `upstream` block only from `Host`.
         let sends_name =
             route.pointer("/request_headers/set/Host").is_some_and(|sent| sent == host);

@@ -1,5 +1,7 @@
 //! Turns the locations of a `server` into routes.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::catalog::{Context, KEEP_NGINX};
@@ -66,7 +68,9 @@ impl Translator<'_> {
         translate: impl FnOnce(&mut Self) -> Vec<Route>,
     ) -> (Vec<Route>, Option<Finding>) {
         let earlier = self.output.swap_findings(Findings::new());
+        let earlier_notes = self.output.swap_notes(BTreeSet::new());
         let mut routes = translate(self);
+        let notes = self.output.swap_notes(earlier_notes);
         let mut findings = self.output.swap_findings(earlier);
         let blocker = scope.blocker.clone().or_else(|| {
             findings.iter().find(|(_, blocks)| **blocks).map(|(finding, _)| finding.clone())
@@ -84,6 +88,7 @@ impl Translator<'_> {
                 None,
             );
         }
+        notes.into_iter().for_each(|note| self.output.note(note));
         for finding in findings.into_keys() {
             self.output.report(finding);
         }
@@ -144,7 +149,13 @@ impl Translator<'_> {
                     }
                     continue;
                 }
-                Effect::Respond(settings) => Ok(settings),
+                Effect::Respond(settings) => {
+                    if settings["respond"]["status"] == 200 && !matches!(pattern, Pattern::Exact(_))
+                    {
+                        self.output.note(scope.block.finding("its `return` has one `Content-Type` for all paths, whereas nginx selects the type by the extension"));
+                    }
+                    Ok(settings)
+                }
                 Effect::Rewrite(target) => self
                     .content(scope, path)
                     .map(|(_, settings)| with_rewrite(settings, target, scope.block)),
@@ -185,8 +196,8 @@ impl Translator<'_> {
     /// Returns the pattern and settings with which a block serves requests: its access controls,
     /// and either a backend or a fixed status. Fails if nginx would serve files there.
     fn content(&mut self, scope: &Scope<'_>, path: &Pattern) -> Result<(Pattern, Value), Finding> {
-        let mut settings =
-            guards::translate(scope).unwrap_or_else(|finding| self.output.close(finding));
+        let mut settings = guards::translate(scope, self.output)
+            .unwrap_or_else(|finding| self.output.close(finding));
         if settings["access"] == values::deny_all() {
             return Ok((path.clone(), json!({ "respond": 403 })));
         }

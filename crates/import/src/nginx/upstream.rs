@@ -8,6 +8,14 @@ use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
 use crate::{values, yaml};
 
+const MAX_CONNS: &str = "`max_conns` now counts per node instead of per worker, and full servers do \
+    not overflow to a backup; raise `max_connections`, or add `backend_queue`";
+const BACKEND_TLS: &str = "the backend must support TLS 1.2 or 1.3 with an AEAD suite, and a \
+    backend's name is sent as SNI even without `proxy_ssl_server_name on`";
+const VERIFICATION: &str = "tidegate needs the name in the certificate's subjectAltName, rejects a \
+    CA certificate as the server's, and applies no `proxy_ssl_verify_depth`; for a self-signed \
+    certificate, use `backend_tls.pinned_cert`";
+
 /// The traffic that an upstream receives.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {
@@ -44,6 +52,13 @@ pub(super) fn translate(
             if apply(directive, &mut pool, &mut route).is_none() {
                 output.report(directive.unsupported("upstreams"));
             }
+            if directive
+                .peek()
+                .iter()
+                .any(|word| word.starts_with("max_conns=") && *word != "max_conns=0")
+            {
+                output.note(directive.finding(MAX_CONNS));
+            }
         }
     } else if let Some(address) =
         values::backend_address(authority, Some(if is_tls { 443 } else { 80 }))
@@ -75,7 +90,7 @@ pub(super) fn translate(
             ));
     }
     if is_tls {
-        pool["backend_tls"] = backend_tls(scope, authority)?;
+        pool["backend_tls"] = backend_tls(scope, pass, authority, output)?;
     }
     let suffix = if matches!(kind, Kind::Mirror { .. }) { "-mirror" } else { "" };
     route["upstream"] =
@@ -146,15 +161,38 @@ fn add_server(server: &Directive, pool: &mut Value) -> Option<()> {
 
 /// Translates the `proxy_ssl_*` directives into `backend_tls` settings. As in nginx, the backend's
 /// certificate is verified only with `proxy_ssl_verify on`.
-fn backend_tls(scope: &Scope<'_>, authority: &str) -> Result<Value, Finding> {
+fn backend_tls(
+    scope: &Scope<'_>,
+    pass: &Directive,
+    authority: &str,
+    output: &mut Output,
+) -> Result<Value, Finding> {
+    output.note(pass.finding(BACKEND_TLS));
+    // gRPC has directives of its own, which are reported.
+    if pass.name == "grpc_pass" {
+        return Ok(json!({ "insecure_skip_verify": true }));
+    }
+    if let Some(versions) = scope.get("proxy_ssl_protocols")
+        && !versions.peek().iter().any(|version| is_listed("TLSv1.2 TLSv1.3", version))
+    {
+        output
+            .report(versions.finding("tidegate offers only TLS 1.2 and 1.3; upgrade the backend"));
+    }
     let mut tls = json!({ "cert": scope.file("proxy_ssl_certificate")?, "key": scope.file("proxy_ssl_certificate_key")? });
-    if scope.value("proxy_ssl_verify") == "on" {
+    if let Some(verify) = scope.get("proxy_ssl_verify")
+        && verify.arg(0) == "on"
+    {
+        output.note(verify.finding(VERIFICATION));
         tls["ca"] = scope.file("proxy_ssl_trusted_certificate")?;
-        if find(scope, authority).is_some() {
-            tls["server_name"] = authority.into();
-        }
     } else {
         tls["insecure_skip_verify"] = true.into();
+        // nginx then has no use for the name.
+        if scope.flag("proxy_ssl_server_name") != Some(true) {
+            return Ok(tls);
+        }
+    }
+    if find(scope, authority).is_some() {
+        tls["server_name"] = authority.into();
     }
     if let Some(name) = scope.get("proxy_ssl_name") {
         if !values::is_host_name(name.arg(0)) {
