@@ -40,6 +40,14 @@ impl Source {
         Ok(Source { name: name.to_owned(), text, directory: None })
     }
 
+    /// Fails if the input is the YAML that an import has printed.
+    pub(crate) fn reject_translation(&self) -> Result<(), Finding> {
+        if self.text.starts_with("# Imported from ") && self.text.contains("\nrules:") {
+            return Err(Position::of_file(&self.name).finding("the importer generated this tidegate configuration; edit it, or import the original again"));
+        }
+        Ok(())
+    }
+
     pub(crate) fn directory(&self) -> PathBuf {
         self.directory.clone().unwrap_or_default()
     }

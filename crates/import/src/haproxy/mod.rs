@@ -42,6 +42,7 @@ const KNOWN_GLOBALS: &str = "log* chroot user group uid gid daemon debug quiet p
 
 /// Translates a HAProxy configuration.
 pub fn import(source: &Source) -> Result<Translation, Finding> {
+    source.reject_translation()?;
     let mut output = Output::default();
     let headers = parse::parse(source, &mut output)?;
     let (globals, sections) = resolve_sections(&headers, source, &mut output)?;

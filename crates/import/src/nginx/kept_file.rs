@@ -9,7 +9,7 @@ use super::catalog::includes_stock_parameters;
 use super::differences::closes_connection;
 use super::kept::{CLIENT_HEADER, Kept, Origin};
 use super::parse::ASSUMED_STOCK;
-use crate::directive::{Directive, is_listed};
+use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
 use crate::source::Source;
 
@@ -42,6 +42,20 @@ pub(super) fn render(
         if directive.name == "http" { writer.http(directive) } else { writer.directive(directive) }
     }
     Some(writer.text)
+}
+
+/// Fails if `main` contains a file that [`render`] wrote. Unlike the header, the `map` survives edits.
+pub(super) fn reject_generated(main: &Directive) -> Result<(), Finding> {
+    for directive in main.tree() {
+        if directive.name == "map" && directive.peek() == ["$server_port", "$tidegate_scheme"] {
+            return Err(directive.position.finding(
+                "the importer generated this file for a kept nginx, so it lacks the public listeners \
+                 and certificates; edit it and tidegate's configuration directly, or import the \
+                 original again (see \"Changing an imported site\" in docs/migrating.md)",
+            ));
+        }
+    }
+    Ok(())
 }
 
 struct Writer<'a> {

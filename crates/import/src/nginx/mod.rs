@@ -51,6 +51,7 @@ pub fn import_keeping_nginx(source: &Source, first_port: u16) -> Result<Translat
 }
 
 fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Finding> {
+    source.reject_translation()?;
     let Parsed { mut directives, directory, certbot_lines, notes } = parse::parse(source)?;
     // Wrap a fragment in the blocks that would surround it in a complete configuration.
     if contains(&directives, "location") {
@@ -62,6 +63,7 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
         directives = vec![wrap(if is_stream { "stream" } else { "http" }, directives, source)];
     }
     let main = wrap("main", directives, source);
+    kept_file::reject_generated(&main)?;
     let mut output = Output::default();
     for note in notes {
         output.note(note);
