@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use tidegate_config::{ConfigError, OfflinePlan};
 use tidegate_import::{Source, haproxy, nginx};
 
 use crate::console::{self, CliError};
@@ -52,13 +53,40 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), CliError> {
     for note in &translation.notes {
         console::print_note(format_args!("note: {note}"));
     }
-    if translation.findings.is_empty() {
+    let mut findings = translation.findings;
+    findings.extend(validation_errors(&translation.yaml));
+    if findings.is_empty() {
         return Ok(());
     }
-    let findings = translation.findings.join("\n");
+    let findings = findings.join("\n");
     Err(CliError::Failed(format!(
         "{findings}\nThe translation is incomplete. Edit the output, and then run `tidegate check`."
     )))
+}
+
+/// Returns the errors that `tidegate check` would report on a host that has the referenced files.
+fn validation_errors(yaml: &str) -> Vec<String> {
+    const NAME: &str = "output";
+    match OfflinePlan::validate(yaml, NAME) {
+        Ok(missing) => {
+            for path in missing {
+                console::print_note(format_args!(
+                    "note: {path} cannot be read here, so it was not checked"
+                ));
+            }
+            Vec::new()
+        }
+        Err(errors) => errors
+            .iter()
+            .filter(|error| !is_missing_page(error))
+            .map(|error| error.format_with_file(NAME))
+            .collect(),
+    }
+}
+
+/// Error pages are the only imported files for which validation has no substitute.
+fn is_missing_page(error: &ConfigError) -> bool {
+    error.field.contains(".error_pages") && error.message.contains("cannot be read")
 }
 
 /// Writes the configuration of the kept nginx. It replaces only the result of an earlier import,

@@ -68,6 +68,9 @@ pub(super) fn translate(
     if pool["backends"].is_null() {
         return Err(pass.unsupported("backends"));
     }
+    if matches!(kind, Kind::Http { .. }) && has_own_listener(scope, &pool) {
+        return Err(pass.finding("a rule cannot proxy to its own listener; use `rewrite`, or import with `--keep-nginx FILE`"));
+    }
     if kind != Kind::Udp {
         let retries = failover::translate(scope, pass, &mut pool, output);
         if matches!(kind, Kind::Http { .. }) {
@@ -96,6 +99,20 @@ pub(super) fn translate(
     route["upstream"] =
         output.upstream(&format!("{authority}{suffix}"), pool, &block.unwrap_or(pass).position);
     Ok(route)
+}
+
+/// Whether a backend of `pool` is an address on which the server itself listens.
+fn has_own_listener(scope: &Scope<'_>, pool: &Value) -> bool {
+    let backends = pool["backends"].as_array().into_iter().flatten();
+    let mut addresses =
+        backends.filter_map(|backend| values::listen_address(backend["address"].as_str()?));
+    addresses.any(|backend| {
+        let listeners = scope.all("listen").iter();
+        listeners.filter_map(|listen| values::listen_address(listen.arg(0))).any(|own| {
+            let is_local = own.ip().is_unspecified() && backend.ip().is_loopback();
+            own == backend || (is_local && own.port() == backend.port())
+        })
+    })
 }
 
 /// Applies one directive of an `upstream` block to the settings of the `pool` and of the `route`
