@@ -3,7 +3,7 @@
 use super::{active, run};
 use crate::{Translation, nginx};
 
-fn keep(text: &str) -> Translation {
+pub(super) fn keep(text: &str) -> Translation {
     run(|source| nginx::import_keeping_nginx(source, 9000), text).unwrap()
 }
 
@@ -34,10 +34,14 @@ fn a_backend_that_depends_on_nginx_is_reached_only_through_nginx() {
         "sub_filter a b;",
         "if ($arg_a) { return 403; }",
         "location /files/ { internal; }",
+        "location /files/ { location ~ pdf { internal; } }",
+        "location @file { root /srv; }",
+        "limit_req_zone $http_key zone=a:1m rate=1r/s; limit_req zone=a;",
     ] {
         let Translation { yaml, findings, notes, .. } =
             keep(&format!("{line} location / {{ proxy_pass http://app; }}"));
-        assert!(findings.is_empty() && !notes.is_empty() && !yaml.contains("app:80"), "{yaml}");
+        assert!(findings.is_empty() && !yaml.contains("app:80"), "{yaml}");
+        assert!(notes.concat().contains("all the proxying"), "{yaml}");
     }
 }
 
@@ -46,6 +50,7 @@ fn a_server_that_depends_on_the_connection_stays_closed() {
     for line in [
         "if ($ssl_client_verify = NONE) { return 403; }",
         "ssl_ocsp on;",
+        "location /a { set_real_ip_from 10.0.0.1; }",
         "include missing;",
         "access_by_lua_block { }",
         "set_real_ip_from 10.0.0.0/8; real_ip_header X-Forwarded-For; deny 10.0.0.1;",
@@ -61,6 +66,7 @@ fn nginx_receives_only_the_forwarded_headers_that_it_needs() {
         ("", false),
         ("if ($http_x_forwarded_for) { return 403; }", true),
         ("listen 127.0.0.1:81;", true),
+        ("set_real_ip_from 10.0.0.1; real_ip_header CF-Connecting-IP;", true),
     ] {
         let yaml = keep(&format!("{line} location / {{ root /srv; }}")).yaml;
         assert_eq!(yaml.contains("{header:x-forwarded-for}"), is_copied, "{yaml}");
@@ -77,4 +83,29 @@ fn use_of_the_client_port_gets_a_note() {
         let notes = keep(&format!("location / {{ fastcgi_pass php:9000; {line} }}")).notes;
         assert_eq!(notes.concat().contains("`REMOTE_PORT` are empty"), is_noted, "{notes:?}");
     }
+}
+
+#[test]
+fn generated_files_are_rejected() {
+    let first = keep("location / { root /srv; }");
+    let kept = first.nginx.unwrap();
+    for text in [first.yaml, active(&kept), kept] {
+        let error = run(nginx::import, &text).unwrap_err().to_string();
+        assert!(error.contains("the importer generated"), "{error}");
+    }
+}
+
+#[test]
+fn nginx_responds_instead_of_closing_the_connection() {
+    let kept =
+        keep("limit_req_status 444; location / { if ($arg_a) { return 444; } }").nginx.unwrap();
+    assert!(kept.contains(r#"return 444 "\n";"#) && kept.contains("status 429;"), "{kept}");
+}
+
+#[test]
+fn encoded_spellings_do_not_exhaust_the_regular_expressions() {
+    let locations: Vec<_> =
+        (0..120).map(|index| format!("location /a{index}/ {{ proxy_pass http://app; }}")).collect();
+    let Translation { yaml, findings, .. } = keep(&format!("root /srv; {}", locations.concat()));
+    assert!(findings.is_empty() && yaml.matches("path_regex").count() == 5, "{yaml}");
 }

@@ -1,6 +1,7 @@
 //! Grammar, findings and closed routes. tests/e2e/manual/import compares the traffic.
 
 mod arguments;
+mod differences;
 mod directives;
 mod kept;
 mod layer4;

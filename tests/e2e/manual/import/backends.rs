@@ -43,6 +43,7 @@ fn describe_request(name: &str, mut stream: &TcpStream) -> io::Result<()> {
     headers.retain(|line| {
         ["host:", "x-test", "x-real-ip:"].iter().any(|start| line.starts_with(start))
             || (request.ends_with("/forwarded") && line.starts_with("x-forwarded-for:"))
+            || (request.ends_with("/scheme") && line == "x-forwarded-proto: https")
     });
     headers.sort();
     let host = headers.iter().find_map(|line| line.strip_prefix("host: ")).unwrap_or_default();

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use super::{backends, import, traffic};
+use super::{backends, check, import, traffic};
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
@@ -65,6 +65,21 @@ fn existing_nginx_file_is_not_replaced() {
     let output = import(&["nginx", "--keep-nginx", &file], "location / { root /srv; }");
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(fs::read_to_string(file).unwrap(), "original");
+}
+
+#[test]
+fn added_routes_cause_no_warnings() {
+    let directory = temp_dir();
+    let file = path_string(&directory.path().join("kept.conf"));
+    let site = "server { root /srv; location /api/ { proxy_pass http://app; } }
+        server { server_name b.test; root /srv;
+            location /admin/ { allow 10.0.0.1; deny all; proxy_pass http://app; }
+            location /admin/static/ { }
+            location = /admin/health { proxy_pass http://app; } }";
+    let output = import(&["nginx", "--keep-nginx", &file], site);
+    let report = check(&String::from_utf8_lossy(&output.stdout));
+    // The location `/api/` itself does not apply to the second host.
+    assert_eq!(report.matches("warning:").count(), 1, "{report}");
 }
 
 fn write_site(root: &Path) {

@@ -5,6 +5,7 @@
 //! certificates, a password file and an include. `traffic` describes the comments at its top.
 
 mod backends;
+mod edited;
 mod kept;
 mod traffic;
 
@@ -57,12 +58,39 @@ fn check_warns_about_a_closed_route_until_it_is_opened() {
     let opened: Vec<_> =
         closed.lines().filter(is_setting).map(|line| line.replacen("# ", "", 1)).collect();
     for (text, is_closed) in [(opened.join("\n"), false), (closed, true)] {
-        let directory = temp_dir();
-        let file = directory.path().join("lb.yaml");
-        fs::write(&file, text).unwrap();
-        let report = run(Command::new(binary()).arg("check").arg(file), DEFAULT_TIMEOUT);
+        let report = check(&text);
         assert_eq!(report.contains("importer has closed"), is_closed, "{report}");
     }
+}
+
+#[test]
+fn success_means_valid_apart_from_missing_files() {
+    let site = "ssl_certificate /missing/a; ssl_certificate_key /missing/b; error_page 502 /a.html;
+        location = /a.html { root /missing; internal; } location / { proxy_pass http://app; }";
+    // Port 9900 belongs to the admin listener.
+    for (port, status) in [(443, 0), (9900, 1)] {
+        let output = import(&["nginx"], &format!("listen {port} ssl; {site}"));
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+    }
+}
+
+#[test]
+fn check_warns_about_a_route_that_forwards_all_encoded_paths() {
+    for (action, warns) in [("backends: ['127.0.0.1:8480']", true), ("respond: 400", false)] {
+        let route = format!("{{ name: a, match: {{ path_regex: '(?i)%[0-7]' }}, {action} }}");
+        let report = check(&format!(
+            "rules: [{{ listen: '127.0.0.1:80', protocol: http, routes: [{route}] }}]"
+        ));
+        assert_eq!(report.contains("Repairing an import"), warns, "{report}");
+    }
+}
+
+/// Returns the report of `tidegate check` on a valid configuration.
+fn check(text: &str) -> String {
+    let directory = temp_dir();
+    let file = directory.path().join("lb.yaml");
+    fs::write(&file, text).unwrap();
+    run(Command::new(binary()).arg("check").arg(file), DEFAULT_TIMEOUT)
 }
 
 fn import(arguments: &[&str], text: &str) -> Output {

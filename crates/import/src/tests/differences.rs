@@ -1,0 +1,78 @@
+//! A difference from nginx appears in the report if it applies to the file.
+
+use super::kept::keep;
+use super::{NGINX, active, run};
+use crate::nginx;
+
+#[test]
+fn only_a_value_that_makes_a_difference_gets_a_note() {
+    for (template, harmless, other, note) in [
+        ("chunked_transfer_encoding @;", "on", "off", "in chunks"),
+        ("ssl_protocols @ TLSv1.3;", "TLSv1.2", "TLSv1", "only TLS 1.2"),
+        ("upstream app { server a:1 max_conns=@; }", "0", "1", "overflow"),
+        ("upstream app { server @; }", "a:1", "unix:/run/a.sock", "/run/a.sock"),
+        ("server { return @; }", "403", "444", "closed connection"),
+        ("server { location / { proxy_pass @://b; } }", "http", "https", "SNI"),
+    ] {
+        for value in [harmless, other] {
+            let notes = keep(&(template.replace('@', value) + NGINX)).notes.concat();
+            assert_eq!(notes.contains(note), value == other, "{value}: {notes}");
+        }
+    }
+}
+
+#[test]
+fn a_kept_location_gets_no_notes_about_its_translation() {
+    let notes =
+        keep("location / { sub_filter a b; proxy_pass http://unix:/a.sock; }").notes.concat();
+    assert!(!notes.contains("a.sock") && !notes.contains("X-Accel-Redirect"), "{notes}");
+    assert!(keep(NGINX).notes.concat().contains("X-Accel-Redirect"));
+}
+
+#[test]
+fn features_that_need_tls_in_nginx_are_reported() {
+    for line in ["error_page 497 =301 https://a;", "dav_methods PUT move;"] {
+        for (option, count) in [("", 0), ("ssl", 1)] {
+            let text = format!(
+                "{line} server {{ listen 81 {option}; ssl_certificate a; ssl_certificate_key a; root /srv; }}"
+            );
+            assert_eq!(keep(&text).findings.len(), count, "{text}");
+        }
+    }
+}
+
+#[test]
+fn backend_settings_depend_on_their_values() {
+    for (line, setting, is_set) in [
+        ("proxy_http_version 1.1;", "backend_protocol", false),
+        ("proxy_http_version 2;", "backend_protocol: h2", true),
+        ("proxy_http_version 3;", "nginx-9000", true),
+        ("proxy_ssl_protocols TLSv1;", "nginx-9000", true),
+        ("proxy_ssl_name b;", "server_name", false),
+        ("proxy_ssl_server_name on; upstream app { server a:1; }", "server_name: app", true),
+        ("upstream app { server 127.0.0.1:81; }", "nginx-9000", true),
+    ] {
+        let yaml = keep(&format!("{line} {}", NGINX.replace("http:", "https:"))).yaml;
+        assert_eq!(active(&yaml).contains(setting), is_set, "{yaml}");
+    }
+}
+
+#[test]
+fn a_returned_text_has_the_type_of_its_extension() {
+    for (types, location, expected) in [
+        ("", "= /a.html", "text/html"),
+        ("", "= /a.json", "x/default"),
+        ("types { }", "= /a.html", "x/default"),
+        ("include mime.types;", "/a.JSON", "x/json"),
+        ("include mime.types;", "= /.json", "x/default"),
+        ("include missing/mime.types;", r"~ \.json$", "application/json"),
+    ] {
+        let text = format!(
+            "# configuration file /main:\nhttp {{ {types} default_type x/default;
+               server {{ location {location} {{ return 200 a; }} }} }}\n\
+             # configuration file /mime.types:\ntypes {{ x/json json; }}"
+        );
+        let yaml = run(nginx::import, &text).unwrap().yaml;
+        assert!(yaml.contains(&format!("content_type: {expected}")), "{yaml}");
+    }
+}
