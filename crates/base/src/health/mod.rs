@@ -46,14 +46,14 @@ pub use dialogue::{
     Dialogue, Finding, Step, dialogue, grpc_health_request, read_grpc_health, shown,
 };
 #[doc(hidden)]
-pub use dialogue::{MysqlLogin, MysqlTlsRequest};
+pub use dialogue::{MysqlLogin, MysqlTlsRequest, read_patroni_status, role_dialogue};
 pub use ejection::{Ejection, may_eject, most_out};
 pub use error_rate::{ErrorRate, RequestTotals};
 pub use peers::{CombinedVerdict, NoVotes, VoteSource, join};
 pub use plan::{CheckKind, CheckPlan, OutlierPlan, Password};
 pub use rise_fall::RiseFall;
 #[doc(hidden)]
-pub use role::{Role, ServerRole};
+pub use role::{Role, RoleReport, ServerRole};
 pub use selection::{Condition, Eligibility, Selection, select};
 pub use slow_start::SlowStart;
 pub use tracker::{CheckEffect, HealthTracker, Transition, VoteEffect};

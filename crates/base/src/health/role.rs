@@ -32,6 +32,15 @@ pub enum ServerRole {
     Reserved,
 }
 
+/// A server's statement about itself. Unlike an error, it takes effect without `rise` or `fall`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoleReport {
+    /// The server works, and has this role.
+    Serving(ServerRole),
+    /// The database is stopped, or is not a working member of its cluster.
+    Stopped,
+}
+
 impl ServerRole {
     /// How well the server suits a pool that requires `wanted`. The pool uses the backends with the
     /// highest rank, and never a backend without one.

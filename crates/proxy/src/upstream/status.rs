@@ -14,6 +14,8 @@ pub struct PoolStatus {
     pub backends: Vec<BackendStatus>,
     /// The number of healthy backends that are neither drained nor standbys.
     pub usable: usize,
+    /// The number of healthy standbys.
+    pub standbys: usize,
     /// The total number of backends.
     pub total: usize,
     /// Panic mode: too few backends are healthy, so all are used.
@@ -72,6 +74,22 @@ pub struct BackendStatus {
     pub ejection: Option<EjectionStatus>,
     /// Ejections by this node since the backend was added.
     pub ejections: u64,
+}
+
+impl BackendStatus {
+    /// Whether the backend is up, has a positive weight and is not a standby.
+    pub fn is_usable(&self) -> bool {
+        self.state == BackendState::Up && self.weight > 0 && !self.is_standby
+    }
+
+    /// The state in the admin API and in metrics. A backend counts as down until its first check.
+    pub fn state_label(&self) -> &'static str {
+        match self.state {
+            BackendState::Up if self.is_standby => "standby",
+            BackendState::Unchecked => BackendState::Down.label(),
+            state => state.label(),
+        }
+    }
 }
 
 /// Why and since when a backend is ejected.

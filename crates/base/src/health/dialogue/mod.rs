@@ -4,17 +4,22 @@
 
 mod grpc;
 mod mysql;
+mod patroni;
 mod postgresql;
 mod redis;
+mod redis_role;
 mod text;
 
 pub use grpc::{grpc_health_request, read_grpc_health};
 pub use mysql::{MysqlLogin, MysqlTlsRequest};
+pub use patroni::read_patroni_status;
 use postgresql::PostgresqlStartup;
 use redis::RedisPing;
+use redis_role::RedisRole;
 use text::TextExchange;
 
-use super::plan::CheckKind;
+use super::plan::{CheckKind, Password};
+use super::role::RoleReport;
 use crate::common::text::steers;
 
 /// Maximum number of characters shown from a server's message.
@@ -27,6 +32,12 @@ pub trait Dialogue: Send {
 
     /// Processes `received`, which contains all bytes that earlier steps have not consumed.
     fn read(&mut self, received: &[u8]) -> Step;
+
+    /// The server's statement about its role, once a [`role_dialogue`] has ended.
+    #[doc(hidden)]
+    fn role_report(&self) -> Option<RoleReport> {
+        None
+    }
 }
 
 /// The caller's next action.
@@ -83,6 +94,20 @@ pub fn dialogue(kind: &CheckKind) -> Option<Box<dyn Dialogue>> {
     })
 }
 
+/// The dialogue for `kind` that also queries the server's role, if the protocol has one.
+pub fn role_dialogue(
+    kind: &CheckKind,
+    mysql_password: Option<&Password>,
+) -> Option<Box<dyn Dialogue>> {
+    match kind {
+        CheckKind::Mysql { user } => Some(Box::new(MysqlLogin::for_role(user, mysql_password))),
+        CheckKind::Redis { user, password } => {
+            Some(Box::new(RedisRole::new(RedisPing::new(user.as_deref(), password.as_ref()))))
+        }
+        _ => None,
+    }
+}
+
 /// Converts server output to bounded text that is safe for tables and terminals.
 pub fn shown(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * MAX_MESSAGE_CHARS)]);
@@ -106,5 +131,7 @@ fn split_at_nul(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&bytes[..end], &bytes[end + 1..]))
 }
 
+#[cfg(test)]
+mod role_tests;
 #[cfg(test)]
 mod tests;

@@ -30,7 +30,7 @@ impl RedisPing {
 
     /// A reply as it may appear in logs and in the API. Servers that do not know AUTH quote its
     /// arguments in their error.
-    fn redact_reply(&self, reply: &[u8]) -> String {
+    pub(super) fn redact_reply(&self, reply: &[u8]) -> String {
         let password = self.password.as_ref().map(Password::as_str);
         if !password.is_some_and(|password| contains_secret_part(reply, password.as_bytes())) {
             return shown(reply);
@@ -94,7 +94,7 @@ fn is_no_password_error(line: &[u8]) -> bool {
     text.contains("no password is set") || text.contains("without any password configured")
 }
 
-fn encode_command(args: &[&str]) -> Vec<u8> {
+pub(super) fn encode_command(args: &[&str]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", args.len());
     args.iter().for_each(|arg| out += &format!("${}\r\n{arg}\r\n", arg.len()));
     out.into_bytes()

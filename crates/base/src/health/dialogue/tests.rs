@@ -1,11 +1,16 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::health::plan::Password;
 
 /// Feeds `responses` one byte at a time. Returns everything that was sent, and the result.
 fn run_dialogue(kind: &CheckKind, responses: &[&[u8]]) -> (Vec<Vec<u8>>, Option<Finding>) {
-    let mut dialogue = dialogue(kind).unwrap();
+    feed(&mut *dialogue(kind).unwrap(), responses)
+}
+
+pub(super) fn feed(
+    dialogue: &mut dyn Dialogue,
+    responses: &[&[u8]],
+) -> (Vec<Vec<u8>>, Option<Finding>) {
     let mut sent: Vec<Vec<u8>> = Some(dialogue.opening()).into_iter().collect();
     let mut received = Vec::new();
     for byte in responses.concat() {
@@ -32,7 +37,7 @@ fn exchange_check(send: &str, expect: &str) -> CheckKind {
     CheckKind::Exchange { send: send.into(), expect: expect.into() }
 }
 
-fn mysql() -> CheckKind {
+pub(super) fn mysql() -> CheckKind {
     CheckKind::Mysql { user: "check".into() }
 }
 
@@ -40,15 +45,15 @@ fn postgresql() -> CheckKind {
     CheckKind::Postgresql { user: "postgres".into(), database: "app".into() }
 }
 
-fn redis(password: Option<&str>) -> CheckKind {
+pub(super) fn redis(password: Option<&str>) -> CheckKind {
     CheckKind::Redis { user: None, password: password.map(Password::new) }
 }
 
-fn mysql_packet(sequence_id: u8, content: &[u8]) -> Vec<u8> {
+pub(super) fn mysql_packet(sequence_id: u8, content: &[u8]) -> Vec<u8> {
     [&[content.len() as u8, 0, 0, sequence_id], content].concat()
 }
 
-fn mysql_error(sequence_id: u8, code: u16, text: &str) -> Vec<u8> {
+pub(super) fn mysql_error(sequence_id: u8, code: u16, text: &str) -> Vec<u8> {
     mysql_packet(sequence_id, &[&[0xff], &code.to_le_bytes()[..], text.as_bytes()].concat())
 }
 
@@ -147,7 +152,7 @@ proptest! {
     ) {
         let greeting = mysql_packet(0, &[&b"\x0a8.4.1\0"[..], &rest].concat());
         let offered = rest.get(14).is_some_and(|flags| flags & 0x08 != 0);
-        let Step::End { send, .. } = MysqlTlsRequest.read(&greeting) else { panic!("incomplete") };
+        let Step::End { send, .. } = MysqlTlsRequest::default().read(&greeting) else { panic!("incomplete") };
         prop_assert_eq!(send.len(), if offered { 36 } else { 0 });
     }
 }

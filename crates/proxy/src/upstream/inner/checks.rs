@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::BackendSocket;
-use tidegate_base::health::CombinedVerdict;
 use tidegate_base::health::failover::{CheckResponse, CheckScope};
+use tidegate_base::health::{CombinedVerdict, RoleReport};
 use tidegate_net::tls::Originator;
 
 use super::PoolInner;
@@ -56,7 +56,20 @@ impl CheckedPool for PoolInner {
         let mut state = self.state.lock();
         let Some(entry) = state.find(address) else { return };
         entry.awaits_fast_check = false;
+        let previous_role = entry.health.role;
+        let is_stated = matches!(outcome, CheckOutcome::Stated(..));
         let (response, message) = match outcome {
+            CheckOutcome::Stated(RoleReport::Serving(role), message) => {
+                self.record_role(entry, role, &message, now);
+                (CheckResponse::Positive, message)
+            }
+            CheckOutcome::Stated(RoleReport::Stopped, message) => {
+                (CheckResponse::Negative, message)
+            }
+            // For example, MySQL requires TLS and the handshake has failed.
+            CheckOutcome::Healthy(message) if self.plan.role.is_some() => {
+                (CheckResponse::Negative, format!("cannot query the role: {message}"))
+            }
             CheckOutcome::Healthy(message) => (CheckResponse::Positive, message),
             CheckOutcome::Unhealthy(message) => (CheckResponse::Negative, message),
             CheckOutcome::Refused(message) => (CheckResponse::Refused, message),
@@ -73,8 +86,11 @@ impl CheckedPool for PoolInner {
         let is_first =
             std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
         let previous = entry.health.tracker.combined();
-        // Restoring the earlier verdict first makes `rise` and `fall` apply to this result.
-        if entry.health.was_healthy == Some(!healthy) {
+        if is_stated {
+            // The server's own statement needs no confirmation by `rise` or `fall`.
+            entry.health.tracker.reset();
+        } else if entry.health.was_healthy == Some(!healthy) {
+            // Restoring the earlier verdict first makes `rise` and `fall` apply to this result.
             let restored =
                 entry.health.tracker.record_check(!healthy, elapsed, &self.plan.check, now);
             if let Some(transition) = restored.transition {
@@ -92,12 +108,28 @@ impl CheckedPool for PoolInner {
         entry.health.was_healthy = None;
         entry.health.last_check = message;
         let verdict = entry.health.tracker.combined();
-        if !healthy {
+        let has_new_role = entry.health.role != previous_role;
+        // A name can follow the primary, so a demotion also suggests that it has moved.
+        if !healthy || (has_new_role && !is_first) {
             state.refresh_name_of(address);
         }
-        if is_first || effect.transition.is_some() || verdict != previous || has_new_standing {
+        if has_new_role && !is_first {
+            // A failover changes the roles of several servers.
+            state
+                .backends()
+                .filter(|peer| peer.address() != address)
+                .for_each(BackendEntry::check_now);
+        }
+        if is_first
+            || has_new_role
+            || effect.transition.is_some()
+            || verdict != previous
+            || has_new_standing
+        {
             self.backend_changed(&mut state, now);
-        } else if verdict == CombinedVerdict::Bad && (healthy || self.is_starved()) {
+        } else if (verdict == CombinedVerdict::Bad && (healthy || self.is_starved()))
+            || (self.plan.role.is_some() && self.is_starved())
+        {
             // The maintenance task schedules the next fast check.
             self.maintenance.wake();
         }

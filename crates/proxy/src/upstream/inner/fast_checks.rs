@@ -1,4 +1,5 @@
-//! Checks down backends ahead of their interval while their recovery is urgent.
+//! Checks down backends ahead of their interval while their recovery is urgent, and standbys while
+//! a pool waits for a promotion.
 
 use std::time::Instant;
 
@@ -20,10 +21,11 @@ impl PoolInner {
         if interval >= self.plan.check.interval {
             return None;
         }
+        let awaits_promotion = is_starved && self.plan.role.is_some();
         let mut next_at: Option<Instant> = None;
         for entry in state.backends_mut() {
-            if entry.awaits_fast_check || entry.combined_verdict(&self.plan) != CombinedVerdict::Bad
-            {
+            let is_down = entry.combined_verdict(&self.plan) == CombinedVerdict::Bad;
+            if entry.awaits_fast_check || !(is_down || awaits_promotion) {
                 continue;
             }
             match entry.health.checks.next_fast_check(is_starved, interval, now) {

@@ -43,6 +43,7 @@ mod fast_checks;
 mod maintenance;
 mod previous_entries;
 mod readmission;
+mod roles;
 mod service;
 mod srv;
 

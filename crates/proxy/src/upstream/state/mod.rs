@@ -216,7 +216,7 @@ impl BackendEntry {
             label: self.backend.label.clone(),
             address: Some(counters.address.clone()),
             state: self.state(plan),
-            role: self.health.role,
+            role: plan.role.and(self.health.role),
             is_standby: self.health.is_standby,
             weight: self.backend.weight,
             zone: self.backend.zone.clone(),
@@ -431,7 +431,8 @@ impl PoolState {
         };
         let usable = eligibility.iter().zip(self.backends()).filter(is_usable).count();
         let total = backends.len();
-        PoolStatus { backends, usable, total, ..PoolStatus::default() }
+        let standbys = backends.iter().filter(|backend| backend.is_standby).count();
+        PoolStatus { backends, usable, standbys, total, ..PoolStatus::default() }
     }
 }
 

@@ -142,7 +142,8 @@ impl PoolState {
         now: Instant,
     ) -> Eligibility {
         let backup = entry.order_key.rank > 0;
-        if entry.health.is_standby {
+        // A backend that is down keeps its weight, so that clients wait for a restart or a failover.
+        if entry.health.is_standby && entry.combined_verdict(plan) != CombinedVerdict::Bad {
             return Eligibility { weight: 0, backup, condition: Condition::Out };
         }
         let is_drained = self.is_drained(entry);

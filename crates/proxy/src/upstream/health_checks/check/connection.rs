@@ -25,7 +25,7 @@ pub(super) enum Usage {
 
 impl Usage {
     pub(super) fn of(kind: &CheckKind, target: CheckTarget<'_>) -> Usage {
-        if target.tls.is_some() || target.send_proxy.is_some() {
+        if target.tls.is_some() || target.send_proxy.is_some() || target.queries_role {
             return Usage::Interactive;
         }
         let is_one_shot = match kind {
@@ -99,6 +99,8 @@ mod tests {
             name: "a",
             tcp: &TcpOptions::default(),
             request: None,
+            queries_role: false,
+            mysql_password: None,
             send_proxy: None,
             tls: None,
             protocol: BackendProtocol::Http1,

@@ -6,6 +6,7 @@ mod datagram;
 mod grpc;
 mod h2;
 mod mysql;
+mod patroni;
 
 use http::request::Builder;
 use std::fmt::Display;
@@ -14,11 +15,13 @@ use std::time::Duration;
 
 pub(in crate::upstream) use datagram::{datagram_failure, run_datagram_check};
 use http_body_util::{BodyExt, Full};
-use hyper::body::{Body, Bytes};
+use hyper::body::{Body, Bytes, Incoming};
 use hyper::{Request, Response, header};
 pub(in crate::upstream) use mysql::MysqlTransport;
 use tidegate_base::common::BackendSocket;
-use tidegate_base::health::{CheckKind, CheckPlan, Dialogue, Finding, Step, dialogue};
+use tidegate_base::health::{
+    CheckKind, CheckPlan, Dialogue, Finding, Password, RoleReport, Step, dialogue, role_dialogue,
+};
 use tidegate_http::client::{self, CloseMode};
 use tidegate_net::tls::Originator;
 use tidegate_net::{self as net, HeaderVersion, TcpOptions};
@@ -40,6 +43,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 pub(in crate::upstream) enum CheckOutcome {
     Healthy(String),
     Unhealthy(String),
+    /// The server has stated its role, or that it is stopped.
+    Stated(RoleReport, String),
     /// The connection attempt failed.
     Refused(String),
     TimedOut(String),
@@ -89,6 +94,8 @@ pub(in crate::upstream) struct CheckTarget<'a> {
     pub(in crate::upstream) name: &'a str,
     pub(in crate::upstream) tcp: &'a TcpOptions,
     pub(in crate::upstream) request: Option<&'a CheckRequest>,
+    pub(in crate::upstream) queries_role: bool,
+    pub(in crate::upstream) mysql_password: Option<&'a Password>,
     pub(in crate::upstream) send_proxy: Option<HeaderVersion>,
     pub(in crate::upstream) tls: Option<&'a Originator>,
     pub(in crate::upstream) protocol: BackendProtocol,
@@ -115,15 +122,8 @@ pub(super) async fn run_check(
         };
         let Some(tls) = target.tls else {
             let protocol = target.protocol.negotiated(None);
-            run_protocol_check(
-                kind,
-                target.request,
-                ("http", target.name),
-                protocol,
-                stream,
-                &mut outcome,
-            )
-            .await;
+            run_protocol_check(kind, target, ("http", target.name), protocol, stream, &mut outcome)
+                .await;
             return;
         };
         let check_over_tls = async {
@@ -140,7 +140,7 @@ pub(super) async fn run_check(
                         target.protocol.negotiated(Some(stream.get_ref().1.alpn_protocol()));
                     let requires_http1 = run_protocol_check(
                         kind,
-                        target.request,
+                        target,
                         ("https", name),
                         protocol,
                         stream,
@@ -175,7 +175,7 @@ pub(super) async fn run_check(
 /// immediately. Returns whether the backend rejected an HTTP check with `HTTP_1_1_REQUIRED`.
 async fn run_protocol_check(
     kind: &CheckKind,
-    request: Option<&CheckRequest>,
+    target: CheckTarget<'_>,
     (scheme, name): (&str, &str),
     protocol: BackendProtocol,
     stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -183,11 +183,16 @@ async fn run_protocol_check(
 ) -> bool {
     if let CheckKind::Http { path, host, expect_status, expect_body } = kind {
         let host = host.as_deref().unwrap_or(name);
+        let request = target.request;
         let http =
             HttpCheck { request, path, host, expect_status, expect_body: expect_body.as_deref() };
         let close = if scheme == "https" { CloseMode::Shutdown } else { CloseMode::Drop };
         let mut requires_http1 = false;
         *outcome = Some(match protocol {
+            _ if target.queries_role => {
+                let exchange = Box::pin(http.exchange(stream, close, patroni::evaluate));
+                exchange.await.unwrap_or_else(CheckOutcome::Unhealthy)
+            }
             BackendProtocol::Http2 => {
                 Box::pin(http.run_http2(scheme, stream, &mut requires_http1)).await.into()
             }
@@ -198,6 +203,10 @@ async fn run_protocol_check(
     if let CheckKind::Grpc { service, host } = kind {
         let host = host.as_deref().unwrap_or(name);
         Box::pin(grpc::run_check(service, (scheme, host), stream, outcome)).await;
+    } else if target.queries_role
+        && let Some(mut dialogue) = role_dialogue(kind, target.mysql_password)
+    {
+        Box::pin(run_dialogue(&mut *dialogue, stream, outcome)).await;
     } else if let Some(mut dialogue) = dialogue(kind) {
         Box::pin(run_dialogue(&mut *dialogue, stream, outcome)).await;
     } else {
@@ -216,7 +225,12 @@ async fn run_dialogue(
 ) {
     match exchange_messages(dialogue, &mut stream).await {
         Ok((finding, quit_message)) => {
-            *outcome = Some(finding.into());
+            *outcome = Some(match (dialogue.role_report(), finding) {
+                (Some(report), Finding::Up(message) | Finding::Down(message)) => {
+                    CheckOutcome::Stated(report, message)
+                }
+                (_, finding) => finding.into(),
+            });
             if !quit_message.is_empty() {
                 let _ =
                     tokio::time::timeout(CLOSE_TIMEOUT, close_session(stream, &quit_message)).await;
@@ -248,7 +262,7 @@ async fn exchange_messages(
             Step::Continue { used, send: next } => {
                 received.drain(..used);
                 outgoing = next;
-                if !outgoing.is_empty() {
+                if !outgoing.is_empty() || (used > 0 && !received.is_empty()) {
                     continue;
                 }
             }
@@ -291,15 +305,24 @@ impl HttpCheck<'_> {
         stream: impl AsyncRead + AsyncWrite + Unpin,
         close: CloseMode,
     ) -> Result<String, String> {
+        self.exchange(stream, close, |response| self.evaluate(response)).await?
+    }
+
+    /// Sends the request over HTTP/1.1, and passes the response to `evaluate`.
+    async fn exchange<F: Future>(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        close: CloseMode,
+        evaluate: impl FnOnce(Response<Incoming>) -> F,
+    ) -> Result<F::Output, String> {
         let request = self
             .complete(Request::get(self.path).header(header::HOST, self.host))
             .header(header::CONNECTION, "close")
             .body(Full::default())
             .map_err(|error| format!("cannot build the request for `{}`: {error}", self.path))?;
-        let evaluate = |response| self.evaluate(response);
         let exchange =
             client::exchange_with(stream, close, Some(MAX_HEADER_BYTES), request, evaluate);
-        exchange.await.map_err(|error| format!("http: {error}"))?
+        exchange.await.map_err(|error| format!("http: {error}"))
     }
 
     /// Sets the method of `builder`, and adds the headers that all HTTP versions send.

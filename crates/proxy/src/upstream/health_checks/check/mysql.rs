@@ -1,7 +1,7 @@
 //! The MySQL check, which switches to TLS if the server rejects a plaintext login.
 //!
 //! MySQL negotiates TLS inside its own protocol, so `backend_tls` does not apply. The certificate is
-//! not verified: the check sends no password and reads no data.
+//! not verified, as in the default mode of MySQL's own client.
 
 use tidegate_base::common::Endpoint;
 use tidegate_base::health::{Finding, MysqlLogin, MysqlTlsRequest};
@@ -38,7 +38,7 @@ pub(super) async fn run_check(
     if previous == MysqlTransport::Tls && check_over_tls(user, target, transport, outcome).await {
         return;
     }
-    let mut login = MysqlLogin::new(user);
+    let mut login = new_login(user, target);
     match connect(target, Usage::Interactive).await {
         Ok(stream) => run_dialogue(&mut login, stream, outcome).await,
         Err(error) => *outcome = Some(error.into()),
@@ -61,8 +61,8 @@ async fn check_over_tls(
     outcome: &mut Option<CheckOutcome>,
 ) -> bool {
     let Ok(mut stream) = connect(target, Usage::Interactive).await else { return false };
-    let Ok((Finding::Up(version), request)) =
-        exchange_messages(&mut MysqlTlsRequest, &mut stream).await
+    let mut tls_request = MysqlTlsRequest::default();
+    let Ok((Finding::Up(_), request)) = exchange_messages(&mut tls_request, &mut stream).await
     else {
         return false;
     };
@@ -80,6 +80,14 @@ async fn check_over_tls(
         return false;
     };
     (*transport, *outcome) = (MysqlTransport::Tls, None);
-    run_dialogue(&mut MysqlLogin::over_tls(user, version), stream, outcome).await;
+    run_dialogue(&mut new_login(user, target).over_tls(&tls_request), stream, outcome).await;
     true
+}
+
+fn new_login(user: &str, target: CheckTarget<'_>) -> MysqlLogin {
+    if target.queries_role {
+        MysqlLogin::for_role(user, target.mysql_password)
+    } else {
+        MysqlLogin::new(user)
+    }
 }

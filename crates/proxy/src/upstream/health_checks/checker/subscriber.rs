@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::failover::CheckScope;
-use tidegate_base::health::{CheckKind, DatagramCheck};
+use tidegate_base::health::{CheckKind, DatagramCheck, Password};
 use tidegate_net::HeaderVersion;
 use tidegate_net::tls::{OriginatePlan, Originator};
 
@@ -70,6 +70,8 @@ pub(super) struct CheckSettings<'a> {
     kind: Option<&'a CheckKind>,
     datagram: Option<&'a DatagramCheck>,
     request: Option<&'a CheckRequest>,
+    queries_role: bool,
+    mysql_password: Option<&'a Password>,
     interval: Duration,
     timeout: Duration,
     /// The default `Host` header; empty if the check does not use the backend's name.
@@ -130,6 +132,8 @@ impl Subscriber {
             kind,
             datagram: plan.datagram_check.as_deref(),
             request: plan.check_request.as_deref(),
+            queries_role: plan.role.is_some(),
+            mysql_password: plan.mysql_password.as_ref(),
             interval: plan.check.interval,
             timeout: plan.check.timeout,
             name: if uses_name { self.default_host() } else { String::new() },
@@ -162,6 +166,8 @@ impl Subscriber {
             name: &name,
             tcp: &plan.tcp,
             request: plan.check_request.as_deref(),
+            queries_role: plan.role.is_some(),
+            mysql_password: plan.mysql_password.as_ref(),
             send_proxy,
             tls,
             protocol,

@@ -1,6 +1,7 @@
 mod datagram;
 mod identical;
 mod protocols;
+mod roles;
 mod sharing;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

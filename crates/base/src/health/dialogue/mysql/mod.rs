@@ -1,6 +1,6 @@
 //! MySQL and MariaDB: reads the greeting, logs in without a password, runs a no-op statement and
 //! sends `COM_QUIT`. The statement detects a Galera node that is not ready, which accepts logins
-//! but rejects all queries.
+//! but rejects all queries. A role check can use a password, and runs two more queries.
 //!
 //! The login is needed because a connection that closes earlier counts toward `max_connect_errors`.
 //! The server then blocks this host, including proxied clients. A successful login resets the
@@ -11,7 +11,14 @@
 //!
 //! The packets: <https://dev.mysql.com/doc/dev/mysql-server/latest/PAGE_PROTOCOL.html>.
 
+mod auth;
+mod role;
+
+use self::auth::{NATIVE, PasswordAuth};
+use self::role::{GALERA_QUERY, Progress, RoleResults};
 use super::{Dialogue, Finding, Step, requires_tls, shown, split_at_nul};
+use crate::health::plan::Password;
+use crate::health::role::RoleReport;
 
 /// `CLIENT_LONG_PASSWORD`, `CLIENT_PROTOCOL_41`, `CLIENT_SECURE_CONNECTION`, `CLIENT_PLUGIN_AUTH`.
 const CAPABILITIES: u32 = 0x0000_0001 | 0x0000_0200 | 0x0000_8000 | 0x0008_0000;
@@ -33,10 +40,15 @@ const TLS_REQUIRED: u16 = 3159;
 /// `ER_ACCESS_DENIED_ERROR`. This is also the reply to a plaintext login for an account with
 /// `REQUIRE SSL`, and MariaDB 10's reply under `require_secure_transport`.
 const ACCESS_DENIED: u16 = 1045;
+/// The reply of a Galera node that has no quorum, is joining, or has `wsrep_reject_queries` set.
+const GALERA_NOT_READY: u16 = 1047;
 
 /// The exchange that precedes a TLS handshake. It ends with the `SSLRequest` packet to send and
 /// `Up` with the server version, or with the reason why the server does not accept the connection.
-pub struct MysqlTlsRequest;
+#[derive(Default)]
+pub struct MysqlTlsRequest {
+    greeting: Vec<u8>,
+}
 
 impl Dialogue for MysqlTlsRequest {
     fn opening(&self) -> Vec<u8> {
@@ -48,18 +60,27 @@ impl Dialogue for MysqlTlsRequest {
             Ok(None) => Step::NEED_MORE,
             // An error packet starts with 0xff, and a greeting with the protocol version 10.
             Ok(Some((_, [0xff, error @ ..]))) => Step::end(classify_error(error)),
-            Ok(Some((_, [10, greeting @ ..]))) if offers_tls(greeting) => Step::End {
-                send: encode_packet(1, &login_prefix(CAPABILITIES | CLIENT_SSL)),
-                finding: Finding::Up(server_version(greeting)),
-            },
+            Ok(Some((_, [10, greeting @ ..]))) if offers_tls(greeting) => {
+                self.greeting = greeting.to_vec();
+                Step::End {
+                    send: encode_packet(1, &login_prefix(CAPABILITIES | CLIENT_SSL)),
+                    finding: Finding::Up(server_version(greeting)),
+                }
+            }
             _ => Step::end(Finding::Down("the server does not offer TLS".to_owned())),
         }
     }
 }
 
-/// A check that logs in as a user without a password.
+/// A check that logs in, and optionally queries the role of the server.
 pub struct MysqlLogin {
     user: String,
+    /// `None` for an account without a password.
+    auth: Option<PasswordAuth>,
+    queries_role: bool,
+    /// Set once the first role query has been sent.
+    results: Option<RoleResults>,
+    report: Option<RoleReport>,
     /// The server version from the greeting.
     version: Option<String>,
     auth_switched: bool,
@@ -76,6 +97,10 @@ impl MysqlLogin {
     pub fn new(user: &str) -> Self {
         MysqlLogin {
             user: user.to_owned(),
+            auth: None,
+            queries_role: false,
+            results: None,
+            report: None,
             version: None,
             auth_switched: false,
             logged_in: false,
@@ -85,9 +110,20 @@ impl MysqlLogin {
         }
     }
 
-    /// The login that follows [`MysqlTlsRequest`] and the TLS handshake.
-    pub fn over_tls(user: &str, version: String) -> Self {
-        MysqlLogin { version: Some(version), is_encrypted: true, ..MysqlLogin::new(user) }
+    /// Starts a login that is followed by the role queries.
+    pub fn for_role(user: &str, password: Option<&Password>) -> Self {
+        MysqlLogin {
+            auth: password.map(PasswordAuth::new),
+            queries_role: true,
+            ..MysqlLogin::new(user)
+        }
+    }
+
+    /// Makes this the login that follows `request` and the TLS handshake.
+    pub fn over_tls(mut self, request: &MysqlTlsRequest) -> Self {
+        self.read_greeting(&request.greeting);
+        self.is_encrypted = true;
+        self
     }
 
     /// Whether the login was rejected and is worth repeating over TLS.
@@ -95,12 +131,56 @@ impl MysqlLogin {
         self.offers_tls && self.may_require_tls
     }
 
-    /// `HandshakeResponse41` with an empty auth response.
+    fn read_greeting(&mut self, greeting: &[u8]) {
+        self.version = Some(server_version(greeting));
+        self.offers_tls = offers_tls(greeting);
+        if let Some(auth) = &mut self.auth {
+            auth.read_greeting(greeting);
+        }
+    }
+
+    /// The response to a packet of type `kind` during the login, if it needs one.
+    fn authenticate(&mut self, kind: u8, data: &[u8]) -> Result<Option<Vec<u8>>, String> {
+        // 0xfe is an `AuthSwitchRequest`, and 1 is `AuthMoreData`.
+        let is_switch = kind == 0xfe && !std::mem::replace(&mut self.auth_switched, true);
+        match &mut self.auth {
+            Some(auth) if is_switch => auth.switch(data).map(Some),
+            Some(auth) if kind == 1 => auth.respond(data, self.is_encrypted),
+            Some(_) => Err("unexpected authentication request".to_owned()),
+            // The other method also accepts an empty response.
+            None if is_switch => Ok(Some(Vec::new())),
+            None => Err(format!(
+                "`{}` cannot log in without a password: use an account with no password and no privileges for the check",
+                self.user
+            )),
+        }
+    }
+
+    /// Continues the role queries after a packet of `used` bytes.
+    fn advance_queries(&mut self, progress: Progress, used: usize) -> Step {
+        let finding = match progress {
+            Progress::NeedMore => return Step::Continue { used, send: Vec::new() },
+            Progress::Send(query) => return Step::Continue { used, send: encode_packet(0, query) },
+            Progress::Invalid => Finding::Down("unexpected result of a role query".to_owned()),
+            Progress::Done(report, description) => {
+                self.report = Some(report);
+                match report {
+                    RoleReport::Serving(_) => Finding::Up(description.to_owned()),
+                    RoleReport::Stopped => Finding::Down(description.to_owned()),
+                }
+            }
+        };
+        Step::End { send: encode_packet(0, COM_QUIT), finding }
+    }
+
+    /// The `HandshakeResponse41` packet.
     fn login_payload(&self) -> Vec<u8> {
         let mut out = login_prefix(CAPABILITIES | if self.is_encrypted { CLIENT_SSL } else { 0 });
         out.extend(self.user.bytes().chain([0]));
-        out.push(0);
-        out.extend(b"mysql_native_password\0");
+        let scramble = self.auth.as_ref().map(PasswordAuth::scramble).unwrap_or_default();
+        out.push(scramble.len() as u8);
+        out.extend(scramble);
+        out.extend(self.auth.as_ref().map_or(NATIVE, |auth| auth.plugin));
         out
     }
 }
@@ -126,7 +206,17 @@ impl Dialogue for MysqlLogin {
             return down("not a MySQL response");
         };
         // The first byte is 0xff in an error, 10 in the greeting and 0 in an OK packet.
+        if *kind != 0xff
+            && let Some(results) = &mut self.results
+        {
+            let progress = results.read(payload);
+            return self.advance_queries(progress, used);
+        }
         match (kind, &self.version) {
+            (0xff, _) if self.queries_role && rest.starts_with(&GALERA_NOT_READY.to_le_bytes()) => {
+                self.report = Some(RoleReport::Stopped);
+                Step::End { send: encode_packet(0, COM_QUIT), finding: classify_error(rest) }
+            }
             (0xff, _) => {
                 let finding = classify_error(rest);
                 // An error is classified as `Up` only if the server demands TLS.
@@ -135,8 +225,7 @@ impl Dialogue for MysqlLogin {
                 Step::end(finding)
             }
             (10, None) => {
-                self.version = Some(server_version(rest));
-                self.offers_tls = offers_tls(rest);
+                self.read_greeting(rest);
                 respond(&self.login_payload())
             }
             (_, None) => down("not a MySQL response"),
@@ -144,18 +233,25 @@ impl Dialogue for MysqlLogin {
             (0, Some(_)) if !std::mem::replace(&mut self.logged_in, true) => {
                 Step::Continue { used, send: encode_packet(0, NOOP_QUERY) }
             }
+            (0, Some(_)) if self.queries_role => {
+                self.results = Some(RoleResults::default());
+                Step::Continue { used, send: encode_packet(0, GALERA_QUERY) }
+            }
             (0, Some(version)) => Step::End {
                 send: encode_packet(0, COM_QUIT),
                 finding: Finding::Up(format!("logged in, {version}")),
             },
-            // An auth switch request. The other method also accepts an empty response.
-            (0xfe, _) if !std::mem::replace(&mut self.auth_switched, true) => respond(&[]),
             _ if self.logged_in => down("not a MySQL response"),
-            _ => Step::end(Finding::Down(format!(
-                "`{}` cannot log in without a password: use an account with no password and no privileges for the check",
-                self.user
-            ))),
+            _ => match self.authenticate(*kind, rest) {
+                Ok(Some(response)) => respond(&response),
+                Ok(None) => Step::Continue { used, send: Vec::new() },
+                Err(message) => down(&message),
+            },
         }
+    }
+
+    fn role_report(&self) -> Option<RoleReport> {
+        self.report
     }
 }
 

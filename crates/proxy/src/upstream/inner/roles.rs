@@ -1,0 +1,32 @@
+//! Applies the roles that servers report to their health checks.
+
+use std::time::Instant;
+
+use tidegate_base::health::ServerRole;
+
+use super::{LOG_TARGET, PoolInner};
+use crate::upstream::passive_health::session_health::CutReason;
+use crate::upstream::plan::OnDown;
+use crate::upstream::state::BackendEntry;
+
+impl PoolInner {
+    /// Stores the `role` of a working server. `on_down` applies if the pool no longer accepts it. A
+    /// backend that is merely outranked can still serve its open connections.
+    pub(super) fn record_role(
+        &self,
+        entry: &mut BackendEntry,
+        role: ServerRole,
+        description: &str,
+        now: Instant,
+    ) {
+        let was_demoted = entry.is_demoted(&self.plan);
+        if entry.health.role.replace(role).is_some_and(|previous| previous != role) {
+            let (rule, address) = (&self.plan.rule, entry.address());
+            let label = entry.backend.label.as_deref();
+            tracing::info!(target: LOG_TARGET, %rule, %address, label, role = description, "backend role changed");
+        }
+        if !was_demoted && entry.is_demoted(&self.plan) && self.plan.on_down == OnDown::Reset {
+            self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Pools that select their backends by the roles that a Redis check reports.
+
+use tidegate_base::health::{Role, ServerRole};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::upstream::tests::*;
+
+const PRIMARY: &str = "role:master\r\n";
+const REPLICA: &str = "role:slave\r\nmaster_link_status:up\r\n";
+const STALE_REPLICA: &str = "role:slave\r\nmaster_link_status:down\r\n";
+
+struct Redis {
+    address: SocketAddr,
+    info: Arc<Mutex<&'static str>>,
+}
+
+impl Redis {
+    async fn start(info: &'static str) -> Redis {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, info) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(info)));
+        let current = Arc::clone(&info);
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let info = *current.lock();
+                let replies = format!("+PONG\r\n${}\r\n{info}\r\n", info.len());
+                tokio::spawn(async move {
+                    let _ = stream.write_all(replies.as_bytes()).await;
+                    let _ = stream.read_to_end(&mut Vec::new()).await;
+                });
+            }
+        });
+        Redis { address, info }
+    }
+
+    /// Changes the reply to INFO, and waits until `pool` has received it.
+    async fn report(&self, info: &'static str, pool: &Pool) {
+        let last_check = || backend_status(pool, self.address).last_check;
+        let previous = last_check();
+        *self.info.lock() = info;
+        wait_until("the check has a new result", || last_check() != previous).await;
+    }
+}
+
+/// The pool never reaches `rise` or `fall`, so only a stated role can change it.
+async fn start_role_pool(role: Role, addresses: &[SocketAddr]) -> Arc<Pool> {
+    let kind = CheckKind::Redis { user: None, password: None };
+    let check = CheckPlan { rise: 1_000_000, fall: 1_000_000, ..fast_check(kind) };
+    let pool =
+        start_pool(PoolPlan { role: Some(role), check, on_down: OnDown::Reset, ..plan(addresses) });
+    pool.first_checks().await;
+    pool
+}
+
+#[tokio::test]
+async fn replica_pool_never_uses_a_primary_and_resets_a_promoted_replica() {
+    let (primary, replica) = (Redis::start(PRIMARY).await, Redis::start(REPLICA).await);
+    let pool = start_role_pool(Role::Replica, &[primary.address, replica.address]).await;
+    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(replica.address, 4)]));
+    assert_eq!(backend_status(&pool, primary.address).state_label(), "standby");
+
+    let (started_at, live) = (time::now(), pool.dial(client(), None).await.unwrap());
+    replica.report(PRIMARY, &pool).await;
+    assert_eq!(live.lease.cut_reason(|| started_at), Some(CutReason::Down));
+    assert!(pool.dial(client(), None).await.is_err());
+    assert_eq!((pool.snapshot().usable, pool.snapshot().standbys), (0, 2));
+}
+
+#[tokio::test]
+async fn prefer_replica_falls_back_to_the_primary_and_keeps_its_connections() {
+    let (primary, replica) = (Redis::start(PRIMARY).await, Redis::start(STALE_REPLICA).await);
+    let pool = start_role_pool(Role::PreferReplica, &[primary.address, replica.address]).await;
+    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(primary.address, 4)]));
+
+    let (started_at, live) = (time::now(), pool.dial(client(), None).await.unwrap());
+    replica.report(REPLICA, &pool).await;
+    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(replica.address, 4)]));
+    assert_eq!(live.lease.cut_reason(|| started_at), None);
+
+    pool.drain([Endpoint::from(replica.address)].into());
+    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(primary.address, 4)]));
+}
+
+#[tokio::test]
+async fn stated_role_acts_immediately_and_errors_need_fall() {
+    let server = Redis::start("").await;
+    let pool = start_role_pool(Role::Replica, &[server.address]).await;
+    assert_eq!(backend_status(&pool, server.address).state_label(), "down");
+    for info in [REPLICA, ""] {
+        server.report(info, &pool).await;
+        let status = backend_status(&pool, server.address);
+        assert_eq!((status.state_label(), status.role), ("up", Some(ServerRole::Replica)));
+    }
+}
