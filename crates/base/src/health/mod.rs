@@ -13,6 +13,8 @@
 //!                                                                           select → Selection
 //! ```
 
+#[doc(hidden)]
+pub mod active;
 mod backups;
 mod breaker;
 mod check_sharing;

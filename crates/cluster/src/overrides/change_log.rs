@@ -30,6 +30,10 @@ impl ChangeLog {
         issuer: &str,
         now: Instant,
     ) {
+        // A pool logs its active backend itself, because the row has no address.
+        if key.pool_of_choice().is_some() {
+            return;
+        }
         // Lifting the row of a split changes nothing.
         if after.is_none() && (before.is_none() || Split::from_key(key).is_some()) {
             return;

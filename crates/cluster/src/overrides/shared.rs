@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tidegate_base::common::{Actor, BootId, NodeId, NodeName};
+use tidegate_base::common::{Actor, BootId, NodeId, NodeName, RuleName};
+use tidegate_base::health::active::Choice;
 
 use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
@@ -114,6 +115,24 @@ impl Overrides {
         keys.into_iter().for_each(|key| self.queue_unsent(key, MAX_UNSENT));
         self.notify_changed();
         true
+    }
+
+    /// Sets the active backend of `pool` for the whole cluster, unless a later choice is stored.
+    ///
+    /// # Errors
+    /// The store has no room for the choice.
+    pub fn issue_choice(
+        &self,
+        now: Instant,
+        pool: &RuleName,
+        choice: Choice,
+    ) -> Result<(), StoreFull> {
+        let key = self.store.lock().issue_choice(now, pool, choice)?;
+        if let Some(key) = key {
+            self.queue_unsent(key, MAX_UNSENT);
+            self.notify_changed();
+        }
+        Ok(())
     }
 
     /// Lifts the override of `key`. Returns `false` if it no longer has this `version`.

@@ -1,6 +1,7 @@
 //! The overrides of one node. The store is pure and bounded, and merges converge in any order.
 
 mod automatic;
+mod choices;
 mod pinned;
 mod reissue;
 mod splits;
@@ -297,10 +298,10 @@ impl OverrideStore {
         self.clients.iter().map(|(key, existing, _)| (key, existing))
     }
 
-    /// Returns the backend overrides, including drains but not splits.
+    /// Returns the backend overrides, including drains but not splits or active backends.
     pub fn backends(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
         let entries = self.backends.iter().map(|(key, existing, _)| (key, existing));
-        entries.filter(|(key, _)| Split::from_key(key).is_none())
+        entries.filter(|(key, _)| Split::from_key(key).is_none() && key.pool_of_choice().is_none())
     }
 
     /// The override of `key`, if it is in effect.

@@ -1,5 +1,6 @@
 //! The shared state of backends.
 
+mod active;
 mod circuits;
 mod health;
 mod loads;

@@ -1,0 +1,13 @@
+//! Chooses the one backend of an `active_standby` pool that all nodes use.
+//!
+//! Each node has a [`PoolView`] from its own health checks. A node whose view calls for a change
+//! fetches the views of its peers, and [`decide`] evaluates them. Any node may issue the next
+//! [`Choice`], and the greatest choice wins everywhere.
+
+mod decision;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use decision::{Decision, Electorate, decide};
+pub use view::{Candidate, Choice, Claim, Observation, PoolView};

@@ -1,0 +1,129 @@
+//! One node's knowledge of a pool. Nodes exchange these types, so their names are a wire format.
+
+use serde::{Deserialize, Serialize};
+
+/// A majority advances the version to a multiple of this step, and a single node advances it by 1.
+/// After a partition, the majority's change therefore supersedes those of the minority.
+const MAJORITY_STEP: u64 = 1 << 16;
+
+/// The active backend of a pool. A greater choice supersedes a lesser one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Choice {
+    /// Derived from the previous version rather than from a clock, so that a stale node loses.
+    pub version: u64,
+    /// A hash of the backend's address.
+    pub backend: u64,
+}
+
+/// A pool as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolView {
+    /// The choice that the node follows.
+    pub choice: Option<Choice>,
+    /// The backends in listed order, with the backups last.
+    pub candidates: Vec<Candidate>,
+    /// Some host name has no address, so the list may be incomplete.
+    pub has_unresolved_names: bool,
+}
+
+/// A backend as one node sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidate {
+    /// A hash of the backend's address.
+    pub id: u64,
+    /// The result of the node's checks.
+    pub observation: Observation,
+    /// The backend is drained, has weight 0, or was removed while it was active.
+    pub is_withdrawn: bool,
+}
+
+/// The result of one node's checks of a backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Observation {
+    /// The latest check predates the choice, or `rise` or `fall` has not confirmed it yet.
+    Pending,
+    /// The backend fails its checks.
+    Down,
+    /// The backend works, and reports a role that the pool does not use.
+    Demoted,
+    /// The backend can serve the pool.
+    Up(Claim),
+}
+
+/// A backend's fitness as a successor. Greater is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Claim {
+    /// The backend holds Patroni's leader lock.
+    pub holds_lock: bool,
+    /// A backend with a higher rank replaces a working incumbent.
+    pub rank: u8,
+    /// False for a Galera donor. It only orders the successors of one rank.
+    pub is_preferred: bool,
+}
+
+impl Choice {
+    /// The first choice of a pool. It loses to any choice that a majority has confirmed.
+    pub fn first(backend: u64) -> Choice {
+        Choice { version: 1, backend }
+    }
+
+    /// Whether a majority of at least two nodes has supported this choice.
+    pub fn is_confirmed(self) -> bool {
+        self.version.is_multiple_of(MAJORITY_STEP)
+    }
+
+    pub(super) fn confirmed(self) -> Choice {
+        Choice { version: (self.version / MAJORITY_STEP + 1) * MAJORITY_STEP, ..self }
+    }
+
+    pub(super) fn moved_alone(self, backend: u64) -> Choice {
+        Choice { version: self.version + 1, backend }
+    }
+
+    /// The extra step supersedes a concurrent confirmation of the former backend.
+    pub(super) fn moved_by_majority(self, backend: u64) -> Choice {
+        Choice { version: self.confirmed().version + MAJORITY_STEP, backend }
+    }
+}
+
+impl PoolView {
+    /// Whether the node has no reason to query its peers.
+    pub fn is_settled(&self) -> bool {
+        let Some(choice) = self.choice else { return false };
+        choice.is_confirmed()
+            && self.claim(choice.backend).is_some()
+            && !self.candidates.iter().any(|other| self.favors(other.id, choice.backend))
+    }
+
+    /// The ID of the chosen backend.
+    pub fn active(&self) -> Option<u64> {
+        self.choice.map(|choice| choice.backend)
+    }
+
+    /// The backend with this ID, if the node lists it.
+    pub fn candidate(&self, id: u64) -> Option<&Candidate> {
+        self.candidates.iter().find(|candidate| candidate.id == id)
+    }
+
+    /// The claim of a backend that this node could use.
+    pub(super) fn claim(&self, id: u64) -> Option<Claim> {
+        match self.candidate(id)? {
+            Candidate { observation: Observation::Up(claim), is_withdrawn: false, .. } => {
+                Some(*claim)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether this node votes to replace `incumbent` with `successor`.
+    pub(super) fn favors(&self, successor: u64, incumbent: u64) -> bool {
+        match self.candidate(incumbent).map(|candidate| candidate.observation) {
+            None | Some(Observation::Down | Observation::Demoted) => true,
+            Some(Observation::Pending) => false,
+            Some(Observation::Up(current)) => {
+                self.claim(successor).is_some_and(|claim| claim.rank > current.rank)
+            }
+        }
+    }
+}

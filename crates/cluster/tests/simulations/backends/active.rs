@@ -1,0 +1,210 @@
+//! The choice of an active backend under random kills, restarts, partitions and backend failures.
+//! Membership, overrides and disks run on the fabric. Health checks and peer calls are modeled.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+use tidegate_base::common::RuleName;
+use tidegate_base::health::active::{
+    Candidate, Choice, Claim, Decision, Electorate, Observation, PoolView, decide,
+};
+use tidegate_cluster::machine::Input;
+
+use crate::fabric::{Disk, Fabric, LOSSY};
+use crate::size::cases;
+
+const ROUND: Duration = Duration::from_millis(100);
+const BACKENDS: usize = 3;
+const UP: Observation = Observation::Up(Claim { holds_lock: false, rank: 0, is_preferred: true });
+
+#[test]
+fn connected_nodes_converge_and_never_fail_back() {
+    for (seed, nodes) in cases([(1, 3), (2, 3), (3, 3), (4, 4), (5, 5), (6, 5), (7, 7)]) {
+        let mut world = World::new(seed, nodes);
+        for _ in 0..80 {
+            if world.fabric.rng.random_bool(0.5) {
+                world.disturb_nodes();
+                world.converge_within(Duration::from_secs(90));
+            } else {
+                world.disturb_backends();
+                world.converge_within(Duration::from_secs(1));
+            }
+        }
+        assert!(world.failovers >= 3, "seed {seed} had only {} failovers", world.failovers);
+    }
+}
+
+struct World {
+    fabric: Fabric,
+    is_up: [bool; BACKENDS],
+    /// A node, and the backend that only this node cannot reach.
+    broken_path: Option<(usize, usize)>,
+    /// The nodes on one side of the partition.
+    isolated: Vec<usize>,
+    /// The greatest choice that any node has made.
+    newest: Option<Choice>,
+    failovers: usize,
+}
+
+impl World {
+    fn new(seed: u64, nodes: usize) -> World {
+        let mut fabric = Fabric::new(seed, LOSSY);
+        fabric.with_disks = true;
+        let mut fabric = fabric.with_nodes(nodes);
+        let seeds: Vec<_> = fabric.hosts.iter().map(|host| host.advertised).collect();
+        fabric.hosts.iter_mut().for_each(|host| host.seeds.clone_from(&seeds));
+        let mut world = World {
+            fabric,
+            is_up: [true; BACKENDS],
+            broken_path: None,
+            isolated: Vec::new(),
+            newest: None,
+            failovers: 0,
+        };
+        world.converge_within(Duration::from_secs(1));
+        world
+    }
+
+    fn disturb_nodes(&mut self) {
+        let (nodes, running) = (self.fabric.hosts.len(), self.fabric.running_hosts());
+        let node = self.fabric.rng.random_range(0..nodes);
+        match self.fabric.rng.random_range(0..6) {
+            0 => self.fabric.kill(node),
+            1 => (0..nodes).for_each(|node| self.restart(node)),
+            2 if self.isolated.is_empty() => self.isolate((0..node).collect()),
+            // Without its state and its peers, the node chooses the first backend again.
+            3 if self.isolated.is_empty() && running.len() == nodes => {
+                self.isolate(vec![node]);
+                let disk = self.fabric.hosts[node].disk.get_or_insert_with(Disk::default);
+                disk.overrides.clear();
+                self.restart(node);
+            }
+            4 => self.restart(node),
+            _ => {
+                self.fabric.heal();
+                self.isolated.clear();
+            }
+        }
+    }
+
+    fn disturb_backends(&mut self) {
+        let active = self.newest.unwrap().backend as usize;
+        let node = self.fabric.rng.random_range(0..self.fabric.hosts.len());
+        match self.fabric.rng.random_range(0..5) {
+            0 | 1 => self.is_up[active] = false,
+            2 => self.broken_path = Some((node, active)),
+            _ => (self.is_up, self.broken_path) = ([true; BACKENDS], None),
+        }
+    }
+
+    fn restart(&mut self, node: usize) {
+        self.fabric.kill(node);
+        self.fabric.start(node);
+    }
+
+    fn isolate(&mut self, side: Vec<usize>) {
+        let others: Vec<_> =
+            (0..self.fabric.hosts.len()).filter(|node| !side.contains(node)).collect();
+        self.fabric.partition(&side, &others);
+        self.isolated = side;
+    }
+
+    /// Also continues for a random time, so that some failed nodes are detected and others are not.
+    fn converge_within(&mut self, limit: Duration) {
+        let deadline = self.fabric.now + limit;
+        while !self.fabric.running_hosts().into_iter().all(|node| self.has_converged(node)) {
+            let views: Vec<_> = (0..self.fabric.hosts.len()).map(|node| self.view(node)).collect();
+            assert!(self.fabric.now < deadline, "{views:?}\n{}", self.fabric.describe_views());
+            self.run_round();
+        }
+        for _ in 0..self.fabric.rng.random_range(10..80) {
+            self.run_round();
+        }
+    }
+
+    /// Whether `node` agrees with its side of the partition, and no possible failover is pending.
+    fn has_converged(&self, node: usize) -> bool {
+        let (side, choice) = (self.side_of(node), self.view(node).choice);
+        let has_majority = |backend: usize| {
+            side.iter().filter(|peer| self.reaches(**peer, backend)).count() * 2
+                > self.fabric.hosts.len()
+        };
+        let is_working = choice.is_some_and(|choice| self.is_up[choice.backend as usize]);
+        let members = self.members_of(node);
+        side.iter().all(|peer| members.contains(peer) && self.view(*peer).choice == choice)
+            && (is_working || !(0..BACKENDS).any(has_majority))
+    }
+
+    /// All nodes decide concurrently, and each misses some responses.
+    fn run_round(&mut self) {
+        let views: Vec<_> = (0..self.fabric.hosts.len()).map(|node| self.view(node)).collect();
+        for node in self.fabric.running_hosts() {
+            if views[node].is_settled() {
+                continue;
+            }
+            let (members, mut peers) = (self.members_of(node), Vec::new());
+            for peer in self.side_of(node) {
+                if peer != node && members.contains(&peer) && self.fabric.rng.random_bool(0.9) {
+                    peers.push(&views[peer]);
+                }
+            }
+            let electorate = Electorate { voters: views.len(), connected: members.len() };
+            if let Decision::Issue(choice) = decide(&views[node], &peers, electorate) {
+                let overrides = &self.fabric.hosts[node].overrides;
+                overrides.issue_choice(self.fabric.now, &pool(), choice).unwrap();
+                self.fabric.input(node, Input::Urgent);
+            }
+        }
+        self.check_newest_choice();
+        self.fabric.run(ROUND);
+    }
+
+    fn check_newest_choice(&mut self) {
+        let newest = (0..self.fabric.hosts.len()).filter_map(|node| self.view(node).choice).max();
+        assert!(newest >= self.newest, "the cluster has lost {:?}", self.newest);
+        if let (Some(former), Some(next)) = (self.newest, newest)
+            && former.backend != next.backend
+        {
+            assert!(!self.is_up[former.backend as usize], "{next:?} replaced a working backend");
+            self.failovers += 1;
+        }
+        self.newest = newest;
+    }
+
+    fn view(&self, node: usize) -> PoolView {
+        let candidate = |backend: usize| Candidate {
+            id: backend as u64,
+            observation: if self.reaches(node, backend) { UP } else { Observation::Down },
+            is_withdrawn: false,
+        };
+        let choices = self.fabric.hosts[node].overrides.with_store(|store| store.choices());
+        PoolView {
+            choice: choices.get(&pool()).copied(),
+            candidates: (0..BACKENDS).map(candidate).collect(),
+            has_unresolved_names: false,
+        }
+    }
+
+    fn reaches(&self, node: usize, backend: usize) -> bool {
+        self.is_up[backend] && self.broken_path != Some((node, backend))
+    }
+
+    /// The running nodes that `node` can reach, including itself.
+    fn side_of(&self, node: usize) -> Vec<usize> {
+        let mut side = self.fabric.running_hosts();
+        side.retain(|peer| self.isolated.contains(peer) == self.isolated.contains(&node));
+        side
+    }
+
+    /// The nodes that `node` lists as active members, including itself.
+    fn members_of(&self, node: usize) -> Vec<usize> {
+        let is_member = |peer: &usize| {
+            self.fabric.member_state(node, *peer).is_some_and(|state| state.is_active())
+        };
+        (0..self.fabric.hosts.len()).filter(is_member).collect()
+    }
+}
+
+fn pool() -> RuleName {
+    "db".into()
+}
