@@ -161,6 +161,10 @@ impl Pool {
             max_requests.map(|max_requests| RequestCap::new(max_requests, previous_cap));
         let previous_demand = previous.and_then(|old| old.inner.zone_demand.as_ref());
         let zone_demand = zone_demand::start(&plan, &deps, previous_demand);
+        let active = match previous {
+            Some(old) if plan.active_standby => old.inner.state.lock().active.clone(),
+            _ => None,
+        };
         let inner = Arc::new(PoolInner {
             sampler: Sampler::for_plan(&plan),
             waiting_room: WaitingRoom::default(),
@@ -172,7 +176,7 @@ impl Pool {
             counters_by_address: previous
                 .map(|old| Arc::clone(&old.inner.counters_by_address))
                 .unwrap_or_default(),
-            state: Mutex::new(PoolState { is_running, ..PoolState::default() }),
+            state: Mutex::new(PoolState { is_running, active, ..PoolState::default() }),
             publisher,
             ready: SetOnce::new(),
             probe_due: AtomicBool::new(false),
@@ -455,7 +459,8 @@ impl Pool {
 
     /// Whether any backend could serve a request: not all are down, ejected, drained or at weight
     /// 0.
-    pub(crate) fn has_available_backend(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_available_backend(&self) -> bool {
         self.view.load().has_available_backend()
     }
 

@@ -14,7 +14,7 @@ use crate::upstream::backend::PoolBackend;
 use crate::upstream::health_checks::check::CheckOutcome;
 use crate::upstream::health_checks::checker::CheckedPool;
 use crate::upstream::plan::{BackendProtocol, CheckTls, PoolPlan};
-use crate::upstream::state::BackendEntry;
+use crate::upstream::state::{BackendEntry, LatestCheck};
 
 impl CheckedPool for PoolInner {
     fn plan(&self) -> &PoolPlan {
@@ -82,6 +82,8 @@ impl CheckedPool for PoolInner {
             }
         };
         let healthy = response == CheckResponse::Positive;
+        let started_at = now.checked_sub(elapsed).unwrap_or(now);
+        entry.health.latest_check = Some(LatestCheck { started_at, has_passed: healthy });
         let has_new_standing = self.record_response(entry, response, now);
         let is_first =
             std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();

@@ -293,6 +293,9 @@ impl PoolInner {
         }
         state.exclusions = None;
         state.assign_standbys(&self.plan);
+        if self.plan.active_standby {
+            state.restrict_to_active(&self.plan);
+        }
         self.publish_set(state, now, backends_changed);
         // Readiness never reverts. A backend that is added later is checked before use anyway.
         if !self.ready.initialized() && state.is_ready(&self.plan) {

@@ -25,6 +25,7 @@ use super::selection::sticky_backend::StickyBackend;
 use super::selection::subset::{BackendFilter, Subset};
 use super::waiting::ticket::Ticket;
 
+mod active;
 mod costly_moves;
 mod failures;
 mod flows;

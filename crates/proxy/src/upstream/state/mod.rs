@@ -1,6 +1,7 @@
 //! The mutable state from which a pool's backend set is computed. [`super::inner`] owns the lock
 //! and publishes the result.
 
+mod active;
 mod ejection;
 mod order_keys;
 mod rotation;
@@ -23,6 +24,7 @@ use tidegate_http::RequestCounts;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+pub(super) use self::active::{ActiveBackend, LatestCheck};
 use super::backend::PoolBackend;
 use super::health_checks::checker::Subscription;
 use super::health_checks::verdict_entry::VerdictEntry;
@@ -65,6 +67,8 @@ pub(super) struct PoolState {
     pub(super) merge_drains: HashSet<Endpoint>,
     /// The drained backends that also lose their sticky clients.
     pub(super) dismissed: HashSet<Endpoint>,
+    /// The choice of an `active_standby` pool, once it has one.
+    pub(super) active: Option<ActiveBackend>,
     /// The time at which a retryable request was last seen.
     pub(super) last_retryable_at: Option<Instant>,
     /// The pool was replaced or dropped, and ignores further changes.
@@ -102,6 +106,7 @@ pub(super) struct BackendEntry {
 pub(super) struct BackendHealth {
     pub(super) tracker: HealthTracker,
     pub(super) checks: CheckHistory,
+    pub(super) latest_check: Option<LatestCheck>,
     /// The role that the server last reported; `None` while it is down.
     pub(super) role: Option<ServerRole>,
     /// The backend receives no clients even if it is healthy. Assigned before each publication.
@@ -464,6 +469,7 @@ impl PoolState {
             if check_changed(&entry.backend.name) {
                 previous.health.tracker.reset();
                 previous.health.checks = CheckHistory::default();
+                previous.health.latest_check = None;
                 previous.health.was_healthy = None;
                 previous.health.has_new_check = true;
             }

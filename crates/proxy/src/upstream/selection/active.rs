@@ -1,0 +1,67 @@
+//! Switches an `active_standby` pool to the backend that the cluster has chosen.
+
+use tidegate_base::common::events::EventKind;
+use tidegate_base::common::{BackendSocket, time};
+use tidegate_base::health::active::{Choice, PoolView};
+
+use crate::upstream::passive_health::session_health::CutReason;
+use crate::upstream::pool::Pool;
+use crate::upstream::state::ActiveBackend;
+
+const LOG_TARGET: &str = "tidegate::upstream::active";
+
+impl Pool {
+    /// This node's input to the choice of the active backend.
+    #[doc(hidden)]
+    pub fn active_view(&self) -> PoolView {
+        self.inner().state.lock().active_view(&self.inner().plan)
+    }
+
+    /// The address of the chosen backend, whether or not this node can reach it.
+    #[doc(hidden)]
+    pub fn active_address(&self) -> Option<BackendSocket> {
+        let state = self.inner().state.lock();
+        Some(state.active.as_ref()?.counters.as_ref()?.address.clone())
+    }
+
+    /// Sends new connections to the backend of `choice`, and resets the connections to all others.
+    #[doc(hidden)]
+    pub fn follow_choice(&self, choice: Choice) {
+        let pool = self.inner();
+        let mut state = pool.state.lock();
+        if state.closed {
+            return;
+        }
+        if let Some(active) = &mut state.active
+            && active.choice.backend == choice.backend
+        {
+            active.choice = choice;
+            return;
+        }
+        let since = time::now();
+        let former = state.active.replace(ActiveBackend { choice, since, counters: None });
+        pool.publish_if_changed(&mut state, since, false);
+
+        // This time follows the publication, so it covers every dial that used the previous set.
+        let now = time::now();
+        for entry in state.backends() {
+            entry.check_now();
+            if entry.backend.id != choice.backend {
+                let reason =
+                    if state.is_drained(entry) { CutReason::Drained } else { CutReason::Down };
+                pool.cut_sessions(&entry.backend.counters, reason, now);
+                continue;
+            }
+            let (rule, address) = (&pool.plan.rule, entry.address());
+            tracing::info!(target: LOG_TARGET, %rule, %address, "backend is active");
+            if former.is_some() {
+                pool.emit_event(EventKind::BackendChanged, entry, "is now the active backend");
+            }
+        }
+        if let Some(counters) = former.and_then(|former| former.counters)
+            && state.owner(&counters.address).is_none()
+        {
+            pool.cut_sessions(&counters, CutReason::Drained, now);
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Restricts an `active_standby` pool to its chosen backend, and describes the alternatives.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tidegate_base::health::active::{Candidate, Choice, Claim, Observation, PoolView};
+use tidegate_base::health::{CombinedVerdict, Role, ServerRole, Verdict};
+
+use super::{BackendEntry, PoolState};
+use crate::upstream::backend::BackendCounters;
+use crate::upstream::plan::PoolPlan;
+
+/// The choice that a pool follows. It persists across reloads.
+#[derive(Clone, Debug)]
+pub(in crate::upstream) struct ActiveBackend {
+    pub(in crate::upstream) choice: Choice,
+    /// When this node switched to the backend.
+    pub(in crate::upstream) since: Instant,
+    /// Set once the pool has listed the backend. It allows a reset of the connections even after
+    /// the backend is removed.
+    pub(in crate::upstream) counters: Option<Arc<BackendCounters>>,
+}
+
+/// The latest conclusive health check of a backend.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::upstream) struct LatestCheck {
+    pub(in crate::upstream) started_at: Instant,
+    pub(in crate::upstream) has_passed: bool,
+}
+
+impl PoolState {
+    /// Makes every backend except the active one a standby. Call this after `assign_standbys`.
+    pub(in crate::upstream) fn restrict_to_active(&mut self, plan: &PoolPlan) {
+        let id = match &self.active {
+            Some(active) => Some(active.choice.backend),
+            None => self.provisional_backend(plan),
+        };
+        for entry in self.listed.iter_mut().flat_map(|listed| &mut listed.entries) {
+            let is_active = Some(entry.backend.id) == id;
+            entry.health.is_standby = !is_active || entry.role_rank(plan).is_none();
+            if is_active && let Some(active) = &mut self.active {
+                active.counters = Some(Arc::clone(&entry.backend.counters));
+            }
+        }
+    }
+
+    pub(in crate::upstream) fn active_view(&self, plan: &PoolPlan) -> PoolView {
+        let mut view = PoolView {
+            choice: self.active.as_ref().map(|active| active.choice),
+            candidates: Vec::new(),
+            has_unresolved_names: !self.unresolved_names().is_empty(),
+        };
+        let mut entries: Vec<_> = self.backends().collect();
+        entries.sort_by_key(|entry| entry.backend.rank);
+        for entry in entries {
+            view.candidates.push(Candidate {
+                id: entry.backend.id,
+                observation: self.observe(entry, plan),
+                is_withdrawn: self.is_withdrawn(entry),
+            });
+        }
+        if let Some(ActiveBackend { choice, counters: Some(_), .. }) = &self.active
+            && view.candidate(choice.backend).is_none()
+        {
+            view.candidates.push(Candidate {
+                id: choice.backend,
+                observation: Observation::Down,
+                // A name that has lost its address may have done so only on this node.
+                is_withdrawn: !view.has_unresolved_names,
+            });
+        }
+        view
+    }
+
+    /// The likely first choice. It serves while the nodes decide, so that a reload that enables
+    /// `active_standby` rejects no clients.
+    fn provisional_backend(&self, plan: &PoolPlan) -> Option<u64> {
+        self.backends()
+            .filter(|entry| !entry.health.is_standby && !self.is_withdrawn(entry))
+            .filter(|entry| entry.combined_verdict(plan) == CombinedVerdict::Good)
+            .min_by_key(|entry| (is_donor(entry), entry.backend.rank))
+            .map(|entry| entry.backend.id)
+    }
+
+    fn is_withdrawn(&self, entry: &BackendEntry) -> bool {
+        self.is_drained(entry) || entry.backend.weight == 0
+    }
+
+    fn observe(&self, entry: &BackendEntry, plan: &PoolPlan) -> Observation {
+        if plan.check.kind.is_some() {
+            let Some(check) = entry.health.latest_check else { return Observation::Pending };
+            // A peer may have seen a promotion first. Older results would undo its decision.
+            if self.active.as_ref().is_some_and(|active| check.started_at < active.since) {
+                return Observation::Pending;
+            }
+            match (entry.health.tracker.own(), check.has_passed) {
+                (Some(Verdict::Up), true) => {}
+                (Some(Verdict::Down), false) => return Observation::Down,
+                _ => return Observation::Pending,
+            }
+        }
+        match entry.role_rank(plan) {
+            Some(rank) => Observation::Up(Claim {
+                holds_lock: plan.role == Some(Role::Primary)
+                    && entry.health.role.is_some_and(ServerRole::holds_lock),
+                rank,
+                is_preferred: !is_donor(entry),
+            }),
+            None if entry.is_demoted(plan) => Observation::Demoted,
+            None => Observation::Pending,
+        }
+    }
+}
+
+fn is_donor(entry: &BackendEntry) -> bool {
+    entry.health.role.is_some_and(ServerRole::is_donor)
+}
