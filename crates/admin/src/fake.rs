@@ -82,6 +82,7 @@ impl FakeNode {
                     ..GossipStatus::default()
                 }),
                 bans: 2,
+                active_backends: Default::default(),
                 overlay: vec![BackendOverride {
                     rule: "web".into(),
                     backend: "10.0.0.8:8081".into(),

@@ -207,9 +207,9 @@ fn assert_declared_and_private(node: &Member) {
     }
 }
 
-/// The items that a running node keeps on its disk.
+/// The items that a running member of a cluster keeps on its disk.
 fn lasting_items() -> impl Iterator<Item = &'static Item> {
-    ITEMS.iter().filter(|item| item.repair != Repair::Never)
+    ITEMS.iter().filter(|item| item.repair != Repair::Never && **item != registry::ACTIVE_BACKENDS)
 }
 
 #[track_caller]

@@ -1,5 +1,6 @@
 //! The state of one node: its configuration, certificates, tickets and gossip.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,9 @@ pub struct Status {
     /// Backend overrides.
     #[serde(default)]
     pub overlay: Vec<BackendOverride>,
+    /// The address of the active backend of each `active_standby` pool; omitted if there are none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub active_backends: BTreeMap<String, String>,
     /// Why watched files, such as TLS files, failed to load, one error per line; `None` if all are in use.
     #[serde(default)]
     pub certificates_fault: Option<String>,

@@ -40,6 +40,9 @@ pub fn render_status(view: &Status) -> String {
     for (index, backend_override) in view.overlay.iter().enumerate() {
         lines.add(if index == 0 { "overrides" } else { "" }, &describe_override(backend_override));
     }
+    for (index, (pool, address)) in view.active_backends.iter().enumerate() {
+        lines.add(if index == 0 { "active" } else { "" }, &format!("{address} in {pool}"));
+    }
     if let Some(age) = view.tickets.sealing_s {
         let shared =
             if view.tickets.shared { "shared over encrypted gossip" } else { "local to this node" };

@@ -132,6 +132,21 @@ pub(super) fn check_node_settings(facts: &Facts) -> CheckResult {
     Ok(differences.map(finding).collect())
 }
 
+/// Warns that each of two nodes chooses the active backend alone during a partition. A cluster of two
+/// can be deliberate, so this is not a finding.
+pub(super) fn split_writes_note(facts: &Facts) -> Option<String> {
+    let status = &facts.node.as_ref().ok()?.status;
+    let gossip = status.gossip.as_ref()?;
+    if gossip.alive + gossip.failed != 2 || status.active_backends.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "a partition between the two nodes can split the writes of {}, because each node then \
+         chooses the active backend alone; add a third node",
+        humanize::short_list(status.active_backends.keys().map(String::as_str))
+    ))
+}
+
 /// Whether datagrams arrived recently. A partitioned node tries to rejoin at least every 10 s.
 fn has_recent_datagrams(link: &AbsentPeerLink) -> bool {
     link.heard_s.is_some_and(|age_s| age_s < 15.0)

@@ -193,6 +193,7 @@ pub fn run_checks(facts: &Facts) -> Report {
         skipped: Vec::new(),
         notes: gossip_keys::notes(facts),
     };
+    report.notes.extend(cluster::split_writes_note(facts));
     for (check, run) in CHECKS {
         match run(facts) {
             Ok(findings) if findings.is_empty() => report.fine.push(check),

@@ -23,6 +23,7 @@ use crate::change::moved_pools::PoolLayout;
 use crate::change::obsolete_overrides::ObsoleteOverrides;
 use crate::change::shared_config::SharedConfig;
 use crate::peers::peer_calls::{PeerQuery, ResponseEnvelope, to_json};
+use crate::services::active_backends::ActiveBackends;
 use crate::services::attendance::Attendance;
 use crate::services::credential_files::CredentialSync;
 use crate::services::floating_ips::FloatingIpService;
@@ -42,6 +43,7 @@ pub(crate) struct QueryServer {
     pub(crate) key_comparison: Arc<KeyComparison>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
     pub(crate) attendance: Arc<Attendance>,
+    pub(crate) active_backends: Arc<ActiveBackends>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) purge_service: Arc<PurgeService>,
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
@@ -111,6 +113,7 @@ impl QueryServer {
             PeerQuery::KeyMarks { start } => to_json(&self.credential_files.marks_for_peer(start)),
             PeerQuery::Webhook { id, checksum } => to_json(&self.notifier.report(&id, &checksum)),
             PeerQuery::Attendance(summary) => to_json(&self.attendance.respond(summary)),
+            PeerQuery::ActiveBackends => to_json(&self.active_backends.report()?),
             PeerQuery::GossipKeys => to_json(&self.key_comparison.local_fingerprints()),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => {

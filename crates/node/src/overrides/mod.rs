@@ -6,6 +6,7 @@
 
 pub(crate) mod backend_overrides;
 pub(crate) mod bans;
+pub(crate) mod choices;
 pub(crate) mod pools;
 pub(crate) mod resolved_names;
 pub(crate) mod split_overrides;

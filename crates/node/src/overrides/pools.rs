@@ -13,9 +13,10 @@ use tidegate_cluster::overrides::{
 use tidegate_config::Plan;
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::Source;
+use tokio::sync::Notify;
 
-use super::backend_overrides;
 use super::split_overrides::{self, SplitRoute};
+use super::{backend_overrides, choices};
 use crate::change::moved_pools::{self, SupersededOverride};
 use crate::change::route_table::RouteTable;
 use crate::state::ActiveConfig;
@@ -30,6 +31,8 @@ pub(crate) struct PoolOverrides {
     closing_drains: Mutex<HashMap<BackendRef, u64>>,
     /// Serializes updates of the pools' drained backends, so that the latest state wins.
     pool_update_lock: Mutex<()>,
+    /// Wakes the task that chooses the active backends.
+    pub(crate) choice_inputs_changed: Arc<Notify>,
 }
 
 impl PoolOverrides {
@@ -39,6 +42,7 @@ impl PoolOverrides {
             overrides,
             closing_drains: Mutex::default(),
             pool_update_lock: Mutex::default(),
+            choice_inputs_changed: Arc::default(),
         }
     }
 
@@ -111,7 +115,7 @@ impl PoolOverrides {
         })
     }
 
-    /// Updates the added and drained backends of each pool in `snapshot`.
+    /// Updates the added, drained and active backends of each pool in `snapshot`.
     pub(crate) fn sync_pool_overrides(&self, plan: &Plan, snapshot: &Snapshot) {
         self.update_added_backends(plan, snapshot);
         // Hold the lock throughout, or an older state might be set last.
@@ -144,6 +148,10 @@ impl PoolOverrides {
             }
         }
         *previous = closing_drains;
+        if choices::active_standby_pools(snapshot).next().is_some() {
+            choices::apply(&self.overrides, snapshot);
+            self.choice_inputs_changed.notify_one();
+        }
     }
 
     /// The configured plan with the overrides applied.

@@ -93,6 +93,8 @@ pub(crate) enum PeerQuery {
     MaintenanceRecords(Vec<MaintenanceRecord>),
     /// Whether the node is ready, and is not about to enter maintenance.
     StaysReady,
+    /// The node's views of its `active_standby` pools.
+    ActiveBackends,
 }
 
 /// The sender of [`PeerQuery::Attendance`]. The field names are a wire format.

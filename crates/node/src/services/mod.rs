@@ -1,6 +1,7 @@
 //! The services of a node, and the state that they exchange in an upgrade.
 
 pub(crate) mod acme;
+pub(crate) mod active_backends;
 pub(crate) mod attendance;
 pub(crate) mod auto_bans;
 pub(crate) mod cache;

@@ -1,5 +1,6 @@
 //! Pools, their sources and their failures.
 
+mod active_standby;
 pub(super) mod backend_down;
 mod discovery;
 mod failover;

@@ -27,6 +27,7 @@ use crate::change::summary::keys_requiring_restart;
 use crate::lifecycle::upgrade::{OldProcesses, ProcessGroup};
 use crate::overrides::backend_overrides::OverrideEntry;
 use crate::overrides::bans::BanEnforcer;
+use crate::overrides::choices::active_standby_pools;
 use crate::overrides::pools::PoolOverrides;
 use crate::services::acme::Acme;
 use crate::services::attendance::Attendance;
@@ -115,6 +116,11 @@ impl StatusView {
         differs_from.extend(members.drifting_peers().map(|peer| peer.name.clone()));
         differs_from.sort_by(|a, b| tidegate_admin::humanize::natural_order(a, b));
         differs_from.dedup();
+        let active_backends = active_standby_pools(&self.config.snapshot())
+            .filter_map(|pool| {
+                Some((pool.plan().rule.to_string(), pool.active_address()?.to_string()))
+            })
+            .collect();
         api_types::Status {
             node: self.name.to_string(),
             version: tidegate_base::common::version::version().to_owned(),
@@ -122,6 +128,7 @@ impl StatusView {
             ready: ready.is_ok(),
             not_ready: ready.err().unwrap_or_default(),
             maintenance: self.maintenance.is_enabled(),
+            active_backends,
             config: api_types::ConfigStatus {
                 not_kept: self.last_good_writes.last_error(),
                 waits_for_restart: keys_requiring_restart(

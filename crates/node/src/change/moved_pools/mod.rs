@@ -22,6 +22,7 @@ pub(crate) use self::store::LayoutStore;
 use super::moves::moves_between;
 use super::route_table::{RouteTable, is_upstream};
 use crate::overrides::backend_overrides::value_for;
+use crate::overrides::choices::active_standby_pools;
 
 /// An override that stayed behind when its backend moved, and one of its copies.
 pub(crate) struct SupersededOverride {
@@ -58,6 +59,16 @@ pub(crate) fn adopt_connections(previous: &Snapshot, next: &Snapshot) {
             && let (Some(removed), Some(pool)) = (old.get(&from), new.get(&to))
         {
             pool.adopt_connections(removed);
+        }
+    }
+    // A failover must also reset the connections from before a rule was renamed.
+    for removed in
+        active_standby_pools(previous).filter(|pool| !new.contains_key(&pool.plan().rule))
+    {
+        for pool in active_standby_pools(next).filter(|pool| !old.contains_key(&pool.plan().rule)) {
+            if pool.active_address() == removed.active_address() {
+                pool.adopt_connections(removed);
+            }
         }
     }
 }

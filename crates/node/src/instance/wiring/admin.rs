@@ -282,6 +282,7 @@ impl Admin {
             commands: commands.clone(),
         });
         let query_server = Arc::new(QueryServer {
+            active_backends: features.active_backends.clone(),
             attendance: features.attendance.clone(),
             key_comparison: changes.key_comparison.clone(),
             credential_files: features.credential_files.clone(),

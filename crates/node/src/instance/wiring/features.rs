@@ -7,6 +7,7 @@ use super::serving::Serving;
 use super::stores::Stores;
 use crate::admin::tail::TailService;
 use crate::services::acme::AcmeService;
+use crate::services::active_backends::{ActiveBackendDeps, ActiveBackends};
 use crate::services::attendance::{Attendance, AttendanceDeps};
 use crate::services::credential_files::CredentialSync;
 use crate::services::credentials::CredentialService;
@@ -24,6 +25,7 @@ pub(crate) struct Features {
     pub(crate) purge_service: Arc<PurgeService>,
     pub(crate) maintenance_control: Arc<MaintenanceControl>,
     pub(crate) attendance: Arc<Attendance>,
+    pub(crate) active_backends: Arc<ActiveBackends>,
     pub(crate) floating_ip_monitor: Arc<FloatingIpMonitor>,
     pub(crate) acme_service: Arc<AcmeService>,
     pub(crate) credentials: Arc<CredentialService>,
@@ -67,6 +69,16 @@ impl Features {
             events: core.rule_deps.events.clone(),
             maintenance: stores.maintenance.clone(),
             acceptor: stores.shared_config.as_ref().map(|shared| shared.acceptor.clone()),
+        }));
+        let active_backends = Arc::new(ActiveBackends::new(ActiveBackendDeps {
+            phase: core.phase.clone(),
+            config: core.config.clone(),
+            cluster: core.cluster.clone(),
+            peers: core.peers.clone(),
+            overrides: core.overrides.clone(),
+            pool_overrides: serving.pool_overrides.clone(),
+            attendance: attendance.clone(),
+            readiness: serving.readiness.clone(),
         }));
         let floating_ip_monitor = Arc::new(FloatingIpMonitor {
             phase: core.phase.clone(),
@@ -173,6 +185,7 @@ impl Features {
             purge_service,
             maintenance_control,
             attendance,
+            active_backends,
             floating_ip_monitor,
             acme_service,
             credentials,

@@ -97,6 +97,7 @@ pub(super) fn services(
         Box::new(changes.shared_config_service.clone()),
         Box::new(features.maintenance_control.clone()),
         Box::new(features.attendance.clone()),
+        Box::new(features.active_backends.clone()),
         Box::new(features.floating_ip_monitor.clone()),
         Box::new(features.acme_service.clone()),
         Box::new(features.credentials.clone()),

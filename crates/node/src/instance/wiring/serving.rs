@@ -37,6 +37,7 @@ impl Serving {
             maintenance: stores.maintenance.clone(),
             discovery: stores.discovery.clone(),
             credentials: stores.credentials.clone(),
+            active_backend_error: Default::default(),
             key_check: Arc::new(KeyCheck::new(
                 core.config.clone(),
                 core.cluster.clone(),

@@ -35,11 +35,12 @@ pub(super) fn list(snapshot: &Snapshot, addresses: &[IpAddr]) -> Vec<(IpAddr, Po
     lists
 }
 
-/// Whether `backend` has a weight and passes its health checks. An ejected backend counts as
+/// Whether `backend` is in use and passes its health checks. An ejected backend counts as
 /// healthy, because ejection results from traffic, and would recur on any node that took the
 /// address.
 fn is_healthy(backend: &BackendStatus) -> bool {
     matches!(backend.state, BackendState::Up | BackendState::Ejected)
         && backend.weight > 0
+        && !backend.is_standby
         && backend.own.is_none_or(|own| own.verdict != Verdict::Down)
 }

@@ -5,6 +5,7 @@ mod key_evidence;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidegate_cluster::Cluster;
 use tidegate_discovery::Watches;
 
@@ -26,6 +27,8 @@ pub(crate) struct Readiness {
     pub(crate) discovery: Arc<Watches>,
     pub(crate) credentials: Arc<CredentialStore>,
     pub(crate) key_check: Arc<KeyCheck>,
+    /// Set while this node cannot use an active backend, and a peer can replace it.
+    pub(crate) active_backend_error: Mutex<Option<String>>,
 }
 
 impl Readiness {
@@ -54,6 +57,7 @@ impl Readiness {
                 );
             }
         }
+        reasons.extend(self.active_backend_error.lock().clone());
         reasons.extend(self.key_check.not_ready_reason());
         reasons.extend(self.discovery.not_ready_reason());
         reasons.extend(self.credentials.not_ready_reason(&self.config.plan()));
@@ -94,6 +98,7 @@ mod tests {
             maintenance,
             discovery: watches,
             credentials: Arc::new(credentials),
+            active_backend_error: Mutex::default(),
         };
         assert!(readiness.check_ready().unwrap_err()[0].starts_with("starting"));
         phase.start_serving();

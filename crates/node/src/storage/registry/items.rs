@@ -11,6 +11,7 @@ pub const ITEMS: &[Item] = &[
     PURGES,
     MEMBERS,
     MAINTENANCE,
+    ACTIVE_BACKENDS,
     WEBHOOKS,
     REVISIONS,
     REVISION_MARKER,
@@ -102,6 +103,16 @@ pub const MAINTENANCE: Item = Item {
     repair: Repair::Monitor,
     damage: Damage::SetAside,
     backup: Backup::Omit,
+};
+
+/// Only a standalone node has this file. In a cluster, [`NODE_STATE`] contains the choices.
+pub const ACTIVE_BACKENDS: Item = Item {
+    name: "active-backends.json",
+    contents: "the active backends",
+    scope: Scope::Cluster,
+    repair: Repair::Monitor,
+    damage: Damage::SetAside,
+    backup: Backup::Copy { except: &[] },
 };
 
 /// The reported problems and the queue of each webhook.

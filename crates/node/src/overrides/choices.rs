@@ -1,0 +1,48 @@
+//! Applies the stored choices of active backends to the pools.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use tidegate_base::common::{RuleName, time};
+use tidegate_base::health::active::Choice;
+use tidegate_cluster::overrides::{OverrideStore, Overrides};
+use tidegate_proxy::Snapshot;
+use tidegate_proxy::upstream::Pool;
+
+/// The pools that use one backend at a time.
+pub(crate) fn active_standby_pools(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Pool>> {
+    snapshot.pools().filter(|pool| pool.plan().active_standby)
+}
+
+/// Makes each pool of `snapshot` follow its choice.
+pub(super) fn apply(overrides: &Overrides, snapshot: &Snapshot) {
+    let choices = overrides.with_store(OverrideStore::choices);
+    for pool in active_standby_pools(snapshot) {
+        let name = &pool.plan().rule;
+        if let Some(choice) = choices.get(name) {
+            pool.follow_choice(*choice);
+        } else if let Some(choice) = choice_before_rename(pool, &choices, snapshot)
+            && overrides.issue_choice(time::now(), name, choice).is_ok()
+        {
+            pool.follow_choice(choice);
+        }
+    }
+}
+
+/// A pool without a choice continues with the active backend of a pool that no longer exists.
+/// Otherwise, renaming a rule or moving its backends to an upstream would cause a failback.
+fn choice_before_rename(
+    pool: &Pool,
+    choices: &HashMap<RuleName, Choice>,
+    snapshot: &Snapshot,
+) -> Option<Choice> {
+    let running: HashSet<_> = snapshot.pools().map(|pool| &pool.plan().rule).collect();
+    let view = pool.active_view();
+    choices
+        .iter()
+        .filter(|(name, choice)| {
+            !running.contains(name) && view.candidate(choice.backend).is_some()
+        })
+        .map(|(_, choice)| *choice)
+        .max()
+}

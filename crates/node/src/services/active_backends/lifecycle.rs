@@ -1,0 +1,85 @@
+//! Restores the choices at startup, and runs the rounds.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidegate_admin::api_types::ProblemKind;
+use tidegate_base::common::time;
+use tokio::time::timeout;
+
+use super::{ActiveBackends, store};
+use crate::admin::problems::ProblemCause;
+use crate::overrides::choices::active_standby_pools;
+use crate::services::{Drain, Hook, Service, Startup, done};
+use crate::state::Tasks;
+use crate::storage::state_file::StateFile;
+
+/// How often the results of the health checks are read.
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum time by which a silent peer can delay the startup.
+const STARTUP_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Service for Arc<ActiveBackends> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        match step {
+            Startup::Created => store::restore(&self.file),
+            Startup::Joined => return Box::pin(catch_up(self)),
+            Startup::Complete => {
+                tasks.spawn("active backends", run(Arc::downgrade(self)));
+            }
+            _ => {}
+        }
+        done()
+    }
+
+    fn drain<'a>(&'a self, step: Drain) -> Hook<'a> {
+        match step {
+            Drain::Idle { .. } => Box::pin(self.file.flush()),
+            _ => done(),
+        }
+    }
+
+    fn state_file(&self) -> Option<Arc<StateFile>> {
+        if self.deps.cluster.is_none() { Some(self.file.clone()) } else { None }
+    }
+
+    fn problems(&self) -> Vec<ProblemCause> {
+        let error = self.blocked.lock().describe(time::now());
+        vec![(ProblemKind::Other, "failover is blocked", error, "Blocked-failover")]
+    }
+}
+
+/// Adopts the peers' choices before the node accepts its first client.
+async fn catch_up(service: &Arc<ActiveBackends>) {
+    if active_standby_pools(&service.deps.config.snapshot()).next().is_none() {
+        return;
+    }
+    let queries = service.connected_peers().into_iter().map(|peer| Arc::clone(service).query(peer));
+    let _ = timeout(STARTUP_TIMEOUT, join_all(queries)).await;
+    let now = time::now();
+    for report in service.reports.lock().current(now) {
+        for (pool, view) in &report.views {
+            if let Some(choice) = view.choice {
+                // If the store is full, the first round reports that.
+                let _ = service.deps.overrides.issue_choice(now, &pool.as_str().into(), choice);
+            }
+        }
+    }
+    service.apply_choices();
+}
+
+/// Runs until the node is dropped, and sleeps while no pool uses `active_standby`.
+async fn run(service: Weak<ActiveBackends>) {
+    while let Some(service) = service.upgrade() {
+        let changed = Arc::clone(&service.deps.pool_overrides.choice_inputs_changed);
+        // An old process only follows the choices. It keeps polling, because its upgrade can fail.
+        let keeps_polling = service.deps.phase.is_superseded() || service.run_round();
+        drop(service);
+        if keeps_polling {
+            let _ = timeout(ROUND_INTERVAL, changed.notified()).await;
+        } else {
+            changed.notified().await;
+        }
+    }
+}

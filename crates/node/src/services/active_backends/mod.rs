@@ -1,0 +1,61 @@
+//! Moves the active backend of each `active_standby` pool.
+//!
+//! ```text
+//! local checks ───┬─▶ decide ─▶ override row ─▶ pools of all nodes and of their old processes
+//! peers' reports ─┘
+//! ```
+//!
+//! A node queries its peers only while one of its pools is unsettled. The gossiped health votes
+//! would not suffice, because they contain neither the roles nor the choice that they refer to.
+
+mod conditions;
+mod lifecycle;
+mod reports;
+mod rounds;
+mod store;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tidegate_cluster::Cluster;
+use tidegate_cluster::overrides::Overrides;
+
+use self::conditions::Conditions;
+use self::reports::PeerReports;
+use self::store::ChoiceFile;
+use super::attendance::Attendance;
+use super::readiness::Readiness;
+use crate::overrides::pools::PoolOverrides;
+use crate::peers::peer_calls::PeerClient;
+use crate::state::{ActiveConfig, Phase};
+
+/// The handles that [`ActiveBackends`] uses.
+pub(crate) struct ActiveBackendDeps {
+    pub(crate) phase: Arc<Phase>,
+    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) overrides: Arc<Overrides>,
+    pub(crate) pool_overrides: Arc<PoolOverrides>,
+    pub(crate) attendance: Arc<Attendance>,
+    pub(crate) readiness: Arc<Readiness>,
+}
+
+/// Takes part in the cluster's choice of active backends.
+pub(crate) struct ActiveBackends {
+    deps: ActiveBackendDeps,
+    file: ChoiceFile,
+    reports: Mutex<PeerReports>,
+    /// The pools whose choice cannot move.
+    blocked: Mutex<Conditions>,
+    /// The pools whose active backend a peer serves, while this node cannot.
+    cut_off: Mutex<Conditions>,
+}
+
+impl ActiveBackends {
+    pub(crate) fn new(deps: ActiveBackendDeps) -> Self {
+        let file = store::create(&deps.config.boot_plan, deps.overrides.clone());
+        let (reports, blocked, cut_off) = Default::default();
+        ActiveBackends { deps, file, reports, blocked, cut_off }
+    }
+}

@@ -1,0 +1,155 @@
+//! One round of the service: query the peers, decide, and update the node's readiness.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tidegate_base::common::{NodeName, time};
+use tidegate_base::health::active::{Decision, Electorate, PoolView, decide};
+use tidegate_proxy::Snapshot;
+
+use super::ActiveBackends;
+use super::reports::Report;
+use crate::overrides::choices::active_standby_pools;
+use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+
+/// A failover is reported as blocked after this time, which covers one failed query.
+const BLOCKED_AFTER: Duration = Duration::from_secs(3);
+/// Allows for the jitter of a peer's checks and for the age of its report.
+const YIELD_MARGIN: Duration = Duration::from_secs(1);
+
+impl ActiveBackends {
+    /// Responds to a peer's query.
+    pub(crate) fn report(&self) -> Result<Report, String> {
+        let snapshot = self.deps.config.snapshot();
+        // An empty report would exclude this node from the voters.
+        if snapshot.rules.is_empty() {
+            return Err("has no rules yet".to_owned());
+        }
+        Ok(Report {
+            views: views(&snapshot),
+            served: served_pools(&snapshot),
+            is_ready: self.deps.readiness.check_ready().is_ok(),
+        })
+    }
+
+    /// Runs a round, and returns whether the node has any `active_standby` pool.
+    pub(super) fn run_round(self: &Arc<Self>) -> bool {
+        let (now, snapshot) = (time::now(), self.deps.config.snapshot());
+        let (views, members) = (views(&snapshot), self.connected_peers());
+        let mut reports = self.reports.lock();
+        for peer in reports.start_queries(now, &members, &views) {
+            tokio::spawn(Arc::clone(self).query(peer));
+        }
+        if reports.finish_waiting(now) {
+            let reports = reports.current(now);
+            self.move_choices(now, &views, &reports, members.len() + 1);
+            self.update_readiness(now, &snapshot, &reports);
+        }
+        !views.is_empty()
+    }
+
+    pub(super) fn connected_peers(&self) -> Vec<NodeName> {
+        let Some(cluster) = &self.deps.cluster else { return Vec::new() };
+        let members = cluster.members();
+        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        peers.map(|member| member.name.clone()).collect()
+    }
+
+    /// Fetches the report of `peer`, and requests another round.
+    pub(super) async fn query(self: Arc<Self>, peer: NodeName) {
+        let mut responses =
+            self.deps.peers.call_peers(Some(&peer), &PeerQuery::ActiveBackends).await;
+        let report = match responses.pop() {
+            // An older version cannot have such pools.
+            Some(response) if is_unsupported(&response) => Some(Report::default()),
+            Some(response) => response.result.ok().and_then(|body| parse_envelope(&body).ok()),
+            None => None,
+        };
+        self.reports.lock().record(time::now(), peer, report);
+        self.deps.pool_overrides.choice_inputs_changed.notify_one();
+    }
+
+    pub(super) fn apply_choices(&self) {
+        let config = &self.deps.config;
+        self.deps.pool_overrides.sync_pool_overrides(&config.plan(), &config.snapshot());
+    }
+
+    fn move_choices(
+        &self,
+        now: Instant,
+        views: &BTreeMap<String, PoolView>,
+        reports: &[&Report],
+        connected: usize,
+    ) {
+        let (mut blocked, mut has_issued) = (Vec::new(), false);
+        for (pool, local) in views.iter().filter(|(_, view)| !view.is_settled()) {
+            let peers: Vec<_> =
+                reports.iter().filter_map(|report| report.views.get(pool)).collect();
+            // A node without the pool has no vote, for example while a new rule is rolled out.
+            let abstentions = reports.len() - peers.len();
+            let voters = self.deps.attendance.voter_count().max(connected) - abstentions;
+            let electorate = Electorate { voters, connected: connected - abstentions };
+            let obstacle = match decide(local, &peers, electorate) {
+                Decision::Keep => continue,
+                Decision::LacksMajority => format!(
+                    "no majority of the {voters} nodes responds; if the other nodes are down, \
+                     switch with `tidegate drain` of the active backend"
+                ),
+                Decision::Issue(choice) => {
+                    match self.deps.overrides.issue_choice(now, &pool.as_str().into(), choice) {
+                        Ok(()) => {
+                            has_issued = true;
+                            continue;
+                        }
+                        Err(error) => error.to_string(),
+                    }
+                }
+            };
+            blocked.push((format!("in {pool}, {obstacle}"), now + BLOCKED_AFTER));
+        }
+        self.blocked.lock().update(blocked);
+        if has_issued {
+            self.apply_choices();
+            self.file.mark_changed();
+        }
+    }
+
+    /// Makes the node unready while it cannot use an active backend and a peer can replace it.
+    fn update_readiness(&self, now: Instant, snapshot: &Snapshot, reports: &[&Report]) {
+        let mut cut_off = Vec::new();
+        for pool in active_standby_pools(snapshot).filter(|pool| !pool.has_available_backend()) {
+            let (name, check) = (pool.plan().rule.to_string(), &pool.plan().check);
+            if !reports.iter().any(|report| report.served.contains(&name)) {
+                continue;
+            }
+            let served = served_pools(snapshot);
+            if reports.iter().any(|report| report.can_take_over(&name, &served)) {
+                // If the backend itself has failed, the peers notice that within one more check.
+                let due_at = now + check.interval + check.timeout + YIELD_MARGIN;
+                let reason = format!("cannot reach the active backend of {name}, but a peer can");
+                cut_off.push((reason, due_at));
+            }
+        }
+        let mut conditions = self.cut_off.lock();
+        conditions.update(cut_off);
+        *self.deps.readiness.active_backend_error.lock() = conditions.describe(now);
+    }
+}
+
+fn views(snapshot: &Snapshot) -> BTreeMap<String, PoolView> {
+    active_standby_pools(snapshot)
+        .map(|pool| (pool.plan().rule.to_string(), pool.active_view()))
+        .collect()
+}
+
+/// The names of the pools that clients use, and in which this node has a usable backend.
+fn served_pools(snapshot: &Snapshot) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for pool in snapshot.pools().filter(|pool| !pool.plan().is_mirror) {
+        if pool.has_available_backend() && !snapshot.idle_pools().contains(pool) {
+            names.insert(pool.plan().rule.to_string());
+        }
+    }
+    names
+}

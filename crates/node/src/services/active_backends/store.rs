@@ -1,0 +1,60 @@
+//! Saves the choices of a standalone node. In a cluster, they are saved with the other overrides.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_base::common::time;
+use tidegate_base::health::active::Choice;
+use tidegate_cluster::overrides::{OverrideStore, Overrides};
+use tidegate_config::Plan;
+
+use crate::storage::registry::{ACTIVE_BACKENDS, Item};
+use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
+
+const POLICY: SavePolicy = SavePolicy {
+    failure_message: "cannot save the active backends",
+    min_interval: Duration::ZERO,
+    poll_interval: None,
+    retry_delay: Duration::from_secs(10),
+    wait_timeout: Duration::from_secs(1),
+};
+
+pub(super) type ChoiceFile = Arc<StateFile<Choices>>;
+
+pub(super) struct Choices(Arc<Overrides>);
+
+pub(super) fn create(plan: &Plan, overrides: Arc<Overrides>) -> ChoiceFile {
+    let dir = if plan.cluster.is_none() { plan.acme.state_dir.clone() } else { None };
+    StateFile::new(dir, POLICY, Choices(overrides))
+}
+
+pub(super) fn restore(file: &ChoiceFile) {
+    let Some(dir) = file.dir() else { return };
+    for (pool, choice) in json::load::<(String, Choice)>(dir, &ACTIVE_BACKENDS) {
+        // The store had room for these choices when they were saved.
+        let _ = file.source().0.issue_choice(time::now(), &pool.as_str().into(), choice);
+    }
+}
+
+impl StateSource for Choices {
+    fn items(&self) -> &'static [Item] {
+        &[ACTIVE_BACKENDS]
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
+        let choices = self.0.with_store(OverrideStore::choices);
+        if choices.is_empty() {
+            return Ok(SaveOutcome::NothingToSave);
+        }
+        let list: Vec<_> =
+            choices.iter().map(|(pool, choice)| (pool.to_string(), choice)).collect();
+        json::save(dir, &ACTIVE_BACKENDS, &list)?;
+        Ok(SaveOutcome::Written)
+    }
+
+    fn has_unmarked_changes(&self, _dir: &Path) -> bool {
+        false
+    }
+}

@@ -1,0 +1,172 @@
+//! `balance: active_standby`: all nodes use one backend, and never fail back.
+
+use std::net::Ipv4Addr;
+use std::slice;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use serde_json::json;
+use tidegate::admin::api::commands::CommandKind;
+use tidegate::admin::api_types::{Backends, Status};
+use tidegate::node::ReloadOutcome;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::node::overrides::run_command;
+use crate::node::world::{TestNode, unique_host, wait_until};
+use crate::support::TEST_TIMEOUT;
+use crate::support::backend::Backend;
+
+/// Greets with `ok` and its port while it is healthy, and keeps every connection open.
+struct Server {
+    backend: Backend,
+    is_healthy: Arc<AtomicBool>,
+}
+
+impl Server {
+    async fn start() -> Server {
+        let is_healthy = Arc::new(AtomicBool::new(true));
+        let flag = Arc::clone(&is_healthy);
+        let backend = Backend::start(move |mut stream| {
+            let is_healthy = flag.load(Relaxed);
+            async move {
+                if is_healthy {
+                    let greeting = format!("ok{:05}", stream.local_addr().unwrap().port());
+                    let _ = stream.write_all(greeting.as_bytes()).await;
+                    let _ = stream.read_to_end(&mut Vec::new()).await;
+                }
+            }
+        })
+        .await;
+        Server { backend, is_healthy }
+    }
+
+    fn address(&self) -> String {
+        self.backend.address.to_string()
+    }
+}
+
+/// `on_down: keep` ensures that only a change of the choice resets connections.
+fn rule(name: &str, host: Ipv4Addr, servers: &[&Server]) -> String {
+    let backends: Vec<_> = servers.iter().map(|server| server.address()).collect();
+    format!(
+        "rules:\n  - {{ name: {name}, listen: '{host}:8001', backends: {backends:?}, balance: active_standby, \
+         health_check: {{ type: tcp, send: hi, expect: ok, interval: 100ms, timeout: 1s, on_down: keep }} }}\n"
+    )
+}
+
+async fn status(node: &TestNode) -> Status {
+    node.get_json("/api/v1/status").await
+}
+
+/// Waits until each node has chosen `server`, and opens a connection to it through each.
+async fn connect_all(nodes: &[TestNode], server: &Server) -> Vec<TcpStream> {
+    let mut clients = Vec::new();
+    for node in nodes {
+        wait_until("the backend is active", || async {
+            status(node).await.active_backends.into_values().eq([server.address()])
+        })
+        .await;
+        let mut client = TcpStream::connect(node.address(8001)).await.unwrap();
+        let mut greeting = [0; 7];
+        timeout(TEST_TIMEOUT, client.read_exact(&mut greeting)).await.unwrap().unwrap();
+        let expected = format!("ok{:05}", server.backend.address.port());
+        assert_eq!(String::from_utf8_lossy(&greeting), expected);
+        clients.push(client);
+    }
+    clients
+}
+
+async fn expect_resets(clients: Vec<TcpStream>) {
+    for mut client in clients {
+        let result = timeout(TEST_TIMEOUT, client.read_u8()).await.unwrap();
+        assert_eq!(result.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+    }
+}
+
+/// Fails `first` until `second` is active, and waits until all nodes have seen it recover.
+async fn fail_over(nodes: &[TestNode], first: &Server, second: &Server) {
+    let clients = connect_all(nodes, first).await;
+    first.is_healthy.store(false, Relaxed);
+    expect_resets(clients).await;
+    connect_all(nodes, second).await;
+    first.is_healthy.store(true, Relaxed);
+    for node in nodes {
+        wait_until("the former backend is a standby", || async {
+            let view: Backends = node.get_json("/api/v1/backends").await;
+            view.backends.iter().any(|backend| backend.state == "standby")
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the detection of failed nodes"]
+async fn three_nodes_switch_together_and_the_last_one_needs_a_drain() {
+    let (first, second) = (Server::start().await, Server::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes =
+        TestNode::start_group(3, dir.path(), |host| rule("db", host, &[&first, &second])).await;
+    fail_over(&nodes, &first, &second).await;
+    connect_all(&nodes, &second).await;
+
+    // A node whose checks alone fail keeps the choice, and yields its readiness.
+    let config = std::fs::read_to_string(&nodes[2].file).unwrap();
+    let only_first = format!("expect: ok{:05}", first.backend.address.port());
+    let body = &config[config.find("cluster:").unwrap()..];
+    assert_eq!(
+        nodes[2].reload(&body.replace("expect: ok", &only_first)).await,
+        ReloadOutcome::Applied
+    );
+    wait_until("the node is not ready", || async {
+        status(&nodes[2]).await.not_ready.concat().contains("active backend of db")
+    })
+    .await;
+    assert_eq!(status(&nodes[2]).await.active_backends["db"], second.address());
+
+    nodes.truncate(1);
+    let clients = connect_all(&nodes, &second).await;
+    second.is_healthy.store(false, Relaxed);
+    wait_until("the failover is blocked", || async {
+        status(&nodes[0])
+            .await
+            .problems
+            .iter()
+            .any(|problem| problem.text.contains("tidegate drain"))
+    })
+    .await;
+    run_command(&nodes[0], CommandKind::Drain, json!({ "backend": second.address() }))
+        .await
+        .unwrap();
+    expect_resets(clients).await;
+    connect_all(&nodes, &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standalone_node_keeps_its_choice_until_the_backend_is_removed() {
+    let (first, second) = (Server::start().await, Server::start().await);
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let config = |name: &str, host: Ipv4Addr, servers: &[&Server]| {
+        format!("state_dir: {:?}\n{}", dir.path(), rule(name, host, servers))
+    };
+    let node = TestNode::start(host, &config("db", host, &[&first, &second])).await;
+    fail_over(slice::from_ref(&node), &first, &second).await;
+    wait_until("the second choice is saved", || async {
+        let saved = std::fs::read_to_string(dir.path().join("active-backends.json"));
+        saved.is_ok_and(|text| text.contains("\"version\":2"))
+    })
+    .await;
+    drop(node);
+
+    let host = unique_host();
+    let nodes = [TestNode::start(host, &config("db", host, &[&first, &second])).await];
+    let mut clients = connect_all(&nodes, &second).await;
+    let renamed = config("renamed", host, &[&first, &second]);
+    assert_eq!(nodes[0].reload(&renamed).await, ReloadOutcome::Applied);
+    clients.extend(connect_all(&nodes, &second).await);
+    assert_eq!(nodes[0].reload(&config("renamed", host, &[&first])).await, ReloadOutcome::Applied);
+    expect_resets(clients).await;
+    connect_all(&nodes, &first).await;
+}
