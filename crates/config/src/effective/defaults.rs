@@ -4,7 +4,9 @@
 use tidegate_base::health::OutlierPlan;
 use tidegate_proxy::RuleSpec;
 
-use crate::file::{File, HealthCheck, Mapping, Retries, Rule, Upstream, Yaml};
+use crate::file::{
+    File, HealthCheck, Mapping, PATRONI_PORT, ROLE_INTERVAL, Retries, Rule, Upstream, Yaml,
+};
 use crate::plan::Plan;
 use crate::scalars::ConfigScalar as _;
 
@@ -32,6 +34,9 @@ pub(super) fn shown_default(
     // Use the last path segment: `rules[3].routes[0]` is a route.
     let section = field.rsplit('.').next().unwrap_or_default();
     let section = section.split('[').next().unwrap_or_default();
+    if let Some(shown) = standby_default((section, key), field, written, plan) {
+        return shown;
+    }
     if let Some(value) = commented_default(section, key, field, plan) {
         return if has(key) { ShownDefault::Nothing } else { ShownDefault::Derived(value) };
     }
@@ -97,6 +102,45 @@ pub(super) fn shown_default(
         }
         _ => ShownDefault::Default,
     }
+}
+
+/// The defaults that `health_check.role` and `balance: active_standby` change.
+fn standby_default(
+    section_and_key: (&str, &str),
+    field: &str,
+    written: &Mapping,
+    plan: &Plan,
+) -> Option<ShownDefault> {
+    Some(match section_and_key {
+        ("health_check", "interval") if written.contains_key("role") => {
+            ShownDefault::Value(ROLE_INTERVAL.canonical().into())
+        }
+        ("health_check", "on_down") if written.contains_key("role") => {
+            ShownDefault::Value("reset".into())
+        }
+        ("health_check", "port") if has_value(written, "type", "patroni") => {
+            ShownDefault::Value(u64::from(PATRONI_PORT).into())
+        }
+        ("health_check", "on_down") | ("outlier", "failures") if may_have_standbys(field, plan) => {
+            ShownDefault::Nothing
+        }
+        ("rules" | "upstreams", "balance")
+            if !written.contains_key("balance")
+                && written.get("health_check").is_some_and(|check| check["role"] == "primary") =>
+        {
+            ShownDefault::Derived("active_standby".into())
+        }
+        _ => return None,
+    })
+}
+
+/// Whether the settings at `field` can belong to a pool with standbys.
+fn may_have_standbys(field: &str, plan: &Plan) -> bool {
+    if let Some(rule) = rule_at(field, plan) {
+        return rule.pool_uses().any(|pool| pool.has_standbys());
+    }
+    let mut pools = plan.rules.iter().flat_map(|rule| rule.pool_uses());
+    pools.any(|pool| pool.upstream.is_some() && pool.has_standbys())
 }
 
 /// The default of a pool setting that can be shown only as a comment.

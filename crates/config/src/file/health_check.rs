@@ -16,6 +16,10 @@ const MAX_DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 section! {
     struct HealthCheck {
         kind as "type": CheckType = CheckType::Tcp => optional(CheckType::KIND);
+        role: Option<CheckRole> => guard(
+            CheckRole::KIND,
+            "primaries and replicas receive the same traffic",
+        ), omit_if "Option::is_none";
         interval: Scalar<Duration> = Scalar(CheckPlan::default().interval)
             => optional(Text(interval));
         fast_interval: Option<Scalar<Duration>>
@@ -69,6 +73,7 @@ keywords! {
         Mysql = "mysql",
         Postgresql = "postgresql",
         Redis = "redis",
+        Patroni = "patroni",
         Dns = "dns",
         Udp = "udp",
         None = "none",
@@ -78,9 +83,15 @@ keywords! {
         "https" => "write `type: http`, and set `health_check.tls`",
         "grpcs" => "write `type: grpc`, and set `health_check.tls`",
         "rediss" => "write `type: redis`, and set `health_check.tls`",
+        "galera" => "write `type: mysql`, and set `health_check.role`",
         "ssl" => "write `type: tcp`, and set `health_check.tls`",
         "tls" => "write `type: tcp`, and set `health_check.tls`",
     }
+}
+
+keywords! {
+    enum CheckRole { Primary = "primary", Replica = "replica", PreferReplica = "prefer_replica" }
+    aliases { "master" => "primary", "leader" => "primary", "slave" => "replica" }
 }
 
 keywords! { enum OnDown { Keep = "keep", Reset = "reset" } }

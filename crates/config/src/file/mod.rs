@@ -26,6 +26,7 @@ mod otlp;
 mod pool;
 mod proxy_protocol;
 mod rule;
+mod standby_defaults;
 mod tcp;
 mod tls;
 mod udp;
@@ -73,6 +74,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The output types of the schema check.
 pub(crate) use serde_yaml::{Mapping, Number, Value as Yaml};
+pub(crate) use standby_defaults::*;
 pub(crate) use tcp::*;
 use tidegate_proxy::plan::http_plan::HttpOptions;
 pub(crate) use tls::*;
@@ -196,7 +198,7 @@ impl File {
     /// disagree.
     pub(crate) fn from_checked(checked: &Yaml) -> Result<File, String> {
         let file = File::deserialize(checked).map_err(|error| error.to_string())?;
-        Ok(file.without_disabled().with_udp_defaults(checked))
+        Ok(file.without_disabled().with_udp_defaults(checked).with_standby_defaults(checked))
     }
 
     /// The defaults for an HTTP rule without `http:`.

@@ -17,6 +17,7 @@ keywords! {
         ConsistentHash = "consistent_hash",
         Random = "random",
         PeakEwma = "peak_ewma",
+        ActiveStandby = "active_standby",
     }
     aliases {
         "round_robin" => "weighted_round_robin",

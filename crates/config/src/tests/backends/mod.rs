@@ -4,6 +4,7 @@ mod breaker;
 mod checks;
 mod discovery;
 mod failover;
+mod roles;
 mod upstreams;
 
 use tidegate_base::common::RuleName;

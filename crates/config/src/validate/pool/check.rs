@@ -111,9 +111,9 @@ fn warn_about_unused_keys(
     let database =
         (&[Postgresql][..], "a PostgreSQL check", "write `type: postgresql`, or remove it");
     let password = (
-        &[Redis][..],
-        "a Redis check",
-        "remove it; the MySQL check uses an account without a password, and the PostgreSQL \
+        if check.role.is_some() { &[Redis, Mysql][..] } else { &[Redis][..] },
+        "a Redis check, or a MySQL check with a `role`",
+        "remove it; other MySQL checks use an account without a password, and the PostgreSQL \
          check does not authenticate",
     );
     for (key, is_set, (types, description, hint)) in [
@@ -176,6 +176,13 @@ fn check_kind(
                 None => vec![(200, 399)],
             },
             expect_body: check.expect_body.clone(),
+        },
+        // The pool's role makes this a Patroni check, which evaluates the response itself.
+        CheckType::Patroni => CheckKind::Http {
+            path: "/primary".to_owned(),
+            host: None,
+            expect_status: Vec::new(),
+            expect_body: None,
         },
         CheckType::Grpc => CheckKind::Grpc {
             service: check.service.clone().unwrap_or_default(),

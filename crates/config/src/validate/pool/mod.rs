@@ -4,6 +4,7 @@ pub(super) mod backends;
 mod check;
 mod failover;
 pub(super) mod settings;
+mod standby;
 pub(super) mod upstream_uses;
 pub(super) mod upstreams;
 
@@ -124,6 +125,7 @@ pub(super) fn apply(
         pool.connect_timeout = time.0;
     }
     pool.connect_attempts = settings.connect_attempts.copied().unwrap_or(pool.connect_attempts);
+    standby::apply(&settings, pool, context, diagnostics);
     failover::apply(&settings, pool, context, diagnostics);
     if let Some(config) = settings.backend_connection_limit {
         if let (Some(key), Some(file::Scope::Cluster)) = (config.adaptive_key(), config.scope) {
@@ -166,7 +168,7 @@ fn breaker_plan(config: &file::CircuitBreaker) -> BreakerPlan {
 
 fn policy(balance: Balance) -> Policy {
     match balance {
-        Balance::WeightedRoundRobin => Policy::WeightedRoundRobin,
+        Balance::WeightedRoundRobin | Balance::ActiveStandby => Policy::WeightedRoundRobin,
         Balance::LeastConnections => Policy::LeastConnections,
         Balance::PowerOfTwo => Policy::PowerOfTwo,
         Balance::ConsistentHash => Policy::ConsistentHash,

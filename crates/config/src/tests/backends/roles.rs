@@ -1,0 +1,55 @@
+//! `health_check.role` and `balance: active_standby`.
+
+use std::time::Duration;
+
+use tidegate_base::health::{Password, Role};
+use tidegate_proxy::upstream::{OnDown, PoolPlan};
+
+use crate::tests::{load_invalid, load_valid, rule};
+
+fn pool(keys: &str) -> PoolPlan {
+    let loaded = load_valid(&rule(keys));
+    assert_eq!(loaded.warnings, [], "{keys}");
+    loaded.plan.rules[0].pool.clone()
+}
+
+#[test]
+fn role_and_active_standby_change_the_defaults() {
+    for (keys, role, active_standby, interval) in [
+        ("health_check: { type: patroni, role: primary }", Some(Role::Primary), true, 1),
+        ("health_check: { type: redis, role: replica }", Some(Role::Replica), false, 1),
+        ("balance: active_standby", None, true, 3),
+    ] {
+        let pool = pool(keys);
+        assert_eq!((pool.role, pool.active_standby), (role, active_standby), "{keys}");
+        assert_eq!(pool.check.interval, Duration::from_secs(interval), "{keys}");
+        assert_eq!((pool.on_down, pool.outlier.failures), (OnDown::Reset, 0), "{keys}");
+        assert_eq!(pool.check.port, keys.contains("patroni").then_some(8008));
+    }
+}
+
+#[test]
+fn explicit_settings_replace_the_defaults_and_change_the_digest() {
+    let check =
+        |keys: &str| format!("health_check: {{ type: mysql, user: u, role: primary{keys} }}");
+    let explicit = pool(&check(", password: p, interval: 3s, on_down: keep"));
+    assert_eq!((explicit.check.interval.as_secs(), explicit.on_down), (3, OnDown::Keep));
+    assert_eq!(explicit.mysql_password, Some(Password::new("p")));
+    let digest = |keys: &str| load_valid(&rule(&check(keys))).plan.digest;
+    assert_eq!(digest(""), digest(", interval: 1s, on_down: reset"));
+    assert_ne!(digest(""), digest(", interval: 3s"));
+    assert_ne!(digest(""), digest(", on_down: keep"));
+}
+
+#[test]
+fn settings_that_could_send_writes_to_a_standby_are_errors() {
+    for (keys, expected) in [
+        ("health_check: { type: patroni }", "needs a role"),
+        ("health_check: { type: postgresql, role: primary }", "`type: patroni`"),
+        ("health_check: { type: redis, role: primary }\nbalance: random", "conflicts"),
+        ("balance: active_standby\npanic_threshold: 50%", "panic mode"),
+    ] {
+        let errors = load_invalid(&rule(keys)).to_string();
+        assert!(errors.contains(expected), "{keys}: {errors}");
+    }
+}
