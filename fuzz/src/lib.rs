@@ -16,7 +16,7 @@ pub mod operator;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 37] = [
+pub const ALL: [Target; 38] = [
     ("acme", cluster::acme::fuzz),
     ("api_keys", auth::api_keys::fuzz),
     ("bundle", cluster::bundle::fuzz),
@@ -49,6 +49,7 @@ pub const ALL: [Target; 37] = [
     ("proxy_header", net::proxy_header::fuzz),
     ("records", cluster::records::fuzz),
     ("replication", cluster::replication::fuzz),
+    ("role_check", net::role_check::fuzz),
     ("state", cluster::state::fuzz),
     ("stream", cluster::stream::fuzz),
     ("trace_context", http::trace_context::fuzz),

@@ -8,3 +8,4 @@ pub mod netlink;
 pub mod proxy_header;
 
 use super::parse_with_prefixes;
+pub mod role_check;

@@ -67,6 +67,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "proxy_header" => proxy_headers(),
         "records" => golden_records(),
         "replication" => shared_config::replication(),
+        "role_check" => crate::fuzzed::targets::net::role_check::seeds(),
         "state" => saved_states(),
         "stream" => push_pulls(),
         "trace_context" => crate::fuzzed::targets::http::trace_context::seeds(),
