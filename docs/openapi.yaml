@@ -1925,7 +1925,7 @@ components:
         opinions: {type: "object", additionalProperties: {$ref: "#/components/schemas/Opinion"}, description: "The same results with details."}
         requests: {type: "integer", description: "Completed requests."}
         rule: {type: "string", description: "The pool: `rule`, `rule/route` or `upstream:NAME`."}
-        state: {$ref: "#/components/schemas/BackendState", description: "`up`, `down`, `drain` or `ejected`; `down` before the first result."}
+        state: {$ref: "#/components/schemas/BackendState", description: "`up`, `standby`, `down`, `drain` or `ejected`; `down` before the first result."}
         statuses: {type: "object", additionalProperties: {type: "integer"}, description: "Requests by status class, such as `2xx`."}
         upstream: {type: "string", description: "The name of the upstream, if the pool is an upstream."}
         votes: {type: "object", additionalProperties: {$ref: "#/components/schemas/Vote"}, description: "The result (`up` or `down`) from each node that checks the backend, by node name."}
@@ -1948,7 +1948,7 @@ components:
 
     BackendState:
       type: "string"
-      enum: ["up", "down", "drain", "ejected"]
+      enum: ["up", "down", "drain", "ejected", "standby"]
 
     Backends:
       type: "object"
@@ -2941,7 +2941,7 @@ components:
         rule: {type: "string", description: "`rule` or `rule/route`."}
         since: {type: ["number", "null"], description: "When this state began, if known."}
         since_s: {type: ["number", "null"], description: "Seconds in this state."}
-        state: {$ref: "#/components/schemas/BackendState", description: "`up`, `down`, `drain` or `ejected`."}
+        state: {$ref: "#/components/schemas/BackendState", description: "`up`, `standby`, `down`, `drain` or `ejected`."}
         statuses: {$ref: "#/components/schemas/StatusRates", description: "HTTP responses per second by status class. A request without a response counts as `5xx`."}
         upstream: {type: ["string", "null"], description: "The upstream that contains the backend. If both TCP and HTTP rules use it, `rate` counts requests and new connections."}
         votes: {type: "object", additionalProperties: {$ref: "#/components/schemas/Vote"}, description: "`up` or `down`, by the name of each node that checks it."}
@@ -3014,7 +3014,7 @@ components:
       properties:
         active: {type: ["integer", "null"], description: "Open connections. For a route, the requests in flight, if it has a concurrency limit."}
         backends_total: {type: "integer", description: "All backends."}
-        backends_up: {type: "integer", description: "Available backends."}
+        backends_up: {type: "integer", description: "Available backends, and the standbys of their pools."}
         cache: {anyOf: [{$ref: "#/components/schemas/CacheRow"}, {type: "null"}], description: "The rule's cache; `null` for a route and for a rule without a cache."}
         down: {type: "number", description: "Bytes per second to clients."}
         dropped: {type: "number", description: "Datagrams that a UDP rule drops per second; `null` if it drops none."}
@@ -3206,7 +3206,7 @@ components:
       properties:
         active: {type: "integer", description: "Open client connections."}
         backends_total: {type: "integer", description: "All backends."}
-        backends_up: {type: "integer", description: "Available backends."}
+        backends_up: {type: "integer", description: "Available backends, and the standbys of their pools."}
         balance: {type: "string", description: "Balancing policy, as in the configuration."}
         bytes_down: {type: "integer", description: "Bytes to clients."}
         bytes_up: {type: "integer", description: "Bytes from clients."}

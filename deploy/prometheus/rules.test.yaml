@@ -280,3 +280,16 @@ tests:
       - expr: count by (job) (ALERTS{alertname="TidegateOnDemandFails",alertstate="firing"})
         eval_time: 40m
         exp_samples: [{ labels: '{job="broken"}', value: 1 }]
+
+  - name: standbys fire an alert only without a primary
+    interval: 1m
+    input_series:
+      - { series: 'tidegate_backend_states{job="lb",instance="a",rule="db",state="up"}', values: "1x20 0x10" }
+      - { series: 'tidegate_backend_states{job="lb",instance="a",rule="db",state="standby"}', values: "2x20 3x10" }
+    promql_expr_test:
+      - expr: count(ALERTS{rule="db"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{rule="db",alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="TidegateNoBackend"}', value: 1 }]

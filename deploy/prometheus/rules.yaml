@@ -66,12 +66,12 @@ groups:
       - alert: TidegateNoBackend
         expr: |
           sum by (job, rule) (rule:tidegate_backend_states:sum{state="up"}) == 0
-            and sum by (job, rule) (rule:tidegate_backend_states:sum{state=~"down|ejected"}) > 0
+            and sum by (job, rule) (rule:tidegate_backend_states:sum{state=~"down|ejected|standby"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.rule }} has no healthy backend"
-          description: "All of its backends are down on every node, so its clients cannot be served."
+          description: "All of its backends are down or on standby on every node, so its clients cannot be served."
           runbook_url: docs/runbook.md#tidegatenobackend
       # Requires more than 5% and more than 0.1 failures per second, so that a single failure on a quiet rule does not page.
       # `keep_firing_for` (Prometheus 2.42 or later) prevents flapping around the threshold.

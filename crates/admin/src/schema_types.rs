@@ -37,7 +37,7 @@ schema_types! {
 
 schema_types! {
     inline: false;
-    BackendState { "type": "string", "enum": ["up", "down", "drain", "ejected"] }
+    BackendState { "type": "string", "enum": ["up", "down", "drain", "ejected", "standby"] }
     CertificateKind {
         "type": "string",
         "enum": ["certificate", "authority", "revocation_list", "ocsp_response"]

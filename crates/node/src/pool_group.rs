@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidegate_base::common::RuleName;
 use tidegate_http::balancing::groups::any_group_available;
 use tidegate_proxy::plan::http_plan::RoutePlan;
-use tidegate_proxy::upstream::{BackendState, BackendStatus, Pool, PoolMemo};
+use tidegate_proxy::upstream::{BackendStatus, Pool, PoolMemo};
 use tidegate_proxy::{RouteParts, Rule};
 
 /// The pools of one route, or a single pool.
@@ -56,15 +56,10 @@ impl<'a> PoolGroup<'a> {
     ) -> bool {
         let mut usable_count = |pool: &Pool| {
             counts.get(pool, |status| {
-                let usable = status.backends.iter().filter(|backend| is_usable(backend));
+                let usable = status.backends.iter().filter(|backend| backend.is_usable());
                 usable.filter(|backend| include(pool, backend)).count()
             })
         };
         any_group_available(self.pools.iter().map(|(weight, pool)| (*weight, usable_count(pool))))
     }
-}
-
-/// Whether `backend` is up and has a positive weight.
-pub(crate) fn is_usable(backend: &BackendStatus) -> bool {
-    backend.state == BackendState::Up && backend.weight > 0
 }

@@ -8,7 +8,7 @@ use tidegate_http::cache_rules::status::CacheResult;
 use tidegate_http::grpc::GrpcStatus;
 
 use crate::rule::idle_pools::IdlePools;
-use crate::upstream::{BackendState, BackendStatus, Pool, PoolMemo, PoolStatus};
+use crate::upstream::{BackendStatus, Pool, PoolMemo, PoolStatus};
 use crate::{HttpRule, Level, Reason, Rule, Snapshot, Workers};
 
 const GROUP_WEIGHT_HELP: &str =
@@ -86,9 +86,9 @@ fn collect_upstream_metrics(snapshot: &Snapshot, idle: &IdlePools, out: &mut dyn
 /// Reports the pools whose outage other groups cover. The alerting rules relate inline groups by
 /// their names, which is not possible in a route that has an upstream.
 fn collect_bypassed_groups(snapshot: &Snapshot, out: &mut dyn Sink) {
-    let is_up = |backend: &BackendStatus| backend.state == BackendState::Up && backend.weight > 0;
     let mut memo = PoolMemo::default();
-    let mut is_available = |pool: &Pool| memo.get(pool, |status| status.backends.iter().any(is_up));
+    let mut is_available =
+        |pool: &Pool| memo.get(pool, |status| status.backends.iter().any(BackendStatus::is_usable));
     // `required` collects the pools whose outage no other group covers.
     let (mut availability, mut required) = (BTreeMap::new(), HashSet::new());
     for rule in &snapshot.rules {

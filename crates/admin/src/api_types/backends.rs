@@ -61,7 +61,7 @@ pub struct Backend {
     pub address: String,
     /// The configured hostname or address.
     pub name: String,
-    /// `up`, `down`, `drain` or `ejected`; `down` before the first result.
+    /// `up`, `standby`, `down`, `drain` or `ejected`; `down` before the first result.
     #[cfg_attr(test, schemars(with = "schema_types::BackendState"))]
     pub state: String,
     /// Configured weight.

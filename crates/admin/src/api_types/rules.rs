@@ -51,7 +51,7 @@ pub struct Rule {
     pub bytes_up: u64,
     /// Bytes to clients.
     pub bytes_down: u64,
-    /// Available backends.
+    /// Available backends, and the standbys of their pools.
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,

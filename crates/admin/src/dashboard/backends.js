@@ -12,7 +12,7 @@ export const backendLevel = (backend) => ({ down: "bad", ejected: "bad", drain: 
 
 /** `lb2 down, lb1 up`: nodes that disagree with the cluster's decision come first. */
 function votes(backend) {
-  const decision = backend.state === "up" ? "up" : "down";
+  const decision = ["up", "standby"].includes(backend.state) ? "up" : "down";
   const all = Object.entries(backend.votes ?? {}).sort(([one, a], [other, b]) => (a === decision) - (b === decision) || natural(one, other));
   return all.map(([node, vote]) => `${node} ${vote}`).join(", ");
 }
@@ -88,7 +88,8 @@ export function drawBackends(parent, backends, expanded, manualPage) {
     const [up, total] = [pool.backends.filter((b) => b.state === "up").length, pool.backends.length];
     set(name, pool.name);
     set(rate, perSecond(pool.backends.reduce((sum, b) => sum + (b.rate ?? 0), 0)));
-    set(count, `${up} of ${total} up`, undefined, up === 0 ? "bad" : up < total ? "warn" : "quiet");
+    const standby = pool.backends.filter((b) => b.state === "standby").length;
+    set(count, `${up} of ${total} up${standby ? `, ${standby} standby` : ""}`, undefined, up === 0 ? "bad" : up + standby < total ? "warn" : "quiet");
     reconcile(dots, pool.backends.slice(0, MAX_DOTS), (b) => b.address, () => h("i"), (dot, b) => {
       if (dot.className !== b.state) dot.className = b.state;
     });

@@ -106,7 +106,7 @@ pub struct RuleRow {
     pub up: f64,
     /// Bytes per second to clients.
     pub down: f64,
-    /// Available backends.
+    /// Available backends, and the standbys of their pools.
     pub backends_up: usize,
     /// All backends.
     pub backends_total: usize,
@@ -136,7 +136,7 @@ pub struct BackendRow {
     pub address: String,
     /// The configured name or address.
     pub name: String,
-    /// `up`, `down`, `drain` or `ejected`.
+    /// `up`, `standby`, `down`, `drain` or `ejected`.
     #[cfg_attr(test, schemars(with = "schema_types::BackendState"))]
     pub state: String,
     /// When this state began, if known.

@@ -133,7 +133,7 @@ fn seconds_in_state(backend: &Backend) -> Option<f64> {
     if let Some(open) = backend.circuit.as_ref().and_then(|circuit| circuit.open_s) {
         return Some(open);
     }
-    backend.time_in_state(&backend.state)
+    backend.time_in_state(if backend.state == "standby" { "up" } else { &backend.state })
 }
 
 #[cfg(test)]

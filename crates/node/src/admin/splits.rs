@@ -18,7 +18,6 @@ use crate::lifecycle::upgrade::OldProcesses;
 use crate::overrides::pools::PoolOverrides;
 use crate::overrides::split_overrides::SplitRoute;
 use crate::peers::peer_calls::{PeerClient, PeerQuery};
-use crate::pool_group::is_usable;
 use crate::state::ActiveConfig;
 
 const LOG_TARGET: &str = "tidegate::node::splits";
@@ -186,7 +185,7 @@ impl SplitCommands {
         let groups = route.group_names().into_iter().zip(route.weights(Some(split))).zip(pools);
         let (mut available, mut unavailable) = (Vec::new(), Vec::new());
         for ((name, _), pool) in groups.filter(|((_, weight), _)| *weight > 0) {
-            match pool.snapshot().backends.iter().any(is_usable) {
+            match pool.snapshot().backends.iter().any(|backend| backend.is_usable()) {
                 true => available.push(name),
                 false => unavailable.push(name),
             }

@@ -15,22 +15,17 @@ impl PoolStatus {
         if self.backends.is_empty() {
             return;
         }
-        let help = "Backends by state: up, down, drain or ejected.";
-        for state in
-            [BackendState::Up, BackendState::Down, BackendState::Draining, BackendState::Ejected]
-        {
-            let count = self.backends.iter().filter(|backend| reported_state(backend) == state);
-            let labels = &[("rule", pool), ("state", state.label())];
-            out.gauge("tidegate_backend_states", help, labels, count.count() as f64);
+        let help = "Backends by state: up, standby, down, drain or ejected.";
+        for state in ["up", "standby", "down", "drain", "ejected"] {
+            let count =
+                self.backends.iter().filter(|backend| backend.state_label() == state).count();
+            // Most pools can have no standbys, and do not need this series.
+            if state == "standby" && count == 0 {
+                continue;
+            }
+            let labels = &[("rule", pool), ("state", state)];
+            out.gauge("tidegate_backend_states", help, labels, count as f64);
         }
-    }
-}
-
-/// A backend counts as down until its first health check has finished.
-fn reported_state(backend: &BackendStatus) -> BackendState {
-    match backend.state {
-        BackendState::Unchecked => BackendState::Down,
-        state => state,
     }
 }
 
@@ -45,7 +40,7 @@ fn collect_backend(backend: &BackendStatus, pool: &str, is_http: bool, out: &mut
         let labels = &[labels[0], labels[1], ("name", &**name)];
         out.flag("tidegate_backend_info", "The name of a named backend. Always 1.", labels, true);
     }
-    let help = "1 if this node considers the backend up: not down, ejected or draining.";
+    let help = "1 if this node considers the backend up or standby: not down, ejected or draining.";
     out.flag("tidegate_backend_up", help, labels, backend.state == BackendState::Up);
     let help = "1 if this node checks the backend, 0 if it relies on other nodes.";
     out.flag("tidegate_backend_checked_here", help, labels, backend.checked_here);
@@ -118,6 +113,19 @@ mod tests {
             ejection: None,
             ejections: 2,
         }
+    }
+
+    #[test]
+    fn standby_is_healthy_and_has_its_own_state() {
+        let backends =
+            vec![BackendStatus { is_standby: true, ..backend("a:80", BackendState::Up) }];
+        let mut sink = TestSink::default();
+        PoolStatus { backends, ..PoolStatus::default() }.collect("db", false, &mut sink);
+        sink.assert_contains(&[
+            "tidegate_backend_up{rule=db,backend=a:80} 1",
+            "tidegate_backend_states{rule=db,state=standby} 1",
+            "tidegate_backend_states{rule=db,state=up} 0",
+        ]);
     }
 
     #[test]

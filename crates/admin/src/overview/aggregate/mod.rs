@@ -262,7 +262,9 @@ fn backend_rows(
             "down" => {
                 down_reasons.get(&(&*backend.rule, &*backend.address)).copied().map(str::to_owned)
             }
-            "up" if last_check_failed => Some(format!("last health check failed: {last_check}")),
+            "up" | "standby" if last_check_failed => {
+                Some(format!("last health check failed: {last_check}"))
+            }
             _ => None,
         };
         let action = if backend.state == "drain" { "drain" } else { "weight" };
@@ -283,7 +285,7 @@ fn backend_row(
     applied: Option<&BackendOverride>,
     now: f64,
 ) -> BackendRow {
-    let verdict = if backend.state == "up" { "up" } else { "down" };
+    let verdict = if matches!(&*backend.state, "up" | "standby") { "up" } else { "down" };
     let agreeing = backend.opinions.values().filter(|opinion| opinion.verdict == verdict);
     let open_circuit = backend.circuit.as_ref().filter(|circuit| circuit.state != "closed");
     let is_disabled = backend.state == "drain" || backend.weight == 0;

@@ -39,7 +39,19 @@ pub(super) fn problems(
 
     let mut drained = Vec::new();
     for (&pool, members) in &pools {
-        if has_outage(pool) && !members.iter().any(|backend| has_failed(backend)) {
+        if !has_outage(pool) || members.iter().any(|backend| has_failed(backend)) {
+            continue;
+        }
+        if let Some(standby) = members.iter().find(|backend| backend.state == "standby") {
+            let name = humanize::backend(standby.label.as_deref(), &standby.address);
+            let text = format!(
+                "{}: only standbys are left ({name}: {})",
+                no_backend_text(&[pool]),
+                standby.check
+            );
+            // The times of the backends refer to their health, which a demotion does not change.
+            problems.push(Problem::new(Severity::Bad, text, None, "backends", "TidegateNoBackend"));
+        } else {
             drained.push(pool);
         }
     }
@@ -207,6 +219,13 @@ mod tests {
             .into_iter()
             .map(|problem| (problem.level, problem.text))
             .collect()
+    }
+
+    #[test]
+    fn standbys_are_a_problem_only_without_a_primary() {
+        assert!(problems_for(&["db a:1 up", "db b:1 standby"]).is_empty());
+        let problems = problems_for(&["db a:1 standby", "db b:1 standby"]);
+        assert!(matches!(&problems[..], [(Severity::Bad, text)] if text.contains("only standbys")));
     }
 
     #[test]

@@ -216,7 +216,7 @@ fn backend_row(backend_row: &BackendRow) -> Row {
             backend_row.why.as_ref().unwrap_or(&backend_row.check).into(),
         ],
         level: match backend_row.state.as_str() {
-            "up" => Severity::Good,
+            "up" | "standby" => Severity::Good,
             "drain" => Severity::Warn,
             _ => Severity::Bad,
         },

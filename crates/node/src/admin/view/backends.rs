@@ -9,7 +9,7 @@ use tidegate_base::common::{NodeName, time};
 use tidegate_base::health::HealthReport;
 use tidegate_discovery::Watches;
 use tidegate_proxy::Snapshot;
-use tidegate_proxy::upstream::{BackendState, BackendStatus, CircuitStatus};
+use tidegate_proxy::upstream::{BackendStatus, CircuitStatus};
 
 use super::requests;
 use crate::admin::listed_pools::{ListedPool, listed_pools};
@@ -36,6 +36,7 @@ fn api_backend(
     backend: BackendStatus,
 ) -> api_types::Backend {
     let now = time::now();
+    let state = backend.state_label().to_owned();
     let mut check_results = BTreeMap::new();
     for vote in &backend.votes {
         let mut name = vote.observer.to_string();
@@ -67,7 +68,7 @@ fn api_backend(
             .as_ref()
             .map_or_else(|| name.clone(), |address| address.to_string()),
         name,
-        state: state_label(backend.state).to_owned(),
+        state,
         weight: backend.weight,
         zone: backend.zone.as_deref().map(str::to_owned),
         backup: backend.backup,
@@ -110,13 +111,5 @@ fn api_check_result(report: &HealthReport, now: Instant) -> api_types::CheckResu
         streak: report.streak,
         latency_ms: report.latency.map(|latency| latency.as_secs_f64() * 1000.0),
         seq: report.seq,
-    }
-}
-
-/// The API has no `unchecked` state, so a backend counts as down until its first check.
-fn state_label(state: BackendState) -> &'static str {
-    match state {
-        BackendState::Unchecked => BackendState::Down.label(),
-        other => other.label(),
     }
 }

@@ -8,7 +8,7 @@ use tidegate_base::balance::Policy;
 use tidegate_base::common::NodeName;
 use tidegate_proxy::http::RouteMirror;
 use tidegate_proxy::plan::http_plan::{RoutePlan, top_level_name};
-use tidegate_proxy::upstream::{Pool, PoolMemo, PoolStatus};
+use tidegate_proxy::upstream::{Pool, PoolMemo, PoolPlan, PoolStatus};
 use tidegate_proxy::{RequestCounts, Rule, Snapshot};
 
 use super::{cache_stats, requests};
@@ -26,10 +26,10 @@ pub(super) fn view(name: &NodeName, snapshot: &Snapshot) -> api_types::Rules {
 fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
     let pool = pools.totals(&rule.pool);
     let counts = rule.stats.counts();
-    let (mut usable, mut total) = (pool.usable, pool.total);
+    let (mut usable, mut total) = (healthy_count(&pool), pool.total);
     for pool in rule.serving_pools().skip(1) {
         let status = pools.totals(pool);
-        (usable, total) = (usable + status.usable, total + status.total);
+        (usable, total) = (usable + healthy_count(&status), total + status.total);
     }
     let routes: Vec<_> = rule.http.iter().flat_map(|http| http.counts()).collect();
     let requests = rule.http.as_ref().map(|_| {
@@ -46,7 +46,7 @@ fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
         name: rule.plan.name.to_string(),
         listen: rule.plan.listen_ranges.iter().map(ToString::to_string).collect(),
         udp: rule.plan.udp.is_some(),
-        balance: policy_name(rule.plan.pool.policy).to_owned(),
+        balance: policy_name(&rule.plan.pool).to_owned(),
         active: counts.active,
         connections: counts.connections,
         http2: rule.http.as_ref().map(|_| rule.stats.http2()),
@@ -74,6 +74,11 @@ fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
     };
     restore_file_order(&mut view.routes);
     view
+}
+
+/// Standbys count as healthy, unless their pool cannot serve clients.
+fn healthy_count(pool: &PoolStatus) -> usize {
+    if pool.usable == 0 { 0 } else { pool.usable + pool.standbys }
 }
 
 /// Moves each parent ahead of its nested routes, which precede it in the plan.
@@ -123,8 +128,9 @@ fn route_mirrors(rule: &Rule) -> BTreeMap<&str, api_types::MirrorComparison> {
 }
 
 /// The name of the policy in the configuration.
-fn policy_name(policy: Policy) -> &'static str {
-    match policy {
+fn policy_name(pool: &PoolPlan) -> &'static str {
+    match pool.policy {
+        _ if pool.active_standby => "active_standby",
         Policy::WeightedRoundRobin => "weighted_round_robin",
         Policy::LeastConnections => "least_connections",
         Policy::PowerOfTwo => "power_of_two",

@@ -89,6 +89,7 @@ impl From<PoolStatus> for StateCounts {
         for backend in pool.backends {
             let state = match backend.state {
                 _ if backend.weight == 0 => "with weight 0",
+                _ if backend.is_standby => "standby",
                 BackendState::Draining => "drained",
                 other => other.label(),
             };

@@ -7,7 +7,7 @@ use tidegate_http::balancing::groups::any_group_available;
 use tidegate_proxy::upstream::{BackendPlan, BackendState, BackendStatus, Pool};
 
 use crate::overrides::backend_overrides::RemovedBackends;
-use crate::pool_group::{PoolGroup, is_usable};
+use crate::pool_group::PoolGroup;
 
 /// Maximum number of backends that a cause describes.
 const MAX_LISTED_BACKENDS: usize = 3;
@@ -94,7 +94,7 @@ impl Summary {
         let listed = backends.iter().take(MAX_LISTED_BACKENDS);
         Summary {
             count: backends.len(),
-            usable: backends.iter().filter(|backend| is_usable(backend)).count(),
+            usable: backends.iter().filter(|backend| backend.is_usable()).count(),
             has_unchecked: backends.iter().any(|backend| backend.state == BackendState::Unchecked),
             causes: listed.map(|backend| describe(role, backend)).collect(),
         }
@@ -116,8 +116,8 @@ impl Summary {
     }
 }
 
-/// Explains why `backend` receives no traffic, assuming that it does not. For a backend that is up,
-/// the only possible cause is a weight of 0.
+/// Explains why `backend` receives no traffic, assuming that it does not. A backend that is up
+/// is then either a standby or has a weight of 0.
 fn describe(role: &str, backend: &BackendStatus) -> String {
     let result = backend.last_check.replace(char::is_control, " ");
     let problem = match (backend.state, backend.address.is_some()) {
@@ -130,6 +130,7 @@ fn describe(role: &str, backend: &BackendStatus) -> String {
         (BackendState::Unchecked, false) => "has no address".to_owned(),
         (BackendState::Ejected, _) => "was ejected after repeated failures".to_owned(),
         (BackendState::Draining, _) => "is drained".to_owned(),
+        (BackendState::Up, _) if backend.is_standby => format!("is a standby ({result})"),
         (BackendState::Up, _) => "has weight 0".to_owned(),
     };
     format!("{role} {} {problem}", backend.name)
