@@ -85,7 +85,14 @@ fn mariadb_check_logs_in_without_aborted_connections() {
     mariadbd.args(["--innodb-log-file-size=4M", "--innodb-buffer-pool-size=8M"]);
     let server = Server::launch(mariadbd, address, directory);
 
-    let healthy_node = start_node(server.address, &[("good", "type: mysql, user: tidegate")]);
+    let checks = [
+        ("good", "type: mysql, user: tidegate"),
+        ("writes", "type: mysql, role: primary, user: other, password: secret"),
+        ("reads", "type: mysql, role: replica, user: other, password: secret"),
+    ];
+    let healthy_node = start_node(server.address, &checks);
+    wait_for_check_result(&healthy_node, "writes", "up", "primary");
+    wait_for_check_result(&healthy_node, "reads", "standby", "primary");
     wait_for_check_result(&healthy_node, "good", "up", "logged in, 5.5.5-10");
     let status = |name: &str| -> u64 {
         let (port, query) =
@@ -120,6 +127,10 @@ fn mariadb_check_logs_in_without_aborted_connections() {
     wait_for_check_result(&node, "other", "down", "error 1045: Access denied for user 'other'@");
     drop(node);
 
+    // Keep only one check, because another could occupy a slot while the server is being filled.
+    drop(healthy_node);
+    let healthy_node = start_node(server.address, &checks[..1]);
+    wait_for_check_result(&healthy_node, "good", "up", "logged in");
     // Fill all connection slots with unauthenticated sessions.
     let held: Vec<TcpStream> = (0..11).map(|_| TcpStream::connect(address).unwrap()).collect();
     wait_for_check_result(&healthy_node, "good", "up", "full: error 1040: Too many connections");
@@ -220,6 +231,8 @@ fn redis_check_pings_and_queries_the_role() {
         ("wrong", "type: redis, password: other"),
         ("primary", &primary),
         ("replica", &replica),
+        ("writes", "type: redis, role: primary, password: a secret"),
+        ("reads", "type: redis, role: replica, password: a secret"),
     ];
     let node = start_node(server.address, &checks);
     wait_for_check_result(&node, "pinged", "up", "PONG");
@@ -227,4 +240,6 @@ fn redis_check_pings_and_queries_the_role() {
     wait_for_check_result(&node, "wrong", "down", "WRONGPASS");
     wait_for_check_result(&node, "primary", "up", "response matches");
     wait_for_check_result(&node, "replica", "down", "timed out after 200 ms");
+    wait_for_check_result(&node, "writes", "up", "primary without online replicas");
+    wait_for_check_result(&node, "reads", "standby", "primary without online replicas");
 }
