@@ -212,6 +212,8 @@ fn joining_node_gets_the_rotated_key_and_delays_the_next_rotation() {
     host.run(&format!("join 10.0.0.1 {token} {options}")).expect(true, &[]);
     assert_eq!(fs::read_to_string(dir.join("cluster.keys")).unwrap(), export(&site.nodes[0]));
     site.nodes[0].run("keys rotate").expect(false, &["lb2, which has not started yet"]);
+    site.nodes[0].upgrade();
+    site.nodes[0].run("keys rotate").expect(false, &["lb2, which has not started yet"]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub(crate) struct InvitationService {
     pub(crate) cluster: Option<Arc<Cluster>>,
     pub(crate) events: EventSink,
     pub(crate) invitations: Mutex<Invitations>,
-    /// The names of the nodes that have received the keys, and when they did.
+    /// The names of the nodes that have received the keys, and the deadlines for their start.
     pub(crate) admissions: Mutex<Vec<(String, Instant)>>,
 }
 
@@ -58,7 +58,7 @@ impl InvitationService {
     /// The names of the nodes that have received the keys within [`START_TIMEOUT`].
     pub(crate) fn recently_admitted(&self) -> Vec<String> {
         let admissions = self.admissions.lock();
-        let recent = admissions.iter().filter(|(_, at)| time::now() < *at + START_TIMEOUT);
+        let recent = admissions.iter().filter(|(_, deadline)| time::now() < *deadline);
         recent.map(|(name, _)| name.clone()).collect()
     }
 
@@ -119,8 +119,8 @@ impl InvitationService {
         }
         self.record_event(token, &format!("was used by {}", ips.client));
         let mut admissions = self.admissions.lock();
-        admissions.retain(|(_, at)| time::now() < *at + START_TIMEOUT);
-        admissions.push((name.to_owned(), time::now()));
+        admissions.retain(|(_, deadline)| time::now() < *deadline);
+        admissions.push((name.to_owned(), time::now() + START_TIMEOUT));
         Ok(JoinResponse::Admission(admission))
     }
 
@@ -148,10 +148,16 @@ impl Inviter for InvitationService {
 impl Service for Arc<InvitationService> {
     fn export(&self, state: &mut InheritedState) {
         state.invitations = self.invitations.lock().export(time::now());
+        for (name, deadline) in self.admissions.lock().iter() {
+            state.admissions.push((name.clone(), deadline.saturating_duration_since(time::now())));
+        }
     }
 
     fn upgrade<'a>(&'a self, step: Upgrade<'a>) -> Hook<'a> {
         if let Upgrade::Import(state) = step {
+            for (name, remaining) in &state.admissions {
+                self.admissions.lock().push((name.clone(), time::now() + *remaining));
+            }
             for (token, lifetime) in &state.invitations {
                 self.invitations.lock().add(token.clone(), *lifetime, time::now());
             }

@@ -29,6 +29,7 @@ pub(crate) mod webhooks;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::Mark;
@@ -83,6 +84,9 @@ pub(crate) struct InheritedState {
     pub(crate) jwt_keys: Vec<SavedKeySet>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) invitations: Vec<SavedInvitation>,
+    /// The nodes that have received the gossip keys, and the time that each has left to start.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) admissions: Vec<(String, Duration)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) fallback_certificates: Vec<SavedCertificate>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
