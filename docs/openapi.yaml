@@ -970,7 +970,7 @@ paths:
     post:
       operationId: setApiKeys
       tags: [Credentials]
-      summary: Change the claims or the expiry time of all keys of a user
+      summary: Change the claims of a user, or the expiry time of keys
       parameters:
         - {$ref: '#/components/parameters/store'}
         - {$ref: '#/components/parameters/minCopies'}
@@ -978,7 +978,7 @@ paths:
         required: true
         content:
           application/json:
-            schema: {$ref: '#/components/schemas/ApiKeyRequest'}
+            schema: {$ref: '#/components/schemas/SetKeysRequest'}
             example: {user: acme, claims: {plan: team}}
       responses:
         '200':
@@ -1009,6 +1009,35 @@ paths:
           application/json:
             schema: {$ref: '#/components/schemas/RevokeKeysRequest'}
             example: {id: 9f86d081884c}
+      responses:
+        '200':
+          description: Success.
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/StoreReceipt'}
+        '400': {$ref: '#/components/responses/BadRequest'}
+        '401': {$ref: '#/components/responses/Unauthorized'}
+        '403': {$ref: '#/components/responses/Forbidden'}
+        '404': {$ref: '#/components/responses/NotFound'}
+        '408': {$ref: '#/components/responses/Timeout'}
+        '409': {$ref: '#/components/responses/Conflict'}
+        '413': {$ref: '#/components/responses/TooLarge'}
+        '503': {$ref: '#/components/responses/TooFewCopies'}
+
+  /api/v1/api-keys/remove:
+    post:
+      operationId: removeApiUser
+      tags: [Credentials]
+      summary: Revoke all keys of a user, and clear the user's claims
+      parameters:
+        - {$ref: '#/components/parameters/store'}
+        - {$ref: '#/components/parameters/minCopies'}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/RemoveUserRequest'}
+            example: {user: acme}
       responses:
         '200':
           description: Success.

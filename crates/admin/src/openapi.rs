@@ -76,6 +76,8 @@ fn derive_schemas() -> Value {
         credentials::ApiKeyList,
         credentials::ApiKeyRequest,
         credentials::ImportKeysRequest,
+        credentials::RemoveUserRequest,
+        credentials::SetKeysRequest,
         credentials::NewApiKey,
         credentials::NewToken,
         credentials::RevokeKeysRequest,

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_base::auth::api_keys::{KeyHash, KeyId};
+use tidegate_base::auth::api_keys::{KeyHash, KeyId, Mark};
 
 use crate::key_store::KeyStore;
+use crate::outcome::Withdrawal;
 use crate::record::{ClaimValues, KeyRecord, Record, Token, next_version};
 use crate::state::State;
 
@@ -28,8 +29,9 @@ pub enum Command {
 pub enum KeyCommand {
     /// Adds a key, and sets the given claims of its user.
     Add(NewKey),
-    /// Adds the unknown keys. Known users keep their claims, so an old file cannot undo a change.
-    Import(Vec<NewKey>),
+    /// Revokes the marked keys, and adds the unknown keys. Known users keep their claims, so an old
+    /// file cannot undo a change.
+    Import(Vec<NewKey>, Vec<Mark>),
     /// Changes all keys of a user.
     Set {
         /// The user.
@@ -39,6 +41,19 @@ pub enum KeyCommand {
         /// The new expiry time, in Unix milliseconds.
         expires_ms: Option<u64>,
     },
+    /// Changes the expiry time of one key.
+    SetExpiry {
+        /// The key's ID.
+        id: KeyId,
+        /// If given, the key must belong to this user.
+        user: Option<String>,
+        /// The new expiry time, in Unix milliseconds.
+        expires_ms: u64,
+    },
+    /// Undoes an `Add` whose key the caller never received.
+    Withdraw(Withdrawal),
+    /// Revokes all keys of this user, and clears the user's claims.
+    RemoveUser(String),
     /// Revokes all keys of this user.
     RevokeUser(String),
     /// Revokes the key with this ID. If a user is given, the key must belong to that user.
@@ -90,20 +105,12 @@ type Decision<R> = Result<(Vec<R>, usize), Rejection>;
 impl Command {
     /// Whether the command only revokes credentials.
     pub fn is_revocation(&self) -> bool {
-        use KeyCommand::{RevokeKey, RevokeUser};
-        matches!(self, Command::RevokeToken(_) | Command::Keys(_, RevokeUser(_) | RevokeKey(..)))
-    }
-
-    /// The command that revokes the secret that this command creates, if there is one.
-    pub fn withdrawal(&self) -> Option<Command> {
-        match self {
-            Command::Keys(store, KeyCommand::Add(key)) => {
-                let revoke = KeyCommand::RevokeKey(key.hash.into(), Some(key.user.clone()));
-                Some(Command::Keys(store.clone(), revoke))
-            }
-            Command::CreateToken(_, token) => Some(Command::RevokeToken(token.name.clone())),
-            _ => None,
-        }
+        use KeyCommand::{RemoveUser, RevokeKey, RevokeUser};
+        matches!(
+            self,
+            Command::RevokeToken(_)
+                | Command::Keys(_, RemoveUser(_) | RevokeUser(_) | RevokeKey(..))
+        )
     }
 
     pub(crate) fn decide(self, state: &State, now_ms: u64) -> Decision<Record> {
@@ -142,8 +149,11 @@ impl KeyCommand {
                 let claims = claims_record(store, &key.user, &key.claims, now_ms)?;
                 Ok((claims.into_iter().chain([key.record(now_ms)]).collect(), 1))
             }
-            KeyCommand::Import(keys) => import(store, &keys, now_ms),
-            KeyCommand::Set { user, .. } | KeyCommand::RevokeUser(user)
+            KeyCommand::Import(keys, marks) => import(store, &keys, &marks, now_ms),
+            KeyCommand::Withdraw(withdrawal) => Ok((withdrawal.records(store), 1)),
+            KeyCommand::Set { user, .. }
+            | KeyCommand::RevokeUser(user)
+            | KeyCommand::RemoveUser(user)
                 if !store.users.contains_key(user.as_str()) =>
             {
                 Err(Rejection::UnknownUser)
@@ -158,9 +168,23 @@ impl KeyCommand {
                 }
                 Ok((records, store.keys(Some(&user), None).count()))
             }
-            KeyCommand::RevokeUser(user) => {
-                Ok(counted(store.keys(Some(&user), None).map(|(hash, _)| KeyRecord::Revoked(hash))))
+            KeyCommand::SetExpiry { id, user, expires_ms } => {
+                let [hash] = find_keys(store, id, user.as_deref())?[..] else {
+                    return Err(Rejection::UnknownKey);
+                };
+                let key = store.table.get(hash).ok_or(Rejection::UnknownKey)?;
+                let user = key.row.user().to_owned();
+                let version = next_version(key.version, now_ms);
+                Ok((vec![KeyRecord::Key { hash, user, expires_ms, version }], 1))
             }
+            KeyCommand::RemoveUser(user) => {
+                // The revocations come first, so that no key works without its claims.
+                let (mut records, count) = revoke_user(store, &user);
+                let cleared = store.claims(&user).into_keys().map(|name| (name, String::new()));
+                records.extend(claims_record(store, &user, &cleared.collect(), now_ms)?);
+                Ok((records, count))
+            }
+            KeyCommand::RevokeUser(user) => Ok(revoke_user(store, &user)),
             KeyCommand::RevokeKey(id, user) => revoke_key(store, id, user.as_deref()),
         }
     }
@@ -173,32 +197,46 @@ impl NewKey {
     }
 }
 
-fn import(store: &KeyStore, keys: &[NewKey], now_ms: u64) -> Decision<KeyRecord> {
-    let (mut records, mut added, mut claims) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+fn import(store: &KeyStore, keys: &[NewKey], marks: &[Mark], now_ms: u64) -> Decision<KeyRecord> {
+    let (mut records, mut changed, mut claims) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+    for mark in marks {
+        if !store.is_revoked(mark.hash) && changed.insert(mark.hash) {
+            records.push(KeyRecord::Revoked(mark.hash));
+        }
+    }
     for key in keys {
         let is_known = store.revoked.contains(&key.hash) || store.table.get(key.hash).is_some();
-        if is_known || !added.insert(key.hash) {
+        if is_known || !changed.insert(key.hash) {
             continue;
         }
         match claims.insert(&key.user, &key.claims) {
             Some(earlier) if *earlier != key.claims => return Err(Rejection::ClaimsDiffer),
-            None if !store.users.contains_key(key.user.as_str()) => {
+            None if !store.has_account(&key.user) => {
                 records.extend(claims_record(store, &key.user, &key.claims, now_ms)?);
             }
             _ => {}
         }
         records.push(key.record(now_ms));
     }
-    Ok((records, added.len()))
+    Ok((records, changed.len()))
 }
 
-fn revoke_key(store: &KeyStore, id: KeyId, user: Option<&str>) -> Decision<KeyRecord> {
+fn find_keys(store: &KeyStore, id: KeyId, user: Option<&str>) -> Result<Vec<KeyHash>, Rejection> {
     let mut hashes = store.table.find(id);
     if let Some(user) = user {
         hashes.retain(|&hash| store.table.get(hash).is_some_and(|key| key.row.user() == user));
     } else if hashes.len() > 1 {
         return Err(Rejection::AmbiguousId);
     }
+    Ok(hashes)
+}
+
+fn revoke_user(store: &KeyStore, user: &str) -> (Vec<KeyRecord>, usize) {
+    counted(store.keys(Some(user), None).map(|(hash, _)| KeyRecord::Revoked(hash)))
+}
+
+fn revoke_key(store: &KeyStore, id: KeyId, user: Option<&str>) -> Decision<KeyRecord> {
+    let hashes = find_keys(store, id, user)?;
     // A repeated revocation succeeds, so that a caller can retry it.
     if hashes.is_empty() && store.revoked.range(id.hashes()).next().is_none() {
         return Err(Rejection::UnknownKey);

@@ -53,6 +53,23 @@ impl KeyStore {
             .filter_map(|&(_, hash)| Some((hash, self.table.get(hash)?)))
     }
 
+    /// Whether this store has revoked the key.
+    pub fn is_revoked(&self, hash: KeyHash) -> bool {
+        self.revoked.contains(&hash)
+    }
+
+    /// Whether `user` has a key or a claim. A removed user has neither.
+    pub(crate) fn has_account(&self, user: &str) -> bool {
+        self.keys(Some(user), None).next().is_some() || !self.claims(user).is_empty()
+    }
+
+    /// The claims of `user` that have a value.
+    pub(crate) fn claims(&self, user: &str) -> ClaimValues {
+        let Some(user) = self.users.get(user) else { return ClaimValues::new() };
+        let claims = user.row.claims().filter(|(_, value)| !value.is_empty());
+        claims.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
     pub(crate) fn apply(&mut self, record: KeyRecord) {
         match record {
             KeyRecord::Key { hash, user, expires_ms, version } => {
@@ -118,7 +135,7 @@ impl User {
         }
     }
 
-    fn claims(&self) -> VersionedClaims<'_> {
+    pub(crate) fn claims(&self) -> VersionedClaims<'_> {
         let claims = self.row.claims().zip(&self.versions);
         claims.map(|((name, value), &version)| (name, (version, value))).collect()
     }

@@ -13,6 +13,7 @@ use crate::database::DiskError;
 use crate::entry::{Entry, Heads};
 use crate::log::Log;
 use crate::log_file::LogFile;
+use crate::outcome::Outcome;
 use crate::state::State;
 
 /// Keeps an entry far below the size limit of a message, even with the largest claims.
@@ -92,19 +93,19 @@ impl Replica {
         }
     }
 
-    /// Applies `command` in memory, and returns the number of keys or tokens that it affects. One
-    /// [`Replica::save`] can follow several commands.
+    /// Applies `command` in memory. One [`Replica::save`] can follow several commands.
     ///
     /// # Errors
     /// The command does not fit the current state.
-    pub fn execute(&self, command: Command, now_ms: u64) -> Result<usize, Rejection> {
+    pub fn execute(&self, command: Command, now_ms: u64) -> Result<Outcome, Rejection> {
         let mut memory = self.memory.lock();
-        let (records, count) = command.decide(&memory.state, now_ms)?;
+        let (records, count) = command.clone().decide(&memory.state, now_ms)?;
+        let outcome = Outcome { count, ..Outcome::new(&command, &records, &memory.state, now_ms) };
         for records in records.chunks(MAX_RECORDS_PER_ENTRY) {
             let number = memory.log.heads().get(self.origin) + 1;
             memory.add(Entry::new(self.origin, number, records));
         }
-        Ok(count)
+        Ok(outcome)
     }
 
     /// Makes the entries durable that were applied before the call.

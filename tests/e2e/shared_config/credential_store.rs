@@ -80,6 +80,20 @@ fn apply_warns_about_stored_keys_that_lose_access_or_their_plan() {
         site.write("next.yaml", &rules(81, &settings));
         site.nodes[0].run("apply next.yaml --dry-run").expect(true, &[warning]);
     }
+
+    let hash = "1".repeat(64);
+    let expired = "2".repeat(64);
+    site.write(
+        "keys.csv",
+        &format!("user,sha256,expires\nnew,{hash},\nold,{expired},2001-01-01\n"),
+    );
+    site.write("next.yaml", &rules(81, &AUTH.replace("store: customers", "file: keys.csv")));
+    for (file, verb) in [("next.yaml", "gain"), ("api.yaml", "lose")] {
+        let warning = format!("{verb} access: 111111111111 (new)");
+        let output =
+            site.nodes[0].run(&format!("apply {file}")).expect(true, &[&warning, "(acme)"]);
+        assert!(!output.contains("222222222222"), "{output}");
+    }
 }
 
 #[test]

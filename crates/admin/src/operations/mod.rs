@@ -21,8 +21,8 @@ use crate::api::commands::{
 use crate::api::connections::{ConnectionFilter, ConnectionOperation, ConnectionQuery};
 use crate::api::credentials::{
     self, ApiKeyList, ApiKeyQuery, ApiKeyRequest, ImportKeysRequest, Issuance, NewApiKey, NewToken,
-    Page, RevokeKeysRequest, RevokeTokenRequest, StoreChange, StoreReceipt, TokenList,
-    TokenRequest,
+    Page, RemoveUserRequest, RevokeKeysRequest, RevokeTokenRequest, SetKeysRequest, StoreChange,
+    StoreReceipt, TokenList, TokenRequest,
 };
 use crate::api::event_query::EventQuery;
 use crate::api::explain::{self, ExplainRequest, RequestExplanation};
@@ -99,15 +99,20 @@ operations! {
         { body: Some("ApiKeyRequest"), max_bytes: credentials::MAX_BODY_BYTES, unsupported: NO_STORE }
         |input| ApiKeyRequest::parse_add(input.query, input.body);
 
-    /// Change the claims or the expiry time of all keys of a user
+    /// Change the claims of a user, or the expiry time of keys
     SetApiKeys(StoreChange) -> StoreReceipt: Change "/api/v1/api-keys/set"
-        { body: Some("ApiKeyRequest"), max_bytes: credentials::MAX_BODY_BYTES }
-        |input| ApiKeyRequest::parse_set(input.query, input.body);
+        { body: Some("SetKeysRequest"), max_bytes: credentials::MAX_BODY_BYTES }
+        |input| SetKeysRequest::parse(input.query, input.body);
 
     /// Revoke one API key or all keys of a user
     RevokeApiKeys(StoreChange) -> StoreReceipt: Change "/api/v1/api-keys/revoke"
         { body: Some("RevokeKeysRequest") }
         |input| RevokeKeysRequest::parse(input.query, input.body);
+
+    /// Revoke all keys of a user, and clear the user's claims
+    RemoveApiUser(StoreChange) -> StoreReceipt: Change "/api/v1/api-keys/remove"
+        { body: Some("RemoveUserRequest") }
+        |input| RemoveUserRequest::parse(input.query, input.body);
 
     /// Add existing API keys by their hashes
     ImportApiKeys(StoreChange) -> StoreReceipt: Change "/api/v1/api-keys/import"

@@ -84,10 +84,14 @@ impl Route {
     }
 
     fn manages_api_keys(self) -> bool {
-        use OperationId::{AddApiKey, GetApiKeys, ImportApiKeys, RevokeApiKeys, SetApiKeys};
+        use OperationId::{
+            AddApiKey, GetApiKeys, ImportApiKeys, RemoveApiUser, RevokeApiKeys, SetApiKeys,
+        };
         matches!(
             self,
-            Route::Operation(GetApiKeys | AddApiKey | SetApiKeys | RevokeApiKeys | ImportApiKeys)
+            Route::Operation(
+                GetApiKeys | AddApiKey | SetApiKeys | RevokeApiKeys | RemoveApiUser | ImportApiKeys
+            )
         )
     }
 

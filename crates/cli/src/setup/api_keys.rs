@@ -38,10 +38,14 @@ pub(crate) enum ApiKeysCommand {
         #[command(flatten)]
         change: StoreChangeArgs,
     },
-    /// Change the claims or the expiry time of all keys of a user in a store
+    /// Change the claims of a user, or the expiry time of keys, in a store
     Set {
         /// Change the keys of this user
-        user: String,
+        #[arg(required_unless_present = "id")]
+        user: Option<String>,
+        /// Change only the expiry time of the key with this ID
+        #[arg(long)]
+        id: Option<String>,
         /// Set a claim or `expires`. An empty value removes it. May be repeated
         #[arg(long, value_name = "COLUMN=VALUE", value_parser = parse_setting, required = true)]
         set: Vec<(String, String)>,
@@ -51,7 +55,7 @@ pub(crate) enum ApiKeysCommand {
         #[command(flatten)]
         change: StoreChangeArgs,
     },
-    /// Copy the keys of a file into a store. Known keys, users and revocations stay unchanged
+    /// Copy the keys and revocations of a file into a store. Known users keep their claims
     Import {
         #[command(flatten)]
         keys: ApiKeyFileArgs,
@@ -98,6 +102,16 @@ pub(crate) enum ApiKeysCommand {
         #[command(flatten)]
         change: StoreChangeArgs,
     },
+    /// End an account in a store: revoke its keys and clear its claims
+    Remove {
+        /// Remove this user
+        user: String,
+        /// Use this credential store
+        #[arg(long, value_name = "NAME")]
+        store: String,
+        #[command(flatten)]
+        change: StoreChangeArgs,
+    },
     /// Undo a revocation in a keys file
     Reinstate {
         /// Undo the latest revocation of this user's keys
@@ -124,7 +138,10 @@ pub(crate) fn run(command: &ApiKeysCommand) -> Result<(), CliError> {
             Some(store) => stored::add(store, user, set, change),
             None => add(&keys.file, user.trim(), set),
         },
-        ApiKeysCommand::Set { user, set, store, change } => stored::set(store, user, set, change),
+        ApiKeysCommand::Set { user, id, set, store, change } => {
+            stored::set(store, user.as_deref(), id.clone(), set, change)
+        }
+        ApiKeysCommand::Remove { user, store, change } => stored::remove(store, user, change),
         ApiKeysCommand::Import { keys, store, change } => {
             migration::import(store, &read(&keys.file)?, change)
         }

@@ -53,7 +53,7 @@ impl Node {
     }
 
     fn run(&mut self, command: Command, now_ms: u64) -> usize {
-        let count = self.replica.execute(command, now_ms).unwrap();
+        let count = self.replica.execute(command, now_ms).unwrap().count;
         self.replica.save().unwrap();
         count
     }

@@ -93,7 +93,7 @@ impl Cluster {
             }
             6 => {
                 let keys = self.revoked.iter().map(|key| new_key(key, &user, &[])).collect();
-                self.command(node, in_store(KeyCommand::Import(keys)));
+                self.command(node, in_store(KeyCommand::Import(keys, Vec::new())));
             }
             7..9 => _ = self.command(node, set(&user, "plan", &step.to_string())),
             9 => self.kill(node),

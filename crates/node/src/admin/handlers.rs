@@ -146,7 +146,7 @@ serve! {
     CreateToken => |api, (change, token)| {
         Ok(NewToken { token, receipt: api.credentials.change(change).await? })
     };
-    SetApiKeys, RevokeApiKeys, ImportApiKeys, RevokeToken => |api, change| {
+    SetApiKeys, RevokeApiKeys, RemoveApiUser, ImportApiKeys, RevokeToken => |api, change| {
         api.credentials.change(change).await
     };
     Explain => |api, request| api.explainer.explain(request).await;

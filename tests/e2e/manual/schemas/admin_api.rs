@@ -398,6 +398,7 @@ fn call_credential_operations(api: &mut Client) {
     let next = api.get("/api/v1/api-keys?store=a&user=acme&limit=1&usage=true")["next"].take();
     api.get(&format!("/api/v1/api-keys?store=a&after={}", next.as_str().unwrap()));
     api.post("api-keys/revoke?store=a", &json!({ "id": id }), 200);
+    api.post("api-keys/remove?store=a", &json!({ "user": "acme" }), 200);
     api.post("tokens", &json!({ "name": "signup", "role": "api-keys", "store": "a" }), 200);
     api.get("/api/v1/tokens?limit=1");
     api.post("tokens/revoke", &json!({ "name": "signup" }), 200);

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::{
-    KEY_PREFIX, KeyHash, KeyId, Revocations, TableKey, expiry, generate_secret, is_reserved_column,
+    KEY_PREFIX, KeyHash, KeyId, Mark, Revocations, TableKey, expiry, generate_secret,
+    is_reserved_column,
 };
 use tidegate_base::common::text::steers;
 use tidegate_credentials::{ClaimValues, Command, KeyCommand, NewKey, State};
@@ -19,7 +20,7 @@ use crate::query::Query;
 /// Maximum length of the name of a user or a claim.
 const MAX_NAME_BYTES: usize = 512;
 
-/// The settings of a new key, or the changes to all keys of a user.
+/// The settings of a new key.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -31,6 +32,32 @@ pub struct ApiKeyRequest {
     pub claims: BTreeMap<String, String>,
     /// The expiry time, such as `2030-01-31`, `2030-01-31T12:00:00Z` or `never`.
     pub expires: Option<String>,
+}
+
+/// The changes to all keys of a user, or to one key. `user` or `id` is required.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SetKeysRequest {
+    /// Selects the keys of this user.
+    pub user: Option<String>,
+    /// Selects the key with this ID. It cannot be combined with `claims`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// The claims to set for all keys of the user. An empty value removes a claim.
+    #[serde(default)]
+    pub claims: BTreeMap<String, String>,
+    /// The expiry time, such as `2030-01-31`, `2030-01-31T12:00:00Z` or `never`.
+    pub expires: Option<String>,
+}
+
+/// Selects the account to end.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RemoveUserRequest {
+    /// The user whose keys are revoked and whose claims are cleared.
+    pub user: String,
 }
 
 /// Selects the keys to revoke. At least one field is required.
@@ -51,6 +78,21 @@ pub struct RevokeKeysRequest {
 pub struct ImportKeysRequest {
     /// The keys. Known and revoked keys are skipped.
     pub keys: Vec<ImportedKey>,
+    /// The keys to revoke permanently, whether or not the store has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revoked: Vec<ImportedRevocation>,
+}
+
+/// One revocation of an import.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ImportedRevocation {
+    /// The SHA-256 hash of the key, in hexadecimal.
+    pub sha256: String,
+    /// The time of the revocation, in Unix milliseconds. If a keys file has reinstated the key
+    /// since then, the revocation is skipped.
+    pub time_ms: Option<u64>,
 }
 
 /// One key of an import.
@@ -130,15 +172,6 @@ impl ApiKeyRequest {
         Ok((change(query, KeyCommand::Add(key))?, secret))
     }
 
-    pub(crate) fn parse_set(query: &Query, body: &[u8]) -> Result<StoreChange, CommandError> {
-        let Self { user, claims, expires } = parse_body(body)?;
-        if claims.is_empty() && expires.is_none() {
-            return Err(invalid("the body needs `claims` or `expires`"));
-        }
-        let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
-        change(query, KeyCommand::Set { user, claims: parse_claims(claims)?, expires_ms })
-    }
-
     fn into_key(self, hash: KeyHash) -> Result<NewKey, CommandError> {
         check_name("`user`", &self.user)?;
         let expires_ms = parse_expiry(self.expires.as_deref().unwrap_or_default())?;
@@ -146,14 +179,39 @@ impl ApiKeyRequest {
     }
 }
 
+impl SetKeysRequest {
+    pub(crate) fn parse(query: &Query, body: &[u8]) -> Result<StoreChange, CommandError> {
+        let Self { user, id, claims, expires } = parse_body(body)?;
+        if claims.is_empty() && expires.is_none() {
+            return Err(invalid("the body needs `claims` or `expires`"));
+        }
+        let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
+        let command = match (id, expires_ms) {
+            (Some(id), Some(expires_ms)) if claims.is_empty() => {
+                KeyCommand::SetExpiry { id: parse_id(&id)?, user, expires_ms }
+            }
+            (Some(_), _) => {
+                return Err(invalid("claims apply to all keys of a user; set them without an ID"));
+            }
+            (None, _) => {
+                let user = user.ok_or_else(|| invalid("the body needs `id` or `user`"))?;
+                KeyCommand::Set { user, claims: parse_claims(claims)?, expires_ms }
+            }
+        };
+        change(query, command)
+    }
+}
+
+impl RemoveUserRequest {
+    pub(crate) fn parse(query: &Query, body: &[u8]) -> Result<StoreChange, CommandError> {
+        change(query, KeyCommand::RemoveUser(parse_body::<Self>(body)?.user))
+    }
+}
+
 impl RevokeKeysRequest {
     pub(crate) fn parse(query: &Query, body: &[u8]) -> Result<StoreChange, CommandError> {
         let command = match parse_body(body)? {
-            Self { id: Some(id), user } => {
-                let id = KeyId::parse(&id)
-                    .ok_or_else(|| invalid("`id` is not 12 hexadecimal digits"))?;
-                KeyCommand::RevokeKey(id, user)
-            }
+            Self { id: Some(id), user } => KeyCommand::RevokeKey(parse_id(&id)?, user),
             Self { id: None, user: Some(user) } => KeyCommand::RevokeUser(user),
             Self { id: None, user: None } => return Err(invalid("the body needs `id` or `user`")),
         };
@@ -163,20 +221,21 @@ impl RevokeKeysRequest {
 
 impl ImportKeysRequest {
     pub(crate) fn parse(query: &Query, body: &[u8]) -> Result<StoreChange, CommandError> {
+        let request: Self = parse_body(body)?;
         let mut keys = Vec::new();
-        for ImportedKey { sha256, user, claims, expires } in parse_body::<Self>(body)?.keys {
-            let Some(hash) = KeyHash::parse(&sha256) else {
-                let index = keys.len();
-                return Err(invalid(format!(
-                    "`keys[{index}].sha256` is not 64 hexadecimal digits"
-                )));
-            };
+        for ImportedKey { sha256, user, claims, expires } in request.keys {
+            let hash = parse_hash(&sha256, "keys", keys.len())?;
             let key = ApiKeyRequest { user, claims, expires }.into_key(hash);
             keys.push(
                 key.map_err(|error| invalid(format!("key {}: {}", hash.id(), error.message())))?,
             );
         }
-        change(query, KeyCommand::Import(keys))
+        let mut marks = Vec::new();
+        for ImportedRevocation { sha256, time_ms } in request.revoked {
+            let hash = parse_hash(&sha256, "revoked", marks.len())?;
+            marks.push(Mark { hash, time_ms: time_ms.unwrap_or(u64::MAX), is_revoked: true });
+        }
+        change(query, KeyCommand::Import(keys, marks))
     }
 }
 
@@ -253,6 +312,15 @@ fn check_name(subject: &str, name: &str) -> Result<(), CommandError> {
     Err(invalid(format!(
         "{subject} needs 1 to {MAX_NAME_BYTES} bytes, without invisible characters or surrounding spaces"
     )))
+}
+
+fn parse_id(text: &str) -> Result<KeyId, CommandError> {
+    KeyId::parse(text).ok_or_else(|| invalid("`id` is not 12 hexadecimal digits"))
+}
+
+fn parse_hash(text: &str, list: &str, index: usize) -> Result<KeyHash, CommandError> {
+    KeyHash::parse(text)
+        .ok_or_else(|| invalid(format!("`{list}[{index}].sha256` is not 64 hexadecimal digits")))
 }
 
 fn parse_expiry(text: &str) -> Result<u64, CommandError> {

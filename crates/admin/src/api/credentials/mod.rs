@@ -10,8 +10,8 @@ use tidegate_base::common::text::is_identifier;
 use tidegate_credentials::Command;
 
 pub use self::keys::{
-    ApiKey, ApiKeyList, ApiKeyQuery, ApiKeyRequest, ImportKeysRequest, ImportedKey, NewApiKey,
-    RevokeKeysRequest,
+    ApiKey, ApiKeyList, ApiKeyQuery, ApiKeyRequest, ImportKeysRequest, ImportedKey,
+    ImportedRevocation, NewApiKey, RemoveUserRequest, RevokeKeysRequest, SetKeysRequest,
 };
 pub(crate) use self::tokens::TOKEN_PREFIX;
 pub use self::tokens::{

@@ -271,6 +271,9 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate api-keys set", &[
         ("Change a plan", "tidegate api-keys set acme --store customers --set plan=team"),
     ]),
+    ("tidegate api-keys remove", &[
+        ("End an account", "tidegate api-keys remove acme --store customers"),
+    ]),
     ("tidegate api-keys import", &[
         ("Move from a file to a store", "tidegate api-keys import --file keys.csv --store customers"),
     ]),

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use clap::{ArgGroup, Args};
 use tidegate_admin::api::credentials::{
-    ApiKeyList, ApiKeyRequest, MAX_PAGE_ITEMS, RevokeKeysRequest,
+    ApiKeyList, ApiKeyRequest, MAX_PAGE_ITEMS, RemoveUserRequest, RevokeKeysRequest, SetKeysRequest,
 };
-use tidegate_admin::operations::{AddApiKey, GetApiKeys, RevokeApiKeys, SetApiKeys};
+use tidegate_admin::operations::{AddApiKey, GetApiKeys, RemoveApiUser, RevokeApiKeys, SetApiKeys};
 use tidegate_admin::tables::render_api_keys;
 
 use super::{StoreChangeArgs, StoreClient, key_count};
@@ -38,12 +38,16 @@ pub(crate) fn add(
 
 pub(crate) fn set(
     store: &str,
-    user: &str,
+    user: Option<&str>,
+    id: Option<String>,
     settings: &[(String, String)],
     args: &StoreChangeArgs,
 ) -> Result<(), CliError> {
     let mut client = args.client()?;
-    let receipt = client.call::<SetApiKeys>(&[("store", Some(store))], &request(user, settings))?;
+    let mut claims: BTreeMap<_, _> = settings.iter().cloned().collect();
+    let user = user.map(|user| user.trim().to_owned());
+    let request = SetKeysRequest { user, id, expires: claims.remove("expires"), claims };
+    let receipt = client.call::<SetApiKeys>(&[("store", Some(store))], &request)?;
     print(&format!("changed {}\n", key_count(client.report(receipt))))
 }
 
@@ -59,6 +63,13 @@ pub(crate) fn revoke(
         0 => print("already revoked\n"),
         count => print(&format!("revoked {}\n", key_count(count))),
     }
+}
+
+pub(crate) fn remove(store: &str, user: &str, args: &StoreChangeArgs) -> Result<(), CliError> {
+    let mut client = args.client()?;
+    let request = RemoveUserRequest { user: user.trim().to_owned() };
+    let receipt = client.call::<RemoveApiUser>(&[("store", Some(store))], &request)?;
+    print(&format!("revoked {}, and cleared the claims\n", key_count(client.report(receipt))))
 }
 
 pub(crate) fn list(

@@ -2,23 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use tidegate_admin::api::credentials::{ImportKeysRequest, ImportedKey, MAX_PAGE_ITEMS};
+use tidegate_admin::api::credentials::{
+    ImportKeysRequest, ImportedKey, ImportedRevocation, MAX_PAGE_ITEMS,
+};
 use tidegate_admin::operations::ImportApiKeys;
 use tidegate_base::auth::api_keys::{ApiKeys, KeyHash};
 use tidegate_base::common::text::table::format_row;
 
 use super::api_keys::fetch_all;
-use super::{StoreChangeArgs, key_count};
+use super::{StoreChangeArgs, StoreClient, key_count};
 use crate::admin_api::NodeArgs;
 use crate::console::{CliError, failed, print};
 
-/// Sends the keys of a file in batches. An interrupted import can be repeated.
+/// Sends the revocations and the keys of a file in batches. An interrupted import can be repeated.
 pub(crate) fn import(store: &str, file: &ApiKeys, args: &StoreChangeArgs) -> Result<(), CliError> {
     check_claims_agree(file)?;
     let (mut client, mut added) = (args.client()?, 0);
+    import_revocations(store, file, &mut client)?;
     let mut keys = file.rows().map(|(hash, values)| imported_key(file, hash, values)).peekable();
     while keys.peek().is_some() {
-        let request = ImportKeysRequest { keys: keys.by_ref().take(MAX_PAGE_ITEMS).collect() };
+        let request = ImportKeysRequest {
+            keys: keys.by_ref().take(MAX_PAGE_ITEMS).collect(),
+            revoked: Vec::new(),
+        };
         let receipt = client.call::<ImportApiKeys>(&[("store", Some(store))], &request)?;
         added += client.report(receipt);
     }
@@ -46,6 +52,28 @@ pub(crate) fn export(store: &str, node: &NodeArgs) -> Result<(), CliError> {
         text += &(format_row(cells.into_iter().chain(claims), ',') + "\n");
     }
     print(&text)
+}
+
+fn import_revocations(
+    store: &str,
+    file: &ApiKeys,
+    client: &mut StoreClient,
+) -> Result<(), CliError> {
+    let marks = Vec::from_iter(file.marks().as_slice().iter().filter(|mark| mark.is_revoked));
+    let mut count = 0;
+    for batch in marks.chunks(MAX_PAGE_ITEMS) {
+        let revoked = batch.iter().map(|mark| ImportedRevocation {
+            sha256: mark.hash.to_string(),
+            time_ms: Some(mark.time_ms),
+        });
+        let request = ImportKeysRequest { keys: Vec::new(), revoked: revoked.collect() };
+        let receipt = client.call::<ImportApiKeys>(&[("store", Some(store))], &request)?;
+        count += client.report(receipt);
+    }
+    if count > 0 {
+        print(&format!("permanently revoked {} that the file had revoked\n", key_count(count)))?;
+    }
+    Ok(())
 }
 
 /// Checks the complete file, because the node can compare only the keys of one batch.

@@ -12,8 +12,9 @@ use tidegate_admin::api::credentials::{
 use tidegate_admin::api_types::MissingNode;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
-use tidegate_credentials::{Command, KeyCommand, Rejection, Replica};
+use tidegate_credentials::{Command, KeyCommand, Outcome, Rejection, Replica};
 
+use super::access_warnings::side_effects;
 use super::peers::{Peer, within};
 use super::service::CredentialService;
 use super::store::DISK_TIMEOUT;
@@ -43,9 +44,11 @@ impl CredentialService {
     pub(crate) async fn change(&self, change: StoreChange) -> Result<StoreReceipt, CommandError> {
         self.check_settings()?;
         let StoreChange { mut command, min_copies } = change;
-        // The imported file may be older than a revocation in another version of it.
-        if let Command::Keys(_, KeyCommand::Import(keys)) = &mut command {
+        // The imported file may be older than a revocation or a reinstatement that the node has seen.
+        if let Command::Keys(_, KeyCommand::Import(keys, marks)) = &mut command {
             keys.retain(|key| !self.store.file_revocations.is_marked(key.hash));
+            let latest = self.store.file_revocations.current().with(marks);
+            marks.retain(|mark| latest.is_revoked(mark.hash));
         }
         let min_copies = min_copies.unwrap_or(if self.expects_peers() { 2 } else { 1 });
         let peers = self.live_peers();
@@ -63,9 +66,8 @@ impl CredentialService {
         }
 
         let accepts_single_copy = min_copies <= 1 && !command.is_revocation();
-        let (warnings, withdrawal) =
-            (warnings(&command, &self.config.snapshot()), command.withdrawal());
-        let count = match self.execute(command).await {
+        let mut warnings = warnings(&command, &self.config.snapshot());
+        let outcome = match self.execute(command).await {
             // An unreachable node may have the credential, so the caller must try again.
             Err(CommandError::NotFound(_)) if has_too_few => {
                 return Err(too_few_copies("the change was not made", min_copies, &missing));
@@ -86,27 +88,35 @@ impl CredentialService {
         if copies >= min_copies {
             // This is how an operator starts a store without the absent nodes.
             self.has_copy.fetch_or(accepts_single_copy, Relaxed);
-            return Ok(StoreReceipt { count, copies, missing, warnings });
+            warnings.extend(side_effects(&outcome));
+            return Ok(StoreReceipt { count: outcome.count, copies, missing, warnings });
         }
-        let outcome = match withdrawal {
+        let effects = side_effects(&outcome);
+        let summary = match outcome.withdrawal {
             // The caller never receives the secret, so it must not stay in the lists.
             Some(withdrawal) => {
                 self.execute(withdrawal).await?;
-                "the new credential was revoked again"
+                "the new credential was revoked again".to_owned()
             }
-            None => "the change is in effect on this node, but can still be lost",
+            None => {
+                // A retry finds the change already made, so it cannot report the side effects.
+                let mut parts = effects;
+                parts
+                    .push("the change is in effect on this node, but can still be lost".to_owned());
+                parts.join("; ")
+            }
         };
-        Err(too_few_copies(outcome, min_copies, &missing))
+        Err(too_few_copies(&summary, min_copies, &missing))
     }
 
     /// Applies `command` in memory, and emits its event.
-    async fn execute(&self, command: Command) -> Result<usize, CommandError> {
+    async fn execute(&self, command: Command) -> Result<Outcome, CommandError> {
         let (kind, subject, text) = describe(&command);
         let result =
             self.store.with_replica(|replica| Ok(replica.execute(command, time::unix_ms())));
-        let count = result.await.map_err(unavailable)?.map_err(rejected)?;
+        let outcome = result.await.map_err(unavailable)?.map_err(rejected)?;
         self.events.tell(kind, subject, text);
-        Ok(count)
+        Ok(outcome)
     }
 
     fn check_settings(&self) -> Result<(), CommandError> {
@@ -160,8 +170,11 @@ fn describe(command: &Command) -> (EventKind, String, String) {
     };
     let text = match command {
         KeyCommand::Add(key) => format!("key {} was added for {}", key.hash.id(), key.user),
-        KeyCommand::Import(_) => "keys were imported".to_owned(),
+        KeyCommand::Import(..) => "keys were imported".to_owned(),
         KeyCommand::Set { user, .. } => format!("the keys of {user} were changed"),
+        KeyCommand::SetExpiry { id, .. } => format!("key {id} was changed"),
+        KeyCommand::Withdraw(key) => format!("key {} was revoked", key.hash.id()),
+        KeyCommand::RemoveUser(user) => format!("the keys and claims of {user} were removed"),
         KeyCommand::RevokeUser(user) => format!("the keys of {user} were revoked"),
         KeyCommand::RevokeKey(id, _) => format!("key {id} was revoked"),
     };

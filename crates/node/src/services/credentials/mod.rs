@@ -1,5 +1,6 @@
 //! Runs the credential store on a node. `docs/internals/credentials.md` describes the protocol.
 
+mod access_warnings;
 mod catch_up;
 mod commands;
 mod disk_queue;
@@ -9,6 +10,7 @@ mod peers;
 mod rule_warnings;
 mod service;
 mod snapshot;
+mod source_switch;
 mod store;
 mod uses;
 

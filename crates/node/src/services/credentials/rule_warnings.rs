@@ -1,12 +1,15 @@
 //! Compares new rules with the keys in the store, which `tidegate check` cannot see.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tidegate_admin::humanize::short_list;
+use tidegate_base::common::time;
 use tidegate_config::Plan;
 use tidegate_credentials::{KeyStore, State};
 use tidegate_limits::request_limits::PlanSource;
 
+use super::source_switch::SourceSwitch;
 use super::store::CredentialStore;
 use super::uses::stores_of;
 
@@ -16,15 +19,23 @@ type DefinedPlans = BTreeMap<String, BTreeSet<String>>;
 type UsedStores = BTreeMap<String, DefinedPlans>;
 
 impl CredentialStore {
-    /// Warns about the stored keys that `next` would reject, or would give the default quota.
+    /// Warns about the keys that `next` would reject, newly accept, or give the default quota.
     pub(crate) async fn change_warnings(&self, current: &Plan, next: &Plan) -> Vec<String> {
+        let switches = SourceSwitch::between(current, next);
         let (current, next) = (used_stores(current), used_stores(next));
         // The comparison reads all users, and delays commands meanwhile.
-        if current == next {
+        if current == next && switches.is_empty() {
             return Vec::new();
         }
-        let warnings =
-            self.with_replica(move |replica| Ok(compare(&replica.state(), &current, &next)));
+        let revocations = Arc::clone(&self.file_revocations);
+        let warnings = self.with_replica(move |replica| {
+            let state = replica.state();
+            let mut warnings = compare(&state, &current, &next);
+            for switch in &switches {
+                warnings.extend(switch.warnings(&state, &revocations, time::unix_ms()));
+            }
+            Ok(warnings)
+        });
         warnings.await.unwrap_or_default()
     }
 }

@@ -43,8 +43,12 @@ pub(super) fn warnings(command: &Command, snapshot: &Snapshot) -> Vec<String> {
     let claims: BTreeSet<_> = match command {
         KeyCommand::Add(key) => key.claims.iter().collect(),
         KeyCommand::Set { claims, .. } => claims.iter().collect(),
-        KeyCommand::Import(keys) => keys.iter().flat_map(|key| &key.claims).collect(),
-        KeyCommand::RevokeUser(_) | KeyCommand::RevokeKey(..) => BTreeSet::new(),
+        KeyCommand::Import(keys, _) => keys.iter().flat_map(|key| &key.claims).collect(),
+        KeyCommand::SetExpiry { .. }
+        | KeyCommand::Withdraw(_)
+        | KeyCommand::RemoveUser(_)
+        | KeyCommand::RevokeUser(_)
+        | KeyCommand::RevokeKey(..) => BTreeSet::new(),
     };
     let mut warnings = BTreeSet::new();
     let rules = snapshot.rules.iter().flat_map(|rule| &rule.plan.http);

@@ -8,7 +8,7 @@ use tidegate::auth::api_keys::KeyHash;
 use super::site::{ADD, ADMIN_TOKEN, KEY_RULE, LIST, REVOKE, SET, Site};
 use crate::support::wait_until;
 
-fn run(site: &Site, arguments: &str) -> String {
+pub(super) fn run(site: &Site, arguments: &str) -> String {
     site.cli(&format!("api-keys {arguments} --store customers")).unwrap()
 }
 

@@ -2,5 +2,6 @@
 
 mod cluster;
 mod keys;
+mod side_effects;
 mod site;
 mod tokens;

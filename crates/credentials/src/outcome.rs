@@ -1,0 +1,123 @@
+//! The side effects of a command, and how to undo it. Both depend on the state before the command.
+
+use tidegate_base::auth::api_keys::KeyHash;
+
+use crate::command::{Command, KeyCommand, NewKey};
+use crate::key_store::KeyStore;
+use crate::record::{ClaimValues, KeyRecord, Record};
+use crate::state::State;
+
+/// The result of a command.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The number of keys or tokens that the command affects.
+    pub count: usize,
+    /// The user's earlier claims that an added key has although the command did not set them.
+    pub inherited_claims: ClaimValues,
+    /// The expired keys that are valid again, with their users.
+    pub revived: Vec<(KeyHash, String)>,
+    /// The stored keys that an import has revoked, with their users.
+    pub dropped: Vec<(KeyHash, String)>,
+    /// The imported keys that have their user's stored claims instead of the imported claims.
+    pub with_other_claims: Vec<(KeyHash, String)>,
+    /// Undoes a command that creates a secret.
+    pub withdrawal: Option<Command>,
+}
+
+/// Revokes an added key, and restores the claims that were set with it.
+#[derive(Clone, Debug)]
+pub struct Withdrawal {
+    /// The hash of the key.
+    pub hash: KeyHash,
+    user: String,
+    previous_claims: ClaimValues,
+    /// The version of the claims that were set with the key.
+    version: u64,
+}
+
+impl Outcome {
+    /// Describes `command`, whose `records` have not been applied to `state` yet.
+    pub(crate) fn new(command: &Command, records: &[Record], state: &State, now_ms: u64) -> Self {
+        let mut outcome = Outcome::default();
+        match command {
+            Command::Keys(name, KeyCommand::Add(key)) => {
+                let store = state.stores.get(name);
+                let mut claims = store.map(|store| store.claims(&key.user)).unwrap_or_default();
+                let version = claims_version(records).unwrap_or_default();
+                let withdrawal = KeyCommand::Withdraw(Withdrawal::new(key, &claims, version));
+                outcome.withdrawal = Some(Command::Keys(name.clone(), withdrawal));
+                claims.retain(|name, _| !key.claims.contains_key(name));
+                outcome.inherited_claims = claims;
+            }
+            Command::Keys(name, command) => {
+                let Some(store) = state.stores.get(name) else { return outcome };
+                outcome.revived = revived_keys(store, records, now_ms);
+                if let KeyCommand::Import(keys, marks) = command {
+                    for mark in marks {
+                        if let Some(key) = store.table.get(mark.hash) {
+                            outcome.dropped.push((mark.hash, key.row.user().to_owned()));
+                        }
+                    }
+                    for key in keys.iter().filter(|key| gets_other_claims(store, key)) {
+                        outcome.with_other_claims.push((key.hash, key.user.clone()));
+                    }
+                }
+            }
+            Command::CreateToken(_, token) => {
+                outcome.withdrawal = Some(Command::RevokeToken(token.name.clone()));
+            }
+            Command::RevokeToken(_) => {}
+        }
+        outcome
+    }
+}
+
+impl Withdrawal {
+    fn new(key: &NewKey, stored: &ClaimValues, version: u64) -> Self {
+        let mut previous_claims = ClaimValues::new();
+        for name in key.claims.keys() {
+            previous_claims.insert(name.clone(), stored.get(name).cloned().unwrap_or_default());
+        }
+        Withdrawal { hash: key.hash, user: key.user.clone(), previous_claims, version }
+    }
+
+    pub(crate) fn records(self, store: &KeyStore) -> Vec<KeyRecord> {
+        let Withdrawal { hash, user, previous_claims: mut values, version } = self;
+        let mut records = vec![KeyRecord::Revoked(hash)];
+        let Some(account) = store.users.get(user.as_str()) else { return records };
+        // A claim that another command has set since then keeps its value.
+        let current = account.claims();
+        values.retain(|name, _| current.get(name.as_str()).is_some_and(|claim| claim.0 == version));
+        if !values.is_empty() {
+            // The lowest sufficient version also loses to later writes that are still on their way.
+            records.push(KeyRecord::Claims { user, values, version: version.saturating_add(1) });
+        }
+        records
+    }
+}
+
+fn claims_version(records: &[Record]) -> Option<u64> {
+    records.iter().find_map(|record| match record {
+        Record::Store(_, KeyRecord::Claims { version, .. }) => Some(*version),
+        _ => None,
+    })
+}
+
+fn revived_keys(store: &KeyStore, records: &[Record], now_ms: u64) -> Vec<(KeyHash, String)> {
+    let mut revived = Vec::new();
+    for record in records {
+        if let Record::Store(_, KeyRecord::Key { hash, user, expires_ms, .. }) = record
+            && *expires_ms > now_ms
+            && store.table.get(*hash).is_some_and(|key| key.expires_ms <= now_ms)
+        {
+            revived.push((*hash, user.clone()));
+        }
+    }
+    revived
+}
+
+fn gets_other_claims(store: &KeyStore, key: &NewKey) -> bool {
+    let is_new = !store.is_revoked(key.hash) && store.table.get(key.hash).is_none();
+    let imported = key.claims.iter().filter(|(_, value)| !value.is_empty());
+    is_new && store.has_account(&key.user) && imported.ne(&store.claims(&key.user))
+}
