@@ -69,6 +69,30 @@ pub(super) fn follows_routes(plan: &ClusterPlan, bound: SocketAddr, found: Socke
         && (!plan.peers.is_empty() || has_address((found.ip(), 0).into()))
 }
 
+/// Corrects a guessed address with the routes to the `peers` from before a restart. They may
+/// contact this node immediately, and would otherwise learn an address that it is about to leave.
+pub(super) fn address_for_saved_peers(
+    plan: &ClusterPlan,
+    guess: SocketAddr,
+    peers: impl Iterator<Item = SocketAddr>,
+) -> SocketAddr {
+    let allows_public = plan.insecure || plan.keys.is_some();
+    let sources: Vec<IpAddr> = peers
+        .filter_map(interfaces::local_address_for_remote)
+        .filter(|ip| !ip.is_loopback() && (plan.bind.is_ipv6() || ip.is_ipv4()))
+        .filter(|ip| allows_public || !is_public(*ip))
+        .collect();
+    let default = route_source_address(DEFAULT_ROUTE_PROBE);
+    SocketAddr::new(select_source(&sources, default, guess.ip()), guess.port())
+}
+
+/// Selects one of `sources` as a running node does: the address of the `default` route, then the
+/// `guess`, then the first. Without sources, the guess remains.
+fn select_source(sources: &[IpAddr], default: Option<IpAddr>, guess: IpAddr) -> IpAddr {
+    let preferred = default.into_iter().chain([guess]).find(|ip| sources.contains(ip));
+    preferred.or(sources.first().copied()).unwrap_or(guess)
+}
+
 /// Returns the only address of a host without a default route. If it has none or several, returns
 /// the loopback address, which the node replaces once it has a route to a peer.
 fn address_without_default_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAddr {
@@ -174,5 +198,15 @@ mod tests {
         assert_eq!(advertised(&["127.0.0.1:9091", "127.0.0.1:9092"]), "127.0.0.1");
         assert_eq!(advertised(&["192.168.0.1:9090", "10.0.0.6:9090"]), "10.0.0.5");
         assert_eq!(advertised(&["[::1]:9090"]), "");
+    }
+
+    #[test]
+    fn route_to_saved_peers_overrules_the_guess() {
+        let [public, private, other] =
+            [[192_u8, 0, 2, 1], [10, 0, 0, 1], [10, 1, 0, 1]].map(IpAddr::from);
+        assert_eq!(select_source(&[private], Some(public), public), private);
+        assert_eq!(select_source(&[private, public], Some(public), private), public);
+        assert_eq!(select_source(&[private, other], Some(public), other), other);
+        assert_eq!(select_source(&[], Some(public), other), other);
     }
 }

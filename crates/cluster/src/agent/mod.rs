@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-use advertise::{find_advertise_address, follows_routes};
+use advertise::{address_for_saved_peers, find_advertise_address, follows_routes};
 use interfaces::local_address_for_remote;
 use parking_lot::Mutex;
 use rand::TryRng;
@@ -136,12 +136,16 @@ pub(crate) fn run(
     let (name, waker) = (agent.plan.node_name.clone(), Arc::clone(&agent.urgent));
     agent.deps.machine.floating_ips.attach(agent.node, name, waker);
     enlarge_receive_buffer(&agent.socket);
-    let (address, is_guess) = runtime.block_on(find_advertise_address(
+    let (mut address, is_guess) = runtime.block_on(find_advertise_address(
         &agent.plan,
         agent.bound_address,
         &agent.deps.resolver,
     ));
     let address_detected = follows_routes(&agent.plan, agent.bound_address, address);
+    if is_guess && address_detected {
+        let state = agent.state.lock();
+        address = address_for_saved_peers(&agent.plan, address, state.peers.keys().copied());
+    }
     let replaces_guess = |inherited: &SocketAddr| is_guess && inherited.port() == address.port();
     let address = agent.inherited_address.filter(replaces_guess).unwrap_or(address);
     *agent.status.address.lock() = address;
