@@ -26,6 +26,8 @@ pub struct Takeovers {
 #[derive(Debug)]
 struct Candidate {
     validity: Validity,
+    /// Whether the takeover keeps the certificate, and therefore needs no order.
+    is_reusable: bool,
     retry_at_ms: u64,
     delay_ms: u64,
 }
@@ -51,9 +53,19 @@ impl Takeovers {
     /// Adds a name whose certificate has `validity`. Wildcards and addresses are ignored.
     pub fn add(&mut self, name: &str, validity: Validity) {
         if is_orderable(name) {
-            let candidate = Candidate { validity, retry_at_ms: 0, delay_ms: MIN_DELAY_MS };
+            let candidate =
+                Candidate { validity, is_reusable: false, retry_at_ms: 0, delay_ms: MIN_DELAY_MS };
             let known = self.candidates.entry(name.to_owned()).or_insert(candidate);
             known.validity = validity;
+        }
+    }
+
+    /// Adds a name with a certificate from the CA of the on-demand names. Unless a file covers the
+    /// name, it is due immediately, because new nodes receive only managed certificates.
+    pub fn add_reusable(&mut self, name: &str, validity: Validity) {
+        self.add(name, validity);
+        if let Some(candidate) = self.candidates.get_mut(name) {
+            candidate.is_reusable = true;
         }
     }
 
@@ -72,7 +84,9 @@ impl Takeovers {
     ) -> Vec<(u64, String)> {
         let mut due = Vec::new();
         self.candidates.retain(|name, candidate| {
-            if now_ms < candidate.retry_at_ms.max(candidate.validity.default_renewal_ms()) {
+            let is_early =
+                !candidate.is_reusable && now_ms < candidate.validity.default_renewal_ms();
+            if is_early || now_ms < candidate.retry_at_ms {
                 return true;
             }
             let files = [self.files.get(name), self.files.get(&wildcard_for(name))];
@@ -80,7 +94,8 @@ impl Takeovers {
             if is_managed(name) || now_ms.saturating_sub(validity.not_after_ms) > MAX_EXPIRED_MS {
                 return false;
             }
-            if validity.default_renewal_ms() <= now_ms {
+            let has_file = files.iter().any(Option::is_some);
+            if (candidate.is_reusable && !has_file) || validity.default_renewal_ms() <= now_ms {
                 due.push((validity.not_after_ms, name.clone()));
             }
             true
@@ -134,5 +149,16 @@ mod tests {
         takeovers.set_files([file("a.test", 90), file("b.test", 90)], 0);
         takeovers.set_files([file("b.test", 90)], DAY_MS);
         assert_eq!(due(&mut takeovers, 1), ["a.test"]);
+    }
+
+    #[test]
+    fn reusable_certificate_is_due_immediately_unless_a_file_replaces_it() {
+        let mut takeovers = Takeovers::default();
+        takeovers.set_files([file("b.test", 90)], 0);
+        for name in ["a.test", "b.test", "managed.test"] {
+            takeovers.add_reusable(name, file(name, 90).1);
+        }
+        assert_eq!(due(&mut takeovers, 1), ["a.test"]);
+        assert!(due(&mut takeovers, 1).is_empty(), "the retry is delayed");
     }
 }

@@ -121,3 +121,19 @@ fn renew_and_a_raised_limit_release_queued_names() {
         }
     });
 }
+
+#[test]
+#[ignore = "release: needs root and Pebble"]
+fn name_that_left_domains_reaches_a_new_node_without_an_order() {
+    scenario(&[], || {
+        let (mut site, ca, ask) = (Site::new(3), Ca::start(&CaOptions::default()), Ask::start());
+        let rules = ask.rules(&ca, "");
+        site.start(&rules.replace("\"app.test\"", "app.test, old.shop.test"));
+        let serial = site.wait_for_certificate(&ca, "old.shop.test");
+        site.reload(&rules);
+        site.restart(2, false);
+        wait_for("the new node stores it", || is_stored(&site, 2, "old.shop.test").then_some(()));
+        assert_eq!(served(2, &ca, "old.shop.test"), Some(serial));
+        assert_eq!(orders(&ca, "old.shop.test"), 1);
+    });
+}

@@ -126,8 +126,8 @@ impl State {
         let names = rules.flat_map(|rule| rule.certificate_files()).flat_map(names_with_validity);
         self.takeovers.set_files(names, time::unix_ms());
         for (_, entry) in self.replica.all().filter(|(_, entry)| entry.managed.is_none()) {
-            if let (Some(name), Some(validity)) = (&entry.record.key.name, entry.validity()) {
-                self.takeovers.add(name, validity);
+            if let Some(validity) = entry.validity() {
+                add_takeover(&mut self.takeovers, &self.replica, &entry.record.key, validity);
             }
         }
     }
@@ -138,7 +138,8 @@ impl State {
             && let (Some(name), Some(obtained)) = (&record.key.name, &record.certificate)
             && let Ok(certificate) = LoadedCertificate::parse(name, &obtained.issued)
         {
-            self.takeovers.add(name, Validity::of(&certificate.info));
+            let validity = Validity::of(&certificate.info);
+            add_takeover(&mut self.takeovers, &self.replica, &record.key, validity);
         }
     }
 
@@ -158,6 +159,16 @@ impl State {
         let plan = &self.on_demand.as_ref()?.plan;
         let share = plan.max_asks_per_second.div_ceil(10) as usize;
         (plan.order_limits.background > 0).then_some(share.min(MAX_BATCH))
+    }
+}
+
+/// Adds the name of an unmanaged record. A certificate from another CA requires a new order.
+fn add_takeover(takeovers: &mut Takeovers, replica: &Replica, key: &RecordKey, validity: Validity) {
+    let Some(name) = &key.name else { return };
+    if replica.on_demand_directory() == Some(key.directory.as_str()) {
+        takeovers.add_reusable(name, validity);
+    } else {
+        takeovers.add(name, validity);
     }
 }
 
