@@ -50,6 +50,11 @@ impl NodeRecord {
         self.standing == Standing::Member || self.is_expected()
     }
 
+    /// Whether the node was once expected, and was forgotten without a replacement.
+    pub(super) fn needs_successor(&self) -> bool {
+        self.standing == Standing::Forgotten && self.expectation > 0
+    }
+
     fn set_expected(&mut self, is_expected: bool) {
         if is_expected != (self.expectation % 2 == 1) {
             self.expectation = self.expectation.saturating_add(1);
@@ -133,6 +138,18 @@ impl Register {
         }
         for (address, is_expected) in [(from, false), (to, true)] {
             self.0.entry(address).and_modify(|record| record.set_expected(is_expected));
+        }
+    }
+
+    /// Expects the node at `successor` in place of the forgotten node `name`, which has several
+    /// records if it has moved.
+    pub(super) fn replace_forgotten(&mut self, name: &str, successor: SocketAddr) {
+        for record in self.0.values_mut() {
+            if record.address == successor {
+                record.set_expected(true);
+            } else if record.name == name && record.needs_successor() {
+                record.standing = Standing::ReplacedBy(successor);
+            }
         }
     }
 

@@ -87,6 +87,36 @@ fn concurrent_new_nodes_replace_one_failed_node_each() {
 }
 
 #[test]
+fn only_one_new_node_is_expected_in_place_of_a_forgotten_node() {
+    let [mut loser, mut winner] = [4, 5].map(|host| Observer::new(host, 3));
+    for node in [&mut loser, &mut winner] {
+        node.register.forget(address(3), "n3", &Standing::Forgotten);
+        node.run(&[1, 2, 4, 5]);
+        assert!(node.expected().contains(&node.census.local));
+    }
+    loser.register.merge(winner.register.shared_records());
+    loser.run(&[1, 2, 4, 5]);
+    assert_eq!(loser.expected(), addresses(&[1, 2, 5]));
+}
+
+#[test]
+fn new_node_at_the_address_of_a_forgotten_node_is_expected() {
+    let mut node = Observer::new(3, 3);
+    node.register.forget(address(3), "n3", &Standing::Forgotten);
+    node.run(&[1, 2, 3]);
+    assert_eq!(node.expected(), addresses(&[1, 2, 3]));
+}
+
+#[test]
+fn successor_of_an_unexpected_node_is_not_expected() {
+    let mut node = Observer::new(4, 2);
+    node.register.enroll(address(3), "n3", 1);
+    node.register.forget(address(3), "n3", &Standing::Forgotten);
+    node.run(&[1, 2, 4]);
+    assert_eq!(node.expected(), addresses(&[1, 2]));
+}
+
+#[test]
 fn node_does_not_replace_a_node_that_it_has_met() {
     let mut node = Observer::new(4, 3);
     assert_eq!(node.run(&[1, 2, 3, 4]), [Action::Enroll]);

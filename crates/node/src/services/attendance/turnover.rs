@@ -102,6 +102,12 @@ impl Turnover {
             self.has_replaced = false;
             register.reset_expectation(census.local);
         }
+        if !self.has_replaced
+            && let Some(name) = self.forgotten_predecessor(register)
+        {
+            self.has_replaced = true;
+            register.replace_forgotten(&name, census.local);
+        }
     }
 
     /// The changes to make if a majority responds.
@@ -149,8 +155,16 @@ impl Turnover {
                 || record.address == census.local && record.is_awaited()
         });
         if self.is_first_start && !has_place {
-            let awaited = register.iter().filter(|record| record.is_awaited());
-            self.predecessors = awaited.map(|record| record.address).collect();
+            let earlier =
+                register.iter().filter(|record| record.is_awaited() || record.needs_successor());
+            self.predecessors = earlier.map(|record| record.address).collect();
+            // Enrolling overwrites the record of a forgotten node at the same address.
+            if let Some(record) = register.get(census.local).cloned()
+                && record.needs_successor()
+            {
+                register.replace_forgotten(&record.name, census.local);
+                self.predecessors.clear();
+            }
         }
         self.is_enrolled = true;
         register.enroll(census.local, &census.name, census.unix_ms);
@@ -169,6 +183,15 @@ impl Turnover {
             }
         }
         candidates.into_iter().min().map(|(.., address)| address)
+    }
+
+    /// The name of a forgotten node to replace. A node that is still awaited takes precedence.
+    fn forgotten_predecessor(&self, register: &Register) -> Option<String> {
+        let records = || self.predecessors.iter().filter_map(|address| register.get(*address));
+        if records().any(|record| record.is_awaited()) {
+            return None;
+        }
+        records().find(|record| record.needs_successor()).map(|record| record.name.clone())
     }
 
     fn time_away(&self, census: &Census, address: SocketAddr) -> Duration {
