@@ -24,6 +24,9 @@ pub(super) fn launch(
     }
     match goal {
         Some(goal) => service::restart(goal),
-        None => print("start the node with: systemctl restart tidegate\n"),
+        None => print(
+            "start the node with: systemctl restart tidegate\n\
+             start it at boot with: systemctl enable tidegate\n",
+        ),
     }
 }

@@ -114,7 +114,9 @@ fn restore_from_backup<M: Machine>(nodes: &[M], host: &M) {
     }
     host.shell("rm -r /etc/tidegate/* /var/lib/tidegate/*");
     host.shell("rm /etc/systemd/system/tidegate.service.d/floating-ips.conf");
+    host.shell("systemctl disable tidegate");
     host.shell("tidegate restore backup.tar.gz");
+    host.shell("systemctl is-enabled tidegate");
     assert_eq!(host.shell("find /var/lib/tidegate ! -user tidegate"), "");
 }
 
@@ -163,6 +165,7 @@ fn check_node(node: &impl Machine) {
     assert_eq!(secrets, "tidegate 600\n".repeat(3));
     let without_token = "curl -sw '%{http_code}' -o /dev/null 127.0.0.1:9900/api/v1/status";
     assert_eq!(node.shell(without_token), "401");
+    node.shell("systemctl is-enabled tidegate");
     node.shell("systemctl reload tidegate");
 }
 

@@ -23,6 +23,9 @@ kill_node() {
 
 case $1 in
 daemon-reload) cat $unit $unit.d/*.conf >/run/unit ;;
+enable) touch /run/enabled ;;
+disable) rm -f /run/enabled ;;
+is-enabled) test -e /run/enabled ;;
 reload) exec_setting ExecReload ;;
 kill | stop) kill_node ;;
 restart)

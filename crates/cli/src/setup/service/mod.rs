@@ -11,7 +11,7 @@ use tidegate_base::common::time;
 use tidegate_base::common::whole_file::{Access, create};
 use tidegate_net::tls::Trust;
 
-use crate::console::{CliError, block_on, failed, print};
+use crate::console::{CliError, block_on, failed, print, print_note};
 
 /// The file that the service runs.
 pub(super) const CONFIG_FILE: &str = "/etc/tidegate/lb.yaml";
@@ -65,12 +65,18 @@ pub(super) fn allow_floating_ips() -> Result<(), CliError> {
     systemctl(&["daemon-reload"])
 }
 
-/// Restarts the service, and waits until the node has reached `goal`.
+/// Enables and restarts the service, and waits until the node has reached `goal`.
 pub(super) fn restart(goal: Goal) -> Result<(), CliError> {
     let admin = tidegate_config::load(Path::new(CONFIG_FILE)).map_err(failed)?.plan.node.admin;
     let url = access_file::local_url(admin.listen, admin.tls.is_some());
     // The connection does not leave the host, and the certificate need not name the address.
     let client = Client::new(url.parse().map_err(failed)?, admin.token).with_trust(Trust::Anybody);
+    // The node can run even if the unit directory is read-only.
+    if systemctl(&["enable", "tidegate"]).is_err() {
+        print_note(format_args!(
+            "warning: `systemctl enable tidegate` failed, so the node may not start after a reboot"
+        ));
+    }
     print("restarting the service\n")?;
     systemctl(&["restart", "tidegate"])?;
     block_on(wait_for(&client, goal))?
