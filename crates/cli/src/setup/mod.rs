@@ -4,6 +4,7 @@ pub(crate) mod api_keys;
 pub(crate) mod backup;
 pub(crate) mod check;
 pub(crate) mod configuration;
+mod if_needed;
 pub(crate) mod import;
 pub mod init;
 pub(crate) mod ip_problems;

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::discovery::uses_shared_config;
 use crate::console::{CliError, block_on, failed, print, print_note};
+use crate::setup::if_needed::check_existing;
 use crate::setup::init::{self, Contents, InitOptions};
 use crate::setup::service;
 
@@ -83,7 +84,7 @@ pub(crate) struct InitArgs {
     shared_config: bool,
     /// Write only the rules, for `tidegate apply`
     #[arg(long, conflicts_with_all =
-        ["cluster", "join", "shared_config", "floating_ips", "node_name", "keys"])]
+        ["cluster", "join", "shared_config", "floating_ips", "node_name", "advertise", "keys"])]
     rules_only: bool,
     /// Share this address between the nodes, with failover. May be repeated. Requires gossip keys
     #[arg(long = "floating-ip", value_name = "ADDRESS", value_delimiter = ',')]
@@ -91,6 +92,10 @@ pub(crate) struct InitArgs {
     /// Set the node's name in the cluster [default: the hostname and gossip port, such as lb1:9090]
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
+    /// Advertise this gossip address to the other nodes, for example on a host with several
+    /// interfaces (default port 9090)
+    #[arg(long, value_name = "IP[:PORT]", value_parser = parse_advertised)]
+    advertise: Option<SocketAddr>,
     /// Copy this gossip key file to the configuration's directory and use it [default: cluster.keys
     /// in that directory, if it exists]
     #[arg(long, value_name = "FILE")]
@@ -102,6 +107,9 @@ pub(crate) struct InitArgs {
     /// Overwrite an existing file and keep a backup of it
     #[arg(long)]
     force: bool,
+    /// Change nothing and succeed if the host is already set up
+    #[arg(long, conflicts_with = "force")]
+    if_needed: bool,
 }
 
 /// Catches `--backend A B`, which would otherwise write a file named B.
@@ -145,10 +153,23 @@ pub(in crate::setup) fn parse_member(text: &str) -> Result<Endpoint, String> {
     parsed.map_err(|error: EndpointError| error.to_string())
 }
 
+/// Parses `IP` or `IP:PORT`. The port defaults to the gossip port.
+fn parse_advertised(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = parse_member(text).ok().and_then(|member| member.literal());
+    address.ok_or("expected an IP address with an optional port, such as `10.0.0.1`")
+}
+
 /// Runs `tidegate init`: writes or prints the configuration, then checks that the `--join`
 /// members are reachable.
 pub(crate) fn run(args: &InitArgs) -> Result<(), CliError> {
     let mut options = to_options(args.clone())?;
+    if args.if_needed {
+        if check_existing(&options.file, options.cluster)? {
+            return Ok(());
+        }
+        // The package's placeholder may be replaced.
+        options.force = !service::is_edited(&options.file);
+    }
     if options.contents == Contents::NodeAndRules && block_on(uses_shared_config(&options))? {
         options.contents = Contents::JoiningNode;
         if options.http || !options.backends.is_empty() {
@@ -189,6 +210,7 @@ fn to_options(args: InitArgs) -> Result<InitOptions, CliError> {
     let cluster = args.cluster || args.shared_config || !args.join.is_empty();
     let cluster_option = first_given(&[
         ("--node-name", args.node_name.is_some()),
+        ("--advertise", args.advertise.is_some()),
         ("--keys", args.keys.is_some()),
         ("--floating-ip", !args.floating_ips.is_empty()),
     ]);
@@ -232,6 +254,7 @@ fn to_options(args: InitArgs) -> Result<InitOptions, CliError> {
         cluster,
         join: args.join,
         node_name: args.node_name,
+        advertise: args.advertise,
         keys: args.keys,
         floating_ips: args.floating_ips,
         force: args.force,
@@ -356,5 +379,31 @@ mod tests {
             assert_eq!(parse_listen_address(text).unwrap().to_string(), expected);
         }
         assert!(parse_listen_address("here").is_err());
+    }
+
+    #[test]
+    fn if_needed_replaces_only_the_placeholder() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("lb.yaml");
+        let init = |options: &str| {
+            run(&parse(&format!("{} --if-needed {options}", file.display())).unwrap())
+        };
+        std::fs::write(&file, include_str!("../service/lb.yaml")).unwrap();
+        assert!(init("--listen 8001").is_ok());
+        assert!(init("--listen 8002").is_ok());
+        assert!(init("--cluster").is_err(), "a standalone node is not a member");
+        assert!(std::fs::read_to_string(&file).unwrap().contains(":8001"));
+        assert!(parse("--if-needed --force").is_err());
+    }
+
+    #[test]
+    fn advertised_address_is_written_with_a_matching_bind_address() {
+        for (given, expected) in [("10.0.0.7", "10.0.0.7:9090"), ("[fd00::7]:1", "[fd00::7]:1")] {
+            let args = parse(&format!("--cluster --advertise {given}")).unwrap();
+            let (text, _) = init::render_for_stdout(&to_options(args).unwrap()).unwrap();
+            assert!(text.contains(&format!("\n  advertise_addr: \"{expected}\"")), "{text}");
+        }
+        assert!(parse("--cluster --advertise lb1").is_err());
+        assert!(to_options(parse("--advertise 10.0.0.7").unwrap()).is_err());
     }
 }

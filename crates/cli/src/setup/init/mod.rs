@@ -69,6 +69,8 @@ pub struct InitOptions {
     pub join: Vec<Endpoint>,
     /// The node's name in the cluster.
     pub node_name: Option<String>,
+    /// The gossip address to advertise, instead of a detected one.
+    pub advertise: Option<SocketAddr>,
     /// A key file to copy, instead of an existing `cluster.keys` next to the output file.
     pub keys: Option<PathBuf>,
     /// The addresses that move between the nodes.

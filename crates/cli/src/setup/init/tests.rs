@@ -19,6 +19,7 @@ fn options(dir: &Path) -> InitOptions {
         cluster: false,
         join: Vec::new(),
         node_name: None,
+        advertise: None,
         keys: None,
         floating_ips: Vec::new(),
         force: false,

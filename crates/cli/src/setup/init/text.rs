@@ -177,7 +177,9 @@ fn add_cluster(
     let is_ipv6 = |peer: &tidegate_base::common::Endpoint| {
         peer.literal().is_some_and(|address| address.is_ipv6())
     };
-    let bind = if options.join.iter().any(is_ipv6) { "[::]:9090" } else { "0.0.0.0:9090" };
+    let needs_ipv6 = options.join.iter().any(is_ipv6)
+        || options.advertise.is_some_and(|address| address.is_ipv6());
+    let bind = if needs_ipv6 { "[::]:9090" } else { "0.0.0.0:9090" };
     let _ = write!(
         text,
         "\ncluster:\n  bind_addr: \"{bind}\"              # UDP and TCP; allow access only from other nodes\n"
@@ -189,7 +191,9 @@ fn add_cluster(
         false => "   # list several members, so that the node can join while one is down",
     };
     let _ = writeln!(text, "  peers: [{}]{comment}", peers.join(", "));
-    if peers.is_empty() {
+    if let Some(address) = options.advertise {
+        let _ = writeln!(text, "  advertise_addr: \"{address}\"");
+    } else if peers.is_empty() {
         *text += "  # advertise_addr: \"10.0.0.1:9090\"      # defaults to the address of the default route, or the host's only address\n";
     }
     match &options.node_name {

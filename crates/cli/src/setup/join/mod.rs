@@ -19,6 +19,7 @@ use tidegate_config::node_template::{NewNode, NodeTemplate, parse_name};
 use tidegate_net::has_address;
 
 use self::files::Destination;
+use super::if_needed::check_existing;
 use super::init::command::parse_member;
 use super::launch::launch;
 use super::service::{self, Goal};
@@ -62,6 +63,9 @@ pub(crate) struct JoinArgs {
     /// Overwrite an edited configuration and keep a backup of it
     #[arg(long)]
     force: bool,
+    /// Change nothing and succeed if the host is already set up
+    #[arg(long, conflicts_with = "force")]
+    if_needed: bool,
 }
 
 /// The new node's name and gossip addresses.
@@ -74,6 +78,9 @@ struct LocalNode {
 }
 
 pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
+    if args.if_needed && check_existing(&args.config, true)? {
+        return Ok(());
+    }
     let token = read_token(args)?;
     let destination = Destination::open(&args.config, args.force)?;
     let (response, source_ip) = member::send(&args.member, &token, &JoinRequest::Requirements)?;
