@@ -34,6 +34,7 @@ stage_packages() {
 stage_release_packages() {
     install_missing docker:docker.io docker-compose:docker-compose debootstrap:debootstrap lintian:lintian \
         testssl:testssl.sh sslscan:sslscan spin:spin nft:nftables dnsperf:dnsperf sockperf:sockperf \
+        ansible-playbook:ansible-core \
         lighttpd:lighttpd /usr/share/tomcat10/bin/catalina.sh:tomcat10-common /usr/bin/django-admin:python3-django \
         /usr/lib/python3/dist-packages/pyftpdlib:python3-pyftpdlib
     # Replicated databases and their clients.

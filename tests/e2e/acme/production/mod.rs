@@ -1,6 +1,7 @@
 //! Follows docs/production.md on three hosts and a client. The only change to the page's commands
 //! is the CA, which is Pebble.
 
+mod ansible;
 mod container;
 mod machine;
 mod monitoring;

@@ -42,18 +42,20 @@ const INSTALL_SCRIPT: &str = "#!/bin/bash -e
     install -D -m 644 -t /etc/tidegate /opt/package/lb.yaml
     install -D -m 644 -t /etc/systemd/system /opt/package/tidegate.service
     systemctl daemon-reload";
+const PATH: &str = "/opt/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 pub(super) struct SimulatedMachine {
     name: &'static str,
     network: Host,
     mount_namespace: File,
     uts_namespace: File,
+    net_namespace: File,
 }
 
 impl SimulatedMachine {
     /// Creates a host whose trust store contains only `trusted_pem`.
     pub(super) fn boot(name: &'static str, network: Host, trusted_pem: &str) -> Self {
-        let [mount_namespace, uts_namespace] = network.run_inside(|| {
+        let [mount_namespace, uts_namespace, net_namespace] = network.run_inside(|| {
             // SAFETY: unshare takes only flags, and affects only the calling thread.
             let result = unsafe { libc::unshare(libc::CLONE_NEWNS | libc::CLONE_NEWUTS) };
             assert_eq!(result, 0, "unshare: {}", io::Error::last_os_error());
@@ -61,20 +63,30 @@ impl SimulatedMachine {
             shell.args(["-ec", BOOT_SCRIPT, "boot"]).arg(binary()).args([name, trusted_pem]);
             shell.args([INSTALL_SCRIPT, include_str!("systemctl.sh")]);
             run(shell.current_dir(repo_root().join("deploy/system")), TIMEOUT);
-            ["mnt", "uts"].map(|kind| File::open(format!("/proc/thread-self/ns/{kind}")).unwrap())
+            ["mnt", "uts", "net"]
+                .map(|kind| File::open(format!("/proc/thread-self/ns/{kind}")).unwrap())
         });
-        SimulatedMachine { name, network, mount_namespace, uts_namespace }
+        SimulatedMachine { name, network, mount_namespace, uts_namespace, net_namespace }
+    }
+
+    /// Returns a replacement for `ssh` that runs its last argument on this host.
+    pub(super) fn ssh_script(&self) -> String {
+        let [mount, uts, net] =
+            [&self.mount_namespace, &self.uts_namespace, &self.net_namespace].map(path);
+        format!(
+            "#!/bin/bash\nexec env -i HOME=/opt/home PATH={PATH} \
+             nsenter --mount={mount} --uts={uts} --net={net} sh -c \"${{@: -1}}\"\n"
+        )
     }
 
     fn command(&self, script: &str) -> Command {
-        let path = |file: &File| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
         let mut command = Command::new("nsenter");
         command.arg(format!("--mount={}", path(&self.mount_namespace)));
         command.arg(format!("--uts={}", path(&self.uts_namespace)));
         command.args(["bash", "-ec", &format!("cd; umask 022\n{script}")]);
         // The test's environment may name a proxy, a trust store or an admin API.
         command.env_clear().env("HOME", "/opt/home");
-        command.env("PATH", "/opt/bin:/usr/sbin:/usr/bin:/sbin:/bin");
+        command.env("PATH", PATH);
         command
     }
 }
@@ -95,4 +107,9 @@ impl Drop for SimulatedMachine {
             println!("--- {}:\n{log}", self.name);
         }
     }
+}
+
+/// The path through which a child process opens `file`.
+fn path(file: &File) -> String {
+    format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd())
 }
