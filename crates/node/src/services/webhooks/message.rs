@@ -11,6 +11,8 @@ use tidegate_config::plan::webhook::MessageFormat;
 const MAX_LISTED: usize = 20;
 /// Maximum length of a problem's text, which keeps a full ledger within one response to a peer.
 const MAX_TEXT_BYTES: usize = 400;
+/// Maximum length of the problems in the Slack format. Discord accepts 2,000 characters in total.
+const MAX_SLACK_LIST_BYTES: usize = 1700;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum EventType {
@@ -81,14 +83,13 @@ impl Message {
                 "timestamp": time::rfc3339(self.created_ms),
                 "data": {
                     "node": self.node,
-                    "text": self.text(),
+                    "text": self.text(self.alerts.len()),
                     "problems": self.alerts,
                     "omitted": self.omitted,
                 },
             }),
-            // Slack uses angle brackets for mentions and links.
             MessageFormat::Slack => json!({
-                "text": self.text().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
+                "text": slack_escape(&self.text(count_fitting(self.event, &self.alerts))),
                 "mrkdwn": false,
                 "unfurl_links": false,
                 "unfurl_media": false,
@@ -96,25 +97,18 @@ impl Message {
         }
     }
 
-    /// One line for each problem, followed by the node and the time, because delivery can be late.
-    fn text(&self) -> String {
+    /// The first `listed` problems, followed by the node and the time, because delivery can be late.
+    fn text(&self, listed: usize) -> String {
         let mut text = String::new();
         if self.event == EventType::Test {
             text += "Test: problems will be reported here\n";
         }
-        for alert in &self.alerts {
-            let label = match (self.event, alert.level) {
-                (EventType::Resolved, _) => "Resolved",
-                (_, Severity::Bad) => "Critical",
-                _ => "Warning",
-            };
-            text += &match &alert.closed {
-                Some(reason) => format!("Closed without recovery: {}; {reason}\n", alert.text),
-                None => format!("{label}: {}\n", alert.text),
-            };
+        for alert in &self.alerts[..listed] {
+            text += &line(self.event, alert);
         }
-        if self.omitted > 0 {
-            text += &format!("and {} more\n", self.omitted);
+        let omitted = self.omitted.saturating_add(self.alerts.len() - listed);
+        if omitted > 0 {
+            text += &format!("and {omitted} more\n");
         }
         format!("{text}(tidegate on {}, {})", self.node, time::http_date(self.created_ms))
     }
@@ -123,4 +117,33 @@ impl Message {
 /// Builds a value for `webhook-id`. IDs sort by `version`.
 pub(super) fn message_id(version: u64, nonce: u64) -> String {
     format!("msg_{version:016x}{nonce:016x}")
+}
+
+/// The number of leading `alerts` that one message can list in every format.
+pub(super) fn count_fitting(event: EventType, alerts: &[Alert]) -> usize {
+    let mut length = 0;
+    for (index, alert) in alerts.iter().enumerate() {
+        length += slack_escape(&line(event, alert)).len();
+        if index == MAX_LISTED || length > MAX_SLACK_LIST_BYTES {
+            return index;
+        }
+    }
+    alerts.len()
+}
+
+fn line(event: EventType, alert: &Alert) -> String {
+    let label = match (event, alert.level) {
+        (EventType::Resolved, _) => "Resolved",
+        (_, Severity::Bad) => "Critical",
+        _ => "Warning",
+    };
+    match &alert.closed {
+        Some(reason) => format!("Closed without recovery: {}; {reason}\n", alert.text),
+        None => format!("{label}: {}\n", alert.text),
+    }
+}
+
+/// Slack uses angle brackets for mentions and links.
+fn slack_escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

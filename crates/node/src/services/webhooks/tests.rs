@@ -303,6 +303,14 @@ fn slack_text_cannot_mention_users_or_add_lines() {
     assert_eq!(lines[20], "and 5 more");
 }
 
+#[test]
+fn slack_text_fits_into_a_discord_message() {
+    let alerts = vec![Alert::from(&problem(&"<a> ".repeat(50))); 25];
+    let body = Message::new(EventType::Started, &alerts, "n1", 0).body(MessageFormat::Slack);
+    let text = body["text"].as_str().unwrap();
+    assert!(text.len() <= 2000 && text.contains("\nand 22 more\n"), "{text}");
+}
+
 /// The expected value comes from the Python package `standardwebhooks`.
 #[test]
 fn signature_matches_the_reference_library() {
