@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::delivery::DeliveryError;
 use super::election::Electorate;
 use super::ledger::Ledger;
-use super::message::{EventType, Message};
+use super::message::{EventType, Message, count_fitting};
 use super::minority::MinorityGuard;
 use super::observation::Observation;
 use super::tracker::Tracker;
@@ -101,7 +101,16 @@ impl Channel {
         let Some(tracker) = &mut self.tracker else { return 0 };
         self.guard.update(observation.is_minority(), now);
         let mut displaced = 0;
-        for (event, alerts) in tracker.observe(observation, &self.ledger, after, now) {
+        for (event, mut alerts) in tracker.observe(observation, &self.ledger, after, now) {
+            // Receivers close incidents by key, so every resolved problem must be listed. Each part
+            // of a long list waits for an empty queue, so that the parts cannot displace each other.
+            let fitting = count_fitting(event, &alerts).max(1);
+            if event == EventType::Resolved && fitting < alerts.len() {
+                if self.ledger.queue().next().is_some() {
+                    continue;
+                }
+                alerts.truncate(fitting);
+            }
             let may_be_stale = event == EventType::Started && self.guard.is_recovering(now);
             if may_be_stale || !self.guard.admit(now) {
                 continue;

@@ -70,7 +70,7 @@ impl Ledger {
     }
 
     /// The undelivered messages and their IDs, oldest first.
-    fn queue(&self) -> impl Iterator<Item = (&String, &QueuedMessage)> {
+    pub(super) fn queue(&self) -> impl Iterator<Item = (&String, &QueuedMessage)> {
         self.messages.iter().filter_map(|(id, progress)| match progress {
             Progress::Queued(queued) => Some((id, queued)),
             Progress::Finished => None,

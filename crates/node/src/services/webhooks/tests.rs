@@ -171,6 +171,15 @@ fn only_a_recovery_is_described_as_resolved() {
 }
 
 #[test]
+fn every_resolved_problem_is_listed() {
+    let mut cluster = Simulation::new();
+    let keys = Vec::from_iter((100..150).map(|key| key.to_string()));
+    assert_eq!(cluster.run(60, &keys.join(" ")).len(), 1);
+    let parts = keys.chunks(20).map(|part| format!("Resolved {}", part.join(" ")));
+    assert_eq!(cluster.run(60, ""), Vec::from_iter(parts));
+}
+
+#[test]
 fn problems_that_start_together_share_a_message() {
     let mut cluster = Simulation::new();
     cluster.run(4, "a");
