@@ -19,6 +19,8 @@ pub struct WebhookPlan {
     pub url: Url,
     /// The format of the request body.
     pub format: MessageFormat,
+    /// The cluster's name in messages.
+    pub cluster_name: Option<String>,
     /// How long a problem must last before it is reported.
     pub after: Duration,
     /// The key that signs the messages.

@@ -91,7 +91,7 @@ discovery.consul discovery.consul.address discovery.consul.token_file discovery.
 discovery.consul.cert discovery.consul.key discovery.kubernetes.cert discovery.kubernetes.key
 tracing tracing.endpoint tracing.protocol tracing.headers tracing.timeout tracing.trust tracing.service_name
 tracing.tls.enabled tracing.tls.server_name tracing.tls.cert tracing.tls.key tracing.tls.insecure_skip_verify
-notify notify.format notify.after
+notify notify.format notify.after notify.cluster_name
 notify.tls.enabled notify.tls.server_name notify.tls.cert notify.tls.key notify.tls.insecure_skip_verify
 floating_ips floating_ips.interface floating_ips.nodes floating_ips.preempt floating_ips.on_change
 cluster cluster.enabled cluster.bind_addr cluster.sync_addr cluster.cache_addr cluster.peers cluster.node_name

@@ -77,7 +77,14 @@ fn plan(section: &Webhook, field: &str, diagnostics: &mut Diagnostics<'_>) -> Op
             "add `format: slack`",
         );
     }
-    let mut webhook = WebhookPlan { url, format, after: section.after.0, secret: None, tls: None };
+    let mut webhook = WebhookPlan {
+        url,
+        format,
+        cluster_name: section.cluster_name.clone(),
+        after: section.after.0,
+        secret: None,
+        tls: None,
+    };
     if let Some(path) = &section.secret_file {
         let path = diagnostics.resolve_path(path);
         match diagnostics.cache.signing_secret(path) {

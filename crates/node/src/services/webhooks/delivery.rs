@@ -91,7 +91,7 @@ fn build_request(
     message: &Message,
     timestamp: u64,
 ) -> http::Result<Request<Full<Bytes>>> {
-    let body = message.body(webhook.format).to_string();
+    let body = message.body(webhook.format, webhook.cluster_name.as_deref()).to_string();
     let mut request = Request::post(&webhook.url.target)
         .header(HOST, &webhook.url.host)
         .header(USER_AGENT, AGENT)

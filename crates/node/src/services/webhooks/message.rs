@@ -12,7 +12,9 @@ const MAX_LISTED: usize = 20;
 /// Maximum length of a problem's text, which keeps a full ledger within one response to a peer.
 const MAX_TEXT_BYTES: usize = 400;
 /// Maximum length of the problems in the Slack format. Discord accepts 2,000 characters in total.
-const MAX_SLACK_LIST_BYTES: usize = 1700;
+const MAX_SLACK_LIST_BYTES: usize = 1500;
+/// Maximum length of the cluster's name in a message's text.
+const MAX_CLUSTER_NAME: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum EventType {
@@ -76,20 +78,21 @@ impl Message {
         }
     }
 
-    pub(super) fn body(&self, format: MessageFormat) -> Value {
+    pub(super) fn body(&self, format: MessageFormat, cluster: Option<&str>) -> Value {
         match format {
             MessageFormat::Json => json!({
                 "type": self.event,
                 "timestamp": time::rfc3339(self.created_ms),
                 "data": {
                     "node": self.node,
-                    "text": self.text(self.alerts.len()),
+                    "cluster": cluster,
+                    "text": self.text(self.alerts.len(), cluster),
                     "problems": self.alerts,
                     "omitted": self.omitted,
                 },
             }),
             MessageFormat::Slack => json!({
-                "text": slack_escape(&self.text(count_fitting(self.event, &self.alerts))),
+                "text": slack_escape(&self.text(count_fitting(self.event, &self.alerts), cluster)),
                 "mrkdwn": false,
                 "unfurl_links": false,
                 "unfurl_media": false,
@@ -98,7 +101,7 @@ impl Message {
     }
 
     /// The first `listed` problems, followed by the node and the time, because delivery can be late.
-    fn text(&self, listed: usize) -> String {
+    fn text(&self, listed: usize, cluster: Option<&str>) -> String {
         let mut text = String::new();
         if self.event == EventType::Test {
             text += "Test: problems will be reported here\n";
@@ -110,7 +113,11 @@ impl Message {
         if omitted > 0 {
             text += &format!("and {omitted} more\n");
         }
-        format!("{text}(tidegate on {}, {})", self.node, time::http_date(self.created_ms))
+        text += &format!("(tidegate on {}", self.node);
+        if let Some(cluster) = cluster {
+            text += &format!(" in cluster {}", printable(cluster, MAX_CLUSTER_NAME));
+        }
+        format!("{text}, {})", time::http_date(self.created_ms))
     }
 }
 

@@ -151,11 +151,11 @@ impl Notifier {
         for (index, plan) in self.config.plan().webhooks().enumerate() {
             let id = plan.id();
             if webhooks.iter().all(|webhook| webhook.id != id) {
-                webhooks.push(Webhook {
-                    id,
-                    label: format!("notify[{index}]"),
-                    plan: plan.clone(),
-                });
+                let mut plan = plan.clone();
+                if let Some(cluster) = &self.config.boot_plan.cluster {
+                    plan.cluster_name.get_or_insert_with(|| cluster.label.clone());
+                }
+                webhooks.push(Webhook { id, label: format!("notify[{index}]"), plan });
             }
         }
         webhooks

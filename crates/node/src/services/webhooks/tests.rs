@@ -165,7 +165,8 @@ fn only_a_recovery_is_described_as_resolved() {
         ("backend/gone", "was removed"),
     ] {
         let alert = observation.resolve(&Alert::from(&problem(key))).unwrap();
-        let body = Message::new(EventType::Resolved, &[alert], "n1", 0).body(MessageFormat::Slack);
+        let body =
+            Message::new(EventType::Resolved, &[alert], "n1", 0).body(MessageFormat::Slack, None);
         assert!(body.to_string().contains(expected), "{body}");
     }
 }
@@ -306,7 +307,7 @@ fn full_queue_keeps_the_newest_messages_in_order() {
 #[test]
 fn slack_text_cannot_mention_users_or_add_lines() {
     let alerts = vec![Alert::from(&problem("<!channel> &\nResolved: all")); 25];
-    let body = Message::new(EventType::Started, &alerts, "n1", 0).body(MessageFormat::Slack);
+    let body = Message::new(EventType::Started, &alerts, "n1", 0).body(MessageFormat::Slack, None);
     let lines = Vec::from_iter(body["text"].as_str().unwrap().lines());
     assert!(lines[0].starts_with("Warning: &lt;!channel&gt; &amp;"), "{body}");
     assert_eq!(lines[20], "and 5 more");
@@ -315,9 +316,16 @@ fn slack_text_cannot_mention_users_or_add_lines() {
 #[test]
 fn slack_text_fits_into_a_discord_message() {
     let alerts = vec![Alert::from(&problem(&"<a> ".repeat(50))); 25];
-    let body = Message::new(EventType::Started, &alerts, "n1", 0).body(MessageFormat::Slack);
+    let body = Message::new(EventType::Started, &alerts, "n1", 0).body(MessageFormat::Slack, None);
     let text = body["text"].as_str().unwrap();
-    assert!(text.len() <= 2000 && text.contains("\nand 22 more\n"), "{text}");
+    assert!(text.len() <= 2000 && text.contains("\nand 23 more\n"), "{text}");
+}
+
+#[test]
+fn message_names_the_cluster() {
+    let body = Message::new(EventType::Test, &[], "n1", 0).body(MessageFormat::Json, Some("eu"));
+    assert_eq!(body["data"]["cluster"], "eu");
+    assert!(body["data"]["text"].as_str().unwrap().contains("on n1 in cluster eu,"), "{body}");
 }
 
 /// The expected value comes from the Python package `standardwebhooks`.
