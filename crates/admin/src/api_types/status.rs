@@ -125,6 +125,11 @@ pub enum ProblemKind {
     LimitTable,
     Keys,
     Disk,
+    // Only the node itself distinguishes the next two kinds. The API has always called them `other`.
+    #[serde(rename(serialize = "other"))]
+    Overload,
+    #[serde(rename(serialize = "other"))]
+    Webhook,
     /// Also stands for the kinds of newer versions.
     #[serde(other)]
     Other,

@@ -22,7 +22,7 @@ use tidegate_base::common::time;
 
 use crate::api::limited_clients::{LimitedClient, LimitedClients};
 use crate::api_types::{
-    AcmeStatus, Ban, CacheStats, Certificate, CertificateStatus, StatusProblem,
+    AcmeStatus, Ban, CacheStats, Certificate, CertificateStatus, ProblemKind, StatusProblem,
 };
 #[cfg(test)]
 use crate::schema_types;
@@ -242,6 +242,9 @@ pub struct NodeRow {
     /// Whether the node is expected, and has been away for longer than a reboot takes.
     #[serde(default)]
     pub missing: bool,
+    /// Whether the node is shutting down gracefully.
+    #[serde(skip)]
+    pub is_draining: bool,
     /// Why the node is not ready or did not respond.
     pub why: Option<String>,
     /// Open client connections.
@@ -398,9 +401,21 @@ pub struct NodeProblem {
     /// When the problem began.
     #[serde(default)]
     pub since: Option<f64>,
+    /// Whether a webhook delivery has failed. Older nodes lack it.
+    #[serde(default)]
+    pub is_delivery: Option<bool>,
 }
 
 impl NodeProblem {
+    fn category(&self) -> summary::Category {
+        // Older nodes send only the runbook heading.
+        if self.is_delivery.unwrap_or(self.help == summary::DELIVERY_HELP) {
+            summary::Category::Delivery
+        } else {
+            summary::Category::Steady
+        }
+    }
+
     /// The fixed part of the text. The details after the colon can change.
     fn description(&self) -> &str {
         self.text.split(": ").next().unwrap_or_default()
@@ -408,9 +423,9 @@ impl NodeProblem {
 }
 
 impl From<StatusProblem> for NodeProblem {
-    fn from(StatusProblem { text, help, since, .. }: StatusProblem) -> Self {
+    fn from(StatusProblem { kind, text, help, since }: StatusProblem) -> Self {
         let since = since.as_deref().and_then(time::of_rfc3339).map(|ms| ms as f64 / 1000.0);
-        NodeProblem { text, help, since }
+        NodeProblem { text, help, since, is_delivery: Some(kind == ProblemKind::Webhook) }
     }
 }
 

@@ -86,7 +86,7 @@ impl ProblemTimes {
         for Overload { description, details } in overloads {
             let since = previous.get(&description).copied().unwrap_or(now);
             problems.push(StatusProblem {
-                kind: ProblemKind::Other,
+                kind: ProblemKind::Overload,
                 text: format!("{description}: {details}"),
                 help: OVERLOAD_HELP.to_owned(),
                 since: Some(time::rfc3339(since * 1000)),

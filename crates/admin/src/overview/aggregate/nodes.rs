@@ -7,6 +7,7 @@ use super::{LocalViews, ReportResponse};
 use crate::api_types::Member;
 use crate::humanize::natural_order;
 use crate::overview::NodeRow;
+use crate::overview::summary::DRAINING_REASON;
 
 /// Builds a dashboard row for each cluster member. A node drifts if its configuration differs from
 /// that of the majority. `now` is in Unix seconds.
@@ -76,6 +77,9 @@ pub(super) fn node_rows(
             // A node that does not respond to this query may still be serving traffic.
             ready: !is_gone && !member.maintenance && not_ready.is_none(),
             maintenance: member.maintenance,
+            is_draining: report.is_some_and(|report| {
+                report.not_ready.iter().any(|reason| reason == DRAINING_REASON)
+            }),
             why: not_ready.or_else(|| query_error.map(str::to_owned)),
             connections: report.map(|report| report.connections),
             round_trip_ms: member.round_trip_ms,

@@ -3,6 +3,7 @@ use crate::api_types::{AbsentMember, MirrorComparison, Requests, Route};
 use crate::fake::FakeNode;
 use crate::overview::history::TrafficCounters;
 use crate::overview::history::backends::BackendReport;
+use crate::overview::summary::Category;
 use crate::overview::summary::Severity;
 use crate::overview::{DownBackend, EjectedBackend, MetricsCoverage, NodeProblem};
 
@@ -209,13 +210,21 @@ fn unresponsive_and_unready_nodes_show_a_reason() {
 
     let draining = NodeReport { not_ready: vec!["draining".into()], ..report_with_rate(0.0) };
     let (text, help) = ("the file is refused".into(), "TidegateConfigRefused".into());
-    let node_problems = vec![NodeProblem { text, help, since: Some(NOW as f64 / 1000.0 - 60.0) }];
+    let node_problems = vec![NodeProblem {
+        text,
+        help,
+        since: Some(NOW as f64 / 1000.0 - 60.0),
+        is_delivery: None,
+    }];
     let misconfigured = NodeReport { faults: node_problems, ..report_with_rate(0.0) };
     let overview = build_overview(
         &healthy_views(),
         &[response("n1", misconfigured), response("n2", draining)],
         NOW,
     );
+    let categories =
+        Vec::from_iter(overview.verdict.problems.iter().map(|problem| problem.category));
+    assert_eq!(categories, [Category::Steady, Category::Shutdown]);
     let expected = ["Node n1: the file is refused", "Node n2 is not ready: draining"];
     assert_eq!(problem_texts(&overview), expected);
     assert_eq!(overview.verdict.problems[0].since_s, Some(60.0));
@@ -225,7 +234,7 @@ fn unresponsive_and_unready_nodes_show_a_reason() {
 fn overload_is_one_warning_whichever_nodes_report_it() {
     let report = |text: &str, age_s: f64| {
         let since = Some(NOW as f64 / 1000.0 - age_s);
-        let overloads = vec![NodeProblem { text: text.into(), help: String::new(), since }];
+        let overloads = vec![NodeProblem { text: text.into(), since, ..NodeProblem::default() }];
         NodeReport { overloads, ..report_with_rate(0.0) }
     };
     let first = response("n1", report("Rule web is overloaded: limit", 5.0));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use tidegate_http::balancing::groups::any_group_available;
 
-use super::{Listing, Problem, Severity};
+use super::{Category, Listing, Problem, Severity};
 use crate::humanize;
 use crate::overview::BackendRow;
 
@@ -167,9 +167,13 @@ fn incident_problem(
         let prefix = if addresses.len() == 1 { "Backend " } else { "" };
         let text = format!("{prefix}{description} in {}{reason}", join_names(&degraded));
         let since = failed.iter().filter_map(|backend| backend.since).reduce(f64::min);
-        let alert =
-            if first.state == "ejected" { "TidegateBackendEjected" } else { "TidegateBackendDown" };
-        return Problem::new(Severity::Warn, text, since, "backends", alert);
+        let (alert, category) = if first.state == "ejected" {
+            ("TidegateBackendEjected", Category::Fluctuating)
+        } else {
+            ("TidegateBackendDown", Category::Steady)
+        };
+        return Problem::new(Severity::Warn, text, since, "backends", alert)
+            .with_category(category);
     }
     let mut text = format!("{}: {description}{reason}", no_backend_text(&down));
     if !degraded.is_empty() {

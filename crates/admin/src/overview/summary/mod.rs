@@ -18,8 +18,28 @@ const MAX_PROBLEMS: usize = 20;
 /// Queue time, in seconds, from which waiting clients are reported.
 pub const LONG_WAIT_S: f64 = 1.0;
 
-/// The runbook heading for overload and queuing. Webhooks treat its problems as fluctuating.
+/// The runbook heading for overload and queuing.
 pub const OVERLOAD_HELP: &str = "TidegateSessionsFail";
+
+/// The runbook heading for failed webhook deliveries.
+pub const DELIVERY_HELP: &str = "webhook-delivery";
+
+/// The reason with which a node in a graceful shutdown is not ready. It is part of the API.
+pub const DRAINING_REASON: &str = "draining";
+
+/// The type of a problem, which decides how webhooks report it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Category {
+    /// The problem lasts until its cause is fixed.
+    #[default]
+    Steady,
+    /// The problem depends on the last seconds of traffic, and so comes and goes in one incident.
+    Fluctuating,
+    /// A node is shutting down gracefully.
+    Shutdown,
+    /// A webhook message could not be delivered.
+    Delivery,
+}
 
 /// Severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,6 +95,9 @@ pub struct Problem {
     /// Identifies a problem of an itemized list while its text and its severity change.
     #[serde(skip)]
     pub key: String,
+    /// The type of the problem.
+    #[serde(skip)]
+    pub category: Category,
 }
 
 impl Problem {
@@ -87,7 +110,20 @@ impl Problem {
         help: &str,
     ) -> Problem {
         let (section, help) = (section.to_owned(), help.to_owned());
-        Problem { level, text, since, since_s: None, section, key: help.clone(), help }
+        Problem {
+            level,
+            text,
+            since,
+            since_s: None,
+            section,
+            key: help.clone(),
+            help,
+            category: Category::Steady,
+        }
+    }
+
+    fn with_category(self, category: Category) -> Problem {
+        Problem { category, ..self }
     }
 
     /// Distinguishes the problem from others with the same runbook heading.
@@ -127,6 +163,7 @@ pub fn summarize(
             let text = format!("Node {node}: {}", problem.text);
             Problem::new(Severity::Bad, text, problem.since, "nodes", &problem.help)
                 .with_key(node_key(node) + problem.description())
+                .with_category(problem.category())
         }));
     }
     problems.extend(backends::problems(&overview.backends, groups, listing));
@@ -242,7 +279,8 @@ fn node_problem(node_problem: &NodeRow) -> Option<Problem> {
         }
         _ => return None,
     };
-    Some(Problem::new(level, text, since, "nodes", help).with_key(key))
+    let category = if node_problem.is_draining { Category::Shutdown } else { Category::Steady };
+    Some(Problem::new(level, text, since, "nodes", help).with_key(key).with_category(category))
 }
 
 /// Reports the failing rules and routes. In `rows`, each rule is followed by its routes.
@@ -269,7 +307,11 @@ fn error_rate_problem(row: &RuleRow) -> Option<Problem> {
         Some(route) => format!("errors/{}/{route}", row.rule),
         None => format!("errors/{}", row.rule),
     };
-    Some(Problem::new(level, failing.to_string(), row.failing_since, "rules", help).with_key(key))
+    Some(
+        Problem::new(level, failing.to_string(), row.failing_since, "rules", help)
+            .with_key(key)
+            .with_category(Category::Fluctuating),
+    )
 }
 
 /// Reports each overloaded pool once, however many nodes find it overloaded. It is only a warning,
@@ -283,7 +325,8 @@ fn overload_problems(reports: &[(String, &NodeReport)]) -> Vec<Problem> {
     let mut problems = Vec::new();
     for overload in overloads {
         let text = overload.text.clone();
-        let problem = Problem::new(Severity::Warn, text, overload.since, "rules", OVERLOAD_HELP);
+        let problem = Problem::new(Severity::Warn, text, overload.since, "rules", OVERLOAD_HELP)
+            .with_category(Category::Fluctuating);
         problems.push(problem.with_key(format!("overload/{}", overload.description())));
     }
     problems
@@ -296,6 +339,7 @@ fn queue_wait_problem(rule: &RuleRow, wait_s: f64, now: f64) -> Option<Problem> 
         let text = format!("Rule {} is queuing clients at a concurrency limit", rule.rule);
         let since = (now - wait_s).round();
         Problem::new(Severity::Warn, text, Some(since), "rules", OVERLOAD_HELP)
+            .with_category(Category::Fluctuating)
             .with_key(format!("queue/{}", rule.rule))
     })
 }

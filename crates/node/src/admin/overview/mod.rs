@@ -16,7 +16,7 @@ use tidegate_admin::overview::history::backends::BackendReport;
 use tidegate_admin::overview::history::{
     MAX_SERIES, STEP_MS, SeriesKey, TrafficCounters, TrafficHistory, TrafficRates,
 };
-use tidegate_admin::overview::summary::{Listing, OVERLOAD_HELP};
+use tidegate_admin::overview::summary::Listing;
 use tidegate_admin::overview::{
     DownBackend, EjectedBackend, NodeProblem, NodeReport, Overview, SeriesByName,
 };
@@ -138,11 +138,15 @@ impl OverviewService {
                 series.push((key.clone(), points.clone()));
             }
         }
-        // The overview shows ACME problems once for the cluster, not once for each node.
-        let problems =
-            status.problems.into_iter().filter(|problem| problem.kind != ProblemKind::Acme);
-        let (overloads, faults) =
-            problems.map(NodeProblem::from).partition(|problem| problem.help == OVERLOAD_HELP);
+        let (mut overloads, mut faults) = (Vec::new(), Vec::new());
+        for problem in status.problems {
+            match problem.kind {
+                // The overview shows ACME problems once for the cluster, not once for each node.
+                ProblemKind::Acme => {}
+                ProblemKind::Overload => overloads.push(NodeProblem::from(problem)),
+                _ => faults.push(NodeProblem::from(problem)),
+            }
+        }
         let (mut down, mut ejected) = (Vec::new(), Vec::new());
         for listed in listed_pools(&snapshot) {
             list_failed_backends(listed.pool, &mut down, &mut ejected);

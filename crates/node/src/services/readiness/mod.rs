@@ -6,6 +6,7 @@ mod key_evidence;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tidegate_admin::overview::summary::DRAINING_REASON;
 use tidegate_cluster::Cluster;
 use tidegate_discovery::Watches;
 
@@ -36,7 +37,7 @@ impl Readiness {
     pub(crate) fn check_ready(&self) -> Result<(), Vec<String>> {
         let mut reasons = Vec::new();
         if self.phase.is_draining() {
-            reasons.push("draining".to_owned());
+            reasons.push(DRAINING_REASON.to_owned());
         }
         if self.maintenance.is_enabled() {
             reasons.push("in maintenance until `tidegate maintenance off`".to_owned());

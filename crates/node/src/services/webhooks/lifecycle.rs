@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tidegate_admin::api_types::ProblemKind;
+use tidegate_admin::overview::summary::DELIVERY_HELP;
 use tidegate_base::common::metrics::Sink;
 
 use super::notifier::Notifier;
-use super::observation::DELIVERY_HELP;
 use crate::admin::problems::ProblemCause;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
@@ -65,6 +65,6 @@ impl Service for Arc<Notifier> {
             let error = channel.guard.error().or(channel.ledger.last_error())?;
             Some(format!("{}: {error}", webhook.label))
         });
-        vec![(ProblemKind::Other, "cannot deliver a webhook message", error, DELIVERY_HELP)]
+        vec![(ProblemKind::Webhook, "cannot deliver a webhook message", error, DELIVERY_HELP)]
     }
 }

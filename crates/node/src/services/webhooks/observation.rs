@@ -2,13 +2,10 @@
 
 use std::collections::HashSet;
 
-use tidegate_admin::overview::summary::{Problem, node_key};
+use tidegate_admin::overview::summary::{Category, Problem, node_key};
 use tidegate_admin::overview::{BackendRow, NodeRow, Overview};
 
 use super::message::Alert;
-
-/// The runbook heading for failed deliveries.
-pub(super) const DELIVERY_HELP: &str = "webhook-delivery";
 
 /// Only this many of the most severe problems are reported, so that they fit into the ledger.
 const MAX_PROBLEMS: usize = 200;
@@ -28,17 +25,13 @@ impl From<Overview> for Observation {
     fn from(overview: Overview) -> Observation {
         let (mut problems, mut unknown) = (overview.verdict.problems, Vec::new());
         for node in &overview.nodes {
-            let key = node_key(&node.name);
-            // A graceful shutdown is planned, and is part of a rolling restart.
-            if node.why.as_deref().is_some_and(|why| why.starts_with("draining")) {
-                problems.retain(|problem| problem.key != key);
-            }
             if node.connections.is_none() && node.state != "left" && !node.maintenance {
-                unknown.push(key);
+                unknown.push(node_key(&node.name));
             }
         }
-        // A failed delivery must not cause further messages.
-        problems.retain(|problem| problem.help != DELIVERY_HELP);
+        // A graceful shutdown is planned, and a failed delivery must not cause further messages.
+        problems
+            .retain(|problem| !matches!(problem.category, Category::Shutdown | Category::Delivery));
         let mut keys = HashSet::new();
         problems.retain(|problem| keys.insert(problem.key.clone()));
         problems.truncate(MAX_PROBLEMS);

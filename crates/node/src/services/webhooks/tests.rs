@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use tidegate_admin::overview::summary::{Problem, Severity};
+use tidegate_admin::overview::summary::{Category, Problem, Severity};
 use tidegate_admin::overview::{BackendRow, NodeRow, Overview};
 use tidegate_base::common::time;
 use tidegate_config::plan::webhook::MessageFormat;
@@ -101,13 +101,17 @@ impl Simulation {
     }
 }
 
-/// A trailing `!` makes the problem severe. The key is also the runbook heading.
+/// A trailing `!` makes the problem severe, `~` fluctuating, and `.` a shutdown.
 fn problem(text: &str) -> Problem {
     let level = if text.ends_with('!') { Severity::Bad } else { Severity::Warn };
     Problem {
         key: text.trim_end_matches('!').into(),
         text: text.into(),
-        help: text.into(),
+        category: match text.chars().last() {
+            Some('~') => Category::Fluctuating,
+            Some('.') => Category::Shutdown,
+            _ => Category::Steady,
+        },
         level,
         ..Problem::default()
     }
@@ -134,7 +138,7 @@ fn fluctuating_error_rate_is_one_incident() {
     let (mut cluster, mut messages) = (Simulation::new(), Vec::new());
     // The first burst is isolated, and the next two are close enough to start an incident.
     for (gap, expected) in [(60, 0), (20, 0), (100, 1), (100, 1), (130, 2)] {
-        messages.extend(cluster.run(6, "TidegateRequestsFail"));
+        messages.extend(cluster.run(6, "errors~"));
         messages.extend(cluster.run(gap, ""));
         assert_eq!(messages.len(), expected, "{messages:?}");
     }
@@ -200,8 +204,7 @@ fn problem_is_reported_again_only_if_it_becomes_more_severe() {
 fn draining_node_is_not_reported_and_failed_node_keeps_its_problems() {
     let mut cluster = Simulation::new();
     let row = NodeRow { name: "n9".into(), ..NodeRow::default() };
-    cluster.node_rows = vec![NodeRow { why: Some("draining".into()), ..row.clone() }];
-    assert_eq!(cluster.run(30, "node/n9/ node/n9/disk"), ["Started node/n9/disk"]);
+    assert_eq!(cluster.run(30, "node/n9/. node/n9/disk"), ["Started node/n9/disk"]);
     cluster.node_rows = vec![row];
     assert_eq!(cluster.run(30, "node/n9/"), ["Started node/n9/"]);
 }

@@ -1,9 +1,9 @@
 //! Decides when problems have started or ended, and which of them share a message.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use tidegate_admin::overview::summary::{OVERLOAD_HELP, Problem};
+use tidegate_admin::overview::summary::{Category, Problem};
 
 use super::ledger::Ledger;
 use super::message::{Alert, EventType};
@@ -22,6 +22,8 @@ const GROUP_WINDOW: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Tracker {
     has_observed: bool,
+    /// The keys of the observed or reported problems that fluctuated when they were last observed.
+    fluctuating: HashSet<String>,
     starting: Timers,
     ending: Timers,
     settling: Timers,
@@ -51,14 +53,23 @@ impl Tracker {
             self.has_observed = true;
             self.starting.backdate(&observation.problems, after, now);
         }
+        self.fluctuating.retain(|key| ledger.open_alert(key).is_some());
+        for problem in &observation.problems {
+            if problem.category == Category::Fluctuating {
+                self.fluctuating.insert(problem.key.clone());
+            } else {
+                self.fluctuating.remove(&problem.key);
+            }
+        }
+        let fluctuates = |alert: &Alert| self.fluctuating.contains(&alert.key);
         let started = observation.problems.iter().filter(|problem| {
             ledger.open_alert(&problem.key).is_none_or(|alert| alert.level < problem.level)
         });
-        let started = self.starting.due(started.map(Alert::from).collect(), after, MAX_GAP, now);
+        let started = self.starting.due(started.map(Alert::from).collect(), after, fluctuates, now);
         let ended = ledger.open_alerts().filter_map(|alert| observation.resolve(alert));
         let (settling, ending): (Vec<_>, Vec<_>) = ended.partition(fluctuates);
-        let mut resolved = self.ending.due(ending, RESOLVE_AFTER, Duration::ZERO, now);
-        resolved.extend(self.settling.due(settling, SETTLE_AFTER, Duration::ZERO, now));
+        let mut resolved = self.ending.due(ending, RESOLVE_AFTER, |_| false, now);
+        resolved.extend(self.settling.due(settling, SETTLE_AFTER, |_| false, now));
         let mut events = vec![(EventType::Started, started), (EventType::Resolved, resolved)];
         events.retain(|(_, alerts)| !alerts.is_empty());
         events
@@ -85,20 +96,20 @@ impl Timers {
         }
     }
 
-    /// Returns the changes that have been `pending` for `delay`. The timer of a fluctuating problem
-    /// survives an absence of `max_gap`. The oldest change waits for the others in its group.
+    /// Returns the changes that have been `pending` for `delay`. A timer that `allows_gaps`
+    /// survives an absence of `MAX_GAP`. The oldest change waits for the others in its group.
     fn due(
         &mut self,
         mut pending: Vec<Alert>,
         delay: Duration,
-        max_gap: Duration,
+        allows_gaps: impl Fn(&Alert) -> bool,
         now: Instant,
     ) -> Vec<Alert> {
         let mut starts = Vec::new();
         for alert in &pending {
             let timer =
                 self.0.entry(alert.key.clone()).or_insert(Timer { start: now, expiry: now });
-            timer.expiry = if fluctuates(alert) { now + max_gap } else { now };
+            timer.expiry = if allows_gaps(alert) { now + MAX_GAP } else { now };
             starts.push(timer.start);
         }
         self.0.retain(|_, timer| now <= timer.expiry);
@@ -109,10 +120,4 @@ impl Timers {
         pending.retain(|alert| now - self.0[&alert.key].start >= delay);
         pending
     }
-}
-
-/// Whether the problem depends on the last seconds of traffic, and so comes and goes in one incident.
-fn fluctuates(alert: &Alert) -> bool {
-    ["TidegateRequestsFail", "TidegateRouteFails", OVERLOAD_HELP, "TidegateBackendEjected"]
-        .contains(&alert.help.as_str())
 }
