@@ -39,7 +39,7 @@ use setup::init::command::InitArgs;
 use setup::keys::command::KeysCommand;
 use setup::show_config::ConfigCommand;
 use test_tools::{BackendServerArgs, CertsArgs, ClientArgs};
-use tidegate_admin::operations::{GetBans, GetMembers, GetRules, GetStatus};
+use tidegate_admin::operations::{GetBans, GetMembers, GetRules};
 use tidegate_admin::tables;
 
 /// A TCP, UDP, TLS and HTTP load balancer with built-in clustering.
@@ -264,9 +264,7 @@ pub fn main() -> ExitCode {
             tables::render_rules,
             tables::render_rules_all_nodes,
         ),
-        Command::Status(args) => {
-            print_view(&args, GetStatus::PATH, |status, _| tables::render_status(status))
-        }
+        Command::Status(args) => inspect::status::run(&args),
         Command::Explain(args) => inspect::explain::run(args),
         Command::Cache(command) => inspect::cache::run(command),
         Command::Connections(args) => inspect::connections::run(&args),

@@ -872,3 +872,17 @@ fn doctor_works_without_a_node_and_exits_1_on_findings() {
     assert_eq!(code, Some(1));
     assert!(printed.contains("\n  $ tidegate check a.yaml\n"), "{printed}");
 }
+
+#[test]
+fn status_mentions_backends_that_are_down() {
+    // One body serves as both the status and the list of backends.
+    let mut body = serde_json::to_value(tidegate::admin::api_types::Status::default()).unwrap();
+    body["backends"] = serde_json::json!([{
+        "rule": "web", "address": "10.0.0.7:80", "name": "app:80", "state": "down", "weight": 1,
+        "backup": false, "active": 0, "connections": 0, "connect_failures": 0, "last_check": "", "votes": {}
+    }]);
+    let (address, _requests) = mock_admin_api("200 OK", body.to_string());
+    let output = run("status", address);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert!(text(&output.stdout).contains("1 backend is down (10.0.0.7:80)"));
+}

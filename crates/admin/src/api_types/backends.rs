@@ -20,6 +20,22 @@ pub struct Backends {
     pub services: Vec<DiscoveredService>,
 }
 
+impl Backends {
+    /// Names the backends that are down, if there are any.
+    pub fn down_summary(&self) -> Option<String> {
+        let down = self.backends.iter().filter(|backend| backend.state == "down");
+        let addresses =
+            std::collections::BTreeSet::from_iter(down.map(|backend| backend.address.as_str()));
+        let subject = match addresses.len() {
+            0 => return None,
+            1 => "1 backend is".to_owned(),
+            count => format!("{count} backends are"),
+        };
+        let names = crate::humanize::short_list(addresses);
+        Some(format!("{subject} down ({names}); `tidegate backends` shows why"))
+    }
+}
+
 /// A service whose instances are backends.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

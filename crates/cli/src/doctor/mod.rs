@@ -194,6 +194,7 @@ pub fn run_checks(facts: &Facts) -> Report {
         notes: gossip_keys::notes(facts),
     };
     report.notes.extend(cluster::split_writes_note(facts));
+    report.notes.extend(facts.node.iter().filter_map(|node| node.backends.down_summary()));
     for (check, run) in CHECKS {
         match run(facts) {
             Ok(findings) if findings.is_empty() => report.fine.push(check),

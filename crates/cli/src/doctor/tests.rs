@@ -442,6 +442,15 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
     assert!(missing.is_empty(), "checks without a test case: {missing:?}");
 }
 
+#[test]
+fn backend_that_is_down_is_a_note() {
+    let mut facts = healthy_facts();
+    use_ports(&mut facts, 0);
+    node_mut(&mut facts).backends.backends[0].state = "down".into();
+    let report = run_checks(&facts);
+    assert!(report.ok && report.to_text().contains("note: 1 backend is down (10.0.1.9:8081)"));
+}
+
 /// Adds a backend with `count` connections, half of them in TIME_WAIT.
 fn use_ports(facts: &mut Facts, count: u64) {
     let backend = "10.0.1.9:8081";

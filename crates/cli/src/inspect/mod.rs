@@ -8,5 +8,6 @@ pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod limits;
 mod names;
+pub(crate) mod status;
 pub(crate) mod tail;
 pub(crate) mod top;
