@@ -5,7 +5,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use tidegate_admin::client::DEFAULT_URL;
-use tidegate_admin::operations::{GetBackends, GetFloatingIps, GetMembers, GetStatus, TestPeers};
+use tidegate_admin::operations::{
+    GetBackends, GetFloatingIps, GetLimits, GetMembers, GetStatus, TestPeers,
+};
 use tidegate_admin::{Client, ClientError, Target};
 
 use crate::admin_api::{Format, JsonArgs, NodeArgs, admin_client, configured_client};
@@ -129,6 +131,7 @@ async fn fetch_views(client: &Client) -> Result<NodeViews, ClientError> {
         backends: client.call::<GetBackends>().await?,
         peers: client.call::<TestPeers>().await.ok(),
         floating_ips: client.call::<GetFloatingIps>().await.unwrap_or_default(),
+        has_rate_limits: client.call::<GetLimits>().await.is_ok_and(|view| !view.limits.is_empty()),
     })
 }
 

@@ -54,6 +54,10 @@ pub struct ConfigFacts {
     pub acme: Box<AcmePlan>,
     /// `cluster.shared_config`.
     pub has_shared_rules: bool,
+    /// Whether the file names any certificate.
+    pub has_certificates: bool,
+    /// Whether the file has `floating_ips`.
+    pub has_floating_ips: bool,
     /// The name of the file.
     pub file: String,
     /// The warnings that `prefer_zone` has no effect. Other warnings can describe a deliberate
@@ -114,6 +118,8 @@ impl ConfigFacts {
         ConfigFacts {
             file: path.display().to_string(),
             zone_warnings,
+            has_certificates: !plan.expiring().is_empty(),
+            has_floating_ips: !plan.floating_ips.is_empty(),
             backlog: plan.tcp.backlog.into(),
             floating_ip_problems: ip_problems::find(plan),
             acme: Box::new(plan.acme.clone()),

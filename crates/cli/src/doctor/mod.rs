@@ -19,6 +19,7 @@ mod network;
 mod resources;
 mod running;
 mod udp;
+mod unused;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -61,6 +62,8 @@ pub struct NodeViews {
     pub peers: Option<PeerLinks>,
     /// `GET /api/v1/ips`, which is empty for an older node.
     pub floating_ips: FloatingIps,
+    /// Whether `GET /api/v1/limits` lists a limit.
+    pub has_rate_limits: bool,
 }
 
 impl Facts {
@@ -164,7 +167,7 @@ pub struct Report {
     pub node: Option<String>,
     /// The findings, in the order of the checks.
     pub findings: Vec<Finding>,
-    /// Checks that passed.
+    /// Checks that passed, except for the checks of unused features.
     pub fine: Vec<&'static str>,
     /// Checks that could not run.
     pub skipped: Vec<SkippedCheck>,
@@ -211,6 +214,8 @@ pub fn run_checks(facts: &Facts) -> Report {
         report.fine.retain(|check| *check != "acme");
         report.skipped.push(SkippedCheck { check: "acme", why });
     }
+    let unused = unused::checks(facts);
+    report.fine.retain(|check| !unused.contains(check));
     report.ok = report.findings.is_empty();
     report
 }

@@ -451,6 +451,18 @@ fn backend_that_is_down_is_a_note() {
     assert!(report.ok && report.to_text().contains("note: 1 backend is down (10.0.1.9:8081)"));
 }
 
+#[test]
+fn unused_features_are_not_listed_as_passed() {
+    let mut facts = healthy_facts();
+    assert!(run_checks(&facts).fine.contains(&"peers"));
+    node_mut(&mut facts).status.gossip = None;
+    let passed = run_checks(&facts).fine;
+    assert!(passed.contains(&"ready"), "{passed:?}");
+    for unused in ["peers", "acme", "floating_ips", "rate_limits"] {
+        assert!(!passed.contains(&unused), "{passed:?}");
+    }
+}
+
 /// Adds a backend with `count` connections, half of them in TIME_WAIT.
 fn use_ports(facts: &mut Facts, count: u64) {
     let backend = "10.0.1.9:8081";
