@@ -340,3 +340,19 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090" }}
     })
     .await;
 }
+
+#[tokio::test]
+async fn last_drain_mentions_sticky_clients() {
+    let (host, backend) = (unique_host(), named_backend("only", &Gate::closed()).await);
+    let text = format!(
+        "rules: [{{ name: web, listen: '{host}:8001', protocol: http, sticky: cookie, backends: ['{}'] }}]\n",
+        backend.address
+    );
+    let node = TestNode::start(host, &text).await;
+    wait_until("the backend is up", || async {
+        backend_state(&node, "web", &backend).await == "up 1"
+    })
+    .await;
+    let message = run_command(&node, Drain, json!({ "backend": backend.address })).await.unwrap();
+    assert!(message.contains("will be rejected, unless their sticky cookie"), "{message}");
+}

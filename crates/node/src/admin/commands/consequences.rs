@@ -39,10 +39,27 @@ pub(super) fn check_last_backend(
         true => Ok(shared_address_warning(snapshot, pools, backend, reach)),
         false if keep_last => Err(CommandError::LastUsableBackend(affected)),
         false => {
+            let exception = sticky_exception(snapshot, pools);
             let pools = join_truncated(affected.into_iter());
-            Ok(format!("; no other backend is available, so clients of {pools} will be rejected"))
+            Ok(format!(
+                "; no other backend is available, so clients of {pools} will be rejected{exception}"
+            ))
         }
     }
+}
+
+/// Qualifies the warning about rejected clients if a rule with sticky cookies uses one of `pools`.
+fn sticky_exception(snapshot: &Snapshot, pools: &[NamedPool<'_>]) -> &'static str {
+    let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
+    for rule in &snapshot.rules {
+        let options = rule.plan.http.iter().flat_map(|http| http.all_options());
+        let has_cookies =
+            options.flat_map(|options| &options.sticky).any(|sticky| !sticky.is_by_hash());
+        if has_cookies && rule.serving_pools().any(|pool| scope.contains(&pool.plan().rule)) {
+            return ", unless their sticky cookie names a backend that was drained without `--cut`";
+        }
+    }
+    ""
 }
 
 /// Returns a warning to append to the response if some addresses of `backend` are not affected
