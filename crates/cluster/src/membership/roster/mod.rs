@@ -246,7 +246,7 @@ impl Roster {
         let rank =
             |member: &Member<Identity>| (member.state() != State::Down, member.id().generation);
         let mut latest: BTreeMap<Actor, &Member<Identity>> = BTreeMap::new();
-        for member in membership {
+        for member in membership.filter(|member| !self.is_former_address(member)) {
             let known = latest.entry(member.id().actor).or_insert(member);
             if rank(member) > rank(known) {
                 *known = member;
@@ -264,6 +264,14 @@ impl Roster {
     /// Takes the old and new addresses of the members that have moved without a restart.
     pub fn take_moves(&mut self) -> Vec<(SocketAddr, SocketAddr)> {
         std::mem::take(&mut self.moves)
+    }
+
+    /// Whether `member` is the entry that a node left behind when it moved. A restart replaces only
+    /// the current entry, and the row must not fall back to this one.
+    fn is_former_address(&self, member: &Member<Identity>) -> bool {
+        let Some(row) = self.row(member.id().actor) else { return false };
+        member.id().address != row.identity.address
+            && member.id().generation < row.identity.generation
     }
 
     /// Creates or updates the row for a member that the failure detector lists, and appends any

@@ -167,3 +167,18 @@ fn inactive_member_count_is_bounded() {
     }
     assert_eq!(fixture.roster.rows().count(), MAX_INACTIVE_MEMBERS);
 }
+
+#[test]
+fn restart_after_a_move_leaves_no_row_at_the_former_address() {
+    let (mut roster, now, first) = (Roster::default(), Instant::now(), identity(1));
+    let moved =
+        Identity { address: identity(2).address, generation: first.generation + 1, ..first };
+    let restarted =
+        Identity { actor: identity(2).actor, generation: moved.generation + 1, ..moved };
+    for current in [moved, restarted] {
+        let view = [Member::new(first, 0, State::Down), Member::new(current, 0, State::Alive)];
+        roster.refresh(now, ("local", now), Duration::from_secs(5), view.iter());
+        assert_eq!(roster.rows().map(|row| row.identity).collect::<Vec<_>>(), [current]);
+    }
+    assert!(roster.take_moves().is_empty());
+}
