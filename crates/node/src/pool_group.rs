@@ -47,17 +47,16 @@ impl<'a> PoolGroup<'a> {
         PoolGroup { name: &pool.plan().rule, pools: vec![(1, pool)] }
     }
 
-    /// Whether clients can reach a backend that is up and has a positive weight. Only backends for
-    /// which `include` returns true count. `counts` holds earlier results for the same `include`.
+    /// Whether clients can reach a backend for which `is_usable` returns true. `counts` holds
+    /// earlier results for the same `is_usable`.
     pub(crate) fn has_usable_backend(
         &self,
         counts: &mut PoolMemo<usize>,
-        include: impl Fn(&Pool, &BackendStatus) -> bool,
+        is_usable: impl Fn(&Pool, &BackendStatus) -> bool,
     ) -> bool {
         let mut usable_count = |pool: &Pool| {
             counts.get(pool, |status| {
-                let usable = status.backends.iter().filter(|backend| backend.is_usable());
-                usable.filter(|backend| include(pool, backend)).count()
+                status.backends.iter().filter(|backend| is_usable(pool, backend)).count()
             })
         };
         any_group_available(self.pools.iter().map(|(weight, pool)| (*weight, usable_count(pool))))

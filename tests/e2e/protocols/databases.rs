@@ -243,3 +243,35 @@ fn redis_check_pings_and_queries_the_role() {
     wait_for_check_result(&node, "writes", "up", "primary without online replicas");
     wait_for_check_result(&node, "reads", "standby", "primary without online replicas");
 }
+
+#[test]
+#[ignore = "needs Redis: run with cargo test --test e2e -- --ignored"]
+fn drain_needs_force_only_if_no_standby_can_take_over() {
+    let Some(_permit) = acquire_permit(&[REDIS]) else { return };
+    let start = |primary: &str| {
+        Server::start("redis-server", |port| {
+            let options = ["--port", port, "--save", "", "--replicaof"];
+            options.into_iter().chain(primary.split(' ')).map(str::to_owned).collect()
+        })
+    };
+    let absent = free_loopback_addr();
+    let replica = start(&format!("{} {}", absent.ip(), absent.port()));
+    let (first, second) = (start("no one"), start("no one"));
+    let backends = [first.address, second.address, replica.address];
+    let check = "health_check: { type: redis, role: primary, interval: 50ms, timeout: 10s }";
+    let rule = rule_yaml("writes", free_loopback_addr(), &backends, &[check]);
+    let node = Node::start(Host::local(), "n", &format!("rules:\n{rule}"));
+    let wait_for_states = |expected: [&str; 3]| {
+        let reached = || {
+            let view = node.api_view("backends");
+            (0..3).all(|index| view["backends"][index]["state"] == expected[index]).then_some(())
+        };
+        wait_until_with_message(DEFAULT_TIMEOUT, reached, || format!("states are {expected:?}"));
+    };
+
+    wait_for_states(["up", "standby", "standby"]);
+    node.cli(&format!("drain {}", first.address)).unwrap();
+    wait_for_states(["drain", "up", "standby"]);
+    let error = node.cli(&format!("drain {}", second.address)).unwrap_err();
+    assert!(error.contains("last available backend"), "{error}");
+}

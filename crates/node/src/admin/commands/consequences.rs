@@ -8,7 +8,7 @@ use tidegate_base::common::Endpoint;
 use tidegate_cluster::Cluster;
 use tidegate_config::Plan;
 use tidegate_proxy::Snapshot;
-use tidegate_proxy::upstream::{BackendStatus, Pool, PoolMemo};
+use tidegate_proxy::upstream::{BackendState, BackendStatus, Pool, PoolMemo};
 
 use super::scope::{NamedPool, join_truncated};
 use crate::admin::listed_pools::listed_groups;
@@ -101,8 +101,11 @@ fn pools_left_unserved(
     reach: Reach,
 ) -> Vec<String> {
     let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
-    // Whether a backend would stay in service after the command.
+    // Whether a backend would be in service after the command.
     let remains = |pool: &Pool, status: &BackendStatus| {
+        if !can_serve(pool, status) {
+            return false;
+        }
         if !scope.contains(&pool.plan().rule) {
             return true;
         }
@@ -119,7 +122,7 @@ fn pools_left_unserved(
     let groups = listed_groups(snapshot).into_iter().map(|(_, group)| group);
     let (mut before, mut after) = (PoolMemo::default(), PoolMemo::default());
     let unserved = groups.filter(|group| {
-        group.has_usable_backend(&mut before, |_, _| true)
+        group.has_usable_backend(&mut before, |_, status| status.is_usable())
             && !group.has_usable_backend(&mut after, remains)
     });
     unserved.map(|group| group.name.to_string()).collect()
@@ -134,6 +137,15 @@ pub(crate) fn persistence_warning(boot_plan: &Plan, cluster: Option<&Cluster>) -
     }
     let reason = "it has no peers, and saving overrides needs both `cluster` and `state_dir`";
     Some(format!("; this override will be lost if the node restarts: {reason}"))
+}
+
+/// Whether the backend receives clients, or is a standby whose role allows it to take over.
+fn can_serve(pool: &Pool, status: &BackendStatus) -> bool {
+    let has_suitable_role = match pool.plan().role {
+        Some(wanted) => status.role.is_some_and(|role| role.rank(wanted).is_some()),
+        None => true,
+    };
+    status.state == BackendState::Up && status.weight > 0 && has_suitable_role
 }
 
 fn has_address(status: &BackendStatus, address: &Endpoint) -> bool {

@@ -209,7 +209,7 @@ impl StatusView {
         let removed = self.pool_overrides.removed_backends();
         let mut unserved = Vec::new();
         for (rule, group) in listed_groups(&snapshot) {
-            if group.has_usable_backend(&mut usable, |_, _| true) {
+            if group.has_usable_backend(&mut usable, |_, backend| backend.is_usable()) {
                 continue;
             }
             let pools = group.pools.iter().filter(|(weight, _)| *weight > 0);
