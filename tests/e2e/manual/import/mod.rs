@@ -85,6 +85,13 @@ fn check_warns_about_a_route_that_forwards_all_encoded_paths() {
     }
 }
 
+#[test]
+fn the_redirect_to_a_protected_location_causes_no_warning() {
+    let output = import(&["nginx"], "location /a/ { deny 10.0.0.1; proxy_pass http://app; }");
+    let report = check(&String::from_utf8_lossy(&output.stdout));
+    assert!(!report.contains("warning:"), "{report}");
+}
+
 /// Returns the report of `tidegate check` on a valid configuration.
 fn check(text: &str) -> String {
     let directory = temp_dir();

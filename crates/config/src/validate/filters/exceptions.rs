@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use tidegate_http::route::{MatchPlan, exceptions};
 use tidegate_proxy::http::Protections;
-use tidegate_proxy::plan::http_plan::HttpPlan;
+use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteAction, RoutePlan};
 
 use super::{Diagnostics, RouteRecord};
 use crate::error::quote;
@@ -62,7 +62,9 @@ pub(super) fn check(
     let mut warned = HashSet::new();
     for (exception, protected) in exceptions(plans, is_protected, |a, b| dropped(a, b).is_some()) {
         let Some(Barrier { name, opt_out, .. }) = dropped(exception, protected) else { continue };
-        if warned.insert(route_indexes[exception]) {
+        if !only_adds_slash(&http.routes[route_indexes[exception]])
+            && warned.insert(route_indexes[exception])
+        {
             let message = format!(
                 "{} is below {}, but does not inherit the {name} of {}",
                 quote(&plans[exception].label()),
@@ -72,6 +74,16 @@ pub(super) fn check(
             let hint = format!("copy that setting here, or write `{opt_out}` for a public route");
             diagnostics.warn(&routes[route_indexes[exception]].path, message, hint);
         }
+    }
+}
+
+/// Whether a route redirects `/app` to `/app/`, and so exposes nothing.
+pub(super) fn only_adds_slash(route: &RoutePlan) -> bool {
+    match (&route.matches.paths[..], &route.action) {
+        ([PathMatch::Exact(path)], RouteAction::Redirect { to, .. }) => {
+            to.strip_suffix("/{query}") == Some(path.as_str())
+        }
+        _ => false,
     }
 }
 

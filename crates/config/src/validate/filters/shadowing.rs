@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use tidegate_http::route::{Bypass, MatchPlan, PathPattern, bypasses};
 use tidegate_proxy::http::{Protections, match_plans};
-use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteAction, RoutePlan};
+use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RoutePlan};
 
 use super::{Diagnostics, RouteRecord, exceptions};
 use crate::error::quote;
@@ -67,13 +67,8 @@ fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<Shadowing> {
 /// Whether a route accepts a path without its trailing slash or with encoded slashes, as the routes
 /// that `tidegate import` adds do. Other hosts have no use for such a route.
 fn is_other_spelling(route: &RoutePlan) -> bool {
-    match (&route.matches.paths[..], &route.action) {
-        ([PathMatch::Exact(path)], RouteAction::Redirect { to, .. }) => {
-            to.strip_suffix("/{query}") == Some(path.as_str())
-        }
-        ([PathMatch::Regex(text)], _) => text.contains("(?:/|%2F|$)"),
-        _ => false,
-    }
+    exceptions::only_adds_slash(route)
+        || matches!(&route.matches.paths[..], [PathMatch::Regex(text)] if text.contains("(?:/|%2F|$)"))
 }
 
 fn is_shorter_prefix(path: &PathPattern, len: usize) -> bool {
