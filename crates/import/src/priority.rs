@@ -61,16 +61,31 @@ pub(crate) fn arrange(routes: &[Route]) -> Option<Vec<Value>> {
 fn add_spellings(route: &mut Value, path: &Pattern) -> Option<Value> {
     if route["match"].get("path_regex").is_some() {
         route["name"] = path.to_regex().into();
-        route["match"]["path_regex"] = spellings::all(path).into();
+        set_regex(route, spellings::all(path), path);
         return None;
     }
     let mut copy = route.clone();
-    let conditions =
-        json!({ "path": null, "path_prefix": null, "path_regex": spellings::others(path)? });
-    yaml::merge(&mut copy["match"], &conditions);
+    set_regex(&mut copy, spellings::others(path)?, path);
     copy["name"] = format!("{}-encoded", path.to_regex()).into();
     copy[yaml::COMMENT] = "The same location, spelled with encoded slashes.".into();
     Some(copy)
+}
+
+/// Makes `route` match `regex`, which has spellings of `path`.
+fn set_regex(route: &mut Value, mut regex: String, path: &Pattern) {
+    // `strip_prefix` would leave a prefix with an encoded slash in place.
+    if let Some(prefix) = route["strip_prefix"].as_str()
+        && *path == Pattern::path_prefix(&format!("{prefix}/"), false)
+    {
+        let rewrite = format!("{}/{{1}}", route["rewrite_prefix"].as_str().unwrap_or_default());
+        yaml::merge(
+            route,
+            &json!({ "rewrite": rewrite, "strip_prefix": null, "rewrite_prefix": null }),
+        );
+        regex.push_str("(.*)");
+    }
+    let conditions = json!({ "path": null, "path_prefix": null, "path_regex": regex });
+    yaml::merge(&mut route["match"], &conditions);
 }
 
 /// Replaces the `copies` among the `reversed` routes with a few routes that respond with 400.

@@ -104,18 +104,18 @@ fn class_with_escapes(token: &str) -> Option<String> {
         if lows.len() == 16 {
             full_rows.push(high);
         } else if lows.iter().any(|low| stays_encoded(high * 16 + low)) {
-            escapes.push(format!("%{high:x}{}", hex_class(&lows)));
+            escapes.push(format!("{high:x}{}", hex_class(&lows)));
         }
     }
     if !full_rows.is_empty() {
-        escapes.push(format!("%{}.", hex_class(&full_rows)));
+        escapes.push(format!("{}.", hex_class(&full_rows)));
     }
     let unencoded = match token {
         "." => "[^%]".to_owned(),
         _ if class.is_match(b"%") => format!("[{token}--%]"),
         _ => token.to_owned(),
     };
-    (!escapes.is_empty()).then(|| format!("(?:{unencoded}|(?i:{}))", escapes.join("|")))
+    (!escapes.is_empty()).then(|| format!("(?:{unencoded}|%(?i:{}))", escapes.join("|")))
 }
 
 /// Returns a short class for these hexadecimal digits.

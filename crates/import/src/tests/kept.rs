@@ -107,5 +107,8 @@ fn encoded_spellings_do_not_exhaust_the_regular_expressions() {
     let locations: Vec<_> =
         (0..120).map(|index| format!("location /a{index}/ {{ proxy_pass http://app; }}")).collect();
     let Translation { yaml, findings, .. } = keep(&format!("root /srv; {}", locations.concat()));
-    assert!(findings.is_empty() && yaml.matches("path_regex").count() == 5, "{yaml}");
+    assert!(
+        findings.is_empty() && yaml.lines().filter(|line| line.contains("%2F")).count() == 5,
+        "{yaml}"
+    );
 }

@@ -75,6 +75,7 @@ fn added_routes_cause_no_warnings() {
         server { server_name b.test; root /srv;
             location /admin/ { allow 10.0.0.1; deny all; proxy_pass http://app; }
             location /admin/static/ { }
+            location ~ ^/img/[^/]+$ { proxy_pass http://app; }
             location = /admin/health { proxy_pass http://app; } }";
     let output = import(&["nginx", "--keep-nginx", &file], site);
     let report = check(&String::from_utf8_lossy(&output.stdout));
