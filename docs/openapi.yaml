@@ -1894,7 +1894,7 @@ components:
       type: "object"
       additionalProperties: false
       required: ["user"]
-      description: "The settings of a new key, or the changes to all keys of a user."
+      description: "The settings of a new key."
       properties:
         claims: {type: "object", additionalProperties: {type: "string"}, description: "The claims to set for all keys of the user. An empty value removes a claim."}
         expires: {type: ["string", "null"], description: "The expiry time, such as `2030-01-31`, `2030-01-31T12:00:00Z` or `never`."}
@@ -2470,6 +2470,7 @@ components:
       description: "Keys that were created elsewhere."
       properties:
         keys: {type: "array", items: {$ref: "#/components/schemas/ImportedKey"}, description: "The keys. Known and revoked keys are skipped."}
+        revoked: {type: "array", items: {$ref: "#/components/schemas/ImportedRevocation"}, description: "The keys to revoke permanently, whether or not the store has them."}
 
     ImportedKey:
       type: "object"
@@ -2481,6 +2482,15 @@ components:
         expires: {type: ["string", "null"], description: "The expiry time."}
         sha256: {type: "string", description: "The SHA-256 hash of the key, in hexadecimal."}
         user: {type: "string", description: "The key's user."}
+
+    ImportedRevocation:
+      type: "object"
+      additionalProperties: false
+      required: ["sha256"]
+      description: "One revocation of an import."
+      properties:
+        sha256: {type: "string", description: "The SHA-256 hash of the key, in hexadecimal."}
+        time_ms: {type: ["integer", "null"], description: "The time of the revocation, in Unix milliseconds. If a keys file has reinstated the key since then, the revocation is skipped."}
 
     Invitation:
       type: "object"
@@ -3171,6 +3181,14 @@ components:
         rule: {type: ["string", "null"], description: "Defaults to every rule that has the backend, or to the only rule."}
         upstream: {type: ["string", "null"], description: "A named upstream. It excludes `rule` and `route`."}
 
+    RemoveUserRequest:
+      type: "object"
+      additionalProperties: false
+      required: ["user"]
+      description: "Selects the account to end."
+      properties:
+        user: {type: "string", description: "The user whose keys are revoked and whose claims are cleared."}
+
     RenewRequest:
       type: "object"
       additionalProperties: false
@@ -3309,6 +3327,16 @@ components:
       enum: ["shared", "file", "none"]
       description: "The origin of a node's running rules. `shared`: A revision of the shared configuration. `file`: The node's own file, because the node has no revision. `none`: The node runs no rules, because it cannot use its stored revision."
 
+    SetKeysRequest:
+      type: "object"
+      additionalProperties: false
+      description: "The changes to all keys of a user, or to one key. `user` or `id` is required."
+      properties:
+        claims: {type: "object", additionalProperties: {type: "string"}, description: "The claims to set for all keys of the user. An empty value removes a claim."}
+        expires: {type: ["string", "null"], description: "The expiry time, such as `2030-01-31`, `2030-01-31T12:00:00Z` or `never`."}
+        id: {type: ["string", "null"], description: "Selects the key with this ID. It cannot be combined with `claims`."}
+        user: {type: ["string", "null"], description: "Selects the keys of this user."}
+
     Severity:
       type: "string"
       enum: ["good", "warn", "bad"]
@@ -3371,6 +3399,7 @@ components:
       description: "`GET /api/v1/status`."
       properties:
         acme: {$ref: "#/components/schemas/AcmeStatus", description: "A summary of the ACME certificates; omitted if no rule uses ACME."}
+        active_backends: {type: "object", additionalProperties: {type: "string"}, description: "The address of the active backend of each `active_standby` pool; omitted if there are none."}
         bans: {type: "integer", description: "Active bans."}
         certificates: {type: "array", items: {$ref: "#/components/schemas/Certificate"}, description: "Certificates in use, including CAs."}
         certificates_fault: {type: ["string", "null"], description: "Why watched files, such as TLS files, failed to load, one error per line; `null` if all are in use."}
