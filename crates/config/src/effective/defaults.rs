@@ -77,7 +77,7 @@ pub(super) fn shown_default(
             ))
         }
         ("health_check", "timeout")
-            if has_value(written, "type", "http") || has_value(written, "type", "grpc") =>
+            if ["http", "grpc", "patroni"].iter().any(|kind| has_value(written, "type", kind)) =>
         {
             match serde_yaml::from_value::<HealthCheck>(written.clone().into()) {
                 Ok(check) if !has(key) => {

@@ -60,6 +60,8 @@ impl HealthCheck {
         let min = CheckPlan::default().timeout;
         match self.kind {
             CheckType::Http | CheckType::Grpc => self.interval.0.clamp(min, MAX_DEFAULT_TIMEOUT),
+            // The REST API is slow on a busy host. A new lock holder does not wait for `fall`.
+            CheckType::Patroni => MAX_DEFAULT_TIMEOUT,
             _ => min,
         }
     }

@@ -29,6 +29,12 @@ fn role_and_active_standby_change_the_defaults() {
 }
 
 #[test]
+fn patroni_check_may_take_longer_than_its_interval() {
+    let pool = pool("health_check: { type: patroni, role: primary }");
+    assert_eq!(pool.check.timeout, Duration::from_secs(3));
+}
+
+#[test]
 fn explicit_settings_replace_the_defaults_and_change_the_digest() {
     let check =
         |keys: &str| format!("health_check: {{ type: mysql, user: u, role: primary{keys} }}");
