@@ -74,10 +74,11 @@ pub(crate) fn tokens(mut regex: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Adapts the slashes, classes and end anchors of `regex`.
+/// Adapts the slashes, classes, word boundaries and end anchors of `regex`.
 fn adapt(regex: &str) -> String {
     let mut adapted = String::new();
     let mut rest = tokens(regex).peekable();
+    let mut offset = 0;
     while let Some(token) = rest.next() {
         let is_slash = matches!(token, "/" | "\\/" | "[/]");
         let replacement = match rest.peek().copied() {
@@ -85,15 +86,30 @@ fn adapt(regex: &str) -> String {
             _ if is_slash && adapted == "^" => format!("/{EMPTY_SEGMENT}*"),
             _ if is_slash => format!("{SLASH}{EMPTY_SEGMENT}*"),
             _ if token == "$" && !adapted.ends_with(FINAL_NEWLINE) => format!("{FINAL_NEWLINE}$"),
-            _ => class_with_escapes(token).unwrap_or_else(|| token.to_owned()),
+            Some(next) if token == r"\b" => word_boundary(&regex[..offset], next).to_owned(),
+            next => class_with_escapes(token, matches!(next, Some("*" | "+")))
+                .unwrap_or_else(|| token.to_owned()),
         };
         adapted.push_str(&replacement);
+        offset += token.len();
     }
     adapted
 }
 
+/// Adapts a `\b` between the text `before` and the token `next`. An escape ends in a hexadecimal
+/// digit, so `\b` alone would miss a word that follows the escape.
+fn word_boundary(before: &str, next: &str) -> &'static str {
+    if before.ends_with('/') && next.chars().all(char::is_alphanumeric) {
+        ""
+    } else if before.is_empty() || ["(", "(?:", "|", ".*"].iter().any(|end| before.ends_with(end)) {
+        r"(?:\b|%..)"
+    } else {
+        r"\b"
+    }
+}
+
 /// Makes a class treat each escape as one character. Returns `None` if `token` needs no change.
-fn class_with_escapes(token: &str) -> Option<String> {
+fn class_with_escapes(token: &str, is_repeated: bool) -> Option<String> {
     if !token.starts_with(['.', '[', '\\']) || token == "\\." {
         return None;
     }
@@ -110,12 +126,17 @@ fn class_with_escapes(token: &str) -> Option<String> {
     if !full_rows.is_empty() {
         escapes.push(format!("{}.", hex_class(&full_rows)));
     }
-    let unencoded = match token {
+    let mut alternatives = match token {
         "." => "[^%]".to_owned(),
         _ if class.is_match(b"%") => format!("[{token}--%]"),
         _ => token.to_owned(),
     };
-    (!escapes.is_empty()).then(|| format!("(?:{unencoded}|%(?i:{}))", escapes.join("|")))
+    // nginx merges `%2F.%2F` into one slash. A repeated class with a dot already matches that text.
+    let matches_empty_segments = is_repeated && class.is_match(b".");
+    if class.is_match(b"/") && !matches_empty_segments {
+        alternatives = format!("{SLASH}{EMPTY_SEGMENT}*|{alternatives}");
+    }
+    (!escapes.is_empty()).then(|| format!("(?:{alternatives}|%(?i:{}))", escapes.join("|")))
 }
 
 /// Returns a short class for these hexadecimal digits.
@@ -168,6 +189,12 @@ mod tests {
             (r"^/a\Wb\x20", "/a%25b%20", "/a_b%20"),
             (r"\.php$", "/a.php%0A", "/a.php%20"),
             (r"\d\.pdf", "/a%201.pdf", "/a%20.pdf"),
+            ("^/a[/_]b", "/a%2F%2Fb", "/a_%2Fb"),
+            ("^/a.b", "/a/.%2Fb", "/a%2F.b"),
+            ("^/a[a-z/]+b$", "/a%2F.%2Fb", "/a%2F.b"),
+            (r"\bdump\b", "/a%20dump", "/a%20mydump"),
+            (r"^/a.*\b(dump|sql)", "/a%2Fsql", "/a%2Fmysql"),
+            (r"/\bdump", "/a%2Fdump", "/a%20dump"),
         ] {
             let adapted = all(&Pattern::regex(regex, false).unwrap());
             let pattern = Pattern::regex(&adapted, false).unwrap();
