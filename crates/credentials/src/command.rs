@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidegate_base::auth::api_keys::{KeyHash, KeyId, Mark};
 
 use crate::key_store::KeyStore;
-use crate::outcome::Withdrawal;
 use crate::record::{ClaimValues, KeyRecord, Record, Token, next_version};
 use crate::state::State;
+use crate::withdrawal::Withdrawal;
 
 /// Maximum size of the names and values of a user's claims, which each request copies.
 const MAX_CLAIM_BYTES: usize = 8 << 10;

@@ -6,6 +6,7 @@ use crate::command::{Command, KeyCommand, NewKey};
 use crate::key_store::KeyStore;
 use crate::record::{ClaimValues, KeyRecord, Record};
 use crate::state::State;
+use crate::withdrawal::Withdrawal;
 
 /// The result of a command.
 #[derive(Debug, Default)]
@@ -24,17 +25,6 @@ pub struct Outcome {
     pub withdrawal: Option<Command>,
 }
 
-/// Revokes an added key, and restores the claims that were set with it.
-#[derive(Clone, Debug)]
-pub struct Withdrawal {
-    /// The hash of the key.
-    pub hash: KeyHash,
-    user: String,
-    previous_claims: ClaimValues,
-    /// The version of the claims that were set with the key.
-    version: u64,
-}
-
 impl Outcome {
     /// Describes `command`, whose `records` have not been applied to `state` yet.
     pub(crate) fn new(command: &Command, records: &[Record], state: &State, now_ms: u64) -> Self {
@@ -44,7 +34,13 @@ impl Outcome {
                 let store = state.stores.get(name);
                 let mut claims = store.map(|store| store.claims(&key.user)).unwrap_or_default();
                 let version = claims_version(records).unwrap_or_default();
-                let withdrawal = KeyCommand::Withdraw(Withdrawal::new(key, &claims, version));
+                let withdrawal = KeyCommand::Withdraw(Withdrawal::new(
+                    key.hash,
+                    &key.user,
+                    &key.claims,
+                    &claims,
+                    version,
+                ));
                 outcome.withdrawal = Some(Command::Keys(name.clone(), withdrawal));
                 claims.retain(|name, _| !key.claims.contains_key(name));
                 outcome.inherited_claims = claims;
@@ -69,30 +65,6 @@ impl Outcome {
             Command::RevokeToken(_) => {}
         }
         outcome
-    }
-}
-
-impl Withdrawal {
-    fn new(key: &NewKey, stored: &ClaimValues, version: u64) -> Self {
-        let mut previous_claims = ClaimValues::new();
-        for name in key.claims.keys() {
-            previous_claims.insert(name.clone(), stored.get(name).cloned().unwrap_or_default());
-        }
-        Withdrawal { hash: key.hash, user: key.user.clone(), previous_claims, version }
-    }
-
-    pub(crate) fn records(self, store: &KeyStore) -> Vec<KeyRecord> {
-        let Withdrawal { hash, user, previous_claims: mut values, version } = self;
-        let mut records = vec![KeyRecord::Revoked(hash)];
-        let Some(account) = store.users.get(user.as_str()) else { return records };
-        // A claim that another command has set since then keeps its value.
-        let current = account.claims();
-        values.retain(|name, _| current.get(name.as_str()).is_some_and(|claim| claim.0 == version));
-        if !values.is_empty() {
-            // The lowest sufficient version also loses to later writes that are still on their way.
-            records.push(KeyRecord::Claims { user, values, version: version.saturating_add(1) });
-        }
-        records
     }
 }
 
