@@ -1,7 +1,7 @@
 //! The `Content-Type` of `return`, which nginx takes from the extension of the request's path.
 
-use super::scope::Scope;
-use crate::directive::{Directive, is_listed};
+use super::scope::{Scope, includes_types};
+use crate::directive::is_listed;
 use crate::matcher::Pattern;
 
 /// The types that apply without a `types` block, each with its extensions.
@@ -31,10 +31,6 @@ pub(super) fn varies(scope: &Scope<'_>, path: &Pattern) -> bool {
     let regex = path.to_regex().to_ascii_lowercase();
     let Some((_, list)) = regex.rsplit_once("\\.(") else { return false };
     list.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| lookup(scope, word).is_some())
-}
-
-pub(super) fn includes_types(directive: &Directive) -> bool {
-    directive.name == "include" && directive.peek().concat().ends_with("mime.types")
 }
 
 fn extension(path: &Pattern) -> Option<String> {

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use serde_json::Value;
 
 use super::catalog::{self, Context};
-use super::content_type::includes_types;
 use crate::directive::{Directive, Finding};
 use crate::output::Output;
 use crate::values;
@@ -155,4 +154,8 @@ impl<'a> Scope<'a> {
             .pop()?;
         (!value.contains('$')).then_some(value)
     }
+}
+
+pub(super) fn includes_types(directive: &Directive) -> bool {
+    directive.name == "include" && directive.peek().concat().ends_with("mime.types")
 }
