@@ -7,7 +7,7 @@ use tidegate_base::common::{RuleName, time};
 use tidegate_base::health::active::Choice;
 use tidegate_cluster::overrides::{OverrideStore, Overrides};
 use tidegate_proxy::Snapshot;
-use tidegate_proxy::upstream::Pool;
+use tidegate_proxy::upstream::{Pool, PoolPlan};
 
 /// The pools that use one backend at a time.
 pub(crate) fn active_standby_pools(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Pool>> {
@@ -27,6 +27,31 @@ pub(super) fn apply(overrides: &Overrides, snapshot: &Snapshot) {
             pool.follow_choice(choice);
         }
     }
+}
+
+/// Offers each pool that a reload adds the choice of a previous pool with the same servers.
+/// Otherwise, a second rule would start a second writer, and reverting a rename would restore the
+/// outdated choice of the former name.
+pub(super) fn inherit(overrides: &Overrides, previous: &Snapshot, next: &Snapshot) {
+    let known: HashSet<_> = active_standby_pools(previous).map(|pool| &pool.plan().rule).collect();
+    for added in active_standby_pools(next).filter(|pool| !known.contains(&pool.plan().rule)) {
+        let newest = active_standby_pools(previous)
+            .filter(|pool| has_same_servers(pool.plan(), added.plan()))
+            .filter_map(|pool| pool.active_view().choice)
+            .max();
+        if let Some(choice) = newest {
+            // If the store is full, the next round reports that.
+            let _ = overrides.issue_choice(time::now(), &added.plan().rule, choice);
+        }
+    }
+}
+
+fn has_same_servers(left: &PoolPlan, right: &PoolPlan) -> bool {
+    // Pools that use only service discovery list no backends.
+    !left.backends.is_empty()
+        && left.backends == right.backends
+        && left.role == right.role
+        && left.check.kind == right.check.kind
 }
 
 /// A pool without a choice continues with the active backend of a pool that no longer exists.

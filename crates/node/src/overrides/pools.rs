@@ -115,6 +115,11 @@ impl PoolOverrides {
         })
     }
 
+    /// Passes the active backends of `previous` on to the pools that `next` adds.
+    pub(crate) fn inherit_choices(&self, previous: &Snapshot, next: &Snapshot) {
+        choices::inherit(&self.overrides, previous, next);
+    }
+
     /// Updates the added, drained and active backends of each pool in `snapshot`.
     pub(crate) fn sync_pool_overrides(&self, plan: &Plan, snapshot: &Snapshot) {
         self.update_added_backends(plan, snapshot);

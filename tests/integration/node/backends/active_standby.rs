@@ -170,3 +170,26 @@ async fn standalone_node_keeps_its_choice_until_the_backend_is_removed() {
     expect_resets(clients).await;
     connect_all(&nodes, &first).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reverted_rename_and_added_rule_keep_the_active_backend() {
+    let (first, second) = (Server::start().await, Server::start().await);
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let named = |name: &str| rule(name, host, &[&first, &second]);
+    let config = |name: &str| format!("state_dir: {:?}\n{}", dir.path(), named(name));
+    let nodes = [TestNode::start(host, &config("db")).await];
+    connect_all(&nodes, &first).await;
+    assert_eq!(nodes[0].reload(&config("renamed")).await, ReloadOutcome::Applied);
+    fail_over(&nodes, &first, &second).await;
+
+    let added = named("added").replace("rules:\n", "").replace(":8001'", ":8002'");
+    let both = format!("{}{added}", config("db"));
+    assert_eq!(nodes[0].reload(&both).await, ReloadOutcome::Applied);
+    let active: Vec<_> = status(&nodes[0]).await.active_backends.into_values().collect();
+    assert_eq!(active, [second.address(), second.address()]);
+    wait_until("the inherited choice is saved", || async {
+        let saved = std::fs::read_to_string(dir.path().join("active-backends.json"));
+        saved.is_ok_and(|text| text.contains("added"))
+    })
+    .await;
+}

@@ -38,6 +38,10 @@ impl ActiveBackends {
         let (now, snapshot) = (time::now(), self.deps.config.snapshot());
         let (views, members) = (views(&snapshot), self.connected_peers());
         let mut reports = self.reports.lock();
+        // A new pool can have an inherited choice, which no round has issued.
+        if reports.has_new_pool(&views) {
+            self.file.mark_changed();
+        }
         for peer in reports.start_queries(now, &members, &views) {
             tokio::spawn(Arc::clone(self).query(peer));
         }
