@@ -66,6 +66,7 @@ fn a_returned_text_has_the_type_of_its_extension() {
         ("include mime.types;", "/a.JSON", "x/json"),
         ("include mime.types;", "= /.json", "x/default"),
         ("include missing/mime.types;", r"~ \.json$", "application/json"),
+        ("include missing/mime.types;", r"~ \.html?$", "text/html"),
     ] {
         let text = format!(
             "# configuration file /main:\nhttp {{ {types} default_type x/default;
