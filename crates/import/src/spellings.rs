@@ -52,6 +52,20 @@ pub(crate) fn others(pattern: &Pattern) -> Option<String> {
     Some(format!("^(?:{}){end}", alternatives.join("|")))
 }
 
+/// Returns a wider pattern if [`all`] cannot adapt `pattern` exactly. An escape ends in a word
+/// character, so `\b` and `\B` are reliable only after a literal letter or digit.
+pub(crate) fn widen_if_inexact(pattern: &Pattern) -> Option<Pattern> {
+    let regex = pattern.to_regex();
+    let mut wider = String::new();
+    let mut follows_literal = false;
+    for token in tokens(&regex) {
+        let is_inexact = matches!(token, r"\b" | r"\B") && !follows_literal;
+        wider.push_str(if is_inexact { "(?:)" } else { token });
+        follows_literal = token.chars().all(char::is_alphanumeric);
+    }
+    (wider != regex).then(|| Pattern::regex(&wider, false).unwrap_or_default())
+}
+
 /// Percent-encodes a decoded path as tidegate compares it.
 pub(crate) fn encode(path: &str) -> String {
     let mut encoded = String::new();
@@ -74,11 +88,10 @@ pub(crate) fn tokens(mut regex: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Adapts the slashes, classes, word boundaries and end anchors of `regex`.
+/// Adapts the slashes, classes and end anchors of `regex`.
 fn adapt(regex: &str) -> String {
     let mut adapted = String::new();
     let mut rest = tokens(regex).peekable();
-    let mut offset = 0;
     while let Some(token) = rest.next() {
         let is_slash = matches!(token, "/" | "\\/" | "[/]");
         let replacement = match rest.peek().copied() {
@@ -86,26 +99,12 @@ fn adapt(regex: &str) -> String {
             _ if is_slash && adapted == "^" => format!("/{EMPTY_SEGMENT}*"),
             _ if is_slash => format!("{SLASH}{EMPTY_SEGMENT}*"),
             _ if token == "$" && !adapted.ends_with(FINAL_NEWLINE) => format!("{FINAL_NEWLINE}$"),
-            Some(next) if token == r"\b" => word_boundary(&regex[..offset], next).to_owned(),
             next => class_with_escapes(token, matches!(next, Some("*" | "+")))
                 .unwrap_or_else(|| token.to_owned()),
         };
         adapted.push_str(&replacement);
-        offset += token.len();
     }
     adapted
-}
-
-/// Adapts a `\b` between the text `before` and the token `next`. An escape ends in a hexadecimal
-/// digit, so `\b` alone would miss a word that follows the escape.
-fn word_boundary(before: &str, next: &str) -> &'static str {
-    if before.ends_with('/') && next.chars().all(char::is_alphanumeric) {
-        ""
-    } else if before.is_empty() || ["(", "(?:", "|", ".*"].iter().any(|end| before.ends_with(end)) {
-        r"(?:\b|%..)"
-    } else {
-        r"\b"
-    }
 }
 
 /// Makes a class treat each escape as one character. Returns `None` if `token` needs no change.
@@ -192,13 +191,27 @@ mod tests {
             ("^/a[/_]b", "/a%2F%2Fb", "/a_%2Fb"),
             ("^/a.b", "/a/.%2Fb", "/a%2F.b"),
             ("^/a[a-z/]+b$", "/a%2F.%2Fb", "/a%2F.b"),
-            (r"\bdump\b", "/a%20dump", "/a%20mydump"),
-            (r"^/a.*\b(dump|sql)", "/a%2Fsql", "/a%2Fmysql"),
-            (r"/\bdump", "/a%2Fdump", "/a%20dump"),
+            (r"/dump\b", "/a%2Fdump%20", "/a%2Fdumps"),
         ] {
             let adapted = all(&Pattern::regex(regex, false).unwrap());
             let pattern = Pattern::regex(&adapted, false).unwrap();
             assert!(pattern.matches(matching) && !pattern.matches(other), "{adapted}");
+        }
+    }
+
+    #[test]
+    fn a_widened_expression_misses_no_word_boundary() {
+        for (regex, path) in [
+            (r"\bdump\b", "/a%20dump"),
+            (r"^/a.*\b(dump|sql)", "/a%2Fsql"),
+            (r"/\bdump", "/a%2Fdump"),
+            (r"/\b(dump|sql)", "/a%2Fsql"),
+            (r"(/|-)\bdump", "/a%2Fdump"),
+            (r"[^a]\bdump", "/a%20dump"),
+            (r"\B\.git", "/a%2F.git"),
+        ] {
+            let wider = widen_if_inexact(&Pattern::regex(regex, false).unwrap()).unwrap();
+            assert!(Pattern::regex(&all(&wider), false).unwrap().matches(path), "{regex}");
         }
     }
 

@@ -207,7 +207,7 @@ impl Translator<'_> {
         {
             self.kept.keep(server.index, origin);
             if is_direct {
-                kept::mark_spellings(&mut routes, &nginx);
+                kept::mark_spellings(&mut routes, &nginx, scope.block, self.output);
             } else if differences::has_backends(scope.block) {
                 self.output.note(scope.block.finding(kept::ALL_PROXYING));
             }

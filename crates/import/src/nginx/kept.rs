@@ -143,11 +143,30 @@ fn is_direct(settings: &Value, nginx: &Value) -> bool {
 
 /// Marks the routes whose encoded spellings, such as `/admin%2Fa`, would reach the wrong proxy. Such a
 /// request would skip either nginx's restrictions or the later edits of tidegate's routes.
-pub(super) fn mark_spellings(routes: &mut [Route], nginx: &Value) {
+///
+/// If a route's spellings cannot be matched exactly, a wider route lets nginx select the location.
+pub(super) fn mark_spellings(
+    routes: &mut [Route],
+    nginx: &Value,
+    server: &Directive,
+    output: &mut Output,
+) {
     for index in (0..routes.len()).rev() {
-        if needs_spellings(&routes[index], &routes[index + 1..], nginx) {
-            routes[index].settings[spellings::MARK] = true.into();
+        if !needs_spellings(&routes[index], &routes[index + 1..], nginx) {
+            continue;
         }
+        let route = &mut routes[index];
+        if let Some(wider) = spellings::widen_if_inexact(&route.matcher.path) {
+            let note = format!(
+                "the word boundaries in `{}` cannot be matched in encoded paths, so nginx receives \
+                 all requests that match without them; these requests skip your edits of other routes",
+                route.matcher.path.to_regex()
+            );
+            output.note(server.finding(note));
+            route.matcher.path = wider;
+            *route = Route::new(route.matcher.clone(), nginx.clone(), &server.position);
+        }
+        route.settings[spellings::MARK] = true.into();
     }
 }
 

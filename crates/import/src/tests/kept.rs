@@ -112,3 +112,14 @@ fn encoded_spellings_do_not_exhaust_the_regular_expressions() {
         "{yaml}"
     );
 }
+
+#[test]
+fn nginx_evaluates_a_word_boundary_that_can_follow_an_escape() {
+    for (regex, is_exact) in [(r"/dump\b", true), (r"/\b(dump|sql)", false), (r"\B-old", false)] {
+        let Translation { yaml, notes, .. } = keep(&format!(
+            "root /srv; location /app/ {{ proxy_pass http://app; }} location ~ {regex} {{ return 410; }}"
+        ));
+        assert_eq!(active(&yaml).contains("410"), is_exact, "{yaml}");
+        assert_ne!(notes.concat().contains("word boundaries"), is_exact, "{notes:?}");
+    }
+}
