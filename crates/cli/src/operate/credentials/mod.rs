@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use tidegate_admin::Client;
 use tidegate_admin::api::credentials::StoreReceipt;
 use tidegate_admin::operations::Operation;
+use tidegate_admin::{Client, ClientError};
 
 use crate::admin_api::{NodeArgs, admin_client, with_query};
 use crate::console::{CliError, block_on, failed, print_note};
@@ -57,7 +57,14 @@ impl StoreClient {
     ) -> Result<O::Response, CliError> {
         let parameters = [parameters, &[("min_copies", self.min_copies.as_deref())]].concat();
         let result = block_on(self.client.call_with::<O>(&with_query("", &parameters), body))?;
-        Ok(result.map_err(failed)?.1)
+        match result {
+            Ok((_, response)) => Ok(response),
+            // The CLI builds the body, so an unknown field means that the node is older.
+            Err(ClientError::Rejected(node, why)) if why.contains("unknown field `") => {
+                Err(failed(format!("{node} is too old for this command; upgrade it first ({why})")))
+            }
+            Err(error) => Err(failed(error)),
+        }
     }
 
     /// Prints the warnings of `receipt` and the nodes that lack the change, and returns its count.
