@@ -21,6 +21,8 @@ pub struct Outcome {
     pub dropped: Vec<(KeyHash, String)>,
     /// The imported keys that have their user's stored claims instead of the imported claims.
     pub with_other_claims: Vec<(KeyHash, String)>,
+    /// The imported keys whose user had been removed, and now has an account again.
+    pub reopened: Vec<(KeyHash, String)>,
     /// Undoes a command that creates a secret.
     pub withdrawal: Option<Command>,
 }
@@ -54,9 +56,7 @@ impl Outcome {
                             outcome.dropped.push((mark.hash, key.row.user().to_owned()));
                         }
                     }
-                    for key in keys.iter().filter(|key| gets_other_claims(store, key)) {
-                        outcome.with_other_claims.push((key.hash, key.user.clone()));
-                    }
+                    outcome.describe_imported_keys(store, keys);
                 }
             }
             Command::CreateToken(_, token) => {
@@ -65,6 +65,21 @@ impl Outcome {
             Command::RevokeToken(_) => {}
         }
         outcome
+    }
+
+    fn describe_imported_keys(&mut self, store: &KeyStore, keys: &[NewKey]) {
+        for key in keys {
+            let is_new = !store.is_revoked(key.hash) && store.table.get(key.hash).is_none();
+            if !is_new || !store.users.contains_key(key.user.as_str()) {
+                continue;
+            }
+            let imported = key.claims.iter().filter(|(_, value)| !value.is_empty());
+            if !store.has_account(&key.user) {
+                self.reopened.push((key.hash, key.user.clone()));
+            } else if imported.ne(&store.claims(&key.user)) {
+                self.with_other_claims.push((key.hash, key.user.clone()));
+            }
+        }
     }
 }
 
@@ -86,10 +101,4 @@ fn revived_keys(store: &KeyStore, records: &[Record], now_ms: u64) -> Vec<(KeyHa
         }
     }
     revived
-}
-
-fn gets_other_claims(store: &KeyStore, key: &NewKey) -> bool {
-    let is_new = !store.is_revoked(key.hash) && store.table.get(key.hash).is_none();
-    let imported = key.claims.iter().filter(|(_, value)| !value.is_empty());
-    is_new && store.has_account(&key.user) && imported.ne(&store.claims(&key.user))
 }

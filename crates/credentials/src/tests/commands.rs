@@ -123,6 +123,9 @@ fn import_reports_kept_claims_and_treats_a_removed_user_as_new() {
     let outcome = node.replica.execute(import("b", "free"), 2).unwrap();
     assert_eq!(outcome.with_other_claims, [(KeyHash::of(b"b"), "acme".to_owned())]);
     assert_eq!(node.run(in_store(KeyCommand::RemoveUser("acme".to_owned())), 3), 2);
-    node.run(import("c", "free"), 4);
+    let outcome = node.replica.execute(import("a", "pro"), 4).unwrap();
+    assert!(outcome.count == 0 && outcome.reopened.is_empty());
+    let outcome = node.replica.execute(import("c", "free"), 5).unwrap();
+    assert_eq!(outcome.reopened, [(KeyHash::of(b"c"), "acme".to_owned())]);
     assert_eq!(node.claim("c", "plan").unwrap(), "free");
 }

@@ -18,6 +18,7 @@ pub(super) fn side_effects(outcome: &Outcome) -> Vec<String> {
         ("expired keys are valid again", &outcome.revived),
         ("the import revoked keys that were in the store", &outcome.dropped),
         ("imported keys get their users' claims from the store", &outcome.with_other_claims),
+        ("removed users regain access with the imported claims", &outcome.reopened),
     ] {
         warnings.extend(key_warning(effect, keys));
     }
