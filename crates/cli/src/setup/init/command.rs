@@ -398,10 +398,14 @@ mod tests {
 
     #[test]
     fn advertised_address_is_written_with_a_matching_bind_address() {
-        for (given, expected) in [("10.0.0.7", "10.0.0.7:9090"), ("[fd00::7]:1", "[fd00::7]:1")] {
+        for (given, expected, bind) in [
+            ("10.0.0.7", "10.0.0.7:9090", "0.0.0.0:9090"),
+            ("[fd00::7]:1", "[fd00::7]:1", "[::]:1"),
+        ] {
             let args = parse(&format!("--cluster --advertise {given}")).unwrap();
             let (text, _) = init::render_for_stdout(&to_options(args).unwrap()).unwrap();
             assert!(text.contains(&format!("\n  advertise_addr: \"{expected}\"")), "{text}");
+            assert!(text.contains(&format!("\n  bind_addr: \"{bind}\"")), "{text}");
         }
         assert!(parse("--cluster --advertise lb1").is_err());
         assert!(to_options(parse("--advertise 10.0.0.7").unwrap()).is_err());

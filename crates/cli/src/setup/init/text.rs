@@ -179,10 +179,11 @@ fn add_cluster(
     };
     let needs_ipv6 = options.join.iter().any(is_ipv6)
         || options.advertise.is_some_and(|address| address.is_ipv6());
-    let bind = if needs_ipv6 { "[::]:9090" } else { "0.0.0.0:9090" };
+    let host = if needs_ipv6 { "[::]" } else { "0.0.0.0" };
+    let port = options.advertise.map_or(9090, |address| address.port());
     let _ = write!(
         text,
-        "\ncluster:\n  bind_addr: \"{bind}\"              # UDP and TCP; allow access only from other nodes\n"
+        "\ncluster:\n  bind_addr: \"{host}:{port}\"              # UDP and TCP; allow access only from other nodes\n"
     );
     let peers: Vec<String> =
         options.join.iter().map(|peer| yaml_quote(&peer.to_string())).collect();
