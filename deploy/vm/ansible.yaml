@@ -25,6 +25,15 @@
       changed_when: false
       failed_when: probes.rc not in [0, 1]
 
+    # An earlier run may have written the configuration and then failed to start the service.
+    - name: Start the members that are not running
+      ansible.builtin.shell: >-
+        systemctl is-active tidegate ||
+        { systemctl enable tidegate && systemctl restart tidegate && echo started; }
+      when: inventory_hostname in members
+      register: service
+      changed_when: "'started' in service.stdout"
+
     - name: Create the cluster if it has no member
       ansible.builtin.command: >-
         tidegate init --if-needed --shared-config --start --advertise {{ cluster_ip }}

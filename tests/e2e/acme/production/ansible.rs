@@ -32,6 +32,10 @@ fn playbook_is_idempotent_and_a_rebuilt_first_host_joins() {
         let output = hosts[1].shell("tidegate join --if-needed 10.0.0.1 used-token");
         assert!(output.contains("nothing changed"), "{output}");
 
+        hosts[1].shell("systemctl stop tidegate; systemctl disable tidegate");
+        play(&site, "lb2").unwrap();
+        check_cluster(&hosts);
+
         hosts[0] = install(&site, 0);
         for name in &HOSTS[1..3] {
             write_ssh(&site, name, "#!/bin/sh\nexit 255\n");

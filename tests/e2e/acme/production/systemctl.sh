@@ -26,6 +26,7 @@ daemon-reload) cat $unit $unit.d/*.conf >/run/unit ;;
 enable) touch /run/enabled ;;
 disable) rm -f /run/enabled ;;
 is-enabled) test -e /run/enabled ;;
+is-active) if flock --nonblock /run/pid true; then exit 3; fi ;;
 reload) exec_setting ExecReload ;;
 kill | stop) kill_node ;;
 restart)
