@@ -63,8 +63,11 @@ pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> 
     // Even the last node follows an operator's command.
     let needed = if is_withdrawn { electorate.connected_majority() } else { electorate.quorum() };
     if let Some(successor) = best_backend(local, &views, needed) {
-        let supporters =
-            views.iter().filter(|view| is_withdrawn || view.favors(successor, choice.backend));
+        // A withdrawal is only one vote, because it can come from a node's own file or resolver.
+        let supporters = views.iter().filter(|view| {
+            view.candidate(choice.backend).is_some_and(|active| active.is_withdrawn)
+                || view.favors(successor, choice.backend)
+        });
         let votes = supporters.count();
         if electorate.is_confirmed_by(votes) {
             return Decision::Issue(choice.moved_by_majority(successor));
