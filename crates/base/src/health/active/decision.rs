@@ -135,8 +135,12 @@ fn best_backend(local: &PoolView, views: &[&PoolView], needed: usize) -> Option<
 fn undisputed_successor(local: &PoolView, incumbent: u64) -> Option<u64> {
     let is_demoted =
         local.candidate(incumbent).is_some_and(|active| active.observation == Observation::Demoted);
+    // A backend without a current result may claim the role too.
+    let is_complete =
+        local.candidates.iter().all(|other| other.observation != Observation::Pending);
+    let accepts_any_claim = is_demoted && is_complete;
     let mut claimants = local.candidates.iter().filter(|candidate| {
-        matches!(candidate.observation, Observation::Up(claim) if claim.holds_lock || is_demoted)
+        matches!(candidate.observation, Observation::Up(claim) if claim.holds_lock || accepts_any_claim)
     });
     let claimant = claimants.next()?;
     let is_sole = claimants.next().is_none();

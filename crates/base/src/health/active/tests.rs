@@ -60,6 +60,8 @@ fn choice_moves_only_with_enough_evidence() {
         ("lock holder", "r?l", 3, "2"),
         ("two lock holders", "llr", 3, "keep"),
         ("sole claimant after a demotion", "rru", 3, "2"),
+        ("possible second claimant", "?ru", 3, "blocked"),
+        ("lock holder beside a pending check", "?rl", 3, "2"),
         ("two claimants after a demotion", "uru", 3, "blocked"),
         ("sole claimant without a demotion", "rxu", 3, "blocked"),
         ("checks that predate the choice", "u?u u?u", 3, "keep"),
