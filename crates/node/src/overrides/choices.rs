@@ -21,7 +21,8 @@ pub(super) fn apply(overrides: &Overrides, snapshot: &Snapshot) {
         let name = &pool.plan().rule;
         if let Some(choice) = choices.get(name) {
             pool.follow_choice(*choice);
-        } else if let Some(choice) = choice_before_rename(pool, &choices, snapshot)
+        } else if let Some(choice) = choice_of_sibling(pool, &choices, snapshot)
+            .or_else(|| choice_before_rename(pool, &choices, snapshot))
             && overrides.issue_choice(time::now(), name, choice).is_ok()
         {
             pool.follow_choice(choice);
@@ -44,6 +45,19 @@ pub(super) fn inherit(overrides: &Overrides, previous: &Snapshot, next: &Snapsho
             let _ = overrides.issue_choice(time::now(), &added.plan().rule, choice);
         }
     }
+}
+
+/// The stored choice of another pool with the same servers. It covers a pool that a restart or an
+/// upgrade adds, for which there is no previous snapshot.
+fn choice_of_sibling(
+    pool: &Pool,
+    choices: &HashMap<RuleName, Choice>,
+    snapshot: &Snapshot,
+) -> Option<Choice> {
+    active_standby_pools(snapshot)
+        .filter(|other| has_same_servers(other.plan(), pool.plan()))
+        .filter_map(|other| choices.get(&other.plan().rule).copied())
+        .max()
 }
 
 fn has_same_servers(left: &PoolPlan, right: &PoolPlan) -> bool {

@@ -193,3 +193,21 @@ async fn reverted_rename_and_added_rule_keep_the_active_backend() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_added_by_a_restart_uses_the_active_backend() {
+    let (first, second) = (Server::start().await, Server::start().await);
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let config = |rules: String| format!("state_dir: {:?}\n{rules}", dir.path());
+    let node = TestNode::start(host, &config(rule("db", host, &[&second]))).await;
+    let file = dir.path().join("active-backends.json");
+    wait_until("the choice is saved", || async { file.exists() }).await;
+    drop(node);
+
+    let host = unique_host();
+    let named = |name: &str| rule(name, host, &[&first, &second]);
+    let added = named("added").replace("rules:\n", "").replace(":8001'", ":8002'");
+    let node = TestNode::start(host, &config(format!("{}{added}", named("db")))).await;
+    let active: Vec<_> = status(&node).await.active_backends.into_values().collect();
+    assert_eq!(active, [second.address(), second.address()]);
+}
