@@ -207,7 +207,8 @@ fn assert_declared_and_private(node: &Member) {
     }
 }
 
-/// The items that a running member of a cluster keeps on its disk.
+/// The items that a running member of a cluster keeps on its disk. Only a standalone node has
+/// `ACTIVE_BACKENDS`, which the integration tests of `active_standby` cover.
 fn lasting_items() -> impl Iterator<Item = &'static Item> {
     ITEMS.iter().filter(|item| item.repair != Repair::Never && **item != registry::ACTIVE_BACKENDS)
 }

@@ -1,6 +1,7 @@
 //! `balance: active_standby`: all nodes use one backend, and never fail back.
 
 use std::net::Ipv4Addr;
+use std::os::unix::fs::MetadataExt;
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -210,4 +211,22 @@ async fn rule_added_by_a_restart_uses_the_active_backend() {
     let node = TestNode::start(host, &config(format!("{}{added}", named("db")))).await;
     let active: Vec<_> = status(&node).await.active_backends.into_values().collect();
     assert_eq!(active, [second.address(), second.address()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn saved_choices_are_set_aside_repaired_and_private() {
+    let server = Server::start().await;
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("active-backends.json");
+    std::fs::write(&file, "garbage").unwrap();
+    let config = format!("state_dir: {:?}\n{}", dir.path(), rule("db", host, &[&server]));
+    let node = TestNode::start(host, &config).await;
+    let problems = status(&node).await.problems;
+    assert!(problems.iter().any(|problem| problem.text.contains("active-backends.json.damaged-")));
+
+    let is_saved = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("\"db\""));
+    wait_until("the file is created", || async { is_saved() }).await;
+    std::fs::remove_file(&file).unwrap();
+    wait_until("the file returns", || async { is_saved() }).await;
+    assert_eq!(file.metadata().unwrap().mode() & 0o077, 0);
 }
