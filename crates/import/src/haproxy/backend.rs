@@ -1,9 +1,11 @@
 //! The servers of a `backend` or `listen` section, and how they are balanced.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::section::{Globals, Section};
-use super::{health, server};
+use super::{connection, health, server};
 use crate::directive::{Directive, Finding};
 use crate::output::Output;
 use crate::retries::Retries;
@@ -15,6 +17,7 @@ const QUEUE_SIZE: u32 = 10_000;
 /// Adds the section's upstream, and returns the settings of a route or TCP rule that uses it.
 pub(super) fn translate(
     section: &Section<'_>,
+    sections: &[Section<'_>],
     globals: &Globals<'_>,
     client_port: Option<u16>,
     output: &mut Output,
@@ -77,8 +80,11 @@ pub(super) fn translate(
         } else if matches!(line.words()[..], ["on", "dst" | "dst_port" | "int(1)"])
             && route["hash_by"].is_null()
         {
-            // All clients of a listener have the same key, so they share one server.
-            use_one_backend(&mut pool, line, output);
+            if has_one_entry(line.arg(1), section, sections) {
+                use_one_backend(&mut pool, line, output);
+            } else {
+                output.report(line.finding("each destination keeps its own server; use `balance: active_standby`, with an upstream for each destination"));
+            }
         } else {
             output.report(line.finding("use `sticky` or `balance: consistent_hash`"));
         }
@@ -111,6 +117,32 @@ pub(super) fn translate(
     }
     route["upstream"] = output.upstream(section.name(), pool, &section.header.position);
     Ok(route)
+}
+
+/// Whether the stick table of `backend` has one entry for `key`, so that all clients share a server.
+fn has_one_entry(key: &str, backend: &Section<'_>, sections: &[Section<'_>]) -> bool {
+    if let Some(table) = backend.get("stick-table")
+        && table.peek().windows(2).any(|pair| matches!(pair, ["size", "1"]))
+    {
+        return true;
+    }
+    let addresses = sections
+        .iter()
+        .filter(|section| section.uses_backend(backend.name()))
+        .flat_map(|section| section.all("bind"))
+        .filter_map(connection::addresses)
+        .flatten();
+    let (mut ips, mut ports) = (BTreeSet::new(), BTreeSet::new());
+    for address in addresses {
+        // The wildcards of IPv4 and IPv6 count as one service address.
+        ips.insert(if address.ip().is_unspecified() { None } else { Some(address.ip()) });
+        ports.insert(address.port());
+    }
+    match key {
+        "dst" => ips.len() <= 1,
+        "dst_port" => ports.len() <= 1,
+        _ => true,
+    }
 }
 
 /// Replaces a stick table with a single entry by `active_standby`.

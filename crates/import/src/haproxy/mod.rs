@@ -53,7 +53,7 @@ pub fn import(source: &Source) -> Result<Translation, Finding> {
         let mut proxy_protocol = None;
         let keeps_port = keeps_port(section, &sections);
         for port in client_ports(section, &sections) {
-            let mut route = backend_route(section, &globals, port, &mut output);
+            let mut route = backend_route(section, &sections, &globals, port, &mut output);
             proxy_protocol = yaml::remove(&mut route, "proxy_protocol");
             if keeps_port {
                 // One upstream serves all ports, and lists its servers with the lowest one.
@@ -126,11 +126,12 @@ fn keeps_port(backend: &Section<'_>, sections: &[Section<'_>]) -> bool {
 /// access in a way that it cannot express.
 fn backend_route(
     section: &Section<'_>,
+    sections: &[Section<'_>],
     globals: &Globals<'_>,
     client_port: Option<u16>,
     output: &mut Output,
 ) -> Value {
-    let mut route = backend::translate(section, globals, client_port, output)
+    let mut route = backend::translate(section, sections, globals, client_port, output)
         .unwrap_or_else(|finding| output.close(finding));
     if let Some(finding) = &section.blocker {
         output.close_existing(&mut route, finding.clone());

@@ -59,3 +59,22 @@ fn affinity_by_source_ignores_ports_and_affinity_by_destination_keeps_one_server
         assert_eq!(yaml.contains("hash"), expected.contains("hash"), "{yaml}");
     }
 }
+
+#[test]
+fn affinity_by_destination_is_reported_if_the_table_has_several_entries() {
+    for (bind, key, size, has_one_entry) in [
+        (":81,:82", "dst", 9, true),
+        (":81,:82", "dst_port", 9, false),
+        ("127.0.0.1:81,127.0.0.2:81", "dst_port", 9, true),
+        ("127.0.0.1:81,127.0.0.2:81", "dst", 9, false),
+        ("127.0.0.1:81,127.0.0.2:81", "dst", 1, true),
+    ] {
+        let text = format!(
+            "listen db\n bind {bind}\n stick-table type ip size {size}\n stick on {key}\n server a a:1 check\n"
+        );
+        let translation = run(haproxy::import, &text).unwrap();
+        assert_eq!(active(&translation.yaml).contains("active_standby"), has_one_entry, "{text}");
+        let is_reported = translation.findings.iter().any(|line| line.starts_with("in:4: "));
+        assert_ne!(is_reported, has_one_entry, "{text}");
+    }
+}
