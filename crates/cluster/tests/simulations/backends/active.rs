@@ -34,11 +34,47 @@ fn connected_nodes_converge_and_never_fail_back() {
     }
 }
 
+#[test]
+fn nodes_follow_removals_drains_and_promotions() {
+    let limit = Duration::from_secs(90);
+    for (seed, nodes) in cases([(1, 3), (2, 4), (3, 5)]) {
+        let mut world = World::new(seed, nodes);
+        for node in 0..nodes {
+            let active = world.newest.unwrap().backend as usize;
+            world.local_removal = Some((node, active));
+            world.converge_within(limit);
+            assert_eq!(world.failovers, 2 * node + 1, "seed {seed}");
+            world.local_removal = None;
+            world.drained = world.newest.map(|choice| choice.backend as usize);
+            world.converge_within(limit);
+            world.drained = None;
+            world.converge_within(limit);
+            assert_eq!(world.failovers, 2 * node + 2, "seed {seed}");
+        }
+
+        // Both sides of a partition follow the database's own failovers.
+        world.isolate(vec![0]);
+        for primary in 0..BACKENDS {
+            world.primary = Some(primary);
+            world.converge_within(limit);
+            assert!((0..nodes).all(|node| world.view(node).active() == Some(primary as u64)));
+        }
+        world.fabric.heal();
+        world.isolated.clear();
+        world.converge_within(limit);
+    }
+}
+
 struct World {
     fabric: Fabric,
     is_up: [bool; BACKENDS],
     /// A node, and the backend that only this node cannot reach.
     broken_path: Option<(usize, usize)>,
+    /// A node, and the backend that only this node has removed.
+    local_removal: Option<(usize, usize)>,
+    drained: Option<usize>,
+    /// If set, all other backends report that they are replicas.
+    primary: Option<usize>,
     /// The nodes on one side of the partition.
     isolated: Vec<usize>,
     /// The greatest choice that any node has made.
@@ -57,6 +93,9 @@ impl World {
             fabric,
             is_up: [true; BACKENDS],
             broken_path: None,
+            local_removal: None,
+            drained: None,
+            primary: None,
             isolated: Vec::new(),
             newest: None,
             failovers: 0,
@@ -129,7 +168,7 @@ impl World {
             side.iter().filter(|peer| self.reaches(**peer, backend)).count() * 2
                 > self.fabric.hosts.len()
         };
-        let is_working = choice.is_some_and(|choice| self.is_up[choice.backend as usize]);
+        let is_working = choice.is_some_and(|choice| self.can_serve(choice.backend as usize));
         let members = self.members_of(node);
         side.iter().all(|peer| members.contains(peer) && self.view(*peer).choice == choice)
             && (is_working || !(0..BACKENDS).any(has_majority))
@@ -165,7 +204,10 @@ impl World {
         if let (Some(former), Some(next)) = (self.newest, newest)
             && former.backend != next.backend
         {
-            assert!(!self.is_up[former.backend as usize], "{next:?} replaced a working backend");
+            assert!(
+                !self.can_serve(former.backend as usize),
+                "{next:?} replaced a working backend"
+            );
             self.failovers += 1;
         }
         self.newest = newest;
@@ -174,8 +216,9 @@ impl World {
     fn view(&self, node: usize) -> PoolView {
         let candidate = |backend: usize| Candidate {
             id: backend as u64,
-            observation: if self.reaches(node, backend) { UP } else { Observation::Down },
-            is_withdrawn: false,
+            observation: self.observe(node, backend),
+            is_withdrawn: self.drained == Some(backend)
+                || self.local_removal == Some((node, backend)),
         };
         let choices = self.fabric.hosts[node].overrides.with_store(|store| store.choices());
         PoolView {
@@ -183,6 +226,24 @@ impl World {
             candidates: (0..BACKENDS).map(candidate).collect(),
             has_unresolved_names: false,
         }
+    }
+
+    fn observe(&self, node: usize, backend: usize) -> Observation {
+        if !self.reaches(node, backend) {
+            return Observation::Down;
+        }
+        if self.is_replica(backend) { Observation::Demoted } else { UP }
+    }
+
+    fn can_serve(&self, backend: usize) -> bool {
+        self.is_up[backend]
+            && self.drained != Some(backend)
+            && !self.is_replica(backend)
+            && self.local_removal.is_none_or(|(_, removed)| removed != backend)
+    }
+
+    fn is_replica(&self, backend: usize) -> bool {
+        self.primary.is_some_and(|primary| primary != backend)
     }
 
     fn reaches(&self, node: usize, backend: usize) -> bool {
