@@ -23,7 +23,9 @@ pub use quic::{clear_quic_options, forbid_fragmentation, steer_by_connection_id}
 pub use receive::ReceiveBatch;
 pub use send::{Transmit, send};
 pub use send_guard::SendGuard;
-pub use socket::{disconnect, enable_errors, has_unsent, open, socket_limit, source_for};
+pub use socket::{
+    disconnect, enable_errors, has_unsent, open, set_range_descriptors, socket_limit, source_for,
+};
 pub use wake_set::WakeSet;
 
 /// Maximum number of datagrams per system call.

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::{fs, io};
 
 use libc::c_int;
@@ -12,6 +14,9 @@ use crate::descriptors::descriptor_limit;
 
 /// The size of the kernel's default range of ephemeral ports.
 const DEFAULT_PORT_COUNT: u64 = 28_232;
+
+/// The descriptors of port ranges. Like the descriptor limit, the number applies to the process.
+static RANGE_DESCRIPTORS: AtomicU64 = AtomicU64::new(0);
 
 /// Opens a non-blocking socket that can be connected to `peer`.
 ///
@@ -70,12 +75,21 @@ pub fn disconnect(socket: &UdpSocket) -> io::Result<()> {
     check(unsafe { libc::connect(socket.as_raw_fd(), &raw const address, len) }).map(drop)
 }
 
-/// Maximum number of sockets for UDP flows. It leaves half of the process's descriptors to TCP, and
+/// Maximum number of sockets for UDP flows. It leaves half of the unreserved descriptors to TCP, and
 /// 1/8 of the host's ephemeral ports to DNS lookups, health checks and other programs.
 pub fn socket_limit() -> u32 {
     let descriptors = descriptor_limit().map_or(1024, |limit| limit.rlim_cur);
     let ports = ephemeral_port_count().unwrap_or(DEFAULT_PORT_COUNT);
-    (descriptors / 2).min(ports - ports / 8) as u32
+    max_sockets(descriptors, RANGE_DESCRIPTORS.load(Relaxed), ports)
+}
+
+/// Sets the number of descriptors that [`socket_limit`] reserves for the listeners of port ranges.
+pub fn set_range_descriptors(count: u64) {
+    RANGE_DESCRIPTORS.store(count, Relaxed);
+}
+
+fn max_sockets(descriptors: u64, reserved: u64, ports: u64) -> u32 {
+    (descriptors.saturating_sub(reserved) / 2).min(ports - ports / 8) as u32
 }
 
 pub(super) fn set_option(
@@ -93,4 +107,16 @@ fn ephemeral_port_count() -> Option<u64> {
     let mut bounds = range.split_whitespace().map(str::parse::<u16>);
     let (first, last) = (bounds.next()?.ok()?, bounds.next()?.ok()?);
     Some(u64::from(last.checked_sub(first)?) + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flows_get_half_of_the_descriptors_that_port_ranges_leave() {
+        assert_eq!(max_sockets(50_000, 0, 64_000), 25_000);
+        assert_eq!(max_sockets(50_000, 40_000, 64_000), 5_000);
+        assert_eq!(max_sockets(50_000, 40_000, 800), 700);
+    }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidegate_proxy::{Snapshot, Workers};
 
 use super::build::{self, RuleDeps};
-use crate::listeners::Listeners;
+use crate::listeners::{Listeners, reserve_range_descriptors};
 use crate::overrides::backend_overrides;
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
@@ -45,6 +45,7 @@ impl SnapshotPublisher {
         self.pool_overrides.sync_pool_overrides(&plan, &next);
         crate::change::moved_pools::adopt_connections(previous, &next);
         self.fallbacks.install(&next);
+        reserve_range_descriptors(&plan, self.config.boot_plan.workers);
         if !self.phase.is_superseded() {
             crate::services::cache::resize_stores(&next, self.memory.limit(plan.max_memory));
         }

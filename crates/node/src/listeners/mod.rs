@@ -22,6 +22,7 @@ use tidegate_proxy::{QuicRouter, Workers};
 pub(crate) use self::port_index::PortIndex;
 pub(crate) use self::quic::quic_addresses;
 use self::quic::{PendingQuic, QuicListeners};
+pub(crate) use self::sizing::reserve_range_descriptors;
 use self::sizing::{check_descriptors, socket_counts};
 pub(crate) use self::udp::HeldSockets;
 use self::udp::{PendingUdp, UdpListeners};

@@ -6,6 +6,7 @@ use std::io;
 use rustix::process::{Resource, getrlimit};
 use tidegate_base::common::ListenAddr;
 use tidegate_config::Plan;
+use tidegate_net::datagram::set_range_descriptors;
 use tidegate_net::socket_registry::Transport;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::ListenRange;
@@ -58,6 +59,18 @@ pub(super) fn check_descriptors(plan: &Plan, workers: usize) -> Result<(), Liste
         }
         _ => Ok(()),
     }
+}
+
+/// Excludes the descriptors of port ranges from the budget of UDP flows. Otherwise, a flood could
+/// take all remaining descriptors from TCP clients and from an upgrade.
+pub(crate) fn reserve_range_descriptors(plan: &Plan, workers: usize) {
+    let mut count = 0;
+    for rule in &plan.rules {
+        for &range in rule.listen_ranges.iter().filter(|range| range.port_count() > 1) {
+            count += descriptors(range, transport_of(rule), workers);
+        }
+    }
+    set_range_descriptors(count as u64);
 }
 
 fn descriptors(range: ListenRange, transport: Transport, workers: usize) -> usize {
