@@ -76,6 +76,11 @@ pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> 
             return Decision::Issue(choice.moved_alone(successor));
         }
     }
+    // An edit reaches one node first, and `tidegate apply` needs that node to keep serving. All nodes
+    // must accept the successor, or two nodes with different lists would alternate forever.
+    if is_withdrawn && let Some(successor) = best_backend(local, &views, electorate.connected) {
+        return Decision::Issue(choice.moved_alone(successor));
+    }
     if let Some(successor) = undisputed_successor(local, choice.backend) {
         return Decision::Issue(choice.moved_alone(successor));
     }

@@ -49,7 +49,9 @@ fn choice_moves_only_with_enough_evidence() {
         ("survivor of two", "uxu", 2, "0"),
         ("two that disagree", "uxu uuu", 2, "keep"),
         ("drain on the last node", "uwu", 3, "0"),
-        ("withdrawn on one node", "uwu uuu uuu", 3, "keep"),
+        ("withdrawn on one node", "uwu uuu uuu", 3, "0"),
+        ("conflicting withdrawals", "uw wu uu", 3, "keep"),
+        ("withdrawal that would cut a peer off", "uw xu uu", 3, "keep"),
         ("withdrawn on a majority", "uwu uwu uuu", 3, "0"),
         ("removed by a reload and a restart", "uwu u-u uuu", 3, "0"),
         ("drained successor", "wxu wxu", 3, "2"),
@@ -88,6 +90,7 @@ fn failed_lookup_is_not_a_removal() {
 fn majority_supersedes_a_minority_and_a_node_without_state() {
     let majority = issued(&[view("uxu"), view("uxu")]);
     assert!(majority > issued(&[view("xwu")]));
+    assert!(!issued(&[view("uwu"), view("uuu"), view("uuu")]).is_confirmed());
     let first = issued(&[PoolView { choice: None, ..view("xxu") }]);
     assert!(Some(first) < view("uuu").choice);
     let informed = PoolView { choice: Some(majority), ..view("uuu") };
