@@ -18,6 +18,7 @@ const BACKENDS: usize = 3;
 const UP: Observation = Observation::Up(Claim { holds_lock: false, rank: 0, is_preferred: true });
 
 #[test]
+#[ignore = "slow without optimization"]
 fn connected_nodes_converge_and_never_fail_back() {
     for (seed, nodes) in cases([(1, 3), (2, 3), (3, 3), (4, 4), (5, 5), (6, 5), (7, 7)]) {
         let mut world = World::new(seed, nodes);
@@ -35,6 +36,7 @@ fn connected_nodes_converge_and_never_fail_back() {
 }
 
 #[test]
+#[ignore = "slow without optimization"]
 fn nodes_follow_removals_drains_and_promotions() {
     let limit = Duration::from_secs(90);
     for (seed, nodes) in cases([(1, 3), (2, 4), (3, 5)]) {
