@@ -94,6 +94,14 @@ fn apply_warns_about_stored_keys_that_lose_access_or_their_plan() {
             site.nodes[0].run(&format!("apply {file}")).expect(true, &[&warning, "(acme)"]);
         assert!(!output.contains("222222222222"), "{output}");
     }
+
+    site.write("keys.csv", &format!("user,sha256,Team,role,note\nnew,{hash},ops,admin,\n"));
+    site.nodes[0].run("api-keys import --store customers").expect(true, &["imported 1 key"]);
+    let warning = "change their user or claims: 111111111111 (new)";
+    let output = site.nodes[0].run("apply next.yaml --dry-run").expect(true, &["(acme)"]);
+    assert!(!output.contains(warning), "{output}");
+    site.nodes[0].run("api-keys set new --store customers --set role=").expect(true, &["changed"]);
+    site.nodes[0].run("apply next.yaml --dry-run").expect(true, &[warning]);
 }
 
 #[test]

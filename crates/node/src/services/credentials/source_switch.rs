@@ -1,6 +1,7 @@
-//! Finds the keys that gain or lose access when a rule switches to or from a store.
+//! Finds the keys whose access or claims change when a rule switches to or from a store.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tidegate_base::auth::api_keys::{KeyHash, Revocations, expiry};
 use tidegate_config::Plan;
@@ -10,8 +11,25 @@ use tidegate_proxy::plan::jwt_plan::ApiKeySource;
 
 use super::access_warnings::key_warning;
 
-/// The user of each valid key.
-type ValidKeys = BTreeMap<KeyHash, String>;
+type ValidKeys = BTreeMap<KeyHash, KeyGrant>;
+
+/// The user and the claims that a key grants.
+#[derive(PartialEq)]
+struct KeyGrant {
+    user: String,
+    /// A digest avoids copying all claims of a large store.
+    claims_digest: u64,
+}
+
+impl KeyGrant {
+    fn new<'a>(user: &str, claims: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        // An empty value is a missing claim, and the order of the columns is irrelevant.
+        let claims: BTreeMap<_, _> = claims.filter(|(_, value)| !value.is_empty()).collect();
+        let mut hasher = DefaultHasher::new();
+        claims.hash(&mut hasher);
+        KeyGrant { user: user.to_owned(), claims_digest: hasher.finish() }
+    }
+}
 
 /// The key sources that a rule gives up, and their replacements.
 #[derive(PartialEq)]
@@ -57,10 +75,18 @@ impl SourceSwitch {
         let mut warnings = Vec::new();
         for (verb, keys, others) in [("lose", &before, &after), ("gain", &after, &before)] {
             let differing = keys.iter().filter(|(hash, _)| !others.contains_key(*hash));
-            let differing = Vec::from_iter(differing.map(|(hash, user)| (*hash, user.clone())));
+            let differing = Vec::from_iter(differing.map(|(hash, key)| (*hash, key.user.clone())));
             let effect = format!("with the switch to {target}, these keys {verb} access");
             warnings.extend(key_warning(&effect, &differing));
         }
+        let mut changed = Vec::new();
+        for (hash, key) in &after {
+            if before.get(hash).is_some_and(|earlier| earlier != key) {
+                changed.push((*hash, key.user.clone()));
+            }
+        }
+        let effect = format!("with the switch to {target}, these keys change their user or claims");
+        warnings.extend(key_warning(&effect, &changed));
         warnings
     }
 }
@@ -108,11 +134,13 @@ fn valid_keys(
             ApiKeySource::File(file) => {
                 let marks = revocations.current().with(file.keys.marks().as_slice());
                 for (hash, values) in file.keys.rows() {
-                    let [user, .., expires] = &values[..] else { continue };
+                    let [user, claims @ .., expires] = &values[..] else { continue };
                     let is_revoked = marks.is_revoked(hash)
                         || state.stores.values().any(|store| store.is_revoked(hash));
                     if !is_revoked && expiry::parse(expires).is_some_and(|time| time > now_ms) {
-                        keys.insert(hash, user.clone());
+                        let names = file.keys.value_names().skip(1);
+                        let claims = names.zip(claims.iter().map(String::as_str));
+                        keys.insert(hash, KeyGrant::new(user, claims));
                     }
                 }
             }
@@ -120,7 +148,7 @@ fn valid_keys(
                 let Some(store) = state.stores.get(name) else { continue };
                 for (hash, key) in store.keys(None, None) {
                     if !revocations.is_marked(hash) && key.expires_ms > now_ms {
-                        keys.insert(hash, key.row.user().to_owned());
+                        keys.insert(hash, KeyGrant::new(key.row.user(), key.row.claims()));
                     }
                 }
             }
