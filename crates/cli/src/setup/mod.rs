@@ -1,5 +1,6 @@
 //! Commands that create and check the files of a node.
 
+mod advertise;
 pub(crate) mod api_keys;
 pub(crate) mod backup;
 pub(crate) mod check;

@@ -19,6 +19,7 @@ use tidegate_config::node_template::{NewNode, NodeTemplate, parse_name};
 use tidegate_net::has_address;
 
 use self::files::Destination;
+use super::advertise::Advertised;
 use super::if_needed::check_existing;
 use super::init::command::parse_member;
 use super::launch::launch;
@@ -52,8 +53,8 @@ pub(crate) struct JoinArgs {
     #[arg(long, value_name = "IP:PORT")]
     bind: Option<SocketAddr>,
     /// Advertise this gossip address to the other nodes, for example behind NAT
-    #[arg(long, value_name = "IP:PORT")]
-    advertise: Option<SocketAddr>,
+    #[arg(long, value_name = "IP[:PORT]", value_parser = Advertised::parse)]
+    advertise: Option<Advertised>,
     /// Serve the admin API on this address [default: the same port as the member]
     #[arg(long, value_name = "IP:PORT")]
     admin_listen: Option<SocketAddr>,
@@ -117,7 +118,8 @@ impl LocalNode {
             None => SocketAddr::new(source_ip, member_bind.port()),
         };
         let ip = if bind.ip().is_unspecified() { source_ip } else { bind.ip() };
-        let advertised = args.advertise.unwrap_or(SocketAddr::new(ip, bind.port()));
+        let advertised =
+            args.advertise.unwrap_or(Advertised::Ip(ip)).with_default_port(bind.port());
         let name = args.node_name.clone().map_or_else(service::host_name, Ok)?;
         Ok(LocalNode { name, bind, ip, advertised })
     }
@@ -132,7 +134,7 @@ impl LocalNode {
         let settings = [
             ("cluster.node_name", Some(self.name)),
             ("cluster.bind_addr", Some(self.bind.to_string())),
-            ("cluster.advertise_addr", args.advertise.map(|address| address.to_string())),
+            ("cluster.advertise_addr", args.advertise.map(|_| self.advertised.to_string())),
             ("cluster.zone", args.zone.clone()),
             ("admin.listen", args.admin_listen.map(|address| address.to_string())),
         ];

@@ -18,6 +18,7 @@ use tidegate_net::has_address;
 use tidegate_node::backup::{Contents, Manifest};
 
 use self::files::Destination;
+use super::advertise::Advertised;
 use super::backup::{print_problems, require_complete};
 use super::launch::launch;
 use super::service::{self, Goal};
@@ -42,8 +43,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "IP:PORT")]
     bind: Option<SocketAddr>,
     /// Advertise this gossip address to the other nodes, for example behind NAT
-    #[arg(long, value_name = "IP:PORT")]
-    advertise: Option<SocketAddr>,
+    #[arg(long, value_name = "IP[:PORT]", value_parser = Advertised::parse)]
+    advertise: Option<Advertised>,
     /// Serve the admin API on this address [default: the saved port]
     #[arg(long, value_name = "IP:PORT")]
     admin_listen: Option<SocketAddr>,
@@ -146,7 +147,9 @@ fn new_host(args: &RestoreArgs, manifest: &Manifest) -> Result<NewHost<'static>,
     let name = args.node_name.clone().map_or_else(service::host_name, Ok)?;
     settings.push(("cluster.node_name", name));
     settings.extend(args.bind.map(|address| ("cluster.bind_addr", address.to_string())));
-    settings.extend(args.advertise.map(|address| ("cluster.advertise_addr", address.to_string())));
+    let port = args.bind.unwrap_or(old_address).port();
+    let advertised = args.advertise.map(|address| address.with_default_port(port));
+    settings.extend(advertised.map(|address| ("cluster.advertise_addr", address.to_string())));
     let ip = match args.bind {
         Some(bind) if !bind.ip().is_unspecified() => Some(bind.ip()),
         _ if has_address(old_address) => Some(old_address.ip()),
