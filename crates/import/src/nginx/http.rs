@@ -206,9 +206,11 @@ impl Translator<'_> {
             && routes.iter().any(|route| route.settings["upstream"] == nginx["upstream"])
         {
             self.kept.keep(server.index, origin);
-            if is_direct {
+            // The operator can later move a proxied location from nginx to tidegate.
+            if is_direct || scope.block.tree().iter().any(|inner| inner.name == "proxy_pass") {
                 kept::mark_spellings(&mut routes, &nginx, scope.block, self.output);
-            } else if differences::has_backends(scope.block) {
+            }
+            if !is_direct && differences::has_backends(scope.block) {
                 self.output.note(scope.block.finding(kept::ALL_PROXYING));
             }
         }

@@ -170,6 +170,8 @@ pub(super) fn mark_spellings(
     }
 }
 
+/// Whether an encoded spelling of `route` could reach the wrong proxy through one of the `later` routes.
+/// Routes to nginx count too, because the operator can give them a backend after the import.
 fn needs_spellings(route: &Route, later: &[Route], nginx: &Value) -> bool {
     let path = &route.matcher.path;
     if *path == Pattern::Any || path.is_catch_all_regex() {
@@ -183,11 +185,11 @@ fn needs_spellings(route: &Route, later: &[Route], nginx: &Value) -> bool {
     let is_kept = |route: &Route| route.settings["upstream"] == nginx["upstream"];
     let mut rivals = later.iter().filter(|other| !other.matcher.path.excludes(path));
     if is_kept(route) {
-        rivals.any(|other| !is_kept(other))
+        rivals.next().is_some()
     } else if is_direct(&route.settings, nginx) {
         rivals.any(|other| is_kept(other) || other.settings[spellings::MARK] == true)
     } else {
-        !is_exact && rivals.any(|other| is_direct(&other.settings, nginx))
+        !is_exact && rivals.any(|other| !other.settings["upstream"].is_null())
     }
 }
 

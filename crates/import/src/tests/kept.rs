@@ -103,6 +103,19 @@ fn nginx_responds_instead_of_closing_the_connection() {
 }
 
 #[test]
+fn a_location_keeps_its_encoded_spellings_if_another_can_move_to_tidegate() {
+    for restriction in ["auth_request /a;", "return 302 /login;"] {
+        for (pass, can_move) in [("proxy_pass http://app", true), ("fastcgi_pass php:9000", false)]
+        {
+            let Translation { yaml, .. } = keep(&format!(
+                "location /admin/ {{ {restriction} }} location / {{ sub_filter a b; {pass}; }}"
+            ));
+            assert_eq!(yaml.contains("admin(?:/|%2F)"), can_move, "{yaml}");
+        }
+    }
+}
+
+#[test]
 fn encoded_spellings_do_not_exhaust_the_regular_expressions() {
     let locations: Vec<_> =
         (0..120).map(|index| format!("location /a{index}/ {{ proxy_pass http://app; }}")).collect();
