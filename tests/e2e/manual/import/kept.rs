@@ -83,6 +83,21 @@ fn added_routes_cause_no_warnings() {
     assert_eq!(report.matches("warning:").count(), 1, "{report}");
 }
 
+#[test]
+fn denied_hidden_files_cause_a_warning_only_if_a_location_exposes_them() {
+    let directory = temp_dir();
+    let file = path_string(&directory.path().join("kept.conf"));
+    for (location, warns) in [("= /robots.txt", false), ("^~ /static/", true)] {
+        let site = format!(
+            r"root /srv; location {location} {{ }} location ~ /\. {{ deny all; }}
+            location / {{ proxy_pass http://app; }}"
+        );
+        let output = import(&["nginx", "--keep-nginx", &file], &site);
+        let report = check(&String::from_utf8_lossy(&output.stdout));
+        assert_eq!(report.contains("warning:"), warns, "{report}");
+    }
+}
+
 fn write_site(root: &Path) {
     for (name, content) in [
         ("index.php", SCRIPT),

@@ -71,6 +71,12 @@ fn is_other_spelling(route: &RoutePlan) -> bool {
         || matches!(&route.matches.paths[..], [PathMatch::Regex(text)] if text.contains("(?:/|%2F|$)"))
 }
 
+/// Whether a route is the `-encoded` copy that `tidegate import` adds for an exact path.
+fn is_copy_of_exact_path(route: &RoutePlan) -> bool {
+    let [PathMatch::Regex(text)] = &route.matches.paths[..] else { return false };
+    text.contains(r"/\.?%2F(?:\.?(?:/|%2F|$))*") && text.ends_with(")$")
+}
+
 fn is_shorter_prefix(path: &PathPattern, len: usize) -> bool {
     match path {
         PathPattern::Any => len > 0,
@@ -89,7 +95,11 @@ fn bypassed_protections(
     let by_plan: Vec<_> = route_indexes.iter().map(|index| &by_route[*index]).collect();
     let is_protected = |plan: usize| !by_plan[plan].is_empty();
     let is_weaker = |winner: usize, protected: usize| {
-        by_plan[protected].missing_from(by_plan[winner]).is_some()
+        // An imported `/\.` also matches `/.%2Frobots.txt`, which is only a spelling of the exact path.
+        // The route for the exact path itself is still checked.
+        let is_spelling = is_copy_of_exact_path(&http.routes[route_indexes[winner]])
+            && is_other_spelling(&http.routes[route_indexes[protected]]);
+        !is_spelling && by_plan[protected].missing_from(by_plan[winner]).is_some()
     };
     let mut found = Vec::new();
     for Bypass { protected, winner, example } in bypasses(plans, is_protected, is_weaker) {
