@@ -138,8 +138,13 @@ fn best_backend(local: &PoolView, views: &[&PoolView], needed: usize) -> Option<
 /// The backend that the database itself has promoted. It needs no vote, because a gossip failure
 /// would otherwise block the database's own failover.
 fn undisputed_successor(local: &PoolView, incumbent: u64) -> Option<u64> {
-    let is_demoted =
-        local.candidate(incumbent).is_some_and(|active| active.observation == Observation::Demoted);
+    // While an edit is rolled out, nodes can list different databases, each with its own lock
+    // holder. Replacing an unlisted or removed incumbent therefore needs votes.
+    let active = local.candidate(incumbent)?;
+    let is_demoted = active.observation == Observation::Demoted;
+    if active.is_withdrawn && !is_demoted {
+        return None;
+    }
     // A backend without a current result may claim the role too.
     let is_complete =
         local.candidates.iter().all(|other| other.observation != Observation::Pending);
