@@ -38,6 +38,32 @@ fn apply_moves_backends_with_their_drains_and_fails_no_request() {
 
 #[test]
 #[ignore = "needs root"]
+fn apply_replaces_all_backends_of_an_active_standby_upstream() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(3);
+    for (file, port) in [("first.yaml", 81), ("next.yaml", 82), ("dead.yaml", 83)] {
+        // With such fast checks, a node without an active backend is cut off within the probation.
+        let upstreams = format!(
+            "upstreams: [{{ name: app, backends: ['10.0.0.254:{port}'], balance: active_standby, \
+             health_check: {{ type: tcp, interval: 100ms, timeout: 700ms }} }}]\n"
+        );
+        site.write(file, &(upstreams + &web_rule("upstream: app")));
+    }
+    for (command, succeeds, active) in [
+        ("apply first.yaml", true, "10.0.0.254:81"),
+        ("apply dead.yaml", false, "10.0.0.254:81"),
+        ("apply next.yaml", true, "10.0.0.254:82"),
+    ] {
+        site.nodes[0].run(command).expect(succeeds, &[]);
+        for node in &site.nodes {
+            node.wait_for(|status| status["active_backends"]["upstream:app"] == active);
+        }
+    }
+    site.wait_for_revision(2, "green");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn only_a_committed_change_ends_a_split() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);

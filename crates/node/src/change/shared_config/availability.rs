@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidegate_http::balancing::groups::any_group_available;
-use tidegate_proxy::upstream::{BackendPlan, BackendState, BackendStatus, Pool};
+use tidegate_proxy::upstream::{BackendPlan, BackendState, BackendStatus, Pool, PoolPlan};
 
 use crate::overrides::backend_overrides::RemovedBackends;
 use crate::pool_group::PoolGroup;
@@ -57,7 +57,8 @@ impl PoolSummaries {
     ) -> Option<Availability> {
         let mut total = Summary::default();
         for &(weight, pool) in &group.pools {
-            let read = || Summary::new(&Vec::from_iter(&pool.snapshot().backends), role);
+            let read =
+                || Summary::new(pool.plan(), &Vec::from_iter(&pool.snapshot().backends), role);
             let summary = self.summaries.entry(Arc::as_ptr(pool.base())).or_insert_with(read);
             if any_group_available([(weight, summary.usable)]) {
                 return Some(Availability::Serving);
@@ -74,8 +75,11 @@ impl PoolSummaries {
 
 impl Availability {
     /// Evaluates some `backends` from one snapshot of a pool. Returns `None` if there are none.
-    pub(super) fn of_backends(backends: &[&BackendStatus]) -> Option<Availability> {
-        Summary::new(backends, "backend").into_availability()
+    pub(super) fn of_backends(
+        plan: &PoolPlan,
+        backends: &[&BackendStatus],
+    ) -> Option<Availability> {
+        Summary::new(plan, backends, "backend").into_availability()
     }
 }
 
@@ -90,11 +94,11 @@ struct Summary {
 }
 
 impl Summary {
-    fn new(backends: &[&BackendStatus], role: &str) -> Self {
+    fn new(plan: &PoolPlan, backends: &[&BackendStatus], role: &str) -> Self {
         let listed = backends.iter().take(MAX_LISTED_BACKENDS);
         Summary {
             count: backends.len(),
-            usable: backends.iter().filter(|backend| backend.is_usable()).count(),
+            usable: backends.iter().filter(|backend| can_serve(plan, backend)).count(),
             has_unchecked: backends.iter().any(|backend| backend.state == BackendState::Unchecked),
             causes: listed.map(|backend| describe(role, backend)).collect(),
         }
@@ -114,6 +118,19 @@ impl Summary {
             false => Availability::Down(causes.join(", ")),
         })
     }
+}
+
+/// Whether `backend` is usable, or could become the active backend. The coordinator runs new rules
+/// alone at first, and the cluster cannot choose a backend that only the coordinator lists.
+fn can_serve(plan: &PoolPlan, backend: &BackendStatus) -> bool {
+    if !plan.active_standby {
+        return backend.is_usable();
+    }
+    let has_suitable_role = match plan.role {
+        Some(wanted) => backend.role.is_some_and(|role| role.rank(wanted).is_some()),
+        None => true,
+    };
+    backend.state == BackendState::Up && backend.weight > 0 && has_suitable_role
 }
 
 /// Explains why `backend` receives no traffic, assuming that it does not. A backend that is up

@@ -244,12 +244,12 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
             Some(pool) => {
                 let mut backends = pool.snapshot().backends;
                 backends.retain(|backend| route.backends.contains(&backend.name));
-                Availability::of_backends(&Vec::from_iter(&backends))
+                Availability::of_backends(pool.plan(), &Vec::from_iter(&backends))
             }
             // Without a pool of its own, a TLS route uses some of the backends in the rule's pool.
             None => {
                 let listed = route.backends.iter().filter_map(|name| by_name.get(name)).flatten();
-                Availability::of_backends(&Vec::from_iter(listed.copied()))
+                Availability::of_backends(rule.pool.plan(), &Vec::from_iter(listed.copied()))
             }
         };
         let pool = own_pool.unwrap_or(&rule.pool);
@@ -261,7 +261,7 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
     let routed = rule.plan.pool.backends.iter().filter(|backend| backend.routed);
     let routed: HashSet<_> = routed.map(|backend| &backend.address).collect();
     let default = backends.iter().filter(|backend| !routed.contains(&backend.name));
-    let mut default = Availability::of_backends(&Vec::from_iter(default))
+    let mut default = Availability::of_backends(rule.pool.plan(), &Vec::from_iter(default))
         .or_else(|| pools.emptied(&rule.pool, |plan| !plan.routed));
     let (Some(http), Some(plan)) = (&rule.http, &rule.plan.http) else {
         services.extend(default.map(|state| default_service(rule, state)));

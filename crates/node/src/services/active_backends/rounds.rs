@@ -135,6 +135,15 @@ impl ActiveBackends {
                 cut_off.push((reason, due_at));
             }
         }
+        // On probation, the node may be waiting for its peers to list the same backends. Losing its
+        // readiness would roll that change back.
+        let was_cut_off = self.deps.readiness.active_backend_error.lock().is_some();
+        if let Some(shared) = &self.deps.readiness.shared_config
+            && shared.is_on_probation()
+            && !was_cut_off
+        {
+            cut_off.clear();
+        }
         let mut conditions = self.cut_off.lock();
         conditions.update(cut_off);
         *self.deps.readiness.active_backend_error.lock() = conditions.describe(now);
