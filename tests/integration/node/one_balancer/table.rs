@@ -5,13 +5,14 @@ use super::row::Row;
 use super::traffic::Traffic::{self, *};
 use super::traffic::bandwidth::BYTES_PER_SECOND;
 
-pub(super) const ALGORITHMS: [&str; 6] = [
+pub(super) const ALGORITHMS: [&str; 7] = [
     "weighted_round_robin",
     "least_connections",
     "power_of_two",
     "consistent_hash",
     "random",
     "peak_ewma",
+    "active_standby",
 ];
 
 // The queues outlast a row, even on a stalled host.
@@ -56,9 +57,13 @@ pub(super) fn slow_rows() -> Vec<Row> {
         rows.extend(rate_limit_rows(level));
         rows.extend(refill_rows(level));
         for algorithm in ALGORITHMS {
-            // A TCP rule has no response latency to measure.
-            if (level, algorithm) != (TcpRule, "peak_ewma") {
-                rows.extend(algorithm_rows(level, algorithm));
+            match (level, algorithm) {
+                // A TCP rule has no response latency to measure.
+                (TcpRule, "peak_ewma") => {}
+                // The rows of the other algorithms expect traffic at every backend.
+                (_, "active_standby") => rows
+                    .push(backend_limit(BackToBack, level, 3, 1).with("balance: active_standby")),
+                _ => rows.extend(algorithm_rows(level, algorithm)),
             }
         }
     }
