@@ -66,6 +66,21 @@ pub(crate) fn widen_if_inexact(pattern: &Pattern) -> Option<Pattern> {
     (wider != regex).then(|| Pattern::regex(&wider, false).unwrap_or_default())
 }
 
+/// Whether `pattern` has a wildcard or a class that would miss the escape of a character that it
+/// matches. `.*` and `.+` match every escape as it is written.
+pub(crate) fn misses_escapes(pattern: &Pattern) -> bool {
+    let Pattern::Regex(_) = pattern else { return false };
+    let regex = pattern.to_regex();
+    let mut rest = tokens(&regex).peekable();
+    while let Some(token) = rest.next() {
+        let matches_any_text = token == "." && matches!(rest.peek(), Some(&("*" | "+")));
+        if !matches_any_text && class_with_escapes(token, false).is_some() {
+            return true;
+        }
+    }
+    false
+}
+
 /// Percent-encodes a decoded path as tidegate compares it.
 pub(crate) fn encode(path: &str) -> String {
     let mut encoded = String::new();

@@ -13,7 +13,8 @@ use super::variables::Site;
 use super::{certbot, differences, listener, routes, script};
 use crate::directive::{Directive, Finding};
 use crate::output::{Findings, Output};
-use crate::{sites, values};
+use crate::route::Route;
+use crate::{sites, spellings, values};
 
 struct Server<'a> {
     /// The position among the servers of the `http` block.
@@ -213,6 +214,8 @@ impl Translator<'_> {
             if !is_direct && differences::has_backends(scope.block) {
                 self.output.note(scope.block.finding(kept::ALL_PROXYING));
             }
+        } else {
+            protect_spellings(&mut routes, scope.block, self.output);
         }
         if site.port == 80
             && self.certbot_names.contains(site.host)
@@ -296,4 +299,21 @@ fn host_patterns(name: &str) -> Option<Vec<String>> {
         return values::is_host_name(domain).then(|| vec![domain.to_owned(), format!("*{name}")]);
     }
     values::is_host_name(name.strip_prefix("*.").unwrap_or(name)).then(|| vec![name.to_owned()])
+}
+
+/// Makes the restricted routes of a server without kept locations match their encoded paths too.
+fn protect_spellings(routes: &mut [Route], server: &Directive, output: &mut Output) {
+    for route in routes.iter_mut().filter(|route| route.is_protected()) {
+        if let Some(wider) = spellings::widen_if_inexact(&route.matcher.path) {
+            output.report(server.finding(format!(
+                "the word boundaries in `{}` cannot be matched in encoded paths, so its restricted \
+                 route takes all requests that match without them",
+                route.matcher.path.to_regex()
+            )));
+            route.matcher.path = wider;
+        }
+        if spellings::misses_escapes(&route.matcher.path) {
+            route.settings[spellings::MARK] = true.into();
+        }
+    }
 }

@@ -77,3 +77,17 @@ fn a_returned_text_has_the_type_of_its_extension() {
         assert!(yaml.contains(&format!("content_type: {expected}")), "{yaml}");
     }
 }
+
+#[test]
+fn a_denied_expression_covers_escapes_without_a_kept_nginx() {
+    let import = |regex: &str| {
+        let text = format!(
+            "server {{ listen 81; location ~ {regex} {{ deny all; }} location / {{ proxy_pass http://a:1; }} }}"
+        );
+        run(nginx::import, &text).unwrap()
+    };
+    let wildcard = import("^/top.secret");
+    assert!(wildcard.findings.is_empty() && wildcard.yaml.contains("%(?i:"), "{}", wildcard.yaml);
+    assert!(!import(r"^/a.*\.bak").yaml.contains("%(?i:"));
+    assert_eq!(import(r"\bdump").findings.len(), 1);
+}
