@@ -210,12 +210,15 @@ fn check_alpn_passthrough(text: &str) {
     // nginx rejects unknown ALPN protocols.
     let acme = start_haproxy(&certs, "");
     let [api, rest] = ["api", "rest"].map(|stem| start_nginx_for(&certs, stem, &["*.example.com"]));
+    let plain = Backend::http("plain");
     let backends = [
+        ("10.0.0.9:22", plain.address()),
         ("127.0.0.1:8402", acme.address),
         ("10.0.0.9:443", api.address),
         ("10.0.0.8:443", rest.address),
     ];
     let (_node, web) = start_example(&certs, text, &backends);
+    assert_eq!(curl(&[&format!("http://{web}/")]), "Reply from upstream plain");
     for (name, offered, subject) in [
         ("www.example.com", "acme-tls/1", "tidegate"),
         ("api.example.com", "acme-tls/1", "tidegate"),
