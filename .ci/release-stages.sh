@@ -74,7 +74,7 @@ stage_long_simulations() { run_simulations --tier release --tier default; }
 # Repeats the simulations with several versions in each cluster.
 stage_mixed_versions() { SIM_VERSIONS=1 run_simulations --tier default --tier slow; }
 
-# Packages, containers, screenshots, earlier releases and measurements.
+# Packages, containers, screenshots, earlier releases, measurements and the expensive variants of the tests in `e2e`.
 stage_release_e2e() {
     local tiers=(--tier release)
     # The ci profile is unoptimized, so only containers and packages use that binary. Any other build repeats all tests.

@@ -56,7 +56,7 @@ fn values_are_written_in_the_view_of_the_key_despite_wildcard_aliases() {
 }
 
 #[test]
-#[ignore = "needs root, Pebble and BIND"]
+#[ignore = "release: expensive variant; needs root, Pebble and BIND"]
 fn value_is_removed_with_its_name_at_a_stop_and_after_a_failure() {
     scenario(&BIND, || {
         let (mut site, _bind, ca) = start_servers();

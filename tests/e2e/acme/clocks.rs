@@ -49,7 +49,7 @@ fn fast_clock_causes_no_second_certificate() {
 }
 
 #[test]
-#[ignore = "needs root, Pebble and faketime"]
+#[ignore = "release: expensive variant; needs root, Pebble and faketime"]
 fn failure_under_a_fast_clock_is_retried_after_the_correction() {
     scenario(&FAKETIME, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -77,7 +77,7 @@ fn node_with_a_slow_clock_renews_by_the_clock_of_the_ca() {
 }
 
 #[test]
-#[ignore = "needs root, Pebble and faketime"]
+#[ignore = "release: expensive variant; needs root, Pebble and faketime"]
 fn postponed_order_is_collected_a_day_later() {
     scenario(&FAKETIME, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));

@@ -45,7 +45,7 @@ fn any_node_responds_to_http_01_and_each_name_is_ordered_once() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn any_node_responds_to_tls_alpn_01_and_each_name_is_ordered_once() {
     scenario(&[], || each_name_is_ordered_once("tls-alpn-01"));
 }
@@ -74,7 +74,7 @@ fn successor_finishes_a_pending_order() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn successor_finalizes_a_ready_order() {
     scenario(&[], || successor_finishes_the_order(FINALIZE));
 }
@@ -86,7 +86,7 @@ fn successor_downloads_the_certificate_of_a_valid_order() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn rolling_restart_orders_nothing_even_with_empty_disks() {
     scenario(&[SLOW], || {
         let (mut site, ca) = (Site::new(3), Ca::start(&CaOptions::default()));
@@ -115,7 +115,7 @@ fn rolling_restart_orders_nothing_even_with_empty_disks() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn partition_costs_one_certificate_per_side_and_converges() {
     scenario(&[SLOW], || {
         let mut site = Site::new(3);

@@ -96,7 +96,7 @@ fn wildcard_base_name_and_alias_are_validated_together_and_cleaned_up() {
 }
 
 #[test]
-#[ignore = "needs root, Pebble and Knot"]
+#[ignore = "release: expensive variant; needs root, Pebble and Knot"]
 fn alias_in_a_zone_of_another_provider_is_followed() {
     scenario(&KNOT, || {
         let (mut site, _knot, ca) = (Site::new(1), start_knot(), Ca::start(&CaOptions::default()));
@@ -141,7 +141,7 @@ fn rejected_updates_are_explained_and_fall_back_within_the_same_order() {
 }
 
 #[test]
-#[ignore = "needs root, Pebble and Knot"]
+#[ignore = "release: expensive variant; needs root, Pebble and Knot"]
 fn successor_removes_the_record_of_a_killed_node() {
     scenario(&KNOT, || {
         let (mut site, _knot, ca) = (Site::new(3), start_knot(), ca_using_knot());

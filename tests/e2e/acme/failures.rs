@@ -47,7 +47,7 @@ fn unreachable_ca_is_retried_and_a_failed_renewal_keeps_the_certificate() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn retry_after_applies_per_name_across_nodes_and_restarts() {
     scenario(&[SLOW], || {
         let (mut site, ca) = (Site::new(3), Ca::start(&CaOptions::default()));
@@ -84,7 +84,7 @@ fn retry_after_applies_per_name_across_nodes_and_restarts() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn temporary_failures_do_not_create_another_order() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -106,7 +106,7 @@ fn temporary_failures_do_not_create_another_order() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn failed_download_does_not_discard_the_certificate() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -118,7 +118,7 @@ fn failed_download_does_not_discard_the_certificate() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn renew_command_replaces_an_order_that_keeps_failing() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -138,7 +138,7 @@ fn renew_command_replaces_an_order_that_keeps_failing() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn expired_order_is_replaced_after_a_restart() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -162,7 +162,7 @@ fn expired_order_is_replaced_after_a_restart() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn invalid_order_is_replaced_and_polling_follows_retry_after() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -233,7 +233,7 @@ fn untrusted_directory_and_oversized_response_are_reported() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn pages_of_a_proxy_do_not_discard_the_order() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -254,7 +254,7 @@ fn pages_of_a_proxy_do_not_discard_the_order() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn account_is_replaced_only_if_the_ca_rejects_the_account_itself() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -280,7 +280,7 @@ fn account_is_replaced_only_if_the_ca_rejects_the_account_itself() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn rate_limited_new_names_do_not_delay_a_renewal() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));

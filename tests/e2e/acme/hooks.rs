@@ -52,7 +52,7 @@ fn name_and_wildcard_take_turns_at_the_target_of_their_alias() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn cleanup_is_retried_after_a_crash_although_the_name_is_gone() {
     scenario(&CURL, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -73,7 +73,7 @@ fn cleanup_is_retried_after_a_crash_although_the_name_is_gone() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn value_is_removed_when_the_whole_cluster_stops() {
     scenario(&CURL, || {
         let (mut site, ca) = (Site::new(2), Ca::start(&CaOptions::default()));
@@ -102,7 +102,7 @@ fn hook_is_not_called_while_the_alias_is_unknown() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn upgrade_leaves_the_value_to_the_new_process() {
     scenario(&CURL, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -123,7 +123,7 @@ fn upgrade_leaves_the_value_to_the_new_process() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn names_with_the_same_alias_target_take_turns() {
     scenario(&CURL, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -166,7 +166,7 @@ fn changed_propagation_delay_applies_to_a_waiting_order() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn hooks_with_the_same_program_take_turns() {
     scenario(&CURL, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -184,7 +184,7 @@ fn hooks_with_the_same_program_take_turns() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn orders_that_wait_for_an_alias_target_do_not_block_other_names() {
     scenario(&CURL, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));
@@ -211,7 +211,7 @@ fn orders_that_wait_for_an_alias_target_do_not_block_other_names() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn retried_cleanup_waits_for_another_name_at_the_alias_target() {
     scenario(&CURL, || {
         let (mut site, ca) = (Site::new(1), Ca::start(&CaOptions::default()));

@@ -29,7 +29,7 @@ fn generated_site_serves_ipv4_and_ipv6_clients() {
 
 /// A kernel that was booted with `ipv6.disable=1` rejects IPv6 sockets with this error.
 #[test]
-#[ignore = "needs root, Pebble and strace"]
+#[ignore = "release: expensive variant; needs root, Pebble and strace"]
 fn generated_site_listens_on_ipv4_if_the_kernel_has_no_ipv6() {
     scenario(&[Requirement::Tool("strace", "strace")], || {
         let mut init = Command::new("strace");

@@ -66,7 +66,7 @@ fn single_node_serves_its_stored_certificate_after_a_restart_without_the_ca() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn changed_directory_orders_new_certificates_and_keeps_the_old_ones() {
     scenario(&[], || {
         let mut site = Site::new(1);

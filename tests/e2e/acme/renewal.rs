@@ -29,7 +29,7 @@ fn serial_of(id: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs root and Pebble, and takes 45 s"]
+#[ignore = "release: expensive variant; needs root and Pebble, and takes 45 s"]
 fn sixty_second_certificates_are_renewed_under_load_and_a_removed_name_is_not() {
     scenario(&[Requirement::Exclusive("acme renewal")], || {
         let mut site = Site::new(3);
@@ -154,7 +154,7 @@ fn renewal_information_and_profiles_of_a_recent_pebble() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn node_that_cannot_reach_the_ca_blocks_no_renewal_information() {
     scenario(&[], || {
         let mut site = Site::new(2);

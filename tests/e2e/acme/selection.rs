@@ -31,7 +31,7 @@ fn expired_file_does_not_hide_the_certificate() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn empty_nodes_get_the_certificate_of_the_previous_ca() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(2), Ca::start(&CaOptions::default()));

@@ -24,7 +24,7 @@ fn nodes_that_start_without_addresses_become_full_members() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root and iproute2"]
 fn member_follows_the_route_to_its_peers() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(3);
@@ -42,7 +42,7 @@ fn member_follows_the_route_to_its_peers() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root and iproute2"]
 fn node_without_seeds_leaves_an_interface_that_its_peers_cannot_reach() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);

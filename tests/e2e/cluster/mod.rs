@@ -74,7 +74,7 @@ fn frozen_node_is_detected_and_rejoins_when_resumed() {
 }
 
 #[test]
-#[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; starts processes and measures time"]
 fn short_freeze_does_not_mark_node_failed() {
     // A stall would extend the freeze beyond the suspicion timeout.
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
@@ -94,7 +94,7 @@ fn short_freeze_does_not_mark_node_failed() {
 }
 
 #[test]
-#[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes and measures time"]
 fn stopped_backend_gets_no_connections_once_marked_down() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let mut cluster = TestCluster::start(&[]);

@@ -211,7 +211,7 @@ fn configs_from_init_form_a_cluster() {
 /// A seed with two interfaces cannot choose an address to advertise. It must adopt the address
 /// through which the second node joins.
 #[test]
-#[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root, iproute2 and iptables"]
 fn multihomed_seed_advertises_the_address_its_peer_used() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut lan = Lan::new();
@@ -245,7 +245,7 @@ fn multihomed_seed_advertises_the_address_its_peer_used() {
 /// Kills and restarts the cluster's only seed node under load. The seed must rejoin, and no request
 /// to the other nodes may fail.
 #[test]
-#[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root, iproute2 and iptables"]
 fn only_seed_rejoins_at_the_same_address() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start();
@@ -272,7 +272,7 @@ fn only_seed_rejoins_at_the_same_address() {
 }
 
 #[test]
-#[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root, iproute2 and iptables"]
 fn seed_rejoins_at_new_address_and_new_node_joins_via_any_member() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start();
@@ -369,7 +369,7 @@ fn partitioned_cluster_serves_on_both_sides_and_heals() {
 }
 
 #[test]
-#[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root, iproute2 and iptables"]
 fn rolling_restart_loses_no_requests_on_other_nodes() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start();

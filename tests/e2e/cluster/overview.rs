@@ -51,7 +51,7 @@ fn wait_for_overviews(
 /// Every node's cluster overview must show a drain, a dead backend and a dead node within 2 s of
 /// the first node that shows it.
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; starts processes"]
 fn all_nodes_agree_within_two_seconds() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let mut cluster = TestCluster::start(&[]);

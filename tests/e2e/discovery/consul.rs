@@ -74,7 +74,7 @@ fn follows_maintenance_a_revoked_permission_and_a_restart() {
 }
 
 #[test]
-#[ignore = "needs root and Consul"]
+#[ignore = "release: expensive variant; needs root and Consul"]
 fn rollout_with_a_client_certificate_and_a_datacenter_loses_no_request() {
     let consul = Requirement::Tool("consul", "consul");
     let Some(_permit) = acquire_permit(&[Requirement::Root, consul, CURL, IP]) else { return };

@@ -36,7 +36,7 @@ fn killed_holder_is_replaced_and_does_not_take_the_address_back() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root and iproute2"]
 fn frozen_holder_loses_the_address_and_yields_when_it_continues() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = start_site(2);
@@ -49,7 +49,7 @@ fn frozen_holder_loses_the_address_and_yields_when_it_continues() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root and iproute2"]
 fn unplugged_holder_releases_the_address_and_reports_why() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = start_site(2);

@@ -46,7 +46,7 @@ impl Drop for Successor {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs root and iproute2"]
 fn operator_moves_an_address_through_any_node_and_every_view_shows_it() {
     // The first attempt must succeed, and the holder abandons a move after 1 s.
     let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
@@ -144,7 +144,7 @@ fn hook_runs_without_capabilities_and_is_retried_after_a_failure() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs root and iproute2"]
 fn upgrades_keep_the_address_under_a_connecting_client() {
     // The standby takes over if the handover lasts 2 s.
     let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
@@ -172,7 +172,7 @@ fn upgrades_keep_the_address_under_a_connecting_client() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs root and iproute2"]
 fn failed_upgrade_keeps_the_address() {
     // The standby takes over if the handover lasts 2 s.
     let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
@@ -198,7 +198,7 @@ fn failed_upgrade_keeps_the_address() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root and iproute2"]
 fn holder_repeats_its_hook_after_a_late_call_of_the_previous_holder() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);

@@ -36,7 +36,7 @@ fn fill(site: &Site, node: u8) -> Vec<EchoConnection> {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs root and iproute2"]
 fn permits_of_a_killed_holder_are_free_before_it_is_declared_failed() {
     let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
     let (mut site, _backend) = start_site();

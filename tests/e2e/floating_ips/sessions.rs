@@ -18,19 +18,19 @@ use crate::protocols::http3::{NGTCP2, download, site_config, start_response};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(25);
 
 #[test]
-#[ignore = "needs root and ngtcp2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs root and ngtcp2"]
 fn move_closes_http3_connections() {
     move_during_download(false);
 }
 
 #[test]
-#[ignore = "needs root and ngtcp2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs root and ngtcp2"]
 fn move_closes_http3_connections_of_an_old_process() {
     move_during_download(true);
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs root and iproute2"]
 fn link_failure_closes_sessions_only_if_a_peer_takes_the_address() {
     let Some(_permit) = acquire_permit(&REAL_TIME) else { return };
     for (has_standby, upgrades) in [(false, false), (true, false), (true, true)] {

@@ -54,7 +54,7 @@ fn read_token_and_its_sessions_grant_only_views_until_it_is_replaced() {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium"]
 fn reader_sees_the_dashboard_and_can_switch_to_the_admin_token() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let (node, browser) = (start(), Browser::start());

@@ -48,7 +48,7 @@ fn extra_rules(certs: &Certs, ports: [u16; 2], backend: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs prometheus and curl: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs prometheus and curl"]
 fn every_grafana_panel_has_data_from_a_real_cluster() {
     let Some(_permit) =
         acquire_permit(&[PROMETHEUS, Requirement::Tool("curl", "curl"), Requirement::IdleHost])

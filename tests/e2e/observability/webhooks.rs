@@ -109,6 +109,7 @@ fn three_nodes_send_one_message_for_a_failure_and_one_for_its_end() {
 }
 
 #[test]
+#[ignore = "release: expensive variant; waits for failure detection"]
 fn another_node_repeats_the_message_if_the_sender_is_killed() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let receiver = Receiver::new();

@@ -37,7 +37,7 @@ fn measure_round_trips(
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; starts processes"]
 fn lists_and_kills_thousands_of_connections_while_serving() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     tidegate::net::raise_descriptor_limit().unwrap();
@@ -148,7 +148,7 @@ fn post_ban_request(node: &Node, path: &str, client: [u8; 4]) {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn one_node_reports_limited_clients_and_events_of_all_nodes() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let cluster = TestCluster::start(&["rate_limit: { limit: 1, window: 1h, scope: node }"]);

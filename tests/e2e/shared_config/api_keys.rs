@@ -58,7 +58,7 @@ fn revoked_key_stays_revoked_until_it_is_reinstated() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn rollback_restores_deleted_rows_unless_it_keeps_the_files() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);

@@ -77,7 +77,7 @@ fn month_old_backup_restores_the_whole_cluster_at_other_addresses() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn former_member_joins_a_restored_cluster_without_its_later_state() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(2);
@@ -99,7 +99,7 @@ fn former_member_joins_a_restored_cluster_without_its_later_state() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn missing_usage_is_reported_and_a_complete_backup_is_kept() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);

@@ -105,7 +105,7 @@ fn apply_warns_about_stored_keys_that_lose_access_or_their_plan() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn last_node_accepts_sign_ups_once_its_peers_are_forgotten() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = start_site();

@@ -20,7 +20,7 @@ fn doctor_names_tcp_if_only_tcp_is_blocked() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn node_with_a_retired_key_is_not_ready_until_it_gets_the_current_key() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = start_and_rotate(3);

@@ -99,7 +99,7 @@ enum Method {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn reload_apply_and_upgrade_agree_on_every_edit() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     for method in [Method::Reload, Method::Apply, Method::Upgrade] {

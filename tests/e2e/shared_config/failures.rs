@@ -63,7 +63,7 @@ fn killed_node_blocks_an_apply_and_catches_up_when_it_returns() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn isolated_node_serves_its_stored_revision_and_loses_the_race() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);
@@ -93,7 +93,7 @@ fn isolated_node_serves_its_stored_revision_and_loses_the_race() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn node_is_unready_until_it_can_run_the_revision() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(2);
@@ -127,7 +127,7 @@ fn node_without_shared_configuration_blocks_an_apply_unless_it_is_forced() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn minority_that_restarts_alone_stays_unconfirmed() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(4);

@@ -70,7 +70,7 @@ fn probation_fails_if_an_address_stops_serving() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn allow_missing_needs_a_majority_and_a_successful_probation() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);
@@ -87,7 +87,7 @@ fn allow_missing_needs_a_majority_and_a_successful_probation() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn rollback_restores_addresses_that_no_longer_resolve() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     isolated(|| {

@@ -90,7 +90,7 @@ fn inviting_requires_a_cluster_and_the_admin_token_even_on_loopback() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2"]
+#[ignore = "release: expensive variant; needs root and iproute2"]
 fn host_from_another_cluster_brings_no_rules_or_tokens_to_a_new_cluster() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(1);

@@ -77,7 +77,7 @@ fn killing_any_node_at_any_step_leaves_one_cluster() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn absent_node_full_disk_and_concurrent_rotations_leave_one_cluster() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);
@@ -102,7 +102,7 @@ fn absent_node_full_disk_and_concurrent_rotations_leave_one_cluster() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn different_keys_with_one_id_are_reported_and_a_rotation_replaces_them() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);
@@ -119,7 +119,7 @@ fn different_keys_with_one_id_are_reported_and_a_rotation_replaces_them() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn key_file_is_outdated_until_it_is_exported_and_a_later_edit_wins() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(1);
@@ -168,7 +168,7 @@ fn key_file_is_outdated_until_it_is_exported_and_a_later_edit_wins() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn redeployed_key_file_is_reported_and_leaves_one_cluster() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(2);
@@ -199,7 +199,7 @@ fn redeployed_key_file_is_reported_and_leaves_one_cluster() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn joining_node_gets_the_rotated_key_and_delays_the_next_rotation() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(1);
@@ -217,7 +217,7 @@ fn joining_node_gets_the_rotated_key_and_delays_the_next_rotation() {
 }
 
 #[test]
-#[ignore = "needs root and strace"]
+#[ignore = "release: expensive variant; needs root and strace"]
 fn reload_works_while_a_rotation_waits_for_the_disk() {
     let requirements = [&REQUIREMENTS[..], &[Requirement::Tool("strace", "strace")]].concat();
     let Some(_permit) = acquire_permit(&requirements) else { return };

@@ -88,7 +88,7 @@ fn scaling_from_3_to_10_nodes_and_back_needs_no_force() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn only_the_majority_side_of_a_partition_forgets_nodes() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);
@@ -119,7 +119,7 @@ fn only_the_majority_side_of_a_partition_forgets_nodes() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn node_that_lists_itself_is_expected_until_it_is_forgotten() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(2);

@@ -160,7 +160,7 @@ fn joining_node_serves_the_current_revision_as_soon_as_it_is_ready() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn replication_survives_key_rotation() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(2);
@@ -187,7 +187,7 @@ fn replication_survives_key_rotation() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn upgraded_node_keeps_its_revision_and_takes_part_in_the_next_change() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(2);

@@ -52,7 +52,7 @@ fn is_marked_foreign(node: &Member) -> bool {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn host_with_a_damaged_record_brings_no_state() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = two_clusters();
@@ -66,7 +66,7 @@ fn host_with_a_damaged_record_brings_no_state() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn host_that_moves_in_steps_and_meets_its_peers_late_brings_no_state() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = two_clusters();
@@ -109,7 +109,7 @@ fn cluster_with_new_keys_and_peers_keeps_its_rules_and_grows() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn node_without_a_record_keeps_its_state_when_a_new_seed_starts_first() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(1);
@@ -128,7 +128,7 @@ fn node_without_a_record_keeps_its_state_when_a_new_seed_starts_first() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn new_node_does_not_pass_on_the_state_of_a_moved_host() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = two_clusters();
@@ -147,7 +147,7 @@ fn new_node_does_not_pass_on_the_state_of_a_moved_host() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn host_that_returns_from_its_own_cluster_brings_no_state() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(2);
@@ -165,7 +165,7 @@ fn host_that_returns_from_its_own_cluster_brings_no_state() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn new_node_does_not_merge_two_clusters_with_the_same_keys() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(1);

@@ -6,7 +6,7 @@ use super::site::{REQUIREMENTS, Site, runs};
 use crate::harness::acquire_permit;
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn nodes_that_stopped_first_cannot_overrule_the_last_one() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);
@@ -42,7 +42,7 @@ fn forgetting_the_majority_does_not_replace_it() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn node_that_lost_its_votes_joins_as_a_new_voter() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(2);
@@ -67,7 +67,7 @@ fn node_that_lists_only_itself_forms_a_cluster() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn majority_that_lost_its_votes_is_not_reported_as_missing() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);

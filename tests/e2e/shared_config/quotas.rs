@@ -69,7 +69,7 @@ fn check_bundled_overrides(count: u32) {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn apply_and_its_dry_run_warn_about_a_new_window() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);

@@ -7,7 +7,7 @@ use super::site::{REQUIREMENTS, Site, TIMEOUT, rules, runs};
 use crate::harness::{acquire_permit, wait_until};
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn node_with_outdated_rules_is_not_ready() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);
@@ -101,7 +101,7 @@ fn cluster_keeps_its_rules_when_its_key_file_is_replaced() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn node_that_sets_its_only_rules_aside_is_not_ready() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(1);

@@ -37,7 +37,7 @@ fn apply_moves_backends_with_their_drains_and_fails_no_request() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn apply_replaces_all_backends_of_an_active_standby_upstream() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);
@@ -63,7 +63,7 @@ fn apply_replaces_all_backends_of_an_active_standby_upstream() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "release: expensive variant; needs root"]
 fn only_a_committed_change_ends_a_split() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start(3);

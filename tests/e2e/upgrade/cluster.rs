@@ -126,7 +126,7 @@ fn rolling_upgrade_keeps_identity_and_exact_quota_without_any_departure() {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; starts processes"]
 fn crash_during_the_handover_resumes_gossip_in_the_running_process() {
     let requirements = [Requirement::Tool("python3", "python3"), Requirement::IdleHost];
     let Some(_permit) = acquire_permit(&requirements) else { return };
@@ -167,7 +167,7 @@ fn node_leaves_the_cluster_if_the_new_configuration_has_none() {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; starts processes"]
 fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let (cluster, tcp) = start_cluster();
@@ -197,7 +197,7 @@ fn rolling_upgrade_admits_no_connection_beyond_a_cluster_wide_limit() {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn connection_queued_in_the_old_process_is_served_while_another_node_is_busy() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let (cluster, tcp) = start_with_tcp_limit(
@@ -272,7 +272,7 @@ rules:
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn pending_purges_persist_across_upgrades_restarts_and_crashes() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let (mut cluster, _) = start_cluster();

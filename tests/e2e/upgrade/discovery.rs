@@ -48,7 +48,7 @@ fn list_is_handed_over_while_the_api_is_down() {
 }
 
 #[test]
-#[ignore = "needs root and Consul"]
+#[ignore = "release: expensive variant; needs root and Consul"]
 fn old_process_follows_a_rollout_without_a_connection_to_the_api() {
     let Some(_permit) = acquire_permit(&CONSUL) else { return };
     isolated(|| {
@@ -77,7 +77,7 @@ fn old_process_follows_a_rollout_without_a_connection_to_the_api() {
 }
 
 #[test]
-#[ignore = "needs root and Consul"]
+#[ignore = "release: expensive variant; needs root and Consul"]
 fn rejected_reload_is_retried_but_a_rejected_upgrade_is_not() {
     let Some(_permit) = acquire_permit(&CONSUL) else { return };
     isolated(|| {

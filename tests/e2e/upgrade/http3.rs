@@ -50,7 +50,7 @@ fn download_continues_through_a_failed_upgrade_and_two_successful_ones() {
 }
 
 #[test]
-#[ignore = "needs root and ngtcp2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root and ngtcp2"]
 fn draining_listener_passes_to_each_new_process() {
     let Some(_permit) = acquire_permit(&[NGTCP2, Requirement::Root, IP]) else { return };
     isolated(|| {
@@ -104,7 +104,7 @@ fn old_process_releases_the_port_when_its_successor_crashes() {
 }
 
 #[test]
-#[ignore = "needs root and Chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs root and Chromium"]
 fn chromium_switches_through_alt_svc_and_keeps_loading_pages() {
     let others = [Requirement::Root, IP, Requirement::Tool("openssl", "openssl")];
     let Some(_permit) = acquire_permit(&[&CHROMIUM[..], &others].concat()) else { return };

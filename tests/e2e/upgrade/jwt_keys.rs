@@ -47,7 +47,7 @@ fn old_process_follows_a_rotation_and_keys_outlast_the_issuer() {
 }
 
 #[test]
-#[ignore = "needs PyJWT and nginx"]
+#[ignore = "release: expensive variant; needs PyJWT and nginx"]
 fn old_process_drops_a_key_that_the_current_process_has_dropped() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let (issuer, web) = (Issuer::start(), free_loopback_addr());

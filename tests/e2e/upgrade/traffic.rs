@@ -193,7 +193,7 @@ fn admin_listener_moves_to_a_new_address() {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn hundreds_of_sockets_move_without_leaking_descriptors() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let backend = Backend::echo("b");

@@ -19,7 +19,7 @@ fn certificate(names: &[&str], days_left: u32) -> String {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn approved_exact_names_of_a_due_file_are_ordered_once_without_visitors() {
     for size in [1, 3] {
         scenario(&[], || {
@@ -47,7 +47,7 @@ fn approved_exact_names_of_a_due_file_are_ordered_once_without_visitors() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn name_whose_file_was_removed_during_a_restart_is_ordered_without_visitors() {
     scenario(&[], || {
         let (mut site, ca, ask) = (Site::new(1), Ca::start(&CaOptions::default()), Ask::start());
@@ -69,7 +69,7 @@ fn name_whose_file_was_removed_during_a_restart_is_ordered_without_visitors() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn name_that_left_domains_is_renewed_without_visitors() {
     scenario(&[], || {
         let options = CaOptions { lifetime: 15, ..CaOptions::default() };
@@ -105,7 +105,7 @@ fn queued_name_waits_for_its_budget_until_a_visitor_arrives() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn renew_and_a_raised_limit_release_queued_names() {
     scenario(&[], || {
         let (mut site, ca, ask) = start(&CaOptions::default(), ", max_background_orders: 1");

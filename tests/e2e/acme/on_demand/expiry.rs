@@ -29,7 +29,7 @@ fn deletion_reaches_an_absent_node_and_the_name_can_return() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble, and takes 35 s"]
+#[ignore = "release: expensive variant; needs root and Pebble, and takes 35 s"]
 fn denied_and_unused_names_expire_and_a_name_in_use_on_one_node_is_renewed() {
     scenario(&[SLOW], || {
         let (site, ca, ask) = start(&CaOptions { lifetime: 15, ..CaOptions::default() }, "");

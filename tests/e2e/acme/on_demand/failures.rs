@@ -11,7 +11,7 @@ use crate::acme::front::{Action, NEW_ORDER};
 use crate::acme::{CaOptions, GATEWAY, https, scenario, served};
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn rate_limited_name_uses_no_budget_and_reports_agree_on_each_cause() {
     scenario(&[], || {
         let (site, ca, ask) = start(&CaOptions::default(), ", max_orders_per_hour: 1");

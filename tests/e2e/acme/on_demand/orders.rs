@@ -63,7 +63,7 @@ fn first_requests_on_all_nodes_succeed_with_one_order() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn failed_name_backs_off_and_the_order_limit_spares_renewals_and_configured_names() {
     scenario(&[], || {
         let limit = ", max_orders_per_hour: 3";
@@ -93,7 +93,7 @@ fn failed_name_backs_off_and_the_order_limit_spares_renewals_and_configured_name
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn order_survives_its_client_and_its_node() {
     scenario(&[], || {
         let (mut site, ca, _ask) = start(&CaOptions::default(), "");
@@ -113,7 +113,7 @@ fn order_survives_its_client_and_its_node() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn names_survive_outages_restarts_and_upgrades_and_reach_a_new_node() {
     scenario(&[SLOW], || {
         let (mut site, mut ca, ask) = start(&CaOptions::default(), "");
@@ -157,7 +157,7 @@ fn name_moves_to_a_new_ca_with_its_next_renewal() {
 }
 
 #[test]
-#[ignore = "needs root and Pebble"]
+#[ignore = "release: expensive variant; needs root and Pebble"]
 fn waiting_handshake_gets_its_certificate_after_an_upgrade() {
     scenario(&[], || {
         let (mut site, ca, _ask) = start(&CaOptions::default(), "");

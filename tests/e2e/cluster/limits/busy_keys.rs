@@ -11,7 +11,7 @@ use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::{Requirement, acquire_permit, binary, paced, report};
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; starts processes"]
 fn busy_keys_rarely_query_and_get_their_quota_across_an_upgrade_and_a_full_restart() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let quota = 3000;

@@ -12,7 +12,7 @@ use crate::harness::load::Load;
 use crate::harness::{acquire_permit, free_port};
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium"]
 fn shows_the_cache_only_while_a_rule_has_one() {
     const CACHE: &str = "cache: { max_size: 8MiB, default_ttl: 1h }";
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };

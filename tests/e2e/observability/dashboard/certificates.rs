@@ -12,7 +12,7 @@ use crate::harness::server::free_loopback_addr;
 const DETAIL: &str = "<img src=x id=injected> is not allowed";
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium"]
 fn shows_the_error_of_the_ca_as_text_and_groups_the_names() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let (certs, ca) = (Certs::generate(), free_loopback_addr());

@@ -10,7 +10,7 @@ const ROUTES: &str =
     "[...document.querySelectorAll('#rules .route a')].map(link => link.textContent).join()";
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium"]
 fn failing_route_leads_the_headline_and_idle_routes_are_collapsed() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let port = free_port([0, 0, 0, 0].into());

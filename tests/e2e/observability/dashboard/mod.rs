@@ -67,7 +67,7 @@ fn wait_until_all_show(browser: &Browser, pages: &[Page], expected: &str) -> Dur
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs chromium"]
 fn all_pages_promptly_show_drained_backend_and_failed_node() {
     let Some(_permit) = acquire_permit(&[CHROMIUM[0], CHROMIUM[1], Requirement::IdleHost]) else {
         return;

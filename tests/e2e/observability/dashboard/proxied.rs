@@ -10,7 +10,7 @@ use crate::harness::node::Node;
 use crate::harness::server::{NGINX, Server, free_loopback_addr};
 
 #[test]
-#[ignore = "needs chromium and nginx: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium and nginx"]
 fn page_is_read_only_unless_the_proxy_origin_is_trusted() {
     let Some(_permit) = acquire_permit(&[CHROMIUM[0], CHROMIUM[1], NGINX[0], NGINX[1]]) else {
         return;

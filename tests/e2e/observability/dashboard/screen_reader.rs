@@ -62,7 +62,7 @@ impl AccessibilityTree {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium"]
 fn screen_reader_gets_names_tables_and_health_changes() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let mut backend = Backend::http("b1");

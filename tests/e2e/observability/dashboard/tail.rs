@@ -10,7 +10,7 @@ use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::{acquire_permit, free_port, wait_until};
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium"]
 fn shows_requests_as_text_between_start_and_stop() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let port = free_port([0, 0, 0, 0].into());

@@ -214,7 +214,7 @@ fn check_charts(browser: &Browser) {
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium"]
 fn nested_routes_are_indented_below_their_parent() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let port = free_port([0, 0, 0, 0].into());

@@ -23,7 +23,7 @@ rules:
 }
 
 #[test]
-#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs chromium"]
 fn backend_table_names_the_upstream_and_the_backend() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let (node, browser) = (start_node_with_upstream(), Browser::start());

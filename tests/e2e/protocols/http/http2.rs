@@ -87,7 +87,7 @@ fn example_serves_http2_over_tls_and_cleartext() {
 
 /// The pings, window updates and resets of h2load must not trigger flood protection.
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; starts processes"]
 fn h2load_does_not_trigger_flood_protection() {
     let Some(_permit) = acquire_permit(&[H2LOAD, Requirement::IdleHost]) else { return };
     let site = Site::start();

@@ -58,7 +58,7 @@ fn number_near(text: &str, marker: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "needs wrk, haproxy and nginx: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs wrk, haproxy and nginx"]
 fn adaptive_limit_tracks_backend_capacity() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let servers = ["b1", "b2"].map(Backend::http);
@@ -95,7 +95,7 @@ fn adaptive_limit_tracks_backend_capacity() {
 }
 
 #[test]
-#[ignore = "needs wrk and nginx: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs wrk and nginx"]
 fn fast_failing_backend_gets_little_traffic() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let healthy = Backend::http("b");

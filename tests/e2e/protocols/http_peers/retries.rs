@@ -42,7 +42,7 @@ impl UnavailableBackend {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn retries_hide_repeated_backend_restarts() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let mut backends = ["b1", "b2", "b3"].map(Backend::http);

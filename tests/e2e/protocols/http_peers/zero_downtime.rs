@@ -119,7 +119,7 @@ fn killing_one_node_fails_no_requests_on_the_others() {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; starts processes"]
 fn shutdown_completes_in_flight_requests_and_clients_fail_over() {
     // A stopping node closes the connection of a client that stalls between two requests.
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };

@@ -66,7 +66,7 @@ impl Vault {
 }
 
 #[test]
-#[ignore = "needs root and Vault"]
+#[ignore = "release: expensive variant; needs root and Vault"]
 fn accepts_tokens_across_a_key_change_and_an_outage() {
     let tools = [("vault", "vault"), ("curl", "curl"), ("ip", "iproute2")];
     let [vault, curl, ip] = tools.map(|(tool, package)| Requirement::Tool(tool, package));

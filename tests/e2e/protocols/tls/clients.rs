@@ -227,7 +227,7 @@ fn staples_ocsp_response_on_request() {
 }
 
 #[test]
-#[ignore = "needs openssl: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; needs openssl"]
 fn s_time_opens_and_resumes_sessions_without_errors() {
     let Some(_permit) = acquire_permit(&[OPENSSL]) else { return };
     let (certs, backend) = (Certs::generate(), Backend::http("b"));

@@ -16,7 +16,7 @@ use crate::harness::{acquire_permit, report, wait_until};
 const PARTIAL_CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03half a hello";
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn thousand_half_open_handshakes_do_not_block_clients() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let (certs, backend) = (Certs::generate(), Backend::http("b"));

@@ -46,7 +46,7 @@ fn reload_and_config_show_need_bounded_memory() {
 
 /// These routes need little memory while they run, so loading them weighs more.
 #[test]
-#[ignore = "loads 10,000 routes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; loads 10,000 routes"]
 fn reload_of_routes_with_one_upstream_needs_bounded_memory() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let config = services(free_address(), 1);
@@ -59,7 +59,7 @@ fn reload_of_routes_with_one_upstream_needs_bounded_memory() {
 }
 
 #[test]
-#[ignore = "opens thousands of connections: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; opens thousands of connections"]
 fn unfinished_heads_do_not_lock_out_clients() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     tidegate::net::raise_descriptor_limit().unwrap();

@@ -165,7 +165,7 @@ fn compressed_form_is_stored_and_sent_with_its_length() {
 }
 
 #[test]
-#[ignore = "needs nginx and h2load: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: variant that runs alone; needs nginx and h2load"]
 fn concurrent_http2_streams_cause_one_origin_request() {
     let h2load = Requirement::Tool("h2load", "nghttp2-client");
     let Some(_permit) = acquire_permit(&[h2load, NGINX[0], NGINX[1], Requirement::IdleHost]) else {

@@ -55,13 +55,13 @@ fn killed_owner_fails_no_request_on_other_nodes() {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn frozen_owner_fails_no_request_on_other_nodes() {
     check_loss_of_owner(libc::SIGSTOP);
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn frozen_lease_holder_blocks_no_request_on_other_nodes() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let testbed = Testbed::start();
@@ -115,7 +115,7 @@ fn purge_is_effective_on_all_nodes_when_it_returns() {
 }
 
 #[test]
-#[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: expensive variant; starts processes"]
 fn frozen_node_is_unconfirmed_and_applies_the_purge_when_it_resumes() {
     const PATH: &str = "/news";
     let Some(_permit) = acquire_permit(&[]) else { return };
