@@ -65,7 +65,7 @@ stage_earlier_releases() (
     done
 )
 
-# The unit and integration tests that only measure, or that need an idle host.
+# The unit and integration tests that only measure, need an idle host, or are expensive variants of other tests.
 stage_measurements() { run_tests "$dev_tests" --tier release --exclude-target simulations --threads 1; }
 
 # The default tier supplies the large simulations that the stage `simulations` omits.

@@ -86,7 +86,7 @@ fn standby_that_claimed_while_isolated_yields_when_it_returns() {
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "release: simulates 200 schedules"]
 fn only_a_serving_node_holds_after_any_sequence_of_partial_failures() {
     for seed in seeds(200) {
         let count = 2 + seed as usize % 3;

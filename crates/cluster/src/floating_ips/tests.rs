@@ -16,7 +16,7 @@ pub(super) fn seeds(count: u64) -> Range<u64> {
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "release: simulates 30 minutes for each seed"]
 fn address_stays_for_30_minutes_with_loss_and_short_pauses() {
     for seed in seeds(2) {
         let mut sim = Simulation::start(seed, 3, false);

@@ -21,7 +21,7 @@ fn acknowledged_changes_survive_failures() {
 }
 
 #[test]
-#[ignore = "slow: runs 10 schedules"]
+#[ignore = "release: runs 10 schedules"]
 fn acknowledged_changes_survive_many_schedules() {
     run_seeds(1..11);
 }

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow without optimization"]
+    #[ignore = "release: records a million keys"]
     fn frequent_key_survives_a_million_unique_keys() {
         // Key 7 has 2% of the events, which is more than 1/128.
         let events = (0..1_000_000_u64).map(|n| (if n % 50 == 0 { 7 } else { 1000 + n }, 0));

@@ -32,7 +32,7 @@ fn cluster_matches_one_node_in_quick_rows() {
 }
 
 #[test]
-#[ignore = "starts about a hundred clusters"]
+#[ignore = "release: starts about a hundred clusters"]
 fn cluster_matches_one_node_in_slow_rows() {
     check_rows(table::slow_rows());
 }

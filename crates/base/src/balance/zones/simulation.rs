@@ -114,7 +114,7 @@ impl Simulation {
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "release: simulates five minutes of traffic for seven layouts"]
 fn uneven_zones_stay_within_capacity_with_little_cross_zone_traffic() {
     for (backends, percentages) in [
         ([2, 2, 2], [34, 33, 33]),

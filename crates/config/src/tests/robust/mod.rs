@@ -91,7 +91,7 @@ proptest! {
     }
 
     #[test]
-    #[ignore = "slow without optimization"]
+    #[ignore = "release: loads the reference example for every case"]
     fn arbitrary_value_for_any_key_does_not_panic(
         key in prop::sample::select(schema_keys(File::KEYS, &mut Vec::new())),
         value in "\\PC{0,20}|-?[0-9]{1,25}(\\.[0-9]{1,5})?(ms|s|m|h|KiB|GiB|%)?|\\[[a-z0-9,]{0,9}\\]|\\{[a-z]{0,5}: [0-9]{1,3}\\}",

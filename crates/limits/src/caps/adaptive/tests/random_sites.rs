@@ -17,7 +17,7 @@ const END: u32 = 110;
 const MAX_CAPACITY: f64 = 100.0;
 
 #[test]
-#[ignore = "simulates a hundred sites"]
+#[ignore = "release: simulates a hundred sites"]
 fn sites_with_spare_capacity_are_not_harmed() {
     let passed = percent_of_sites(false, |auto, unlimited| auto >= unlimited - 1.0);
     assert!(passed >= 99.0);
@@ -25,7 +25,7 @@ fn sites_with_spare_capacity_are_not_harmed() {
 
 /// `auto` stays experimental until 90% of the sites pass. The bound only prevents regressions.
 #[test]
-#[ignore = "simulates a hundred sites"]
+#[ignore = "release: simulates a hundred sites"]
 fn most_overloaded_sites_come_close_to_an_ideal_limit() {
     let passed = percent_of_sites(true, |auto, ideal| auto >= 0.8 * ideal);
     assert!(passed >= 55.0);
