@@ -15,6 +15,8 @@ use super::tokens::{SECRET, authorization};
 
 /// Longer than a request may wait for a limit or for an upgrade.
 const IO_TIMEOUT: Duration = Duration::from_secs(4);
+/// Longer than a change to the credential store waits for silent members.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the quota traffic of a round lasts.
 const QUOTA_PERIOD: Duration = Duration::from_secs(11);
@@ -32,8 +34,17 @@ pub(super) fn get(ip: Ipv4Addr, path: &str) -> Response {
 
 /// `request` is a method and a path.
 pub(super) fn admin_request(request: &str, body: &str) -> Response {
-    let header = format!("Authorization: Bearer {TOKEN}\r\nContent-Length: {}\r\n", body.len());
-    exchange(connect_locally(ADMIN_PORT)?, request, &header, body)
+    exchange(connect_locally(ADMIN_PORT)?, request, &admin_headers(body), body)
+}
+
+/// Sends a POST request that can wait for other nodes.
+pub(super) fn admin_change(route: &str, body: &Value) -> Result<Value, String> {
+    let (request, body) = (format!("POST /api/v1/{route}"), body.to_string());
+    let stream = connect((Ipv4Addr::LOCALHOST, ADMIN_PORT).into(), CHANGE_TIMEOUT);
+    match stream.and_then(|stream| exchange(stream, &request, &admin_headers(&body), &body)) {
+        Some((200..300, body)) => Ok(serde_json::from_str(&body).unwrap()),
+        response => Err(format!("{response:?}")),
+    }
 }
 
 pub(super) fn admin_view(name: &str) -> Option<Value> {
@@ -55,6 +66,11 @@ pub(super) fn probe_floating_ip(bed: &Testbed) {
 pub(super) fn token_status(secret: &str) -> Option<u16> {
     let header = authorization(secret, "observer", "paid");
     Some(exchange(connect_locally(API_PORT)?, "GET /private", &header, "")?.0)
+}
+
+/// Returns the status of a request under the quota, without recording it.
+pub(super) fn quota_status(key: &str) -> Option<u16> {
+    Some(exchange(connect_locally(80)?, "GET /quota", &format!("X-Api-Key: {key}\r\n"), "")?.0)
 }
 
 pub(super) fn open_flow() -> UdpSocket {
@@ -132,6 +148,10 @@ pub(super) fn connection_pool(bed: &Testbed, node: usize) -> impl FnMut() + Send
             is_open
         });
     }
+}
+
+fn admin_headers(body: &str) -> String {
+    format!("Authorization: Bearer {TOKEN}\r\nContent-Length: {}\r\n", body.len())
 }
 
 /// Calls `send` for a node's share of half a quota, spread over the quota period.

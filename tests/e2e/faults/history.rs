@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::features::record::FeatureSample;
+use super::lifecycle::record::Lifecycle;
 use super::step::Fault;
 
 #[derive(Clone, Debug, Default)]
@@ -26,6 +27,7 @@ pub(super) struct History {
     pub(super) observations: Vec<Observation>,
     /// Empty unless the run has all features.
     pub(super) feature_samples: Vec<FeatureSample>,
+    pub(super) lifecycle: Lifecycle,
     /// Requests to the floating IP, and whether a backend responded.
     pub(super) probes: Vec<(Span, bool)>,
     pub(super) requests: Vec<QuotaRequest>,
@@ -175,6 +177,7 @@ impl History {
             faults: self.current_faults().copied().collect(),
             writes: in_doubt.copied().collect(),
             requests: steady.map(|request| QuotaRequest { key: Key::Spent, ..*request }).collect(),
+            lifecycle: self.lifecycle.next_round(),
             ..History::default()
         }
     }
@@ -187,6 +190,22 @@ impl History {
     /// The faults without those of the previous round.
     pub(super) fn current_faults(&self) -> impl Iterator<Item = &Injection> {
         self.faults.iter().filter(|injection| injection.span.start >= self.start)
+    }
+
+    /// The faults of this round that halt or partition a node.
+    pub(super) fn failures(&self) -> impl Iterator<Item = &Injection> {
+        self.current_faults().filter(|i| i.fault.halts() || i.fault.partitions())
+    }
+
+    /// Whether all nodes have run and reached each other throughout the round.
+    pub(super) fn is_undisturbed(&self) -> bool {
+        self.failures().next().is_none() && self.stalls.is_empty()
+    }
+
+    /// Whether the node restarted with a disk that was erased, or too full to have stored anything.
+    pub(super) fn lost_disk(&self, node: usize) -> bool {
+        self.has_fault(node, Fault::restarts)
+            && self.has_fault(node, |fault| fault.erases_disk() || fault == Fault::FullDisk)
     }
 
     pub(super) fn has_fault(&self, node: usize, matches: impl Fn(Fault) -> bool) -> bool {
@@ -204,6 +223,10 @@ impl History {
 impl Span {
     pub(super) fn overlaps(self, other: Span) -> bool {
         self.start <= other.end && other.start <= self.end
+    }
+
+    pub(super) fn contains(self, other: Span) -> bool {
+        self.start <= other.start && other.end <= self.end
     }
 
     pub(super) fn extended(self, seconds: f64) -> Span {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::clients::admin_view;
-use super::features::{COLLECTOR_PORT, CONSUL_PORT, MIRROR_PORT};
+use super::features::{COLLECTOR_PORT, CONSUL_PORT, MIRROR_PORT, WEBHOOK_PORT};
 use super::history::{Injection, Span};
+use super::lifecycle::hosts;
 use super::origin::HTTP_PORT;
 use super::step::Fault;
 use super::testbed::{Testbed, shell};
@@ -43,14 +44,30 @@ fn set(bed: &Testbed, node: usize, fault: Fault, is_active: bool) {
         let rule = format!("INPUT -s 10.0.0.{0},10.0.1.{0} -j DROP", from + 1);
         filter(&bed.machines[to].host, &rule);
     };
+    if is_active && fault.erases_disk() && bed.features.is_some() {
+        machine.export_keys();
+    }
     match fault {
-        Fault::Kill | Fault::Stop | Fault::Wipe if !is_active => machine.start(),
+        Fault::Kill | Fault::Stop | Fault::Wipe | Fault::Restore if !is_active => machine.start(),
+        Fault::Replace | Fault::Retire if !is_active => hosts::join(bed, node),
         Fault::Kill => machine.kill(),
         Fault::Stop => stop(bed, node),
-        Fault::Wipe => {
+        Fault::Wipe | Fault::Replace => {
             machine.kill();
             machine.erase_state();
         }
+        Fault::Restore => {
+            machine.kill();
+            machine.erase_state();
+            machine.restore_snapshot();
+        }
+        Fault::Retire => {
+            stop(bed, node);
+            machine.erase_state();
+            hosts::forget(bed, node);
+        }
+        Fault::Maintenance if is_active => hosts::start_maintenance(bed, node),
+        Fault::Maintenance => hosts::end_maintenance(bed, node),
         Fault::Freeze => machine.signal(if is_active { libc::SIGSTOP } else { libc::SIGCONT }),
         Fault::DeleteState if is_active => machine.erase_state(),
         Fault::DeleteState => {}
@@ -83,6 +100,13 @@ fn set(bed: &Testbed, node: usize, fault: Fault, is_active: bool) {
             let ports = format!("-p tcp --dport {HTTP_PORT}:{MIRROR_PORT}");
             filter(&switch, &format!("INPUT -s 10.0.0.{number},10.0.1.{number} {ports} -j DROP"));
         }
+        Fault::ActiveDown => {
+            let port = record_outage(bed, is_active);
+            filter(
+                &switch,
+                &format!("INPUT -p tcp --dport {port} -j REJECT --reject-with tcp-reset"),
+            );
+        }
         Fault::DnsOutage => {
             filter(&switch, "INPUT -p udp --dport 53 -j REJECT");
             filter(&switch, "INPUT -p tcp --dport 53 -j REJECT");
@@ -96,12 +120,25 @@ fn set(bed: &Testbed, node: usize, fault: Fault, is_active: bool) {
             let rule = format!("INPUT -p tcp --dport {port} -j REJECT --reject-with tcp-reset");
             filter(&switch, &rule);
             if bed.features.is_some() {
-                for port in [MIRROR_PORT, COLLECTOR_PORT] {
+                for port in [MIRROR_PORT, COLLECTOR_PORT, WEBHOOK_PORT] {
                     filter(&switch, &format!("INPUT -p tcp --dport {port} -j DROP"));
                 }
             }
         }
     }
+}
+
+/// Records the start or the end of an outage of the active backend, and returns its port.
+fn record_outage(bed: &Testbed, is_start: bool) -> u16 {
+    let record = &mut bed.history.lock().lifecycle;
+    if is_start {
+        let port = record.active_port().expect("the control round has used a backend");
+        record.outages.push((port, Span { start: bed.now(), end: f64::INFINITY }));
+        return port;
+    }
+    let (port, outage) = record.outages.last_mut().expect("the outage has started");
+    outage.end = bed.now();
+    *port
 }
 
 /// Signals the main process, as systemd does, and waits until all processes have exited.

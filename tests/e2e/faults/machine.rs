@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::acme::TIMEOUT;
 use crate::harness::host::Host;
-use crate::harness::{FAKETIME_LIBRARY, binary, run};
+use crate::harness::{FAKETIME_LIBRARY, binary, run, try_run};
 
 /// Leads the process group, which keeps its ID reserved across upgrades. It kills the group when its
 /// input closes, so an interrupted test leaves no node behind.
@@ -116,6 +116,50 @@ impl Machine {
         while fs::remove_dir_all(self.dir.join("disk/state"))
             .is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty)
         {}
+    }
+
+    /// Copies the state directory, unless there is an earlier copy.
+    pub(super) fn ensure_snapshot(&self) {
+        // The copy fails if the node renames a file meanwhile. The manual says to omit the votes.
+        let script = "test -d snapshot && exit
+             until rm -rf snapshot && cp -a disk/state snapshot; do sleep 0.1; done
+             rm snapshot/shared-config/quorum.json";
+        run(Command::new("sh").args(["-c", script]).current_dir(&self.dir), TIMEOUT);
+    }
+
+    /// Moves the copy into the place of the erased state directory.
+    pub(super) fn restore_snapshot(&self) {
+        run(Command::new("mv").args(["snapshot", "disk/state"]).current_dir(&self.dir), TIMEOUT);
+    }
+
+    /// Updates the key file, which a node needs once it has lost the rotated key in its state.
+    pub(super) fn export_keys(&self) {
+        self.set_up("keys export --output cluster.keys").unwrap();
+    }
+
+    /// Removes the remaining files of a node whose state has been erased.
+    pub(super) fn reinstall(&self) {
+        let files = ["lb.yaml", "cluster.keys", "snapshot"];
+        run(Command::new("rm").arg("-rf").args(files).current_dir(&self.dir), TIMEOUT);
+    }
+
+    /// Runs a `tidegate` command that works on the host's files, and returns its error output if it
+    /// fails.
+    pub(super) fn set_up(&self, line: &str) -> Result<(), String> {
+        let mut command = Command::new(binary());
+        command.args(line.split(' ')).args(["--config", "lb.yaml"]).current_dir(&self.dir);
+        let output = self.host.run_inside(|| try_run(&mut command, TIMEOUT)).ok_or("timed out")?;
+        if output.status.success() {
+            return Ok(());
+        }
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
+
+    pub(super) fn edit_config(&self, edit: impl FnOnce(&mut serde_yaml::Value)) {
+        let file = self.dir.join("lb.yaml");
+        let mut config = serde_yaml::from_slice(&fs::read(&file).unwrap()).unwrap();
+        edit(&mut config);
+        fs::write(file, serde_yaml::to_string(&config).unwrap()).unwrap();
     }
 
     pub(super) fn has_state_files(&self) -> bool {

@@ -5,6 +5,7 @@ mod clients;
 mod features;
 mod history;
 mod inject;
+mod lifecycle;
 mod machine;
 mod observe;
 mod operator;
@@ -52,7 +53,7 @@ fn cluster_keeps_its_invariants() {
     thread::scope(|scope| {
         for size in sizes {
             assert!((2..=9).contains(&size), "FAULT_NODES must be between 2 and 9");
-            let schedule = Schedule::generate(seed, size, duration);
+            let schedule = Schedule::generate(seed, size, duration, features::is_enabled());
             let rounds = 1..=schedule.rounds.len();
             assert!(rounds.contains(&first_round), "the schedule has no round {first_round}");
             if setting("FAULT_LIST") == Some(1) {

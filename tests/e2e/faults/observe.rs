@@ -19,18 +19,18 @@ pub(super) fn observe(bed: &Testbed, node: usize, flow: &UdpSocket) {
     bed.history.lock().observations.push(Observation { span, node, ..seen });
 }
 
+/// Reads the registers that need no backend. `status` is the node's response from the admin API.
+pub(super) fn state(status: &Value) -> State {
+    let row = status["overlay"].as_array().into_iter().flatten().find(|row| row["rule"] == "web");
+    let weight = row.and_then(|row| row["weight"].as_u64()).unwrap_or(0) as u32;
+    State { rules: number("/version"), weight: Some(weight), bans: bans(), page: None }
+}
+
 fn sample(bed: &Testbed, node: usize, flow: &UdpSocket) -> Option<Observation> {
     let status = admin_view("status")?;
     let (shared, gossip) = (&status["shared_config"], &status["gossip"]);
-    let number = |path| {
-        get(Ipv4Addr::LOCALHOST, path).filter(|(status, _)| *status == 200)?.1.trim().parse().ok()
-    };
-    let state = State {
-        rules: number("/version"),
-        weight: Some(status["overlay"][0]["weight"].as_u64().unwrap_or(0) as u32),
-        bans: bans(),
-        page: number("/page"),
-    };
+    let mut state = state(&status);
+    state.page = number("/page");
     let holder = &admin_view("ips")?["ips"][0]["holder"];
     let mut detail = format!("pid={} alive={} holder={holder}", status["pid"], gossip["alive"]);
     let errors = [&status["not_ready"][0], &shared["error"], &gossip["fault"]];
@@ -62,6 +62,10 @@ fn sample_jwt_and_udp(bed: &Testbed, flow: &UdpSocket) -> Observation {
         flow_port: flow_port(flow, bed.now().to_be_bytes()),
         ..Observation::default()
     }
+}
+
+fn number(path: &str) -> Option<u32> {
+    get(Ipv4Addr::LOCALHOST, path).filter(|(status, _)| *status == 200)?.1.trim().parse().ok()
 }
 
 fn bans() -> Option<u128> {

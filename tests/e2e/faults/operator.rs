@@ -5,8 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::clients::{admin_request, client_address};
-use super::features::Features;
 use super::history::{Key, Register, Write};
+use super::lifecycle::{backups, bursts, credentials, rollbacks, rotation};
 use super::origin::HTTP_PORT;
 use super::rules::{self, BACKEND_NAME, DOMAINS, FLOATING_IP};
 use super::step::Operation;
@@ -28,7 +28,7 @@ impl Operator<'_> {
     /// Returns whether the command was acknowledged.
     pub(super) fn run(&self, operation: Operation) -> bool {
         let Operator { bed, node, round } = *self;
-        bed.machines[node].host.run_inside(|| match operation {
+        let is_acknowledged = bed.machines[node].host.run_inside(|| match operation {
             Operation::Apply => self.write(Register::Rules, || self.apply()),
             Operation::ToggleBans => self.toggle_bans(),
             Operation::SetWeight => self.write(Register::Weight, || {
@@ -48,9 +48,19 @@ impl Operator<'_> {
             Operation::Renew => self.cli(&format!("certificates renew {}", DOMAINS[0])),
             Operation::Reload => self.cli("reload"),
             Operation::Upgrade => self.cli("upgrade"),
-            Operation::Forget(peer) => self.cli(&format!("forget n{peer}")),
-            Operation::MoveIp => self.cli(&format!("ips move {FLOATING_IP} n{node}")),
-        })
+            Operation::Forget(peer) => self.cli(&format!("forget {}", bed.name(peer))),
+            Operation::MoveIp => self.cli(&format!("ips move {FLOATING_IP} {}", bed.name(node))),
+            Operation::CreateCredentials => credentials::create(self),
+            Operation::RevokeCredentials => credentials::revoke(self),
+            Operation::RotateKeys => rotation::rotate(self),
+            Operation::Rollback => rollbacks::roll_back(self),
+            Operation::RevertEdit => rollbacks::revert_edit(self),
+            Operation::Backup => backups::take(self),
+            Operation::Burst => bursts::send(bed),
+        });
+        let kind = format!("{operation:?}").chars().take_while(char::is_ascii_alphabetic).collect();
+        *bed.acknowledged.lock().entry(kind).or_default() += usize::from(is_acknowledged);
+        is_acknowledged
     }
 
     /// Returns whether every node validates the first rules at this node's request.
@@ -62,8 +72,12 @@ impl Operator<'_> {
     fn apply(&self) -> (u32, bool) {
         let bed = self.bed;
         let version = bed.applies.fetch_add(1, Ordering::Relaxed) + 1;
+        let line = format!("apply {}", self.write_rules(version));
+        if bed.features.is_some() {
+            return (version, rollbacks::publish(self, &line, version));
+        }
         let option = if bed.allows_missing { " --allow-missing" } else { "" };
-        (version, self.cli(&format!("apply {}{option}", self.write_rules(version))))
+        (version, self.cli(&(line + option)))
     }
 
     /// Writes a version of the rules, and returns the path of the file.
@@ -75,7 +89,7 @@ impl Operator<'_> {
         let overrides = bed.site.write(&format!("overrides-{version}"), &overrides);
         let mut text =
             rules::render(version, &bed.ca.section(&DOMAINS, ""), &overrides, &bed.secret_file);
-        text.extend(bed.features.as_ref().map(Features::rules));
+        text.extend(bed.features.as_ref().map(|features| features.rules(version)));
         bed.site.write(&format!("rules-{version}.yaml"), &text)
     }
 
@@ -96,25 +110,32 @@ impl Operator<'_> {
     }
 
     /// `command` returns the value that it wrote, and whether it was acknowledged.
-    fn write(&self, register: Register, command: impl FnOnce() -> (u32, bool)) -> bool {
+    pub(super) fn write(&self, register: Register, command: impl FnOnce() -> (u32, bool)) -> bool {
         let (span, (value, is_acknowledged)) = self.bed.timed(command);
         let write = Write { span, node: self.node, register, value, is_acknowledged };
         self.bed.history.lock().writes.push(write);
         is_acknowledged
     }
 
-    fn cli(&self, line: &str) -> bool {
+    pub(super) fn cli(&self, line: &str) -> bool {
+        self.output(line).is_some()
+    }
+
+    /// Returns the standard output of a command that succeeds. The calling thread must be in the
+    /// node's network namespace.
+    pub(super) fn output(&self, line: &str) -> Option<String> {
         let mut command = self.bed.command(line);
         let (span, output) = self.bed.timed(|| try_run(&mut command, TIMEOUT));
         let code = output.as_ref().and_then(|output| output.status.code());
-        let text = output.map_or(Vec::new(), |output| [output.stdout, output.stderr].concat());
-        let text = String::from_utf8_lossy(&text);
+        let streams = output.map(|output| [output.stdout, output.stderr]).unwrap_or_default();
+        let [stdout, stderr] = streams.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let text = format!("{stdout}{stderr}");
         assert_ne!(code, Some(2), "invalid command line {line:?}: {text}");
         let words: Vec<_> = text.split_whitespace().collect();
         let tail = words[words.len().saturating_sub(40)..].join(" ");
         let outcome = if code == Some(0) { "ok" } else { "failed" };
         let note = format!("n{} $ {line}: {outcome} at {:.2}: {tail}", self.node, span.end);
         self.bed.note(span.start, note);
-        code == Some(0)
+        (code == Some(0)).then_some(stdout)
     }
 }

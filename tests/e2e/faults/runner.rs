@@ -12,13 +12,15 @@ use super::check::{self, Violation, floating_ip};
 use super::features::clients::prober;
 use super::history::{Key, Span};
 use super::inject::with_fault;
+use super::lifecycle::sample::sampler;
+use super::lifecycle::webhooks;
 use super::observe::observe;
 use super::operator::Operator;
 use super::rules::{CERTIFICATE_LIFETIME, FLOATING_IP, skips_jwt_and_udp};
 use super::schedule::{ROUND, Round, Schedule};
 use super::step::{Action, Fault, Operation, Step};
 use super::testbed::Testbed;
-use super::{clients, timeline};
+use super::{clients, lifecycle, timeline};
 use crate::acme::TIMEOUT;
 use crate::harness::host::Host;
 use crate::harness::{report, report_skipped, wait_until, wait_until_with_message};
@@ -44,6 +46,9 @@ pub(super) fn run(schedule: &Schedule, first_round: usize) {
     if !bed.machines[0].has_fake_clock() {
         report_skipped(&format!("{label}: clock faults, because the binary ignores LD_PRELOAD"));
     }
+    if bed.features.is_some() {
+        lifecycle::rehearse(&bed, first_round - 1);
+    }
     let mut failures = thread::scope(|scope| {
         let _traffic = start_traffic(scope, &bed);
         run_rounds(&bed, schedule, first_round, &dir)
@@ -54,6 +59,7 @@ pub(super) fn run(schedule: &Schedule, first_round: usize) {
         failures.extend(panic.map(|line| format!("n{node}: {line}")));
     }
     let elapsed = bed.now();
+    report(&format!("{label}: acknowledged {:?}", bed.acknowledged.lock()));
     drop(bed);
     assert!(failures.is_empty(), "{label}, logs in {}:\n{}", dir.display(), failures.join("\n"));
     report(&format!("{label}: no violation in {elapsed:.0} s"));
@@ -98,6 +104,7 @@ fn start_traffic<'a>(scope: &'a Scope<'a, '_>, bed: &'a Testbed) -> Vec<Sender<(
         tasks.push(repeat(&machine.host, TICK, Box::new(clients::connection_pool(bed, node))));
         if let Some(features) = &bed.features {
             tasks.push(repeat(&machine.host, TICK * 4, Box::new(prober(bed, features, node))));
+            tasks.push(repeat(&machine.host, TICK * 2, Box::new(sampler(bed, node))));
         }
     }
     tasks
@@ -174,6 +181,10 @@ fn run_round(bed: &Testbed, number: usize, round: &Round) -> Vec<Violation> {
     };
     loop {
         thread::sleep(TICK * 2);
+        // Another thread could lose a message when the history is replaced between two rounds.
+        if let Some(features) = &bed.features {
+            webhooks::collect(bed, features);
+        }
         let history = bed.history.lock().clone();
         let is_early = !is_control && bed.now() - start < min_length;
         match recovery::progress(&history, bed.now()) {
@@ -191,10 +202,14 @@ fn run_round(bed: &Testbed, number: usize, round: &Round) -> Vec<Violation> {
             scope.spawn(move || clients::exhaust_quota(bed, key, number));
         }
     });
+    let mut violations = Vec::new();
     if round.faults().any(|(_, fault)| matches!(fault, Fault::NoAddress(_))) {
-        return check_applies(bed, number);
+        violations.extend(check_applies(bed, number));
     }
-    Vec::new()
+    if bed.features.is_some() {
+        violations.extend(lifecycle::audit(bed, number));
+    }
+    violations
 }
 
 /// A member can be alive and ready although its peers call it at a wrong address.
@@ -204,7 +219,7 @@ fn check_applies(bed: &Testbed, round: usize) -> Vec<Violation> {
         let operator = Operator { bed, node, round };
         while !operator.dry_run() {
             if bed.now() > deadline {
-                return vec![recovery::cannot_apply(node)];
+                return vec![recovery::command_fails("apply --dry-run", node)];
             }
             thread::sleep(TICK * 4);
         }

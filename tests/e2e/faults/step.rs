@@ -27,6 +27,14 @@ pub(super) enum Fault {
     Stop,
     /// Like `Kill`, but the node restarts with an empty disk.
     Wipe,
+    /// Like `Kill`, but the node restarts with a copy of its state from an earlier round.
+    Restore,
+    /// SIGKILL. When the fault ends, a new host with the same address joins under a new name.
+    Replace,
+    /// Like `Replace`, but the node stops gracefully, and the operator forgets it.
+    Retire,
+    /// The operator takes the node out of service.
+    Maintenance,
     Freeze,
     /// The state files are deleted while the node runs.
     DeleteState,
@@ -46,19 +54,25 @@ pub(super) enum Fault {
     /// The host lacks its address on the gossip network, and if the flag is set, on the other too.
     NoAddress(bool),
     NoBackend,
+    /// The active backend of the `active_standby` rule rejects connections from all nodes.
+    ActiveDown,
     /// Affects all nodes and the CA. Consul is unreachable too.
     DnsOutage,
-    /// Affects all nodes. The mirror and the collector are unreachable too.
+    /// Affects all nodes. The mirror, the collector and the webhook are unreachable too.
     CaOutage,
 }
 
 impl Fault {
     pub(super) fn is_crash(self) -> bool {
-        matches!(self, Fault::Kill | Fault::Wipe)
+        matches!(self, Fault::Kill | Fault::Wipe | Fault::Restore | Fault::Replace)
     }
 
     pub(super) fn restarts(self) -> bool {
-        self.is_crash() || self == Fault::Stop
+        self.is_crash() || self.is_graceful_stop()
+    }
+
+    pub(super) fn is_graceful_stop(self) -> bool {
+        matches!(self, Fault::Stop | Fault::Retire)
     }
 
     pub(super) fn halts(self) -> bool {
@@ -66,7 +80,10 @@ impl Fault {
     }
 
     pub(super) fn erases_disk(self) -> bool {
-        matches!(self, Fault::Wipe | Fault::DeleteState)
+        matches!(
+            self,
+            Fault::Wipe | Fault::DeleteState | Fault::Restore | Fault::Replace | Fault::Retire
+        )
     }
 
     pub(super) fn cuts_backends(self) -> bool {
@@ -108,4 +125,26 @@ pub(super) enum Operation {
     Forget(usize),
     /// Moves the floating IP to the node.
     MoveIp,
+    /// Creates an API key and an admin token in the credential store.
+    CreateCredentials,
+    RevokeCredentials,
+    RotateKeys,
+    Rollback,
+    /// Overrides a backend, applies rules that supersede the override, and rolls them back.
+    RevertEdit,
+    Backup,
+    /// Not a command: clients exceed the leased limit on all nodes.
+    Burst,
+}
+
+impl Operation {
+    /// The commands that need all features, in an order in which each can succeed.
+    pub(super) const LIFECYCLE: [Operation; 6] = [
+        Operation::CreateCredentials,
+        Operation::RevokeCredentials,
+        Operation::RotateKeys,
+        Operation::RevertEdit,
+        Operation::Rollback,
+        Operation::Backup,
+    ];
 }

@@ -3,7 +3,9 @@
 //! Node `n{i}` has 10.0.0.`i+1` on the service network, and 10.0.1.`i+1` on the gossip network. The
 //! calling thread's namespace contains both bridges, the backends, the DNS server and the CA.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::AtomicU32;
 use std::time::{Instant, SystemTime};
@@ -13,6 +15,7 @@ use serde_json::json;
 
 use super::features::{self, Features};
 use super::history::{History, Span, State};
+use super::lifecycle::record::Lifecycle;
 use super::machine::{Machine, mount_tmpfs};
 use super::origin::Backends;
 use super::rules::{BACKEND_NAME, CERTIFICATE_LIFETIME, FLOATING_IP, skips_jwt_and_udp};
@@ -32,6 +35,8 @@ pub(super) struct Testbed {
     pub(super) origin: Backends,
     pub(super) features: Option<Features>,
     pub(super) history: Mutex<History>,
+    /// Contains a directory for each host.
+    pub(super) dir: PathBuf,
     pub(super) token_file: String,
     pub(super) secret_file: String,
     pub(super) round_count: usize,
@@ -39,6 +44,8 @@ pub(super) struct Testbed {
     pub(super) gossip_network: u8,
     /// The number of applies so far.
     pub(super) applies: AtomicU32,
+    /// The number of acknowledgments of each kind of command.
+    pub(super) acknowledged: Mutex<BTreeMap<String, usize>>,
     /// False for releases that lack `apply --allow-missing`.
     pub(super) allows_missing: bool,
     pub(super) started_at: SystemTime,
@@ -61,7 +68,7 @@ impl Testbed {
         shell(&Host::local(), "ip link add br1 up type bridge");
         shell(&Host::local(), "ip link set br1 address 02:00:00:00:01:fe");
         shell(&Host::local(), "ip address add 10.0.1.254/24 dev br1");
-        let switch = Path::new("/proc").join(std::fs::read_link("/proc/thread-self").unwrap());
+        let switch = Path::new("/proc").join(fs::read_link("/proc/thread-self").unwrap());
         let features = features::is_enabled().then(|| Features::start(&backend, schedule.size));
         let add_machine = |node| {
             let (host, number, switch) = (site.host(node), node + 1, switch.display());
@@ -75,12 +82,19 @@ impl Testbed {
             shell(&Host::local(), &format!("ip link set gossip{number} master br1 up"));
             let mut config = config(schedule, node, &token_file);
             config.extend(features.as_ref().map(|features| features.node_settings(node)));
-            Machine::new(host, dir.join(format!("n{node}")), &config)
+            let dir = dir.join(format!("n{node}"));
+            let machine = Machine::new(host, dir.clone(), &config);
+            // `join` keeps the admin token that it finds next to the configuration.
+            for name in ["cluster.keys", "token"] {
+                fs::copy(Path::new(&token_file).with_file_name(name), dir.join(name)).unwrap();
+            }
+            machine
         };
         let machines: Vec<_> = (0..schedule.size).map(add_machine).collect();
         machines.iter().for_each(Machine::start);
         let help = run(Command::new(binary()).args(["apply", "--help"]), TIMEOUT);
         let initial = State { rules: None, weight: Some(0), page: Some(0), bans: Some(0) };
+        let names = (0..schedule.size).map(|node| format!("n{node}")).collect();
         Testbed {
             machines,
             site,
@@ -91,14 +105,17 @@ impl Testbed {
                 skips_jwt_and_udp: skips_jwt_and_udp(),
                 has_all_features: features.is_some(),
                 initial,
+                lifecycle: Lifecycle { names, ..Lifecycle::default() },
                 ..History::default()
             }),
             features,
+            dir: dir.to_owned(),
             token_file,
             secret_file,
             round_count: schedule.rounds.len(),
             gossip_network: u8::from(schedule.has_gossip_network),
             applies: AtomicU32::new(0),
+            acknowledged: Mutex::default(),
             allows_missing: help.contains("--allow-missing"),
             started_at: SystemTime::now(),
             started: Instant::now(),
@@ -111,6 +128,11 @@ impl Testbed {
         command.args(line.split(' ')).env("TIDEGATE_TOKEN_FILE", &self.token_file);
         command.env("TIDEGATE_ADMIN", format!("http://127.0.0.1:{ADMIN_PORT}"));
         command
+    }
+
+    /// The node's name in the cluster, which changes when its host is replaced.
+    pub(super) fn name(&self, node: usize) -> String {
+        self.history.lock().lifecycle.names[node].clone()
     }
 
     pub(super) fn now(&self) -> f64 {
@@ -131,11 +153,19 @@ pub(super) fn shell(host: &Host, script: &str) {
     host.run_inside(|| run(Command::new("sh").args(["-ec", script]), TIMEOUT));
 }
 
+/// The address to which `node` binds gossip, if gossip uses `network`.
+pub(super) fn bind_ip(network: u8, node: usize) -> String {
+    if node == FIXED_ADDRESS_NODE {
+        format!("10.0.{network}.{}", node + 1)
+    } else {
+        "0.0.0.0".into()
+    }
+}
+
 fn config(schedule: &Schedule, node: usize, token_file: &str) -> String {
-    let ip = |node: usize| format!("10.0.{}.{}", u8::from(schedule.has_gossip_network), node + 1);
-    let peers: Vec<_> = (0..schedule.size).map(|peer| format!("{}:9090", ip(peer))).collect();
-    let address = if node == FIXED_ADDRESS_NODE { ip(node) } else { "0.0.0.0".to_owned() };
-    let keys_file = Path::new(token_file).with_file_name("cluster.keys");
+    let network = u8::from(schedule.has_gossip_network);
+    let peers: Vec<_> = (1..=schedule.size).map(|n| format!("10.0.{network}.{n}:9090")).collect();
+    let address = bind_ip(network, node);
     format!(
         "workers: 1
 shutdown_timeout: 500ms
@@ -148,7 +178,7 @@ cluster:
   bind_addr: {address}:9090
   cache_addr: {address}:9091
   peers: {peers:?}
-  keys_file: {keys_file:?}
+  keys_file: cluster.keys
   shared_config: true
 "
     )

@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use super::features::record::FeatureSample;
 use super::history::{History, Key, Observation};
+use super::lifecycle::record::Sample;
 use super::schedule::Schedule;
 
 /// Each line starts with the UTC time, as in the nodes' logs, and the seconds since `started_at`.
@@ -23,6 +24,8 @@ pub(super) fn render(history: &History, started_at: SystemTime) -> String {
         add_changes(samples.collect());
         let samples = history.feature_samples.iter().filter(|sample| sample.node == node);
         add_changes(samples.map(|sample| (sample.at, describe_features(sample))).collect());
+        let samples = history.lifecycle.samples_of(node);
+        add_changes(samples.map(|sample| (sample.span.start, describe_view(sample))).collect());
     }
     let probes = history.probes.iter();
     add_changes(
@@ -75,6 +78,16 @@ fn describe_features(sample: &FeatureSample) -> String {
     let FeatureSample { node, registered_port, status, port, http3_status, .. } = sample;
     format!(
         "n{node} upstream={status:?} port={port:?} consul={registered_port} h3={http3_status:?}"
+    )
+}
+
+fn describe_view(sample: &Sample) -> String {
+    let Sample { node, members, voters, keys, has_floating_ip, has_override, active_port, .. } =
+        sample;
+    let [members, voters, keys] = [members, voters, keys].map(|names| names.join(","));
+    format!(
+        "n{node} members={members} voters={voters} keys={keys} ip={has_floating_ip} \
+         override={has_override} active={active_port:?}"
     )
 }
 

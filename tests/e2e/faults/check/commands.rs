@@ -10,17 +10,19 @@ pub(super) fn check(history: &History) -> Option<Violation> {
     let mut ready = history.observations.iter().filter(|seen| seen.is_ready);
     let message = ready.find_map(|seen| {
         let is_recovered = history.recovered.is_some_and(|(at, _)| at < seen.span.start);
-        if !is_recovered && lost_disk(history, seen.node) {
+        if !is_recovered && history.lost_disk(seen.node) {
             return None;
         }
-        // After a crash, a node may have to fetch its latest overrides from its peers.
-        let has_crashed = history.has_fault(seen.node, Fault::is_crash);
-        find_stale(history, seen, |write| {
-            let is_kept = write.register == Register::Rules || !has_crashed;
-            is_recovered || write.node == seen.node && is_kept
-        })
+        find_stale(history, seen, |write| is_recovered || is_kept_by(history, seen.node, write))
     })?;
     Some(Violation(Invariant::Durability, message))
+}
+
+/// Whether `node` has acknowledged a write itself, and must still have it.
+pub(super) fn is_kept_by(history: &History, node: usize, write: &Write) -> bool {
+    // After a crash, a node may have to fetch its latest overrides from its peers.
+    let has_crashed = history.has_fault(node, Fault::is_crash);
+    write.node == node && (write.register == Register::Rules || !has_crashed)
 }
 
 /// Describes the first register whose value is impossible, given the writes that the node must know.
@@ -65,17 +67,11 @@ pub(super) fn find_stale(
 fn may_be_lost(history: &History, write: &Write) -> bool {
     let lost_it = |node| {
         let mut later = history.current_faults().filter(|i| i.span.end >= write.span.start);
-        lost_disk(history, node)
+        history.lost_disk(node)
             && later.any(|i| i.node == node && (i.fault.restarts() || i.fault.erases_disk()))
     };
     let has_it = |seen: &&Observation| seen.state.get(write.register) == Some(write.value);
     lost_it(write.node) && history.observations.iter().filter(has_it).all(|seen| lost_it(seen.node))
-}
-
-/// Whether the node restarted with a disk that was erased, or too full to have stored anything.
-fn lost_disk(history: &History, node: usize) -> bool {
-    history.has_fault(node, Fault::restarts)
-        && history.has_fault(node, |fault| fault.erases_disk() || fault == Fault::FullDisk)
 }
 
 mod tests {

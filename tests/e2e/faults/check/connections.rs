@@ -10,16 +10,21 @@ const REJOIN_TIME: f64 = 8.0;
 /// A healthy cluster admits no connection beyond the limit, even during upgrades and applies. While
 /// nodes fail, join or are partitioned, the limit applies to each node.
 pub(super) fn check(history: &History) -> Option<Violation> {
-    let failures = history.faults.iter().filter(|i| i.fault.halts() || i.fault.partitions());
-    let failures: Vec<Span> = failures.map(|i| i.span).chain(history.stalls.clone()).collect();
     let mut admissions = history.connections.iter().filter(|(_, a)| a.span.start >= history.start);
     admissions.find_map(|(id @ (node, _), admission)| {
-        let is_split = failures.iter().any(|f| f.extended(REJOIN_TIME).overlaps(admission.span));
+        let is_split = may_be_split(history, admission.span);
         let open = others_open(history, *id, admission).filter(|n| !is_split || n == node).count();
         let at = admission.span.end;
         let message = format!("n{node} admitted a connection at {at:.2} while {open} were open");
         (open >= CONNECTION_LIMIT).then_some(Violation(Invariant::Limits, message))
     })
+}
+
+/// Whether nodes may have counted separately during `span`.
+pub(super) fn may_be_split(history: &History, span: Span) -> bool {
+    let failures = history.faults.iter().filter(|i| i.fault.halts() || i.fault.partitions());
+    let mut failures = failures.map(|i| i.span).chain(history.stalls.iter().copied());
+    failures.any(|failure| failure.extended(REJOIN_TIME).overlaps(span))
 }
 
 /// Whether an admission after `since` has filled the limit, which shows that no slot has leaked.

@@ -7,6 +7,7 @@ mod examples;
 mod features;
 pub(super) mod floating_ip;
 mod flows;
+mod lifecycle;
 mod quotas;
 pub(super) mod recovery;
 
@@ -26,6 +27,14 @@ pub(super) enum Invariant {
     Flows,
     Features,
     Isolation,
+    Credentials,
+    Rotation,
+    Membership,
+    Maintenance,
+    Overrides,
+    Backups,
+    Webhooks,
+    ActiveBackend,
 }
 
 #[derive(Debug, PartialEq)]
@@ -49,5 +58,6 @@ pub(super) fn round(history: &History) -> Vec<Violation> {
         features::check_availability,
         features::check_isolation,
     ];
-    checks.iter().filter_map(|check| check(history)).chain(quotas::check(history)).collect()
+    let violations = checks.iter().filter_map(|check| check(history));
+    violations.chain(quotas::check(history)).chain(lifecycle::check(history)).collect()
 }

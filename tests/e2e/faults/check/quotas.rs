@@ -49,15 +49,11 @@ fn check_key(history: &History, key: Key) -> Option<Violation> {
     (!(min..=max).contains(&admitted)).then_some(Violation(Invariant::Limits, message))
 }
 
-fn failures(history: &History) -> impl Iterator<Item = &Injection> {
-    history.current_faults().filter(|i| i.fault.halts() || i.fault.partitions())
-}
-
 /// Whether some nodes may have decided without knowing the usage on others.
 fn may_split(history: &History) -> bool {
     let is_relayed = |fault| matches!(fault, Fault::DropFrom(_)) && history.size > 2;
-    failures(history).count() > 1
-        || failures(history).any(|i| i.fault.partitions() && !is_relayed(i.fault))
+    history.failures().count() > 1
+        || history.failures().any(|i| i.fault.partitions() && !is_relayed(i.fault))
 }
 
 /// Whether all copies of an admission may be gone. That takes a second failure besides a restart.
@@ -68,7 +64,7 @@ fn may_forget(history: &History, request: &QuotaRequest) -> bool {
         let is_unsaved = restart.fault.is_crash() && request.at > restart.span.start - UNSAVED_TIME;
         request.at < restart.span.end && (has_no_file || is_unsaved)
     };
-    failures(history).count() > 1 && failures(history).filter(|i| i.fault.restarts()).any(forgets)
+    history.failures().count() > 1 && history.failures().filter(|i| i.fault.restarts()).any(forgets)
 }
 
 mod tests {

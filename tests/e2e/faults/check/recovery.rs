@@ -1,7 +1,7 @@
 //! Invariants 2 and 5, and the deadlines of the others: the state that the cluster must reach after
 //! the faults of a round have ended. The times are those of `docs/failures.md`.
 
-use super::{Invariant, Violation, commands, connections, features, floating_ip};
+use super::{Invariant, Violation, commands, connections, features, floating_ip, lifecycle};
 use crate::faults::history::{History, Observation, Register, Resources, State};
 use crate::faults::rules::{CERTIFICATE_LIFETIME, CONNECTION_LIMIT};
 use crate::faults::step::Fault;
@@ -47,6 +47,7 @@ pub(in crate::faults) fn progress(history: &History, now: f64) -> Progress {
             problems.push((deadline, violation));
         }
     }
+    problems.extend(lifecycle::find_unrecovered(history, healed));
     let mut require = |is_met: bool, deadline, invariant, message: &str| {
         if !is_met {
             problems.push((deadline, Violation(invariant, message.into())));
@@ -69,9 +70,9 @@ pub(in crate::faults) fn progress(history: &History, now: f64) -> Progress {
     if overdue.is_empty() { Progress::Waiting } else { Progress::Overdue(overdue) }
 }
 
-/// The violation of a node that serves the current rules, but cannot change them.
-pub(in crate::faults) fn cannot_apply(node: usize) -> Violation {
-    Violation(Invariant::Recovery, format!("`apply --dry-run` keeps failing on n{node}"))
+/// The violation of a node that seems to have recovered, but cannot run a command.
+pub(in crate::faults) fn command_fails(command: &str, node: usize) -> Violation {
+    Violation(Invariant::Recovery, format!("`{command}` keeps failing on n{node}"))
 }
 
 /// Checks that a running node keeps its backends through upgrades, applies and DNS outages.

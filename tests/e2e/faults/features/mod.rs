@@ -1,5 +1,5 @@
 //! The features that `FAULT_ALL_FEATURES=1` adds: upstreams, discovery, zones, HTTP/3, mirroring,
-//! tracing and `tail`.
+//! tracing and `tail`. The servers and rules here also serve the module `lifecycle`.
 
 pub(super) mod clients;
 pub(super) mod record;
@@ -9,11 +9,11 @@ use std::process::Command;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use self::record::{Deliveries, Sink};
-use super::setting;
+use super::{lifecycle, setting};
 use crate::acme::TIMEOUT;
 use crate::harness::run;
 use crate::harness::server::{Server, temp_dir};
@@ -21,6 +21,9 @@ use crate::harness::server::{Server, temp_dir};
 /// The Consul service has one instance, which alternates between these ports.
 pub(super) const INSTANCE_PORTS: [u16; 2] = [8083, 8084];
 pub(super) const MIRROR_PORT: u16 = 8085;
+pub(super) const WEBHOOK_PORT: u16 = 8086;
+/// The backends of the `active_standby` rule.
+pub(super) const STANDBY_PORTS: [u16; 3] = [8087, 8088, 8089];
 pub(super) const COLLECTOR_PORT: u16 = 4318;
 pub(super) const CONSUL_PORT: u16 = 8500;
 const RULE_PORT: u16 = 8001;
@@ -74,6 +77,11 @@ impl Features {
         run(&mut curl, TIMEOUT);
     }
 
+    /// Returns the messages that the webhook has received since the last call, without repetitions.
+    pub(super) fn take_messages(&self) -> Vec<Value> {
+        std::mem::take(&mut self.deliveries.lock().messages)
+    }
+
     /// Continues a node's configuration, which must end with the `cluster` section.
     pub(super) fn node_settings(&self, node: usize) -> String {
         let (ip, zone) = (&self.ip, node % 2);
@@ -84,14 +92,15 @@ impl Features {
     }
 
     /// Continues the list of shared rules.
-    pub(super) fn rules(&self) -> String {
-        let ip = &self.ip;
+    pub(super) fn rules(&self, version: u32) -> String {
+        let (ip, lifecycle) = (&self.ip, lifecycle::rules(&self.ip, version));
         format!(
             "  - name: features
     listen: 0.0.0.0:{RULE_PORT}
     protocol: http
     upstream: discovered
     mirror: {{ upstream: shadow, timeout: 2s }}
+{lifecycle}notify: [{{ url: 'http://{ip}:{WEBHOOK_PORT}/', after: 3s }}]
 upstreams:
   - name: discovered
     backends: [{{ consul: app }}]

@@ -1,10 +1,11 @@
 //! The results of probes. A probe's path names its node and start time, so it can be recognized in
 //! a mirrored request, a span or a line of `tail`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use regex::Regex;
+use serde_json::Value;
 
 /// The bearer token and the cookie of every probe.
 pub(super) const CREDENTIAL: &str = "credential-of-a-probe";
@@ -42,6 +43,9 @@ pub(in crate::faults) struct FeatureSample {
 pub(super) struct Deliveries {
     latest: BTreeMap<(Sink, usize), f64>,
     pub(super) leak: Option<Sink>,
+    /// The webhook's messages that are not in the history yet.
+    pub(super) messages: Vec<Value>,
+    message_ids: BTreeSet<String>,
 }
 
 impl Deliveries {
@@ -52,6 +56,13 @@ impl Deliveries {
         }
         if message.contains(CREDENTIAL) {
             self.leak = Some(sink);
+        }
+    }
+
+    /// Messages arrive at least once, so the receiver ignores an ID that it knows.
+    pub(super) fn record_message(&mut self, id: String, message: Value) {
+        if self.message_ids.insert(id) {
+            self.messages.push(message);
         }
     }
 

@@ -1,4 +1,4 @@
-//! The service's instances, the mirror and the OTLP collector.
+//! The service's instances, the standby backends, the mirror, the OTLP collector and the webhook.
 
 use std::sync::Arc;
 
@@ -13,12 +13,13 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
 use super::record::{Deliveries, Sink};
-use super::{COLLECTOR_PORT, INSTANCE_PORTS, MIRROR_PORT};
+use super::{COLLECTOR_PORT, INSTANCE_PORTS, MIRROR_PORT, STANDBY_PORTS, WEBHOOK_PORT};
 
 /// The servers stop when the result is dropped.
 pub(super) fn start(deliveries: &Arc<Mutex<Deliveries>>) -> Runtime {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_io().build().unwrap();
-    for port in INSTANCE_PORTS.into_iter().chain([MIRROR_PORT, COLLECTOR_PORT]) {
+    let receivers = [MIRROR_PORT, COLLECTOR_PORT, WEBHOOK_PORT];
+    for port in INSTANCE_PORTS.into_iter().chain(STANDBY_PORTS).chain(receivers) {
         let listener = runtime.block_on(TcpListener::bind(("0.0.0.0", port))).unwrap();
         runtime.spawn(serve(listener, port, Arc::clone(deliveries)));
     }
@@ -48,6 +49,10 @@ async fn respond(
     }
     if port == MIRROR_PORT {
         deliveries.lock().record(Sink::Mirror, &format!("{request:?}"));
+    } else if port == WEBHOOK_PORT {
+        let id = request.headers()["webhook-id"].to_str().unwrap().to_owned();
+        let body = request.into_body().collect().await?.to_bytes();
+        deliveries.lock().record_message(id, serde_json::from_slice(&body).unwrap());
     }
     Ok(Response::new(port.to_string()))
 }

@@ -3,6 +3,8 @@
 //! Independent random steps rarely overlap in interesting ways. Each round therefore starts from a
 //! theme, a combination that stresses one mechanism, and adds random faults and commands to it.
 
+mod lifecycle;
+
 use std::mem::discriminant;
 use std::time::Duration;
 
@@ -37,7 +39,12 @@ pub(super) struct Round {
 
 impl Schedule {
     /// A longer schedule starts with the rounds of a shorter one.
-    pub(super) fn generate(seed: u64, size: usize, duration: Duration) -> Schedule {
+    pub(super) fn generate(
+        seed: u64,
+        size: usize,
+        duration: Duration,
+        has_all_features: bool,
+    ) -> Schedule {
         let mut rng = StdRng::seed_from_u64(seed.rotate_left(8) ^ size as u64);
         let has_gossip_network = rng.random_bool(0.5);
         // A slow leak shows only in a process that is never replaced.
@@ -47,16 +54,30 @@ impl Schedule {
             if themes.is_empty() {
                 themes = THEMES.to_vec();
                 themes.shuffle(&mut rng);
+                // These themes come first, so that a short run has all of them.
+                if has_all_features {
+                    themes.extend(lifecycle::THEMES);
+                    themes[THEMES.len()..].shuffle(&mut rng);
+                }
             }
             let mut nodes: Vec<_> = (0..size).collect();
             nodes.shuffle(&mut rng);
             let rng = StdRng::seed_from_u64(rng.random());
-            let mut builder = Builder { rng, nodes, survivor, round: Round::default() };
+            let mut builder = Builder {
+                rng,
+                nodes,
+                survivor,
+                allows_random_faults: true,
+                round: Round::default(),
+            };
             builder.run(0, 0, Operation::MoveIp);
             if number.is_multiple_of(REBOOT_INTERVAL) {
                 builder.site_reboot();
             } else {
                 themes.pop().unwrap()(&mut builder);
+            }
+            if has_all_features {
+                builder.add_random_lifecycle_steps();
             }
             builder.add_random_steps();
             builder.round.steps.sort_by_key(|step| step.at);
@@ -88,6 +109,8 @@ struct Builder {
     rng: StdRng,
     nodes: Vec<usize>,
     survivor: Option<usize>,
+    /// False if the theme tests a guarantee that applies only to an otherwise healthy cluster.
+    allows_random_faults: bool,
     round: Round,
 }
 
@@ -214,7 +237,9 @@ impl Builder {
             let fault = self.pick(&[&of_host[..], &of_network, &of_service].concat());
             let (at, length) =
                 (self.rng.random_range(1000..7000), self.rng.random_range(500..6000));
-            self.inject(at, role, fault, length);
+            if self.allows_random_faults {
+                self.inject(at, role, fault, length);
+            }
         }
         for operation in [Apply, ToggleBans, SetWeight, Purge, ResetQuota, Renew, Reload, Upgrade] {
             if self.rng.random_bool(0.5) {
@@ -232,13 +257,15 @@ impl Builder {
                 discriminant(&fault) == discriminant(&other) || fault.halts() && other.halts();
             // Losing the disks of most voters, or of the last one, would need `apply --force`.
             let loses_quorum =
-                |a: Fault, b: Fault| a.erases_disk() && (b.erases_disk() || b == Fault::Stop);
-            node == other_node && is_same_kind
+                |a: Fault, b: Fault| a.erases_disk() && (b.erases_disk() || b.is_graceful_stop());
+            node == other_node && (is_same_kind || lifecycle::conflicts(fault, other))
                 || loses_quorum(fault, other)
                 || loses_quorum(other, fault)
         };
         let ends_survivor = fault.restarts() && self.survivor == Some(node);
-        if !ends_survivor && !self.round.faults().any(conflicts) {
+        // The test could not tell which gossip key to give to a node that has lost its own.
+        let loses_key = fault.erases_disk() && self.round.has(Operation::RotateKeys);
+        if !ends_survivor && !loses_key && !self.round.faults().any(conflicts) {
             self.push(at, node, Action::Inject(fault, Duration::from_millis(length)));
         }
     }
@@ -248,8 +275,11 @@ impl Builder {
         let is_allowed = match operation {
             Operation::Upgrade => self.survivor != Some(node),
             // Partitioned nodes with wrong clocks cannot know which of two overrides is later.
-            Operation::ToggleBans | Operation::SetWeight => {
-                self.round.steps.iter().all(|step| step.action != action)
+            Operation::ToggleBans | Operation::SetWeight | Operation::RevertEdit => {
+                !self.round.has(operation)
+            }
+            Operation::RotateKeys => {
+                !self.round.has(operation) && !self.round.faults().any(|(_, f)| f.erases_disk())
             }
             _ => true,
         };
@@ -280,6 +310,10 @@ impl Round {
         });
         faults.chain(self.lasting)
     }
+
+    fn has(&self, operation: Operation) -> bool {
+        self.steps.iter().any(|step| step.action == Action::Run(operation))
+    }
 }
 
 mod tests {
@@ -290,14 +324,16 @@ mod tests {
 
     #[test]
     fn seed_determines_the_rounds_whatever_the_duration() {
-        let rounds = |seed, count| Schedule::generate(seed, 3, ROUND * count).rounds;
+        let rounds = |seed, count| Schedule::generate(seed, 3, ROUND * count, false).rounds;
         assert_eq!(rounds(7, 5), rounds(7, 30)[..5]);
         assert_ne!(rounds(7, 5), rounds(9, 5));
     }
 
     #[test]
     fn round_halts_a_node_at_most_once_and_erases_at_most_one_disk() {
-        for round in Schedule::generate(1, 2, ROUND * 500).rounds {
+        let rounds =
+            |has_all_features| Schedule::generate(1, 2, ROUND * 500, has_all_features).rounds;
+        for round in [false, true].into_iter().flat_map(rounds) {
             assert!(round.faults().filter(|(node, fault)| *node == 0 && fault.halts()).count() < 2);
             assert!(round.faults().filter(|(_, fault)| fault.erases_disk()).count() < 2);
         }
@@ -312,7 +348,8 @@ mod tests {
     fn contains_every_step(seed: u64) -> bool {
         let (mut faults, mut operations) = (HashSet::new(), HashSet::new());
         for size in DEFAULT_SIZES {
-            let schedule = Schedule::generate(seed, size, Duration::from_secs(DEFAULT_SECONDS));
+            let schedule =
+                Schedule::generate(seed, size, Duration::from_secs(DEFAULT_SECONDS), false);
             for step in schedule.rounds.iter().flat_map(|round| &round.steps) {
                 match step.action {
                     Action::Inject(fault, _) => faults.insert(discriminant(&fault)),
