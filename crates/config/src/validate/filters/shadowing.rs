@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use tidegate_http::route::{Bypass, MatchPlan, PathPattern, bypasses};
 use tidegate_proxy::http::{Protections, match_plans};
-use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RoutePlan};
+use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteAction, RoutePlan};
 
 use super::{Diagnostics, RouteRecord, exceptions};
 use crate::error::quote;
@@ -71,10 +71,10 @@ fn is_other_spelling(route: &RoutePlan) -> bool {
         || matches!(&route.matches.paths[..], [PathMatch::Regex(text)] if text.contains("(?:/|%2F|$)"))
 }
 
-/// Whether a route is the `-encoded` copy that `tidegate import` adds for an exact path.
-fn is_copy_of_exact_path(route: &RoutePlan) -> bool {
-    let [PathMatch::Regex(text)] = &route.matches.paths[..] else { return false };
-    text.contains(r"/\.?%2F(?:\.?(?:/|%2F|$))*") && text.ends_with(")$")
+/// Whether `tidegate import` added a route to reject the spellings that later routes would misread.
+/// Earlier routes are meant to take requests from it.
+fn rejects_spellings(route: &RoutePlan) -> bool {
+    matches!(route.action, RouteAction::Respond { status: 400, .. }) && is_other_spelling(route)
 }
 
 fn is_shorter_prefix(path: &PathPattern, len: usize) -> bool {
@@ -93,13 +93,11 @@ fn bypassed_protections(
 ) -> Vec<Shadowing> {
     let by_route = Protections::of_routes(http);
     let by_plan: Vec<_> = route_indexes.iter().map(|index| &by_route[*index]).collect();
-    let is_protected = |plan: usize| !by_plan[plan].is_empty();
+    let is_protected = |plan: usize| {
+        !by_plan[plan].is_empty() && !rejects_spellings(&http.routes[route_indexes[plan]])
+    };
     let is_weaker = |winner: usize, protected: usize| {
-        // An imported `/\.` also matches `/.%2Frobots.txt`, which is only a spelling of the exact path.
-        // The route for the exact path itself is still checked.
-        let is_spelling = is_copy_of_exact_path(&http.routes[route_indexes[winner]])
-            && is_other_spelling(&http.routes[route_indexes[protected]]);
-        !is_spelling && by_plan[protected].missing_from(by_plan[winner]).is_some()
+        by_plan[protected].missing_from(by_plan[winner]).is_some()
     };
     let mut found = Vec::new();
     for Bypass { protected, winner, example } in bypasses(plans, is_protected, is_weaker) {

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::LazyLock;
 
 use super::path_search::{PathSearch, TooComplex};
 use super::shadowed::{WildcardPorts, host_on_shared_port, overlaps};
@@ -30,6 +31,12 @@ const ARBITRARY_PAGES: [&str; 8] = [
     "any-1/path_2",
     "anypage/anypage/anypage",
 ];
+
+/// Paths such as `/./a` and `/.%2Fa`, which are spellings of `/a`. An expression for hidden files
+/// matches them by accident. Normalization or the ambiguity check keeps them from bypassing a route.
+static HIDDEN_DOT: LazyLock<PathPattern> = LazyLock::new(|| {
+    PathPattern::regex(r"(?:/|%2F)\.(?:/|%2F|$)").expect("the expression is valid")
+});
 
 /// A protected route that loses requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,6 +162,10 @@ impl Analysis<'_> {
             // The result does not depend on the path, so it is checked only in the first round.
             if excluded.is_empty() && self.is_exception(winner, protected)? {
                 break;
+            }
+            if matches(&HIDDEN_DOT, &path) {
+                excluded.push(&*HIDDEN_DOT);
+                continue;
             }
             // A third route may take these requests before the winner does.
             let shared = shared_conditions(plan, other);
