@@ -6,6 +6,7 @@ use ipnet::IpNet;
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::{Value, json};
 
+use crate::directive::is_listed;
 use crate::{values, yaml};
 
 /// A regular expression that tidegate accepts.
@@ -126,6 +127,11 @@ impl Pattern {
         }
     }
 
+    /// Returns text with which every value that matches both patterns starts, apart from its case.
+    pub(crate) fn shared_start<'a>(&'a self, other: &'a Pattern) -> &'a str {
+        std::cmp::max_by_key(self.start().0, other.start().0, |start| start.len())
+    }
+
     /// Returns text with which every match starts, and whether its case is ignored.
     fn start(&self) -> (&str, bool) {
         match self {
@@ -221,6 +227,12 @@ impl Matcher {
     }
 }
 
+/// Whether tidegate hides the lowercase header `name` from routes if the peer is not trusted.
+pub(crate) fn requires_trusted_proxy(name: &str) -> bool {
+    let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    is_listed("x-forwarded-* forwarded x-real-ip client-cert client-cert-chain", &name)
+}
+
 /// Escapes text for use outside a character class.
 pub(crate) fn escape(text: &str) -> String {
     regex::escape(text).replace("\\-", "-")
@@ -248,7 +260,7 @@ fn literal_start(regex: &str) -> &str {
 }
 
 /// Whether `regex` may have a `|` outside all groups.
-fn has_outer_alternatives(regex: &str) -> bool {
+pub(crate) fn has_outer_alternatives(regex: &str) -> bool {
     // Counting is unreliable if a parenthesis can be a literal.
     let mut classes = regex.split('[').skip(1).filter_map(|rest| rest.split(']').next());
     if regex.contains("\\(")

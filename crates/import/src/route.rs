@@ -35,6 +35,16 @@ impl Route {
             || ["auth", "access", LIMITS].iter().any(|key| !self.settings[key].is_null())
     }
 
+    /// Whether the route leads to the kept nginx. `nginx` has the settings of such a route.
+    pub(crate) fn is_kept(&self, nginx: Option<&Value>) -> bool {
+        nginx.is_some_and(|nginx| self.settings["upstream"] == nginx["upstream"])
+    }
+
+    /// Whether the route forwards requests to a backend other than the kept nginx.
+    pub(crate) fn is_direct(&self, nginx: Option<&Value>) -> bool {
+        !self.settings["upstream"].is_null() && !self.is_kept(nginx)
+    }
+
     pub(crate) fn catch_all(settings: Value) -> Route {
         Route { matcher: Matcher::default(), settings }
     }

@@ -3,9 +3,9 @@
 //! nginx decodes a path, merges its slashes and resolves its dot segments before it selects a
 //! location. tidegate matches a path in which `%2F`, `%20` and similar escapes remain.
 
-use regex::bytes::RegexBuilder;
+use regex::bytes::{Regex, RegexBuilder};
 
-use crate::matcher::{Pattern, escape};
+use crate::matcher::{Pattern, escape, has_outer_alternatives};
 
 /// The key that marks a route which must also match the encoded spellings of its paths.
 pub(crate) const MARK: &str = "# spellings";
@@ -21,7 +21,7 @@ pub(crate) fn all(pattern: &Pattern) -> String {
     let regex = pattern.to_regex();
     let (flag, regex) = regex.split_at(if regex.starts_with("(?i)") { 4 } else { 0 });
     let adapted = adapt(regex);
-    if ["^", "/", "\\."].iter().any(|start| regex.starts_with(start)) {
+    if !can_start_in_escape(regex) {
         return format!("{flag}{adapted}");
     }
     // The match must not start within an escape.
@@ -66,8 +66,8 @@ pub(crate) fn widen_if_inexact(pattern: &Pattern) -> Option<Pattern> {
     (wider != regex).then(|| Pattern::regex(&wider, false).unwrap_or_default())
 }
 
-/// Whether `pattern` has a wildcard or a class that would miss the escape of a character that it
-/// matches. `.*` and `.+` match every escape as it is written.
+/// Whether `pattern` can miss a path because of an escape other than `%2F`. `.*` and `.+` match every
+/// escape as it is written, unlike other wildcards, classes and word boundaries.
 pub(crate) fn misses_escapes(pattern: &Pattern) -> bool {
     let Pattern::Regex(_) = pattern else { return false };
     let regex = pattern.to_regex();
@@ -78,7 +78,50 @@ pub(crate) fn misses_escapes(pattern: &Pattern) -> bool {
             return true;
         }
     }
-    false
+    widen_if_inexact(pattern).is_some()
+}
+
+/// Whether `pattern` can take an escape for three characters, and so match too many paths. For example,
+/// `\d+\.png` matches `/a%20.png`, and `[^?]+` matches `%3F`.
+pub(crate) fn splits_escapes(pattern: &Pattern) -> bool {
+    let Pattern::Regex(_) = pattern else { return false };
+    let regex = pattern.to_regex();
+    let tokens: Vec<_> = tokens(&regex).filter(|token| !matches!(*token, "(" | ")")).collect();
+    let splits = |(index, token): (usize, &&str)| match tokens[index..] {
+        // These wildcards take complete escapes if the next character cannot be part of one.
+        ["." | "[^/]", "*" | "+"] | ["." | "[^/]", "*" | "+", "/" | "\\." | "$", ..] => false,
+        _ => class_matches(token, b'%'),
+    };
+    can_start_in_escape(regex.trim_start_matches("(?i)")) || tokens.iter().enumerate().any(splits)
+}
+
+/// Whether a match of [`all`] can depend on an empty or `.` segment, which nginx removes.
+pub(crate) fn can_match_empty_segment(pattern: &Pattern) -> bool {
+    let regex = pattern.to_regex().replace(FINAL_NEWLINE, "");
+    // A final `.*` also matches without the segment.
+    let regex = regex.trim_end_matches(['$', ')']).trim_end_matches(".*").trim_end_matches('(');
+    let can_take_segment = |token: &str| match token {
+        "\\." | "\\/" => false,
+        _ => token == "*" || class_matches(token, b'.') || class_matches(token, b'/'),
+    };
+    regex.ends_with("\\.") || regex.contains(")?/") || tokens(regex).any(can_take_segment)
+}
+
+/// Returns a pattern for the paths that start with a spelling of `start`, and have an empty or `.`
+/// segment. An embedded URL such as `https:%2F%2Fa` does not count.
+pub(crate) fn with_empty_segment(start: &str) -> Pattern {
+    const SEGMENT: &str = r"(?:/|%2F)(?:\.?(?:/|%2F)|\.$)";
+    let start = if start.is_empty() { "/" } else { start };
+    let spelled = |text: &str| adapt(&escape(text));
+    let mut alternatives = Vec::new();
+    for (index, _) in start.match_indices('/') {
+        let (before, after) = (spelled(&start[..index]), spelled(&start[index + 1..]));
+        alternatives.push(format!("{before}{SEGMENT}{EMPTY_SEGMENT}*{after}"));
+    }
+    alternatives.push(format!("{}(?:.*[^:])?{SEGMENT}", spelled(start)));
+    // A shorter start keeps the expression within its size limit.
+    Pattern::regex(&format!("^(?:{})", alternatives.join("|")), true)
+        .unwrap_or_else(|| with_empty_segment("/"))
 }
 
 /// Percent-encodes a decoded path as tidegate compares it.
@@ -103,6 +146,30 @@ pub(crate) fn tokens(mut regex: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+/// Whether a match of `regex` could start at a hexadecimal digit of an escape.
+fn can_start_in_escape(regex: &str) -> bool {
+    let has_safe_start = |regex: &str| {
+        ["^", "/", "\\/", "\\.", ".*", "(^|/)"].iter().any(|start| regex.starts_with(start))
+    };
+    if has_outer_alternatives(regex) {
+        !regex.split('|').all(has_safe_start)
+    } else {
+        !has_safe_start(regex)
+    }
+}
+
+/// Compiles `token` if it is a wildcard, a class or an escaped character.
+fn class(token: &str) -> Option<Regex> {
+    if !token.starts_with(['.', '[', '\\']) {
+        return None;
+    }
+    RegexBuilder::new(&format!("^{token}$")).unicode(false).build().ok()
+}
+
+fn class_matches(token: &str, byte: u8) -> bool {
+    class(token).is_some_and(|class| class.is_match(&[byte]))
+}
+
 /// Adapts the slashes, classes and end anchors of `regex`.
 fn adapt(regex: &str) -> String {
     let mut adapted = String::new();
@@ -124,10 +191,7 @@ fn adapt(regex: &str) -> String {
 
 /// Makes a class treat each escape as one character. Returns `None` if `token` needs no change.
 fn class_with_escapes(token: &str, is_repeated: bool) -> Option<String> {
-    if !token.starts_with(['.', '[', '\\']) || token == "\\." {
-        return None;
-    }
-    let class = RegexBuilder::new(&format!("^{token}$")).unicode(false).build().ok()?;
+    let class = class(token)?;
     let (mut escapes, mut full_rows) = (Vec::new(), Vec::new());
     for high in 0..16_u8 {
         let lows: Vec<u8> = (0..16_u8).filter(|low| class.is_match(&[high * 16 + low])).collect();
@@ -227,6 +291,32 @@ mod tests {
         ] {
             let wider = widen_if_inexact(&Pattern::regex(regex, false).unwrap()).unwrap();
             assert!(Pattern::regex(&all(&wider), false).unwrap().matches(path), "{regex}");
+        }
+    }
+
+    #[test]
+    fn only_some_expressions_split_escapes() {
+        for (regex, splits) in [
+            (r"(?i)\.(css|js)$", false),
+            (r"^/a/[^/]+/(.*)$", false),
+            (r"^/a/.+\.png$", false),
+            (r"\d+\.png$", true),
+            (r"\.png$|css$", true),
+            (r"^/a/.*0$", true),
+            (r"^/a/[^?]+$", true),
+        ] {
+            assert_eq!(splits_escapes(&Pattern::regex(regex, false).unwrap()), splits, "{regex}");
+        }
+    }
+
+    #[test]
+    fn empty_segments_are_found_within_and_after_the_start() {
+        let pattern = with_empty_segment("/a/b");
+        for path in ["/.%2Fa/b", "/a/%2Fb", "/a%2Fbc%2F%2Fd", "/a/b/c%2F."] {
+            assert!(pattern.matches(path), "{path}");
+        }
+        for path in ["/a/b", "/a%2Fb/c%2Fd", "/a/b%2F.c", "/a/c/%2F", "/a/b/https:%2F%2Fc"] {
+            assert!(!pattern.matches(path), "{path}");
         }
     }
 

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use super::rate_limit::Excess;
 use super::section::Section;
 use super::statuses;
-use crate::directive::{Directive, Finding, is_listed};
-use crate::matcher::{Matcher, Pattern, escape, is_plain_path};
+use crate::directive::{Directive, Finding};
+use crate::matcher::{Matcher, Pattern, escape, is_plain_path, requires_trusted_proxy};
 use crate::output::Output;
 use crate::values;
 
@@ -175,12 +175,6 @@ fn test(words: &[&str], line: &Directive) -> Condition {
         Some(condition) => condition,
         None => Condition::Untranslated(line.unsupported("match")),
     }
-}
-
-/// Whether tidegate hides the lowercase header `name` from routes if the peer is not trusted.
-fn requires_trusted_proxy(name: &str) -> bool {
-    let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    is_listed("x-forwarded-* forwarded x-real-ip client-cert client-cert-chain", &name)
 }
 
 /// Parses an ACL test such as `path_beg -i /api`, which consists of a sample fetch, flags and

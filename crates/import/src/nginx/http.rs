@@ -10,11 +10,10 @@ use super::kept::{self, Kept};
 use super::locations::{self, Location};
 use super::scope::Scope;
 use super::variables::Site;
-use super::{certbot, differences, listener, routes, script};
+use super::{certbot, differences, encoded_routes, listener, routes, script};
 use crate::directive::{Directive, Finding};
 use crate::output::{Findings, Output};
-use crate::route::Route;
-use crate::{sites, spellings, values};
+use crate::{sites, values};
 
 struct Server<'a> {
     /// The position among the servers of the `http` block.
@@ -193,29 +192,28 @@ impl Translator<'_> {
             .collect();
         let nginx =
             if server.can_be_kept { self.kept.route(origin, scope, self.output) } else { None };
-        let mut translator = routes::Translator {
-            site,
-            pages,
-            locations,
-            nginx: nginx.as_ref(),
-            output: self.output,
-        };
-        let mut routes = translator.routes(scope);
-        let is_direct = kept::has_direct_route(&routes, nginx.as_ref().unwrap_or(&Value::Null));
+        let nginx = nginx.as_ref();
+        let mut routes =
+            routes::Translator { site, pages, locations, nginx, output: self.output }.routes(scope);
+        let is_direct = kept::has_direct_route(&routes, nginx);
         self.has_direct_backends |= is_direct;
-        if let Some(nginx) = nginx
-            && routes.iter().any(|route| route.settings["upstream"] == nginx["upstream"])
-        {
+        // The operator can later move a proxied location from nginx to tidegate.
+        if is_direct || scope.block.tree().iter().any(|inner| inner.name == "proxy_pass") {
+            encoded_routes::mark(&mut routes, nginx, scope.block, self.output);
+            let restricted = locations::restricted_paths(scope, locations);
+            encoded_routes::reject_empty_segments(
+                &mut routes,
+                &restricted,
+                nginx,
+                scope.block,
+                self.output,
+            );
+        }
+        if routes.iter().any(|route| route.is_kept(nginx)) {
             self.kept.keep(server.index, origin);
-            // The operator can later move a proxied location from nginx to tidegate.
-            if is_direct || scope.block.tree().iter().any(|inner| inner.name == "proxy_pass") {
-                kept::mark_spellings(&mut routes, &nginx, scope.block, self.output);
-            }
             if !is_direct && differences::has_backends(scope.block) {
                 self.output.note(scope.block.finding(kept::ALL_PROXYING));
             }
-        } else {
-            protect_spellings(&mut routes, scope.block, self.output);
         }
         if site.port == 80
             && self.certbot_names.contains(site.host)
@@ -299,21 +297,4 @@ fn host_patterns(name: &str) -> Option<Vec<String>> {
         return values::is_host_name(domain).then(|| vec![domain.to_owned(), format!("*{name}")]);
     }
     values::is_host_name(name.strip_prefix("*.").unwrap_or(name)).then(|| vec![name.to_owned()])
-}
-
-/// Makes the restricted routes of a server without kept locations match their encoded paths too.
-fn protect_spellings(routes: &mut [Route], server: &Directive, output: &mut Output) {
-    for route in routes.iter_mut().filter(|route| route.is_protected()) {
-        if let Some(wider) = spellings::widen_if_inexact(&route.matcher.path) {
-            output.report(server.finding(format!(
-                "the word boundaries in `{}` cannot be matched in encoded paths, so its restricted \
-                 route takes all requests that match without them",
-                route.matcher.path.to_regex()
-            )));
-            route.matcher.path = wider;
-        }
-        if spellings::misses_escapes(&route.matcher.path) {
-            route.settings[spellings::MARK] = true.into();
-        }
-    }
 }

@@ -11,10 +11,9 @@ use serde_json::{Value, json};
 use super::scope::Scope;
 use super::{catalog, front_proxy, headers};
 use crate::directive::{Directive, Finding, is_listed};
-use crate::matcher::Pattern;
 use crate::output::Output;
 use crate::route::Route;
-use crate::{spellings, values};
+use crate::values;
 
 /// The header in which nginx receives the client's address.
 pub(super) const CLIENT_HEADER: &str = "X-Real-IP";
@@ -129,68 +128,11 @@ impl Origin {
 }
 
 /// Whether a request can reach a backend other than `nginx` through one of `routes`.
-pub(super) fn has_direct_route(routes: &[Route], nginx: &Value) -> bool {
+pub(super) fn has_direct_route(routes: &[Route], nginx: Option<&Value>) -> bool {
     routes.iter().enumerate().any(|(index, route)| {
-        is_direct(&route.settings, nginx)
+        route.is_direct(nginx)
             && !routes[..index].iter().any(|earlier| earlier.matcher.covers(&route.matcher))
     })
-}
-
-/// Whether a route with these settings forwards requests to a backend other than `nginx`.
-fn is_direct(settings: &Value, nginx: &Value) -> bool {
-    !settings["upstream"].is_null() && settings["upstream"] != nginx["upstream"]
-}
-
-/// Marks the routes whose encoded spellings, such as `/admin%2Fa`, would reach the wrong proxy. Such a
-/// request would skip either nginx's restrictions or the later edits of tidegate's routes.
-///
-/// If a route's spellings cannot be matched exactly, a wider route lets nginx select the location.
-pub(super) fn mark_spellings(
-    routes: &mut [Route],
-    nginx: &Value,
-    server: &Directive,
-    output: &mut Output,
-) {
-    for index in (0..routes.len()).rev() {
-        if !needs_spellings(&routes[index], &routes[index + 1..], nginx) {
-            continue;
-        }
-        let route = &mut routes[index];
-        if let Some(wider) = spellings::widen_if_inexact(&route.matcher.path) {
-            let note = format!(
-                "the word boundaries in `{}` cannot be matched in encoded paths, so nginx receives \
-                 all requests that match without them; these requests skip your edits of other routes",
-                route.matcher.path.to_regex()
-            );
-            output.note(server.finding(note));
-            route.matcher.path = wider;
-            *route = Route::new(route.matcher.clone(), nginx.clone(), &server.position);
-        }
-        route.settings[spellings::MARK] = true.into();
-    }
-}
-
-/// Whether an encoded spelling of `route` could reach the wrong proxy through one of the `later` routes.
-/// Routes to nginx count too, because the operator can give them a backend after the import.
-fn needs_spellings(route: &Route, later: &[Route], nginx: &Value) -> bool {
-    let path = &route.matcher.path;
-    if *path == Pattern::Any || path.is_catch_all_regex() {
-        return false;
-    }
-    // The ambiguity check covers all spellings of an exact path.
-    let is_exact = matches!(path, Pattern::Exact(_));
-    if route.is_protected() && !is_exact {
-        return true;
-    }
-    let is_kept = |route: &Route| route.settings["upstream"] == nginx["upstream"];
-    let mut rivals = later.iter().filter(|other| !other.matcher.path.excludes(path));
-    if is_kept(route) {
-        rivals.next().is_some()
-    } else if is_direct(&route.settings, nginx) {
-        rivals.any(|other| is_kept(other) || other.settings[spellings::MARK] == true)
-    } else {
-        !is_exact && rivals.any(|other| !other.settings["upstream"].is_null())
-    }
 }
 
 /// Finds a directive in `tree` that would work differently behind tidegate, or cannot be copied.

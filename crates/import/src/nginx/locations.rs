@@ -7,7 +7,7 @@ use super::catalog::{Context, is_page};
 use super::encoding::{for_encoded_paths, has_encoded_class, has_space_or_percent};
 use super::proxy::pass_directive;
 use super::scope::Scope;
-use crate::directive::Directive;
+use crate::directive::{Directive, is_listed};
 use crate::matcher::{Pattern, is_plain_path};
 use crate::output::Output;
 use crate::{priority, spellings};
@@ -56,6 +56,19 @@ pub(super) fn collect<'a>(server: &mut Scope<'a>, output: &mut Output) -> Vec<Lo
         _ => (location.stage, Reverse(0)),
     });
     locations
+}
+
+/// Lists the paths of the locations that may reject requests, and of the server's fallback if it may.
+pub(super) fn restricted_paths<'a>(
+    server: &Scope<'_>,
+    locations: &'a [Location<'_>],
+) -> Vec<&'a Pattern> {
+    let restricted = locations.iter().filter(|location| may_restrict(&location.scope));
+    let mut paths: Vec<_> = restricted.map(|location| &location.path).collect();
+    if may_restrict(server) {
+        paths.push(&Pattern::Any);
+    }
+    paths
 }
 
 /// Blocks the regex locations that would take requests from a nested regex, which nginx tries first.
@@ -213,12 +226,11 @@ fn add_locations<'a>(
     }
 }
 
-/// Whether a location may reject requests that another location would serve.
+/// Whether a block may reject requests that another location would serve.
 fn may_restrict(scope: &Scope<'_>) -> bool {
-    const GUARDS: [&str; 7] =
-        ["allow", "deny", "auth_basic", "limit_req", "internal", "return", "if"];
     scope.blocker.is_some()
-        || scope.block.block.iter().any(|inner| GUARDS.contains(&inner.name.as_str()))
+        || ["allow", "auth_basic", "limit_req"].iter().any(|name| scope.get(name).is_some())
+        || scope.block.block.iter().any(|inner| is_listed("internal return if", &inner.name))
 }
 
 /// Returns a pattern that matches at least the paths of a location that cannot be translated.
@@ -234,7 +246,7 @@ fn wider_pattern(text: &str, stage: Stage) -> Pattern {
     // Cutting off a negative lookahead and the text after it can only add matches.
     match text.split_once("(?!") {
         Some((start, _)) if !text.contains(['|', ' ', '%']) => {
-            Pattern::regex(start, true).unwrap_or_default()
+            Pattern::regex(&for_encoded_paths(start, false), true).unwrap_or_default()
         }
         _ => Pattern::Any,
     }

@@ -5,6 +5,7 @@ mod catalog;
 mod certbot;
 mod content_type;
 mod differences;
+mod encoded_routes;
 mod encoding;
 mod error_pages;
 mod failover;

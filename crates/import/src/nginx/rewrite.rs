@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::encoding::for_encoded_paths;
 use super::scope::Scope;
 use super::variables::{self, Site, Usage};
 use crate::directive::Directive;
@@ -105,6 +106,6 @@ fn rewrite_pattern(regex: &str, replacement: &str, path: &Pattern) -> Option<(Pa
     {
         regex.insert(0, '^');
     }
-    let pattern = Pattern::regex(&regex, false)?;
+    let pattern = Pattern::regex(&for_encoded_paths(&regex, false), false)?;
     path.covers(&pattern).then_some((pattern, replacement))
 }

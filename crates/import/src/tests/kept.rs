@@ -36,7 +36,7 @@ fn a_backend_that_depends_on_nginx_is_reached_only_through_nginx() {
         "location /files/ { internal; }",
         "location /files/ { location ~ pdf { internal; } }",
         "location @file { root /srv; }",
-        "limit_req_zone $http_key zone=a:1m rate=1r/s; limit_req zone=a;",
+        "limit_req_zone $cookie_key zone=a:1m rate=1r/s; limit_req zone=a;",
     ] {
         let Translation { yaml, findings, notes, .. } =
             keep(&format!("{line} location / {{ proxy_pass http://app; }}"));
@@ -134,5 +134,22 @@ fn nginx_evaluates_a_word_boundary_that_can_follow_an_escape() {
         ));
         assert_eq!(active(&yaml).contains("410"), is_exact, "{yaml}");
         assert_ne!(notes.concat().contains("word boundaries"), is_exact, "{notes:?}");
+    }
+}
+
+#[test]
+fn empty_segments_are_rejected_only_if_they_can_bypass_a_kept_restriction() {
+    for (regex, line, is_rejected) in [
+        ("^/a/[^/]+/b", "auth_request /c;", true),
+        ("^/a/[^/]+/b", "sub_filter a b;", false),
+        ("^/a/b/(.*)$", "auth_request /c;", false),
+        ("^/b/[^/]+/b", "auth_request /c;", false),
+        (r"\.(css|js)$", "auth_request /c;", false),
+    ] {
+        let Translation { yaml, notes, .. } = keep(&format!(
+            "location ~ {regex} {{ proxy_pass http://app; }} location /a/ {{ {line} proxy_pass http://app; }}"
+        ));
+        assert_eq!(active(&yaml).contains("respond: 400"), is_rejected, "{yaml}");
+        assert_eq!(notes.concat().contains("`empty-segments`"), is_rejected, "{notes:?}");
     }
 }

@@ -98,6 +98,34 @@ fn denied_hidden_files_cause_a_warning_only_if_a_location_exposes_them() {
     }
 }
 
+#[test]
+fn a_proxied_prefix_beside_denied_top_level_names_causes_no_warning() {
+    let directory = temp_dir();
+    let file = path_string(&directory.path().join("kept.conf"));
+    for prefix in ["/push/", "/push"] {
+        let site = format!(
+            r"root /srv; location ^~ /.well-known {{ try_files $uri =404; }}
+            location ^~ {prefix} {{ proxy_pass http://push; }}
+            location ~ ^/(?:\.|console) {{ return 404; }}
+            location ~ \.php(?:$|/) {{ fastcgi_pass php:9000; }}"
+        );
+        let output = import(&["nginx", "--keep-nginx", &file], &site);
+        let report = check(&String::from_utf8_lossy(&output.stdout));
+        assert!(!report.contains("warning:"), "{report}");
+    }
+}
+
+#[test]
+fn the_rejection_of_empty_segments_causes_no_warning() {
+    let directory = temp_dir();
+    let file = path_string(&directory.path().join("kept.conf"));
+    let site = "location ~ css$ { root /srv; } location ~ ^/a/.+/b { proxy_pass http://app; }
+        location /a/ { auth_request /c; proxy_pass http://app; }";
+    let yaml = String::from_utf8(import(&["nginx", "--keep-nginx", &file], site).stdout).unwrap();
+    let report = check(&yaml);
+    assert!(yaml.contains("respond: 400") && !report.contains("warning:"), "{yaml}{report}");
+}
+
 fn write_site(root: &Path) {
     for (name, content) in [
         ("index.php", SCRIPT),
