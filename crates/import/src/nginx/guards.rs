@@ -5,9 +5,16 @@ use serde_json::{Value, json};
 use super::scope::Scope;
 use super::upstream;
 use crate::directive::{Directive, Finding};
+use crate::matcher::{Pattern, requires_trusted_proxy};
 use crate::output::Output;
-use crate::route::LIMITS;
+use crate::route::{LIMITS, Route};
 use crate::{values, yaml};
+
+const EMPTY_KEY: &str = "nginx does not limit requests with an empty key, whereas tidegate counts \
+    them by their address; give them a route without the limit if they must pass";
+const TWO_ROUTES: &str = "nginx does not limit requests with an empty key, whereas tidegate would \
+    count them by their address, so the location has a second route without this limit; apply your \
+    edits to both routes";
 
 /// Returns the settings that protect a location.
 pub(super) fn translate(scope: &Scope<'_>, output: &mut Output) -> Result<Value, Finding> {
@@ -31,12 +38,45 @@ pub(super) fn translate(scope: &Scope<'_>, output: &mut Output) -> Result<Value,
     for directive in scope.all("limit_req") {
         let (zone, limit) =
             rate_limit(directive, scope).ok_or_else(|| directive.unsupported("rate_limit"))?;
-        if !limit["key"].is_null() {
-            output.report(directive.finding("nginx does not limit requests with an empty key, whereas tidegate counts them by their address; give them a route without the limit if they must pass"));
-        }
         yaml::push(&mut route[LIMITS], json!([zone, limit]));
     }
+    let header = key_header(&route);
+    for (index, directive) in scope.all("limit_req").iter().enumerate() {
+        if route[LIMITS][index][1]["key"].is_null() {
+            continue;
+        }
+        if header.is_some() {
+            output.note(directive.finding(TWO_ROUTES));
+        } else {
+            output.report(directive.finding(EMPTY_KEY));
+        }
+    }
     Ok(route)
+}
+
+/// Applies the limits that count by a header only to the requests that have this header, as nginx does.
+/// Returns the route for those requests, and removes the limits from `route`.
+pub(super) fn split_by_key(route: &mut Route) -> Option<Route> {
+    let header = key_header(&route.settings)?;
+    let mut keyed = route.clone();
+    keyed.matcher.headers.insert(header.to_ascii_lowercase(), Pattern::regex(".", false)?);
+    keyed.settings[yaml::COMMENT] =
+        "The same location, for requests with the key of its limit.".into();
+    let limits = route.settings[LIMITS].as_array_mut()?;
+    limits.retain(|entry| entry[1]["key"].is_null());
+    if limits.is_empty() {
+        yaml::remove(&mut route.settings, LIMITS);
+    }
+    Some(keyed)
+}
+
+/// Returns the header that is the only key of a route's limits besides the address, if routes can test it.
+fn key_header(settings: &Value) -> Option<&str> {
+    let mut keys = settings[LIMITS].as_array()?.iter().filter_map(|entry| entry[1]["key"].as_str());
+    let key = keys.next()?;
+    let header = key.strip_prefix("header:")?;
+    (keys.all(|other| other == key) && !requires_trusted_proxy(&header.to_ascii_lowercase()))
+        .then_some(header)
 }
 
 /// Returns the networks that skip authentication under `satisfy any`. Returns `None` unless the

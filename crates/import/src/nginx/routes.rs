@@ -93,7 +93,12 @@ impl Translator<'_> {
             self.output.report(finding);
         }
         self.close_all(&mut routes, blocker.as_ref());
-        (routes, blocker)
+        let mut split = Vec::new();
+        for mut route in routes {
+            split.extend(guards::split_by_key(&mut route));
+            split.push(route);
+        }
+        (split, blocker)
     }
 
     fn close_all(&mut self, routes: &mut [Route], blocker: Option<&Finding>) {

@@ -91,3 +91,37 @@ fn a_denied_expression_covers_escapes_without_a_kept_nginx() {
     assert!(!import(r"^/a.*\.bak").yaml.contains("%(?i:"));
     assert_eq!(import(r"\bdump").findings.len(), 1);
 }
+
+#[test]
+fn a_widened_route_forwards_no_requests_of_a_stricter_location() {
+    let text = r"location ~ \bdump { deny 10.0.0.1; proxy_pass http://dumps; }
+        location /admin/ { deny all; } location / { proxy_pass http://app; }";
+    let closed = run(nginx::import, text).unwrap();
+    assert!(closed.findings[0].contains("traffic is blocked"), "{:?}", closed.findings);
+    let kept = keep(text);
+    assert!(kept.findings.is_empty() && kept.nginx.is_some(), "{}", kept.yaml);
+    for yaml in [closed.yaml, kept.yaml] {
+        assert!(!active(&yaml).contains("dumps:80"), "{yaml}");
+    }
+}
+
+#[test]
+fn an_empty_rate_limit_key_is_noted_only_if_a_route_can_test_it() {
+    for (first, second, is_complete) in [
+        ("$http_x_key", "$remote_addr", true),
+        ("$http_x_key", "$http_x_key", true),
+        ("$http_x_key", "$http_x_other", false),
+        ("$http_x_forwarded_for", "$remote_addr", false),
+        ("$cookie_key", "$remote_addr", false),
+        ("$arg_key", "$remote_addr", false),
+    ] {
+        let text = format!(
+            "limit_req_zone {first} zone=a:1m rate=1r/s; limit_req_zone {second} zone=b:1m rate=1r/s;
+             limit_req zone=a; limit_req zone=b; {NGINX}"
+        );
+        let import = run(nginx::import, &text).unwrap();
+        assert_eq!(import.findings.is_empty(), is_complete, "{}", import.yaml);
+        let report = if is_complete { import.notes } else { import.findings };
+        assert!(report.concat().contains("empty key"), "{report:?}");
+    }
+}
