@@ -243,6 +243,49 @@ fn holder_that_loses_one_local_pool_hands_over_until_it_recovers() {
     wait_holder(&site, 0);
 }
 
+#[test]
+#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+fn holder_without_its_active_backend_yields_only_to_a_node_that_serves_all_its_pools() {
+    // A stall would move the address, and `preempt` does not return it to a node with an outage.
+    let requirements = [&REQUIREMENTS[..], &[Requirement::IdleHost]].concat();
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let mut site = Site::new(2);
+    let dir = site.dir.path().to_owned();
+    site.client.run("ip address add 10.0.0.51/32 dev eth0");
+    let database = site.client.host().run_inside(|| TcpListener::bind("10.0.0.51:81")).unwrap();
+    // The backlogs hold all health checks of the test.
+    socket2::SockRef::from(&database).listen(4096).unwrap();
+    let start_application = |name: &str| {
+        let backend = UnixListener::bind(dir.join(name)).unwrap();
+        socket2::SockRef::from(&backend).listen(4096).unwrap();
+        backend
+    };
+    let _first = start_application("n0");
+    start(&mut site, |config| {
+        let socket = dir.join(if config.contains("node_name: n0") { "n0" } else { "n1" });
+        let check = "health_check: { interval: 200ms, timeout: 200ms, fall: 3, rise: 1 }";
+        let rules = format!(
+            "rules:\n  - {{ name: db, listen: '[::]:81', backends: ['10.0.0.51:81'], \
+             balance: active_standby, {check} }}\
+             \n  - {{ name: app, listen: '[::]:82', backends: ['unix:{}'], {check} }}",
+            socket.display()
+        );
+        config.replace("rules:", &rules)
+    });
+    site.hosts[0].run("ip route add unreachable 10.0.0.51");
+    site.wait("the outage has lasted longer than any delay of a move", || {
+        let view = site.nodes[0].api_view("backends");
+        view["backends"].as_array().unwrap().iter().any(|backend| {
+            let check = &backend["opinions"]["n0"];
+            check["verdict"] == "down" && check["since_s"].as_f64().unwrap() >= 4.0
+        })
+    });
+    assert_eq!(site.holders(V4), [0]);
+
+    let _second = start_application("n1");
+    wait_holder(&site, 1);
+}
+
 /// Stops one thread of a process until it is dropped.
 struct BlockedThread(libc::pid_t);
 

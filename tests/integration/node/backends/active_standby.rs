@@ -146,6 +146,37 @@ async fn three_nodes_switch_together_and_the_last_one_needs_a_drain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits until a node is impaired"]
+async fn impaired_node_stays_ready_while_no_peer_serves_all_its_pools() {
+    let (active, dir) = (Server::start().await, tempfile::tempdir().unwrap());
+    let standbys = [Server::start().await, Server::start().await, Server::start().await];
+    let servers: Vec<_> = [&active].into_iter().chain(&standbys).collect();
+    let nodes = TestNode::start_group(3, dir.path(), |host| rule("db", host, &servers)).await;
+    connect_all(&nodes, &active).await;
+    let has_votes = async || {
+        let view: Backends = nodes[0].get_json("/api/v1/backends").await;
+        view.backends[0].opinions.contains_key("n2")
+    };
+    wait_until("the last node votes", has_votes).await;
+
+    // The last node reaches no standby, and has a rule that its peers lack.
+    let config = std::fs::read_to_string(&nodes[2].file).unwrap();
+    let only_active = format!("expect: ok{:05}", active.backend.address.port());
+    let body = config[config.find("cluster:").unwrap()..].replace("expect: ok", &only_active);
+    let extra = rule("extra", nodes[2].host, &[&active]);
+    let extra = extra.replace("rules:\n", "").replace(":8001'", ":8002'");
+    assert_eq!(nodes[2].reload(&format!("{body}{extra}")).await, ReloadOutcome::Applied);
+    wait_until("the impaired node withholds its votes", || async { !has_votes().await }).await;
+    assert_eq!(status(&nodes[2]).await.not_ready.concat(), "");
+
+    assert_eq!(nodes[2].reload(&body).await, ReloadOutcome::Applied);
+    wait_until("the node yields", || async {
+        status(&nodes[2]).await.not_ready.concat().contains("impaired")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn standalone_node_keeps_its_choice_until_the_backend_is_removed() {
     let (first, second) = (Server::start().await, Server::start().await);
     let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());

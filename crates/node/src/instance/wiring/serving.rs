@@ -38,6 +38,7 @@ impl Serving {
             discovery: stores.discovery.clone(),
             credentials: stores.credentials.clone(),
             active_backend_error: Default::default(),
+            has_replacement: Default::default(),
             key_check: Arc::new(KeyCheck::new(
                 core.config.clone(),
                 core.cluster.clone(),

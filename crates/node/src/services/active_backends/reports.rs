@@ -24,13 +24,19 @@ pub(crate) struct Report {
     pub(super) views: BTreeMap<String, PoolView>,
     /// The pools of any kind in which the node has a usable backend.
     pub(super) served: BTreeSet<String>,
+    /// The node is ready and not impaired. Two impaired nodes would otherwise yield to each other.
     pub(super) is_ready: bool,
 }
 
 impl Report {
+    /// Whether the peer serves all pools in `served_locally`.
+    pub(super) fn can_replace(&self, served_locally: &BTreeSet<String>) -> bool {
+        self.is_ready && self.served.is_superset(served_locally)
+    }
+
     /// Whether the peer serves `pool`, and also all pools in `served_locally`.
     pub(super) fn can_take_over(&self, pool: &str, served_locally: &BTreeSet<String>) -> bool {
-        self.is_ready && self.served.contains(pool) && self.served.is_superset(served_locally)
+        self.served.contains(pool) && self.can_replace(served_locally)
     }
 }
 
@@ -63,6 +69,7 @@ impl PeerReports {
         now: Instant,
         members: &[NodeName],
         views: &BTreeMap<String, PoolView>,
+        is_impaired: bool,
     ) -> Vec<NodeName> {
         self.peers.retain(|name, _| members.contains(name));
         if self.views != *views {
@@ -72,7 +79,9 @@ impl PeerReports {
             self.peers.values_mut().for_each(|peer| peer.next_query = None);
         }
         let mut due = Vec::new();
-        if views.values().all(PoolView::is_settled) {
+        // An impaired node needs the reports to find a peer that can replace it.
+        let seeks_replacement = is_impaired && !views.is_empty();
+        if !seeks_replacement && views.values().all(PoolView::is_settled) {
             return due;
         }
         for name in members {
@@ -125,12 +134,15 @@ mod tests {
         let (mut reports, now) = (PeerReports::default(), time::now());
         let members = [NodeName::from("responsive"), NodeName::from("silent")];
         let views = BTreeMap::from([("db".to_owned(), PoolView::default())]);
-        assert_eq!(reports.start_queries(now, &members, &views), members);
+        assert_eq!(reports.start_queries(now, &members, &views, false), members);
         reports.record(now, members[0].clone(), Some(Report::default()));
         assert!(!reports.finish_waiting(now));
         assert!(reports.finish_waiting(now + RESPONSE_WAIT));
-        assert!(reports.start_queries(now, &members, &views).is_empty());
-        assert_eq!(reports.start_queries(now + MIN_QUERY_INTERVAL, &members, &views), members[..1]);
+        assert!(reports.start_queries(now, &members, &views, false).is_empty());
+        assert_eq!(
+            reports.start_queries(now + MIN_QUERY_INTERVAL, &members, &views, false),
+            members[..1]
+        );
         assert_eq!(reports.current(now).len(), 1);
         assert!(reports.current(now + MIN_QUERY_INTERVAL * REPORT_LIFETIME).is_empty());
     }

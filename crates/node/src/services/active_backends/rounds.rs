@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{NodeName, time};
@@ -26,10 +27,11 @@ impl ActiveBackends {
         if snapshot.rules.is_empty() {
             return Err("has no rules yet".to_owned());
         }
+        let readiness = &self.deps.readiness;
         Ok(Report {
             views: views(&snapshot),
             served: served_pools(&snapshot),
-            is_ready: self.deps.readiness.check_ready().is_ok(),
+            is_ready: readiness.check_ready().is_ok() && !readiness.is_impaired(),
         })
     }
 
@@ -42,7 +44,8 @@ impl ActiveBackends {
         if reports.has_new_pool(&views) {
             self.file.mark_changed();
         }
-        for peer in reports.start_queries(now, &members, &views) {
+        for peer in reports.start_queries(now, &members, &views, self.deps.readiness.is_impaired())
+        {
             tokio::spawn(Arc::clone(self).query(peer));
         }
         if reports.finish_waiting(now) {
@@ -119,15 +122,17 @@ impl ActiveBackends {
         }
     }
 
-    /// Makes the node unready while it cannot use an active backend and a peer can replace it.
+    /// Records whether a peer can replace this node. If so, the node becomes unready while it cannot
+    /// use an active backend that the peer can use.
     fn update_readiness(&self, now: Instant, snapshot: &Snapshot, reports: &[&Report]) {
+        // Most rounds have no reports, and need not list the pools.
+        let served = if reports.is_empty() { BTreeSet::new() } else { served_pools(snapshot) };
+        let has_replacement = reports.iter().any(|report| report.can_replace(&served));
+        self.deps.readiness.has_replacement.store(has_replacement, Relaxed);
+
         let mut cut_off = Vec::new();
         for pool in active_standby_pools(snapshot).filter(|pool| !pool.has_available_backend()) {
             let (name, check) = (pool.plan().rule.to_string(), &pool.plan().check);
-            if !reports.iter().any(|report| report.served.contains(&name)) {
-                continue;
-            }
-            let served = served_pools(snapshot);
             if reports.iter().any(|report| report.can_take_over(&name, &served)) {
                 // If the backend itself has failed, the peers notice that within one more check.
                 let due_at = now + check.interval + check.timeout + YIELD_MARGIN;

@@ -13,6 +13,7 @@ use super::backends::BackendMonitor;
 use super::served_pools;
 use super::service::FloatingIpService;
 use crate::lifecycle::upgrade::OldProcesses;
+use crate::overrides::choices::active_standby_pools;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
 use crate::state::{ActiveConfig, Phase};
@@ -67,8 +68,15 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
         if health != previous || time::now() >= next_count {
             let addresses: Vec<_> =
                 monitor.config.plan().floating_ips.iter().map(|ip| ip.address).collect();
-            let pools = backends.update(time::now(), &monitor.config.snapshot(), &addresses);
-            for (address, served) in served_pools::list(&monitor.config.snapshot(), &addresses) {
+            let snapshot = monitor.config.snapshot();
+            let mut pools = backends.update(time::now(), &snapshot, &addresses);
+            let lacks_active_backend =
+                active_standby_pools(&snapshot).any(|pool| !pool.has_available_backend());
+            if lacks_active_backend && !monitor.readiness.may_yield() {
+                // The outages still count against this node as a standby.
+                pools.values_mut().for_each(|pools| pools.confirmed = 0);
+            }
+            for (address, served) in served_pools::list(&snapshot, &addresses) {
                 monitor.floating_ips.context.elections.set_pools(address, served);
             }
             next_count = time::now() + BACKEND_INTERVAL;

@@ -4,6 +4,8 @@ mod key_check;
 mod key_evidence;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use tidegate_admin::overview::summary::DRAINING_REASON;
@@ -14,6 +16,7 @@ pub(crate) use self::key_check::KeyCheck;
 use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
 use crate::change::shared_config::SharedConfig;
+use crate::overrides::choices::active_standby_pools;
 use crate::state::{ActiveConfig, Phase};
 use crate::storage::state_owner::StateOwner;
 
@@ -30,6 +33,8 @@ pub(crate) struct Readiness {
     pub(crate) key_check: Arc<KeyCheck>,
     /// Set while this node cannot use an active backend, and a peer can replace it.
     pub(crate) active_backend_error: Mutex<Option<String>>,
+    /// Whether a peer has recently reported that it serves everything that this node serves.
+    pub(crate) has_replacement: AtomicBool,
 }
 
 impl Readiness {
@@ -47,16 +52,16 @@ impl Readiness {
                 "starting: initial health checks are pending and listeners are not open".to_owned(),
             );
         }
-        if let Some(cluster) = &self.cluster {
-            if self.phase.is_waiting_for_peers(Some(cluster)) {
-                reasons.push("no cluster peer has responded yet".to_owned());
-            }
-            if cluster.is_impaired() {
-                reasons.push(
-                    "impaired: this node cannot reach most backends that its peers can reach"
-                        .to_owned(),
-                );
-            }
+        if let Some(cluster) = &self.cluster
+            && self.phase.is_waiting_for_peers(Some(cluster))
+        {
+            reasons.push("no cluster peer has responded yet".to_owned());
+        }
+        if self.is_impaired() && self.may_yield() {
+            reasons.push(
+                "impaired: this node cannot reach most backends that its peers can reach"
+                    .to_owned(),
+            );
         }
         reasons.extend(self.active_backend_error.lock().clone());
         reasons.extend(self.key_check.not_ready_reason());
@@ -66,6 +71,20 @@ impl Readiness {
         reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.config.plan())));
         reasons.extend(self.state_owner.as_deref().and_then(StateOwner::not_ready_reason));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+    }
+
+    /// Whether most backends are down only from this node.
+    pub(crate) fn is_impaired(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.is_impaired())
+    }
+
+    /// Whether unreachable backends may cost this node its readiness and its floating IPs. A node
+    /// with an `active_standby` pool yields only if no working pool is lost by that.
+    pub(crate) fn may_yield(&self) -> bool {
+        let snapshot = self.config.snapshot();
+        active_standby_pools(&snapshot).next().is_none()
+            || self.has_replacement.load(Relaxed)
+            || !snapshot.pools().any(|pool| pool.has_available_backend())
     }
 }
 
@@ -100,6 +119,7 @@ mod tests {
             discovery: watches,
             credentials: Arc::new(credentials),
             active_backend_error: Mutex::default(),
+            has_replacement: AtomicBool::default(),
         };
         assert!(readiness.check_ready().unwrap_err()[0].starts_with("starting"));
         phase.start_serving();
