@@ -10,10 +10,13 @@ use super::route::RouteEdits;
 use crate::upstream::Lease;
 
 /// Stands for the backend's host in a head that is built before a backend is selected.
-pub(super) const PENDING_HOST: &[u8] = b"{backend_host}";
+pub(super) const PENDING_HOST: &str = "{backend_host}";
 
 /// The head after the route's edits. The cache matches `Vary` against it rather than against the
 /// client's head, because the backend chose its response by these headers.
+///
+/// In a header whose edit uses `{backend_host}`, every other `{` is doubled until a backend is
+/// selected. A client's text is therefore never taken for the placeholder, even on another node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BackendHead {
     pub(super) path: String,
@@ -22,16 +25,35 @@ pub(super) struct BackendHead {
 }
 
 impl BackendHead {
-    /// Replaces [`PENDING_HOST`] in the headers to which `edits` has written it.
+    /// Collects the head that `write` encodes. Its second argument is the text for `{backend_host}`.
+    pub(super) fn new(edits: &RouteEdits, write: impl Fn(&mut Self, &'static str)) -> Self {
+        let mut head = BackendHead::default();
+        write(&mut head, "a");
+        if edits.backend_host_headers.is_empty() {
+            return head;
+        }
+        // With another host of one byte, the head differs exactly where the edits have written it.
+        let (mut other, mut fields) = (BackendHead::default(), HeaderList::default());
+        write(&mut other, "b");
+        for (field, other) in head.fields.iter().zip(other.fields.iter()) {
+            if edits.writes_backend_host(field.name) {
+                fields.add_with(field.name, |out| mark_hosts(out, field.value, other.value));
+            } else {
+                fields.add(field.name, field.value);
+            }
+        }
+        BackendHead { fields, ..head }
+    }
+
+    /// Completes the headers in which `edits` use `{backend_host}`.
     pub(super) fn for_backend(&self, lease: &Lease, edits: &RouteEdits) -> Cow<'_, Self> {
-        let names = &edits.backend_host_headers;
-        if names.is_empty() {
+        if edits.backend_host_headers.is_empty() {
             return Cow::Borrowed(self);
         }
         let (host, mut fields) = (lease.configured_host(), HeaderList::default());
         for field in self.fields.iter() {
-            if names.iter().any(|name| name.eq_ignore_ascii_case(field.name)) {
-                fields.add(field.name, &insert_host(field.value, &host));
+            if edits.writes_backend_host(field.name) {
+                fields.add_with(field.name, |out| insert_host(out, field.value, &host));
             } else {
                 fields.add(field.name, field.value);
             }
@@ -69,14 +91,26 @@ impl HeadSink for BackendHead {
     fn end_head(&mut self) {}
 }
 
-fn insert_host(mut value: &[u8], host: &str) -> Vec<u8> {
-    let mut out = Vec::new();
-    while let Some(start) = value.windows(PENDING_HOST.len()).position(|text| text == PENDING_HOST)
-    {
-        out.extend_from_slice(&value[..start]);
-        out.extend_from_slice(host.as_bytes());
-        value = &value[start + PENDING_HOST.len()..];
+/// Writes `value` with [`PENDING_HOST`] wherever it differs from `other`, and doubles each `{`.
+fn mark_hosts(out: &mut Vec<u8>, value: &[u8], other: &[u8]) {
+    for (byte, other) in value.iter().zip(other) {
+        match byte {
+            _ if byte != other => out.extend_from_slice(PENDING_HOST.as_bytes()),
+            b'{' => out.extend_from_slice(b"{{"),
+            _ => out.push(*byte),
+        }
     }
-    out.extend_from_slice(value);
-    out
+}
+
+/// Writes the result of [`mark_hosts`] as the backend at `host` receives it.
+fn insert_host(out: &mut Vec<u8>, mut value: &[u8], host: &str) {
+    while let Some((byte, rest)) = value.split_first() {
+        if let Some(rest) = value.strip_prefix(PENDING_HOST.as_bytes()) {
+            out.extend_from_slice(host.as_bytes());
+            value = rest;
+        } else {
+            out.push(*byte);
+            value = value.strip_prefix(b"{{").unwrap_or(rest);
+        }
+    }
 }

@@ -107,9 +107,7 @@ fn has_ignored_parts(request: &Request, settings: &CacheSettings) -> bool {
 
 /// Builds the request head that a cache fetch sends to the backend, with the route's edits applied.
 pub(super) fn backend_head(cx: &RequestContext<'_>, route: &Route) -> BackendHead {
-    let mut head = BackendHead::default();
-    cx.request.write_fill_head(&mut head, route, cx.info.identity());
-    head
+    cx.request.fill_head(route, cx.info.identity())
 }
 
 /// Copies everything that a fetch needs from the request and its connection.

@@ -7,7 +7,6 @@ use tidegate_http::cache_rules::request::{RequestHeaders, Requester};
 
 use super::client_request::{bypass_reason, cache_key, honored_directives, requester};
 use super::signed::can_fetch_whole;
-use crate::http::backend_head::BackendHead;
 use crate::http::request::Request;
 use crate::http::route::Route;
 
@@ -40,8 +39,7 @@ pub(in crate::http) fn preview(
     if bypass_reason(request, &headers, || is_login).is_some() {
         return CachePreview::Bypass;
     }
-    let (key, mut head) = (cache_key(request, route, cache), BackendHead::default());
-    request.write_fill_head(&mut head, route, identity);
+    let (key, head) = (cache_key(request, route, cache), request.fill_head(route, identity));
     let resource = cache.store.peek(&key.url);
     let requester = requester(request, route, cache, &headers);
     let entry = (resource.iter().flat_map(|resource| resource.variants()))

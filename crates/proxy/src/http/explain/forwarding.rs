@@ -4,6 +4,7 @@ use tidegate_base::common::{BackendSocket, Endpoint};
 
 use crate::explain::backends::add_groups;
 use crate::explain::report::{DryRun, Explanation, Verdict};
+use crate::http::backend_head::PENDING_HOST;
 use crate::http::cache::{self, CachePreview};
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::fetch::BackendPolicy;
@@ -77,7 +78,7 @@ fn describe_head(
 ) {
     let mut head = Vec::new();
     if cached != CachePreview::Bypass {
-        request.write_fill_head(&mut head, route, identity);
+        request.write_fill_head(&mut head, route, identity, PENDING_HOST);
     } else {
         request.write_backend_head(&mut head, route, identity, route.keeps_connections, &None);
     }

@@ -73,14 +73,7 @@ impl RequestCopy {
             true => mirror.budget.admit_upload(&mirror.stats, request.client.ip()),
             false => mirror.budget.admit(&mirror.stats, plan.max_in_flight)?,
         };
-        let mut head = BackendHead::default();
-        request.write_traced_head(
-            &mut head,
-            route,
-            cx.info.identity(),
-            route.keeps_connections,
-            &None,
-        );
+        let mut head = request.mirror_head(route, cx.info.identity());
         // The copy is sent with its complete body, so it does not wait for a 100 response.
         head.fields.retain(|name| !name.eq_ignore_ascii_case("expect"));
         head.fields.add(MARKER_HEADER, b"1");

@@ -13,7 +13,7 @@ use tidegate_http::template::{EditVariable, Values};
 use tidegate_http::uri::path;
 
 use super::Request;
-use crate::http::backend_head::PENDING_HOST;
+use crate::http::backend_head::{BackendHead, PENDING_HOST};
 use crate::http::route::Route;
 use crate::plan::auth_plan::ForwardPlan;
 
@@ -26,6 +26,8 @@ struct BackendTarget<'a> {
     ignored_cookies: Option<&'a IgnoredNames>,
     /// `None` if the head is written before a backend is selected.
     backend: &'a Option<BackendSocket>,
+    /// The text for `{backend_host}` if there is no `backend`.
+    pending_host: &'static str,
 }
 
 impl Request {
@@ -62,6 +64,36 @@ impl Request {
         }
     }
 
+    /// Builds the head for the mirror of `route`.
+    pub(in crate::http) fn mirror_head(
+        &self,
+        route: &Route,
+        cert_identity: Option<&str>,
+    ) -> BackendHead {
+        let keep_alive = route.keeps_connections;
+        BackendHead::new(&route.request_edits, |out, pending_host| {
+            let target = BackendTarget { pending_host, ..self.edited_target(self.head.query()) };
+            match &self.trace {
+                Some(trace) => {
+                    let mut out = trace.propagate(out, &route.request_edits.edits);
+                    self.write_head(&mut out, route, cert_identity, keep_alive, &target);
+                }
+                None => self.write_head(out, route, cert_identity, keep_alive, &target),
+            }
+        })
+    }
+
+    /// Builds the head that [`Request::write_fill_head`] describes.
+    pub(in crate::http) fn fill_head(
+        &self,
+        route: &Route,
+        cert_identity: Option<&str>,
+    ) -> BackendHead {
+        BackendHead::new(&route.request_edits, |out, pending_host| {
+            self.write_fill_head(out, route, cert_identity, pending_host);
+        })
+    }
+
     /// Writes the head for a request that fills the cache. It lacks the parameters and cookies that
     /// the cache ignores, even in templates, because other clients receive the response.
     ///
@@ -72,6 +104,7 @@ impl Request {
         out: &mut impl HeadSink,
         route: &Route,
         cert_identity: Option<&str>,
+        pending_host: &'static str,
     ) {
         let cache = match route.cache() {
             Some(cache) if !self.forwards_authorization(route) => Some(&cache.settings),
@@ -87,7 +120,7 @@ impl Request {
             Some(keyed_query) => keyed_query.as_deref(),
             None => self.head.query(),
         };
-        let mut target = self.edited_target(query);
+        let mut target = BackendTarget { pending_host, ..self.edited_target(query) };
         target.ignored_cookies = cache.and_then(|cache| cache.ignored_cookies.as_deref());
         // The rewrite is repeated instead of filtered, so that it keeps the parameters that it adds.
         let rewritten;
@@ -122,6 +155,7 @@ impl Request {
             client_query,
             ignored_cookies: None,
             backend: &None,
+            pending_host: PENDING_HOST,
         }
     }
 
@@ -175,7 +209,7 @@ impl Request {
                         || Values { host: head.host, query, ..self.template_values(cert_identity) };
                     route.request_edits.write(out, index, values, |out, variable| {
                         if target.backend.is_none() && *variable == EditVariable::ConfiguredHost {
-                            out.extend_from_slice(PENDING_HOST);
+                            out.extend_from_slice(target.pending_host.as_bytes());
                         } else {
                             self.write_variable(out, variable, target.backend);
                         }

@@ -128,6 +128,11 @@ impl RouteEdits {
             || self.by_status.iter().any(|(_, edits)| edits.uses_backend_host())
     }
 
+    /// Whether an edit of the header `name` contains `{backend_host}`.
+    pub(in crate::http) fn writes_backend_host(&self, name: &str) -> bool {
+        self.backend_host_headers.iter().any(|header| header.eq_ignore_ascii_case(name))
+    }
+
     /// Writes the value of the edit at `index`.
     pub(in crate::http) fn write<'v>(
         &self,

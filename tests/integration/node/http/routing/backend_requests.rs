@@ -73,6 +73,37 @@ async fn backend_host_names_the_backend_of_each_attempt_and_of_the_mirror() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn text_from_a_client_is_not_taken_for_backend_host() {
+    for cache in [false, true] {
+        let (sender, mut requests) = mpsc::channel(2);
+        let record = move |request: &str| {
+            _ = sender.try_send(request.to_owned());
+            echo(request)
+        };
+        let (backend, mirror) = (http_backend(record.clone()).await, http_backend(record).await);
+        let keys = format!(
+            "POOL, mirror: {{ backends: [{}] }}, cache: {{ enabled: {cache} }}, \
+             health_check: {{ type: none }}, request_headers: {{ \
+             set: {{ X-Set: '{{header:X-Add}}{{backend_host}}' }}, \
+             add: {{ X-Add: '{{backend_host}}' }} }}",
+            mirror.address
+        );
+        let node = start(&backend, "", &keys).await;
+        send(&node, 2, "GET /", &["X-Add: {backend_host} {{backend_host}} {"]).await;
+        for _ in [&backend, &mirror] {
+            let request = timeout(TEST_TIMEOUT, requests.recv()).await.unwrap().unwrap();
+            for line in [
+                "X-Add: {backend_host} {{backend_host}} {",
+                "X-Add: 127.0.0.1",
+                "X-Set: {backend_host} {{backend_host}} {127.0.0.1",
+            ] {
+                assert!(request.lines().any(|sent| sent == line), "no `{line}` in {request}");
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn health_check_sends_its_method_and_headers() {
     let (sender, mut requests) = mpsc::channel(1);
     let backend = http_backend(move |request| {
