@@ -14,7 +14,7 @@ pub(crate) fn active_standby_pools(snapshot: &Snapshot) -> impl Iterator<Item = 
     snapshot.pools().filter(|pool| pool.plan().active_standby)
 }
 
-/// Makes each pool of `snapshot` follow its choice.
+/// Makes each pool of `snapshot` follow its choice. A pool without a choice inherits one.
 pub(super) fn apply(overrides: &Overrides, snapshot: &Snapshot) {
     let choices = overrides.with_store(OverrideStore::choices);
     for pool in active_standby_pools(snapshot) {
@@ -30,25 +30,21 @@ pub(super) fn apply(overrides: &Overrides, snapshot: &Snapshot) {
     }
 }
 
-/// Offers each pool that a reload adds the choice of a previous pool with the same servers.
-/// Otherwise, a second rule would start a second writer, and reverting a rename would restore the
-/// outdated choice of the former name.
+/// Lets each pool that a reload adds inherit from `previous`, even if its name has a stored choice.
+/// Otherwise, reverting a rename would restore the outdated choice of the former name.
 pub(super) fn inherit(overrides: &Overrides, previous: &Snapshot, next: &Snapshot) {
+    let choices = overrides.with_store(OverrideStore::choices);
     let known: HashSet<_> = active_standby_pools(previous).map(|pool| &pool.plan().rule).collect();
     for added in active_standby_pools(next).filter(|pool| !known.contains(&pool.plan().rule)) {
-        let newest = active_standby_pools(previous)
-            .filter(|pool| has_same_servers(pool.plan(), added.plan()))
-            .filter_map(|pool| pool.active_view().choice)
-            .max();
-        if let Some(choice) = newest {
+        if let Some(choice) = choice_of_sibling(added, &choices, previous) {
             // If the store is full, the next round reports that.
             let _ = overrides.issue_choice(time::now(), &added.plan().rule, choice);
         }
     }
 }
 
-/// The stored choice of another pool with the same servers. It covers a pool that a restart or an
-/// upgrade adds, for which there is no previous snapshot.
+/// The newest choice among the pools of `snapshot` that have the same servers as `pool`. Without it,
+/// a second rule would start a second writer.
 fn choice_of_sibling(
     pool: &Pool,
     choices: &HashMap<RuleName, Choice>,
@@ -70,6 +66,9 @@ fn has_same_servers(left: &PoolPlan, right: &PoolPlan) -> bool {
 
 /// A pool without a choice continues with the active backend of a pool that no longer exists.
 /// Otherwise, renaming a rule or moving its backends to an upstream would cause a failback.
+///
+/// A stored choice records neither its pool's servers nor its age. It can be long outdated, so it
+/// must not compete with the choice of a running pool.
 fn choice_before_rename(
     pool: &Pool,
     choices: &HashMap<RuleName, Choice>,
