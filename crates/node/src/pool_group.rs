@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tidegate_base::common::RuleName;
 use tidegate_http::balancing::groups::any_group_available;
 use tidegate_proxy::plan::http_plan::RoutePlan;
-use tidegate_proxy::upstream::{BackendStatus, Pool, PoolMemo};
+use tidegate_proxy::upstream::{BackendState, BackendStatus, Pool, PoolMemo, PoolPlan};
 use tidegate_proxy::{RouteParts, Rule};
 
 /// The pools of one route, or a single pool.
@@ -61,4 +61,13 @@ impl<'a> PoolGroup<'a> {
         };
         any_group_available(self.pools.iter().map(|(weight, pool)| (*weight, usable_count(pool))))
     }
+}
+
+/// Whether `backend` receives clients, or is a standby whose role allows it to take over.
+pub(crate) fn can_serve(plan: &PoolPlan, backend: &BackendStatus) -> bool {
+    let has_suitable_role = match plan.role {
+        Some(wanted) => backend.role.is_some_and(|role| role.rank(wanted).is_some()),
+        None => true,
+    };
+    backend.state == BackendState::Up && backend.weight > 0 && has_suitable_role
 }

@@ -8,10 +8,11 @@ use tidegate_base::common::Endpoint;
 use tidegate_cluster::Cluster;
 use tidegate_config::Plan;
 use tidegate_proxy::Snapshot;
-use tidegate_proxy::upstream::{BackendState, BackendStatus, Pool, PoolMemo};
+use tidegate_proxy::upstream::{BackendStatus, Pool, PoolMemo};
 
 use super::scope::{NamedPool, join_truncated};
 use crate::admin::listed_pools::listed_groups;
+use crate::pool_group::can_serve;
 
 /// The addresses of a name that a command takes out of service.
 #[derive(Clone, Copy, PartialEq)]
@@ -103,7 +104,7 @@ fn pools_left_unserved(
     let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
     // Whether a backend would be in service after the command.
     let remains = |pool: &Pool, status: &BackendStatus| {
-        if !can_serve(pool, status) {
+        if !can_serve(pool.plan(), status) {
             return false;
         }
         if !scope.contains(&pool.plan().rule) {
@@ -137,15 +138,6 @@ pub(crate) fn persistence_warning(boot_plan: &Plan, cluster: Option<&Cluster>) -
     }
     let reason = "it has no peers, and saving overrides needs both `cluster` and `state_dir`";
     Some(format!("; this override will be lost if the node restarts: {reason}"))
-}
-
-/// Whether the backend receives clients, or is a standby whose role allows it to take over.
-fn can_serve(pool: &Pool, status: &BackendStatus) -> bool {
-    let has_suitable_role = match pool.plan().role {
-        Some(wanted) => status.role.is_some_and(|role| role.rank(wanted).is_some()),
-        None => true,
-    };
-    status.state == BackendState::Up && status.weight > 0 && has_suitable_role
 }
 
 fn has_address(status: &BackendStatus, address: &Endpoint) -> bool {

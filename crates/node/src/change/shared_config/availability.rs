@@ -7,7 +7,7 @@ use tidegate_http::balancing::groups::any_group_available;
 use tidegate_proxy::upstream::{BackendPlan, BackendState, BackendStatus, Pool, PoolPlan};
 
 use crate::overrides::backend_overrides::RemovedBackends;
-use crate::pool_group::PoolGroup;
+use crate::pool_group::{PoolGroup, can_serve};
 
 /// Maximum number of backends that a cause describes.
 const MAX_LISTED_BACKENDS: usize = 3;
@@ -98,6 +98,8 @@ impl Summary {
         let listed = backends.iter().take(MAX_LISTED_BACKENDS);
         Summary {
             count: backends.len(),
+            // Standbys count, because the coordinator runs new rules alone at first, and the cluster
+            // cannot choose a backend that only the coordinator lists.
             usable: backends.iter().filter(|backend| can_serve(plan, backend)).count(),
             has_unchecked: backends.iter().any(|backend| backend.state == BackendState::Unchecked),
             causes: listed.map(|backend| describe(role, backend)).collect(),
@@ -118,19 +120,6 @@ impl Summary {
             false => Availability::Down(causes.join(", ")),
         })
     }
-}
-
-/// Whether `backend` is usable, or could become the active backend. The coordinator runs new rules
-/// alone at first, and the cluster cannot choose a backend that only the coordinator lists.
-fn can_serve(plan: &PoolPlan, backend: &BackendStatus) -> bool {
-    if !plan.active_standby {
-        return backend.is_usable();
-    }
-    let has_suitable_role = match plan.role {
-        Some(wanted) => backend.role.is_some_and(|role| role.rank(wanted).is_some()),
-        None => true,
-    };
-    backend.state == BackendState::Up && backend.weight > 0 && has_suitable_role
 }
 
 /// Explains why `backend` receives no traffic, assuming that it does not. A backend that is up
