@@ -76,16 +76,7 @@ pub(super) fn shown_default(
                 causes.map(|cause| cause.0.keyword().into()).collect(),
             ))
         }
-        ("health_check", "timeout")
-            if ["http", "grpc", "patroni"].iter().any(|kind| has_value(written, "type", kind)) =>
-        {
-            match serde_yaml::from_value::<HealthCheck>(written.clone().into()) {
-                Ok(check) if !has(key) => {
-                    ShownDefault::Derived(check.default_timeout().canonical().into())
-                }
-                _ => ShownDefault::Nothing,
-            }
-        }
+        ("health_check", "timeout") => check_timeout_default(written),
         ("health_check", "on_down") => ShownDefault::Value("keep".into()),
         // These keys apply only to cookie-based sticky sessions.
         ("sticky", "name" | "ttl" | "path" | "domain" | "secure" | "same_site") => only_if(
@@ -101,6 +92,18 @@ pub(super) fn shown_default(
             only_if(has("error_rate") || written.get("failures") != Some(&0_u64.into()))
         }
         _ => ShownDefault::Default,
+    }
+}
+
+/// The default to show for the `timeout` of the health check that is `written`.
+fn check_timeout_default(written: &Mapping) -> ShownDefault {
+    let Ok(check) = serde_yaml::from_value::<HealthCheck>(written.clone().into()) else {
+        return ShownDefault::Nothing;
+    };
+    match check.derived_timeout() {
+        None => ShownDefault::Default,
+        Some(_) if written.contains_key("timeout") => ShownDefault::Nothing,
+        Some(timeout) => ShownDefault::Derived(timeout.canonical().into()),
     }
 }
 

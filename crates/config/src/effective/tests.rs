@@ -63,6 +63,22 @@ fn routes_get_their_defaults_one_at_a_time() {
 }
 
 #[test]
+fn health_check_timeout_depends_on_the_type() {
+    for (check, key, value) in [
+        ("{}", "timeout", "1s"),
+        ("{ type: postgres, user: u }", "timeout", "1s"),
+        ("{ type: redis, role: primary, password: p, tls: true }", "timeout", "1s"),
+        ("{ type: http, interval: 2s }", "# timeout", "2s"),
+        ("{ type: patroni, role: primary }", "# timeout", "3s"),
+    ] {
+        let rule = format!("listen: '127.0.0.1:8001', backends: ['a:1'], health_check: {check}");
+        let yaml = effective_yaml(&format!("rules: [{{ {rule} }}]"), false);
+        let section = &yaml[yaml.find("health_check:").unwrap()..];
+        assert_eq!(line(section, key), format!("{key}: {value} # default"), "{check}");
+    }
+}
+
+#[test]
 fn annotates_each_value_with_its_origin() {
     let yaml = effective_yaml(
         "rules:

@@ -52,17 +52,19 @@ section! {
 }
 
 impl HealthCheck {
-    /// The timeout if none is written. An HTTP or gRPC endpoint often queries a database, and a slow
-    /// database must not empty the pool, so these checks may take their interval within bounds.
+    /// The timeout if none is written, for the types that do not use the general default. An HTTP or
+    /// gRPC endpoint often queries a database, and a slow database must not empty the pool, so these
+    /// checks may take their interval within bounds.
     ///
     /// The field keeps the released default, so that the digest stays the same.
-    pub(crate) fn default_timeout(&self) -> Duration {
-        let min = CheckPlan::default().timeout;
+    pub(crate) fn derived_timeout(&self) -> Option<Duration> {
         match self.kind {
-            CheckType::Http | CheckType::Grpc => self.interval.0.clamp(min, MAX_DEFAULT_TIMEOUT),
+            CheckType::Http | CheckType::Grpc => {
+                Some(self.interval.0.clamp(CheckPlan::default().timeout, MAX_DEFAULT_TIMEOUT))
+            }
             // The REST API is slow on a busy host. A new lock holder does not wait for `fall`.
-            CheckType::Patroni => MAX_DEFAULT_TIMEOUT,
-            _ => min,
+            CheckType::Patroni => Some(MAX_DEFAULT_TIMEOUT),
+            _ => None,
         }
     }
 }

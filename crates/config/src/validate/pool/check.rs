@@ -23,11 +23,12 @@ pub(in crate::validate) fn plan(
     warn_about_unused_keys(check, field_path, diagnostics);
     reject_misplaced_name(check, field_path, diagnostics);
     check_http_request(check, field_path, diagnostics);
+    let default_timeout = check.derived_timeout().unwrap_or(CheckPlan::default().timeout);
     let has_timeout = diagnostics.positions.has(&format!("{field_path}.timeout"));
     CheckPlan {
         kind: check_kind(check, field_path, diagnostics),
         interval: check.interval.0,
-        timeout: if has_timeout { check.timeout.0 } else { check.default_timeout() },
+        timeout: if has_timeout { check.timeout.0 } else { default_timeout },
         rise: check.rise,
         fall: check.fall,
         port: check.port,
