@@ -11,6 +11,7 @@ mod acme;
 mod cluster;
 pub(crate) mod command;
 mod config_facts;
+mod feature;
 mod floating_ips;
 mod gossip_keys;
 pub mod host;
@@ -19,13 +20,13 @@ mod network;
 mod resources;
 mod running;
 mod udp;
-mod unused;
 
 use std::fmt::Write as _;
 use std::path::Path;
 
 pub use acme::AcmeProbes;
 pub use config_facts::{ConfigFacts, ConfigFileState, Disk};
+use feature::Feature;
 use host::{HostInfo, ProcessInfo, SystemRoot};
 use serde::Serialize;
 use tidegate_admin::api_types::{Backends, FloatingIps, Members, PeerLinks, Status};
@@ -126,36 +127,36 @@ pub struct Finding {
 /// The findings of a check, empty if it passed, or the reason why it was skipped.
 type CheckResult = Result<Vec<Finding>, String>;
 
-type Check = (&'static str, fn(&Facts) -> CheckResult);
+type Check = (&'static str, Feature, fn(&Facts) -> CheckResult);
 
-/// All checks, with their stable names.
+/// All checks, with their stable names and the features that they examine.
 const CHECKS: &[Check] = &[
-    ("configuration", running::check_configuration),
-    ("ready", running::check_readiness),
-    ("certificates", running::check_certificates),
-    ("acme", acme::check),
-    ("rate_limits", running::check_rate_limits),
-    ("open_files", resources::check_open_files),
-    ("memory", resources::check_memory),
-    ("swap", resources::check_swap),
-    ("processor", resources::check_cpu_throttling),
-    ("disk", resources::check_disk),
-    ("clock", resources::check_clock),
-    ("backlog", network::check_backlog),
-    ("syn_cookies", network::check_syn_cookies),
-    ("ports", network::check_ports),
-    ("connection_tracking", network::check_connection_tracking),
-    ("mtu", network::check_mtu),
-    ("gossip_buffer", network::check_gossip_buffer),
-    ("udp", udp::check),
-    ("gossip", cluster::check_gossip),
-    ("cluster_label", label::check),
-    ("members", cluster::check_members),
-    ("config_drift", cluster::check_config_drift),
-    ("node_settings", cluster::check_node_settings),
-    ("peers", cluster::check_peers),
-    ("peer_clocks", cluster::check_peer_clocks),
-    ("floating_ips", floating_ips::check),
+    ("configuration", Feature::Core, running::check_configuration),
+    ("ready", Feature::Core, running::check_readiness),
+    ("certificates", Feature::Certificates, running::check_certificates),
+    ("acme", Feature::Acme, acme::check),
+    ("rate_limits", Feature::RateLimits, running::check_rate_limits),
+    ("open_files", Feature::Core, resources::check_open_files),
+    ("memory", Feature::Core, resources::check_memory),
+    ("swap", Feature::Core, resources::check_swap),
+    ("processor", Feature::Core, resources::check_cpu_throttling),
+    ("disk", Feature::Core, resources::check_disk),
+    ("clock", Feature::Core, resources::check_clock),
+    ("backlog", Feature::Core, network::check_backlog),
+    ("syn_cookies", Feature::Core, network::check_syn_cookies),
+    ("ports", Feature::Core, network::check_ports),
+    ("connection_tracking", Feature::Core, network::check_connection_tracking),
+    ("mtu", Feature::Core, network::check_mtu),
+    ("gossip_buffer", Feature::Cluster, network::check_gossip_buffer),
+    ("udp", Feature::Udp, udp::check),
+    ("gossip", Feature::Cluster, cluster::check_gossip),
+    ("cluster_label", Feature::Cluster, label::check),
+    ("members", Feature::Cluster, cluster::check_members),
+    ("config_drift", Feature::Cluster, cluster::check_config_drift),
+    ("node_settings", Feature::Cluster, cluster::check_node_settings),
+    ("peers", Feature::Cluster, cluster::check_peers),
+    ("peer_clocks", Feature::Cluster, cluster::check_peer_clocks),
+    ("floating_ips", Feature::FloatingIps, floating_ips::check),
 ];
 
 /// The results of all checks.
@@ -198,9 +199,11 @@ pub fn run_checks(facts: &Facts) -> Report {
     };
     report.notes.extend(cluster::split_writes_note(facts));
     report.notes.extend(facts.node.iter().filter_map(|node| node.backends.down_summary()));
-    for (check, run) in CHECKS {
+    for (check, feature, run) in CHECKS {
         match run(facts) {
-            Ok(findings) if findings.is_empty() => report.fine.push(check),
+            Ok(findings) if findings.is_empty() && feature.is_used(facts) => {
+                report.fine.push(check)
+            }
             Ok(findings) => {
                 report
                     .findings
@@ -214,8 +217,6 @@ pub fn run_checks(facts: &Facts) -> Report {
         report.fine.retain(|check| *check != "acme");
         report.skipped.push(SkippedCheck { check: "acme", why });
     }
-    let unused = unused::checks(facts);
-    report.fine.retain(|check| !unused.contains(check));
     report.ok = report.findings.is_empty();
     report
 }

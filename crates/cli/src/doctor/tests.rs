@@ -438,7 +438,7 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
         assert!(texts.iter().all(|text| !text.is_empty()), "{finding:?}");
     }
     let covered: std::collections::BTreeSet<_> = cases.iter().map(|(_, check, _)| *check).collect();
-    let missing: Vec<_> = CHECKS.iter().filter(|(check, _)| !covered.contains(check)).collect();
+    let missing: Vec<_> = CHECKS.iter().filter(|(check, ..)| !covered.contains(check)).collect();
     assert!(missing.is_empty(), "checks without a test case: {missing:?}");
 }
 
