@@ -33,10 +33,12 @@ pub(in crate::faults) fn forget(bed: &Testbed, node: usize) {
     peers(bed, node).find_map(|peer| cli(bed, peer, &line));
 }
 
-/// Turns the host of a stopped node into a new host, which joins under a new name.
+/// Turns the host of a stopped node into a new host, which joins the cluster.
 pub(in crate::faults) fn join(bed: &Testbed, node: usize) {
     let (machine, old_name) = (&bed.machines[node], bed.name(node));
-    let name = format!("n{node}-{:.0}", bed.now());
+    // Later hosts keep this name. Otherwise, `keys rotate` would wait for up to 5 minutes for an
+    // invited node that has already come and gone, because its address now has another name.
+    let name = format!("n{node}-new");
     let ip = bind_ip(bed.gossip_network, node);
     machine.reinstall();
     let join_through = |peer| {
