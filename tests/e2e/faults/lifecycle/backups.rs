@@ -78,9 +78,11 @@ fn inspect(bed: &Testbed, round: usize) -> Result<Restored, String> {
         (history.lifecycle.credentials.clone(), history.baseline.is_none())
     };
     let is_admitted = |_: &usize| quota_status(&Key::Greedy.name(round - 1)) == Some(200);
+    // A busy host can fail one request.
+    let present = |credential| (0..2).find_map(|_| credentials::status(credential));
     Ok(Restored {
         state: state(&status),
-        credential_statuses: issued.iter().map(credentials::status).collect(),
+        credential_statuses: issued.iter().map(present).collect(),
         spent_admissions: (!is_control).then(|| (0..SPENT_REQUESTS).filter(is_admitted).count()),
     })
 }

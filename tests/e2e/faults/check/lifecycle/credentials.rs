@@ -7,8 +7,9 @@ use crate::faults::lifecycle::record::{CredentialProbe, Receipt};
 pub(super) fn check(history: &History) -> Option<Violation> {
     let message = history.lifecycle.credential_probes.iter().find_map(|probe| {
         let is_recovered = history.recovered.is_some_and(|(at, _)| at < probe.span.start);
-        // A starting node responds with 503 until it has fetched the store.
-        if !is_recovered && matches!(probe.status, None | Some(503)) {
+        // A starting node responds with 503 until it has fetched the store. A missing response is
+        // no decision, and the recovery has its own deadline for it.
+        if probe.status? == 503 && !is_recovered {
             return None;
         }
         find_error(history, probe, |receipt| {
