@@ -14,7 +14,6 @@ mod guards;
 mod headers;
 mod http;
 mod kept;
-mod kept_file;
 mod lexer;
 mod listener;
 mod locations;
@@ -31,7 +30,7 @@ mod variables;
 
 use catalog::Context;
 use kept::Kept;
-pub use kept_file::KEPT_HEADER;
+pub use kept::file::KEPT_HEADER;
 use parse::Parsed;
 use scope::Scope;
 
@@ -64,7 +63,7 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
         directives = vec![wrap(if is_stream { "stream" } else { "http" }, directives, source)];
     }
     let main = wrap("main", directives, source);
-    kept_file::reject_generated(&main)?;
+    kept::file::reject_generated(&main)?;
     let mut output = Output::default();
     for note in notes {
         output.note(note);
@@ -95,7 +94,7 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
     differences::note_forwarded_headers(&main, &mut output);
     ciphers::note_lists(&main.block, &mut output);
     output.report_leftovers(&main.block);
-    let nginx = kept_file::render(&main, &kept, &directory, source, &mut output);
+    let nginx = kept::file::render(&main, &kept, &directory, source, &mut output);
     if nginx.is_none() && first_port.is_some() {
         output
             .note(main.position.finding("no route leads to nginx, so no file was written for it"));

@@ -3,6 +3,8 @@
 //! Each public address gets its own loopback port. nginx therefore selects the same server as
 //! before, and knows the client's scheme and port without trusting a header.
 
+pub(super) mod file;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::catalog::includes_stock_parameters;
-use super::differences::closes_connection;
-use super::kept::{CLIENT_HEADER, Kept, Origin};
-use super::parse::ASSUMED_STOCK;
+use super::{CLIENT_HEADER, Kept, Origin};
 use crate::directive::{Directive, Finding, is_listed};
+use crate::nginx::catalog::includes_stock_parameters;
+use crate::nginx::differences::closes_connection;
+use crate::nginx::parse::ASSUMED_STOCK;
 use crate::output::Output;
 use crate::source::Source;
 
@@ -26,7 +26,7 @@ const RELATIVE_FILES: &str = "include auth_basic_user_file *_ssl_certificate *_s
 const NO_CLIENT_PORT: &str = "the kept nginx receives only the client's address, so `$remote_port` and `REMOTE_PORT` are empty";
 
 /// Returns the configuration, or `None` if no server is kept. A fragment yields a fragment.
-pub(super) fn render(
+pub(in crate::nginx) fn render(
     main: &Directive,
     kept: &Kept,
     directory: &Path,
@@ -45,7 +45,7 @@ pub(super) fn render(
 }
 
 /// Fails if `main` contains a file that [`render`] wrote. Unlike the header, the `map` survives edits.
-pub(super) fn reject_generated(main: &Directive) -> Result<(), Finding> {
+pub(in crate::nginx) fn reject_generated(main: &Directive) -> Result<(), Finding> {
     for directive in main.tree() {
         if directive.name == "map" && directive.peek() == ["$server_port", "$tidegate_scheme"] {
             return Err(directive.position.finding(
@@ -245,8 +245,8 @@ fn quote(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lexer::{Lexer, Token};
     use super::*;
+    use crate::nginx::lexer::{Lexer, Token};
 
     #[test]
     fn words_are_read_back_unchanged() {
