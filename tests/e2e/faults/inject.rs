@@ -83,8 +83,9 @@ fn set(bed: &Testbed, node: usize, fault: Fault, is_active: bool) {
         Fault::DropInbound => filter(&machine.host, "INPUT ! -i lo -j DROP"),
         Fault::DropOutbound => filter(&machine.host, "OUTPUT ! -o lo -j DROP"),
         Fault::DeadPort => {
-            let master = if is_active { "nomaster" } else { "master br0" };
-            shell(&switch, &format!("ip link set port{number} {master}"));
+            // A detached port would still reply to ARP requests for the switch's own address.
+            let settings = if is_active { "nomaster arp off" } else { "master br0 arp on" };
+            shell(&switch, &format!("ip link set port{number} {settings}"));
         }
         Fault::NoAddress(on_both) => {
             let action = if is_active { "del" } else { "add" };
