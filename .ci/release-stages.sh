@@ -68,7 +68,7 @@ stage_earlier_releases() (
 # The unit and integration tests that only measure, need an idle host, or are expensive variants of other tests.
 stage_measurements() { run_tests "$dev_tests" --tier release --exclude-target simulations --threads 1; }
 
-# The default tier supplies the large simulations that the stage `simulations` omits.
+# The default tier is repeated at full size.
 stage_long_simulations() { run_simulations --tier release --tier default; }
 
 # Repeats the simulations with several versions in each cluster.

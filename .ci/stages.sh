@@ -100,12 +100,8 @@ stage_test() { cargo test; }
 # The unit and integration tests that `cargo test` ignores. The simulations have a stage of their own.
 stage_slow() { run_tests "$dev_tests" --tier slow --exclude-target simulations; }
 
-# These simulations spend most of their time on 100 nodes. `cargo test` runs their first case, and the stage
-# `long_simulations` runs all cases.
-large_simulations='^membership::(no_false_failures_with_5_percent_loss|partitioned_halves_merge_after_heal)$'
-large_simulations+='|^overrides::override_reaches_all_nodes_within_a_second$'
-
-stage_simulations() { run_simulations --tier default --tier slow --skip-default "$large_simulations"; }
+# `cargo test` runs the first case of the other simulations, and the stage `long_simulations` runs all their cases.
+stage_simulations() { run_simulations --tier slow; }
 
 # The simulations may get only idle CPU time, so this omits the tests that use real time. `cargo test` runs them.
 run_simulations() {

@@ -1,5 +1,5 @@
 //! The size of the simulations. Unoptimized code is up to 30 times slower, so `cargo test` runs only
-//! the first case of each simulation. `.ci/run simulations` runs all cases.
+//! the first case of each simulation. `.ci/run release` runs all cases.
 
 /// Returns all `cases` at full size, and otherwise only the first. List the cheapest case first.
 pub(crate) fn cases<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
