@@ -60,7 +60,7 @@ fn node_that_cannot_receive_holds_no_address() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs root and iproute2"]
 fn node_that_only_gossip_reaches_holds_no_address() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
@@ -83,7 +83,7 @@ fn node_that_only_gossip_reaches_holds_no_address() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs root and iproute2"]
 fn idle_pool_without_health_checks_does_not_prevent_a_handover() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
@@ -120,7 +120,7 @@ fn holder_that_reaches_no_backend_hands_over() {
 }
 
 #[test]
-#[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs root, iproute2 and iptables"]
 fn node_whose_firewall_admits_only_icmp_holds_no_address() {
     let Some(_permit) = acquire_permit(&FIREWALL) else { return };
     let mut site = Site::new(2);
@@ -135,7 +135,7 @@ fn node_whose_firewall_admits_only_icmp_holds_no_address() {
 }
 
 #[test]
-#[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs root, iproute2 and iptables"]
 fn rejected_connection_is_not_taken_for_an_exit() {
     let Some(_permit) = acquire_permit(&FIREWALL) else { return };
     let mut site = Site::new(2);
@@ -158,7 +158,7 @@ fn rejected_connection_is_not_taken_for_an_exit() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs root and iproute2"]
 fn holder_keeps_the_address_while_its_gossip_thread_is_blocked() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
@@ -189,7 +189,7 @@ fn holder_without_a_listener_hands_over() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs root and iproute2"]
 fn node_that_starts_behind_a_closed_port_yields_to_the_holder() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::new(2);
@@ -244,7 +244,7 @@ fn holder_that_loses_one_local_pool_hands_over_until_it_recovers() {
 }
 
 #[test]
-#[ignore = "needs root and iproute2: run with cargo test --test e2e -- --ignored"]
+#[ignore = "release: needs root and iproute2"]
 fn holder_without_its_active_backend_yields_only_to_a_node_that_serves_all_its_pools() {
     // A stall would move the address, and `preempt` does not return it to a node with an outage.
     let requirements = [&REQUIREMENTS[..], &[Requirement::IdleHost]].concat();
