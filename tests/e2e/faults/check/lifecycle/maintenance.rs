@@ -3,6 +3,9 @@
 use crate::faults::check::{Invariant, Violation};
 use crate::faults::history::{History, Span};
 
+/// In seconds. The previous holder removes the address shortly after its successor has added it.
+const HANDOVER_TIME: f64 = 1.0;
+
 pub(super) fn check(history: &History) -> Option<Violation> {
     let mut periods = history.lifecycle.maintenance.iter();
     let message = periods.find_map(|(node, period)| find_error(history, *node, *period))?;
@@ -11,19 +14,21 @@ pub(super) fn check(history: &History) -> Option<Violation> {
 
 fn find_error(history: &History, node: usize, period: Span) -> Option<String> {
     // The node keeps the address if no other node can take it.
-    let mut may_have_ip = history.current_faults().any(|injection| {
+    let may_keep_ip = history.current_faults().any(|injection| {
         let (fault, is_peer) = (injection.fault, injection.node != node);
         injection.span.start < period.start && (is_peer || fault.partitions())
     }) || !history.stalls.is_empty();
+    let mut has_released = false;
     for sample in history.lifecycle.samples_of(node).filter(|sample| period.contains(sample.span)) {
         let at = sample.span.start;
         if !sample.is_in_maintenance || sample.is_ready {
             return Some(format!("n{node} is in service at {at:.2}"));
         }
-        if sample.has_floating_ip && !may_have_ip {
+        let is_overdue = !may_keep_ip && at > period.start + HANDOVER_TIME;
+        if sample.has_floating_ip && (has_released || is_overdue) {
             return Some(format!("n{node} has the floating IP at {at:.2}"));
         }
-        may_have_ip &= sample.has_floating_ip;
+        has_released |= !sample.has_floating_ip;
     }
     None
 }
@@ -48,7 +53,8 @@ mod tests {
             healthy(20).with_maintenance().with_samples(1, period, |s| s.has_floating_ip = true)
         };
         let without_peer = |history: History| history.with_fault(0, Fault::Kill, span(1, 9));
-        assert!(check(&holding(span(0, 8))).is_some());
+        assert_eq!(check(&holding(span(0, 3))), None);
+        assert!(check(&holding(span(0, 4))).is_some());
         assert_eq!(check(&without_peer(holding(span(0, 8)))), None);
         assert!(check(&without_peer(holding(span(6, 8)))).is_some());
     }
