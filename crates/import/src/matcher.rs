@@ -127,11 +127,6 @@ impl Pattern {
         }
     }
 
-    /// Returns text with which every value that matches both patterns starts, apart from its case.
-    pub(crate) fn shared_start<'a>(&'a self, other: &'a Pattern) -> &'a str {
-        std::cmp::max_by_key(self.start().0, other.start().0, |start| start.len())
-    }
-
     /// Returns text with which every match starts, and whether its case is ignored.
     fn start(&self) -> (&str, bool) {
         match self {

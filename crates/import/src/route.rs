@@ -134,7 +134,7 @@ pub(crate) fn is_sent_by_default(name: &str, template: &str) -> bool {
     )
 }
 
-fn has_capture(template: &str) -> bool {
+pub(crate) fn has_capture(template: &str) -> bool {
     (1..=9).any(|group| template.contains(&format!("{{{group}}}")))
 }
 

@@ -20,7 +20,9 @@ const FINAL_NEWLINE: &str = "(?:%0[aA])?";
 pub(crate) fn all(pattern: &Pattern) -> String {
     let regex = pattern.to_regex();
     let (flag, regex) = regex.split_at(if regex.starts_with("(?i)") { 4 } else { 0 });
-    let adapted = adapt(regex);
+    // A final capture must not stop at `%0A`, because a rewrite would forward the shortened path.
+    let start = regex.strip_suffix("(.*)").unwrap_or(regex);
+    let adapted = adapt(start) + &regex[start.len()..];
     if !can_start_in_escape(regex) {
         return format!("{flag}{adapted}");
     }
@@ -81,47 +83,30 @@ pub(crate) fn misses_escapes(pattern: &Pattern) -> bool {
     widen_if_inexact(pattern).is_some()
 }
 
-/// Whether `pattern` can take an escape for three characters, and so match too many paths. For example,
-/// `\d+\.png` matches `/a%20.png`, and `[^?]+` matches `%3F`.
-pub(crate) fn splits_escapes(pattern: &Pattern) -> bool {
+/// Whether `pattern` can match an escape as it is written, and so match too many paths. For example,
+/// `\d+\.png` matches `/a%20.png`, `[^?]+` matches `%3F`, and `.*` matches `%0A`.
+pub(crate) fn can_match_escape(pattern: &Pattern) -> bool {
     let Pattern::Regex(_) = pattern else { return false };
     let regex = pattern.to_regex();
-    let tokens: Vec<_> = tokens(&regex).filter(|token| !matches!(*token, "(" | ")")).collect();
-    let splits = |(index, token): (usize, &&str)| match tokens[index..] {
-        // These wildcards take complete escapes if the next character cannot be part of one.
-        ["." | "[^/]", "*" | "+"] | ["." | "[^/]", "*" | "+", "/" | "\\." | "$", ..] => false,
-        _ => class_matches(token, b'%'),
-    };
-    can_start_in_escape(regex.trim_start_matches("(?i)")) || tokens.iter().enumerate().any(splits)
+    let regex = regex.trim_start_matches("(?i)");
+    // Without an end anchor, a final `.*` does not decide whether a path matches.
+    let start = regex.trim_end_matches("(.*)").trim_end_matches(".*");
+    can_start_in_escape(regex) || tokens(start).any(|token| class_matches(token, b'%'))
 }
 
 /// Whether a match of [`all`] can depend on an empty or `.` segment, which nginx removes.
 pub(crate) fn can_match_empty_segment(pattern: &Pattern) -> bool {
     let regex = pattern.to_regex().replace(FINAL_NEWLINE, "");
-    // A final `.*` also matches without the segment.
-    let regex = regex.trim_end_matches(['$', ')']).trim_end_matches(".*").trim_end_matches('(');
+    // A leading wildcard before an extension and a final `.*` also match without the segment.
+    let regex = regex.trim_start_matches("(?i)").trim_start_matches('^');
+    let extension = [r".*\.", r".+\.", r"/.*\."].iter().find_map(|start| regex.strip_prefix(start));
+    let regex = extension.unwrap_or(regex).trim_end_matches(['$', ')']);
+    let regex = regex.trim_end_matches(".*").trim_end_matches('(');
     let can_take_segment = |token: &str| match token {
         "\\." | "\\/" => false,
         _ => token == "*" || class_matches(token, b'.') || class_matches(token, b'/'),
     };
     regex.ends_with("\\.") || regex.contains(")?/") || tokens(regex).any(can_take_segment)
-}
-
-/// Returns a pattern for the paths that start with a spelling of `start`, and have an empty or `.`
-/// segment. An embedded URL such as `https:%2F%2Fa` does not count.
-pub(crate) fn with_empty_segment(start: &str) -> Pattern {
-    const SEGMENT: &str = r"(?:/|%2F)(?:\.?(?:/|%2F)|\.$)";
-    let start = if start.is_empty() { "/" } else { start };
-    let spelled = |text: &str| adapt(&escape(text));
-    let mut alternatives = Vec::new();
-    for (index, _) in start.match_indices('/') {
-        let (before, after) = (spelled(&start[..index]), spelled(&start[index + 1..]));
-        alternatives.push(format!("{before}{SEGMENT}{EMPTY_SEGMENT}*{after}"));
-    }
-    alternatives.push(format!("{}(?:.*[^:])?{SEGMENT}", spelled(start)));
-    // A shorter start keeps the expression within its size limit.
-    Pattern::regex(&format!("^(?:{})", alternatives.join("|")), true)
-        .unwrap_or_else(|| with_empty_segment("/"))
 }
 
 /// Percent-encodes a decoded path as tidegate compares it.
@@ -295,28 +280,28 @@ mod tests {
     }
 
     #[test]
-    fn only_some_expressions_split_escapes() {
-        for (regex, splits) in [
-            (r"(?i)\.(css|js)$", false),
-            (r"^/a/[^/]+/(.*)$", false),
-            (r"^/a/.+\.png$", false),
-            (r"\d+\.png$", true),
-            (r"\.png$|css$", true),
-            (r"^/a/.*0$", true),
-            (r"^/a/[^?]+$", true),
-        ] {
-            assert_eq!(splits_escapes(&Pattern::regex(regex, false).unwrap()), splits, "{regex}");
-        }
+    fn a_final_capture_takes_the_rest_of_the_path() {
+        let regex = Regex::new(&all(&Pattern::regex("^/a/(.*)", false).unwrap())).unwrap();
+        assert_eq!(&regex.captures(b"/a%2Fb%0Ac").unwrap()[1], b"b%0Ac");
     }
 
     #[test]
-    fn empty_segments_are_found_within_and_after_the_start() {
-        let pattern = with_empty_segment("/a/b");
-        for path in ["/.%2Fa/b", "/a/%2Fb", "/a%2Fbc%2F%2Fd", "/a/b/c%2F."] {
-            assert!(pattern.matches(path), "{path}");
-        }
-        for path in ["/a/b", "/a%2Fb/c%2Fd", "/a/b%2F.c", "/a/c/%2F", "/a/b/https:%2F%2Fc"] {
-            assert!(!pattern.matches(path), "{path}");
+    fn only_some_expressions_match_escapes() {
+        for (regex, matches) in [
+            (r"(?i)\.(css|js)$", false),
+            (r"^/a/\d+/(.*)", false),
+            (r"^/a/[^/]+/b", true),
+            (r"^/a/(.*)$", true),
+            (r"^/a/.+\.png$", true),
+            (r"\d+\.png$", true),
+            (r"\.png$|css$", true),
+            (r"^/a/[^?]+$", true),
+        ] {
+            assert_eq!(
+                can_match_escape(&Pattern::regex(regex, false).unwrap()),
+                matches,
+                "{regex}"
+            );
         }
     }
 

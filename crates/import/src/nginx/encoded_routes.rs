@@ -4,35 +4,49 @@
 //! That check decodes no other escapes, and knows nothing about redirects or the kept nginx's
 //! restrictions.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::directive::Directive;
-use crate::matcher::{Matcher, Pattern};
+use crate::matcher::Pattern;
 use crate::output::Output;
-use crate::route::Route;
-use crate::{spellings, yaml};
-
-const EMPTY_SEGMENTS: &str = "a path with an empty or `.` segment next to `%2F`, such as `/a/%2Fb`, \
-    can get 400, because it could bypass a kept location; delete the `empty-segments` routes to allow it";
+use crate::route::{Route, has_capture};
+use crate::spellings;
 
 /// Marks the routes whose encoded spellings would otherwise skip a restriction, or the operator's later
-/// edits. `nginx` has the settings of a route to nginx, if nginx can keep the server.
+/// edits. `nginx` has the settings of a route to nginx, if nginx can keep the server. `restricted` lists
+/// the locations that may reject requests.
 pub(super) fn mark(
     routes: &mut [Route],
+    restricted: &[&Pattern],
     nginx: Option<&Value>,
     server: &Directive,
     output: &mut Output,
 ) {
     let has_kept = routes.iter().any(|route| route.is_kept(nginx));
+    // The later paths whose restrictions the ambiguity check does not know.
+    let mut unchecked: Vec<Pattern> = Vec::new();
     for index in (0..routes.len()).rev() {
-        if !needs_spellings(&routes[index], &routes[index + 1..], nginx, has_kept) {
-            continue;
+        let (earlier, later) = routes.split_at_mut(index + 1);
+        let route = &mut earlier[index];
+        let path = &route.matcher.path;
+        let is_restricted =
+            route.is_protected() || hides_paths(route) || restricted.contains(&path);
+        if route.is_direct(nginx)
+            && unchecked.iter().any(|other| !other.excludes(path))
+            && spellings::can_match_empty_segment(path)
+        {
+            leave_wildcard_to_nginx(route, nginx, server, output);
         }
-        let route = &mut routes[index];
-        if has_kept || route.is_protected() {
-            widen_if_inexact(route, nginx, server, output);
+        if needs_spellings(route, later, nginx, has_kept) {
+            if has_kept || route.is_protected() || spellings::can_match_escape(&route.matcher.path)
+            {
+                widen_if_inexact(route, nginx, server, output);
+            }
+            route.settings[spellings::MARK] = true.into();
         }
-        route.settings[spellings::MARK] = true.into();
+        if hides_paths(route) || (is_restricted && route.is_kept(nginx)) {
+            unchecked.push(route.matcher.path.clone());
+        }
     }
     // `check` accepts an exception to a protected route only if that route matches all its spellings.
     for index in 0..routes.len() {
@@ -48,37 +62,29 @@ pub(super) fn mark(
     }
 }
 
-/// Rejects the paths that match a direct route only because of a segment that nginx removes, if they
-/// could belong to one of the `restricted` locations in nginx. For example, `^/a/[^/]+/b` also matches
-/// `/a/.%2Fb`, which is `/a/b` to nginx.
-pub(super) fn reject_empty_segments(
-    routes: &mut Vec<Route>,
-    restricted: &[&Pattern],
+/// Lets nginx select the location for a direct route that can match a segment which nginx removes. For
+/// example, `^/a/[^/]+/b` also matches `/a/.%2Fb`, which is `/a/b` to nginx.
+fn leave_wildcard_to_nginx(
+    route: &mut Route,
     nginx: Option<&Value>,
     server: &Directive,
     output: &mut Output,
 ) {
-    let mut rejections: Vec<(usize, Pattern)> = Vec::new();
-    for (index, route) in routes.iter().enumerate() {
-        let path = &route.matcher.path;
-        if !route.is_direct(nginx) || !spellings::can_match_empty_segment(path) {
-            continue;
+    let cause = format!(
+        "`{}` can match an empty or `.` segment next to `%2F`, and so bypass the restriction or \
+         redirect of another location",
+        route.matcher.path.to_regex()
+    );
+    match nginx {
+        // gRPC needs HTTP/2, which the loopback listeners do not offer.
+        Some(nginx) if route.settings["http"]["backend_protocol"] != "h2" => {
+            output.note(server.finding(format_args!("{cause}; nginx keeps serving its requests")));
+            *route = Route::new(route.matcher.clone(), nginx.clone(), &server.position);
         }
-        for rival in routes[index + 1..].iter().filter(|rival| rival.is_kept(nginx)) {
-            let other = &rival.matcher.path;
-            if restricted.contains(&other) && !other.excludes(path) {
-                let pattern = spellings::with_empty_segment(path.shared_start(other));
-                if rejections.iter().all(|(_, known)| *known != pattern) {
-                    rejections.push((index, pattern));
-                }
-            }
-        }
-    }
-    for (index, pattern) in rejections.into_iter().rev() {
-        output.note(server.finding(EMPTY_SEGMENTS));
-        let mut settings = json!({ "name": "empty-segments", "respond": 400 });
-        settings[yaml::COMMENT] = "These paths could bypass a location of the kept nginx.".into();
-        routes.insert(index, Route { matcher: Matcher::path(pattern), settings });
+        _ => output.report(server.finding(format_args!(
+            "{cause}; replace its wildcards with a class such as `[\\w-]+`, unless the backend may \
+             receive that location's requests"
+        ))),
     }
 }
 
@@ -97,11 +103,12 @@ fn needs_spellings(route: &Route, later: &[Route], nginx: Option<&Value>, has_ke
     if route.is_kept(nginx) {
         // Routes to nginx count too, because the operator can give them a backend after the import.
         rivals.next().is_some()
-    } else if route.is_direct(nginx) && has_kept {
-        rivals.any(|other| other.is_kept(nginx) || is_marked(other))
     } else if route.is_direct(nginx) {
-        let is_too_wide = spellings::splits_escapes(path);
-        rivals.any(|other| other.is_kept(nginx) || (is_too_wide && other.is_protected()))
+        let is_too_wide = spellings::can_match_escape(path);
+        rivals.any(|other| {
+            let is_stricter = other.is_protected() || hides_paths(other);
+            other.is_kept(nginx) || (has_kept && is_marked(other)) || (is_too_wide && is_stricter)
+        })
     } else if route.is_protected() {
         false
     } else {
@@ -141,6 +148,14 @@ fn widen_if_inexact(
         ));
         output.close_existing(&mut route.settings, finding);
     }
+}
+
+/// Whether `route` redirects to a page that does not depend on the path, such as a login page. Other
+/// redirects only move their pages.
+fn hides_paths(route: &Route) -> bool {
+    let Some(target) = route.settings["redirect"]["to"].as_str() else { return false };
+    let page = target.split('?').next().unwrap_or_default();
+    !page.contains("{path}") && !has_capture(page)
 }
 
 /// Whether some spelling of a path can fail to match `path`.

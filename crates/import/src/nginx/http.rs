@@ -11,7 +11,7 @@ use super::locations::{self, Location};
 use super::scope::Scope;
 use super::variables::Site;
 use super::{certbot, differences, encoded_routes, listener, routes, script};
-use crate::directive::{Directive, Finding};
+use crate::directive::{Directive, Finding, is_listed};
 use crate::output::{Findings, Output};
 use crate::{sites, values};
 
@@ -195,20 +195,13 @@ impl Translator<'_> {
         let nginx = nginx.as_ref();
         let mut routes =
             routes::Translator { site, pages, locations, nginx, output: self.output }.routes(scope);
+        // The operator can later move a proxied location from nginx to tidegate.
+        if scope.block.tree().iter().any(|inner| is_listed("proxy_pass grpc_pass", &inner.name)) {
+            let restricted = locations::restricted_paths(scope, locations);
+            encoded_routes::mark(&mut routes, &restricted, nginx, scope.block, self.output);
+        }
         let is_direct = kept::has_direct_route(&routes, nginx);
         self.has_direct_backends |= is_direct;
-        // The operator can later move a proxied location from nginx to tidegate.
-        if is_direct || scope.block.tree().iter().any(|inner| inner.name == "proxy_pass") {
-            encoded_routes::mark(&mut routes, nginx, scope.block, self.output);
-            let restricted = locations::restricted_paths(scope, locations);
-            encoded_routes::reject_empty_segments(
-                &mut routes,
-                &restricted,
-                nginx,
-                scope.block,
-                self.output,
-            );
-        }
         if routes.iter().any(|route| route.is_kept(nginx)) {
             self.kept.keep(server.index, origin);
             if !is_direct && differences::has_backends(scope.block) {

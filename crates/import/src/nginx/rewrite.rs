@@ -106,6 +106,10 @@ fn rewrite_pattern(regex: &str, replacement: &str, path: &Pattern) -> Option<(Pa
     {
         regex.insert(0, '^');
     }
+    // This route takes the whole location, including the paths in which `.*$` fails at a newline.
+    if matches!(path, Pattern::Prefix { .. }) && regex == format!("{}(.*)$", path.to_regex()) {
+        regex.pop();
+    }
     let pattern = Pattern::regex(&for_encoded_paths(&regex, false), false)?;
     path.covers(&pattern).then_some((pattern, replacement))
 }

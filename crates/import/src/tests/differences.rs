@@ -125,3 +125,17 @@ fn an_empty_rate_limit_key_is_noted_only_if_a_route_can_test_it() {
         assert!(report.concat().contains("empty key"), "{report:?}");
     }
 }
+
+#[test]
+fn an_open_expression_that_could_bypass_a_later_location_is_reported() {
+    for (regex, line, cause) in [
+        (r"\Bpublic", "deny all;", "word boundaries"),
+        (r"^/a/.*\b\.png", "deny all;", "word boundaries"),
+        ("^/a/.+/b", "return 302 /login;", "empty or `.` segment"),
+    ] {
+        let text =
+            format!("location ~ {regex} {{ proxy_pass http://app; }} location /a/ {{ {line} }}");
+        let findings = run(nginx::import, &text).unwrap().findings;
+        assert!(findings.concat().contains(cause), "{regex}: {findings:?}");
+    }
+}

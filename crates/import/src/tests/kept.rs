@@ -138,18 +138,24 @@ fn nginx_evaluates_a_word_boundary_that_can_follow_an_escape() {
 }
 
 #[test]
-fn empty_segments_are_rejected_only_if_they_can_bypass_a_kept_restriction() {
-    for (regex, line, is_rejected) in [
+fn a_wildcard_stays_with_nginx_only_if_an_empty_segment_can_bypass_a_restriction() {
+    for (regex, line, is_kept) in [
         ("^/a/[^/]+/b", "auth_request /c;", true),
+        ("^/a/[^/]+/b", "return 302 /login?next=$request_uri;", true),
+        ("^/a/[^/]+/b", "return 301 https://$host$request_uri;", false),
         ("^/a/[^/]+/b", "sub_filter a b;", false),
+        ("^/a/[^/]+/b", "deny all;", false),
+        (r"^/a/[\w-]+/b", "auth_request /c;", false),
         ("^/a/b/(.*)$", "auth_request /c;", false),
         ("^/b/[^/]+/b", "auth_request /c;", false),
         (r"\.(css|js)$", "auth_request /c;", false),
+        (r"^.+\.(css|js)$", "auth_request /c;", false),
     ] {
-        let Translation { yaml, notes, .. } = keep(&format!(
-            "location ~ {regex} {{ proxy_pass http://app; }} location /a/ {{ {line} proxy_pass http://app; }}"
+        let Translation { yaml, notes, findings, .. } = keep(&format!(
+            "location ~ {regex} {{ proxy_pass http://open; }} location /a/ {{ {line} proxy_pass http://app; }}"
         ));
-        assert_eq!(active(&yaml).contains("respond: 400"), is_rejected, "{yaml}");
-        assert_eq!(notes.concat().contains("`empty-segments`"), is_rejected, "{notes:?}");
+        assert!(findings.is_empty(), "{findings:?}");
+        assert_ne!(active(&yaml).contains("open:80"), is_kept, "{yaml}");
+        assert_eq!(notes.concat().contains("empty or `.` segment"), is_kept, "{notes:?}");
     }
 }

@@ -115,17 +115,6 @@ fn a_proxied_prefix_beside_denied_top_level_names_causes_no_warning() {
     }
 }
 
-#[test]
-fn the_rejection_of_empty_segments_causes_no_warning() {
-    let directory = temp_dir();
-    let file = path_string(&directory.path().join("kept.conf"));
-    let site = "location ~ css$ { root /srv; } location ~ ^/a/.+/b { proxy_pass http://app; }
-        location /a/ { auth_request /c; proxy_pass http://app; }";
-    let yaml = String::from_utf8(import(&["nginx", "--keep-nginx", &file], site).stdout).unwrap();
-    let report = check(&yaml);
-    assert!(yaml.contains("respond: 400") && !report.contains("warning:"), "{yaml}{report}");
-}
-
 fn write_site(root: &Path) {
     for (name, content) in [
         ("index.php", SCRIPT),

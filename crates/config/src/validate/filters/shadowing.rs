@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use tidegate_http::route::{Bypass, MatchPlan, PathPattern, bypasses};
 use tidegate_proxy::http::{Protections, match_plans};
-use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteAction, RoutePlan};
+use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RoutePlan};
 
 use super::{Diagnostics, RouteRecord, exceptions};
 use crate::error::quote;
@@ -71,12 +71,6 @@ fn is_other_spelling(route: &RoutePlan) -> bool {
         || matches!(&route.matches.paths[..], [PathMatch::Regex(text)] if text.contains("(?:/|%2F|$)"))
 }
 
-/// Whether `tidegate import` added a route to reject the spellings that later routes would misread.
-/// Earlier routes are meant to take requests from it.
-fn rejects_spellings(route: &RoutePlan) -> bool {
-    matches!(route.action, RouteAction::Respond { status: 400, .. }) && is_other_spelling(route)
-}
-
 fn is_shorter_prefix(path: &PathPattern, len: usize) -> bool {
     match path {
         PathPattern::Any => len > 0,
@@ -93,9 +87,7 @@ fn bypassed_protections(
 ) -> Vec<Shadowing> {
     let by_route = Protections::of_routes(http);
     let by_plan: Vec<_> = route_indexes.iter().map(|index| &by_route[*index]).collect();
-    let is_protected = |plan: usize| {
-        !by_plan[plan].is_empty() && !rejects_spellings(&http.routes[route_indexes[plan]])
-    };
+    let is_protected = |plan: usize| !by_plan[plan].is_empty();
     let is_weaker = |winner: usize, protected: usize| {
         by_plan[protected].missing_from(by_plan[winner]).is_some()
     };
