@@ -21,7 +21,9 @@ fn find_error(history: &History, node: usize, period: Span) -> Option<String> {
     let mut has_released = false;
     for sample in history.lifecycle.samples_of(node).filter(|sample| period.contains(sample.span)) {
         let at = sample.span.start;
-        if !sample.is_in_maintenance || sample.is_ready {
+        // A starting node has its admin API before it has loaded its state and opened its listeners.
+        let has_started = sample.active_port.is_some();
+        if sample.is_ready || has_started && !sample.is_in_maintenance {
             return Some(format!("n{node} is in service at {at:.2}"));
         }
         let is_overdue = !may_keep_ip && at > period.start + HANDOVER_TIME;
@@ -45,6 +47,7 @@ mod tests {
         let after = |change| check(&history.clone().with_samples(1, span(7, 7), change));
         assert!(after(|sample| sample.is_in_maintenance = false).is_some());
         assert!(after(|sample| sample.is_ready = true).is_some());
+        assert_eq!(after(|s| (s.is_in_maintenance, s.active_port) = (false, None)), None);
     }
 
     #[test]
