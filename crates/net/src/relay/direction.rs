@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::Interest;
 use tokio::net::TcpStream;
+use tokio::task::coop::has_budget_remaining;
 
 use super::batch::Batching;
 use super::buffer::with_sized_buffer;
@@ -74,6 +75,8 @@ pub struct Direction<'a> {
     write_blocked: bool,
     /// Bulk mode: plain sockets are spliced, and other streams are copied in larger chunks.
     is_bulk: bool,
+    /// Whether the last poll left the task's waker with the source, and waits for nothing else.
+    awaits_input: bool,
     bytes_transferred: u64,
     pending_write: Option<Box<PendingWrite>>,
     throttle: Option<Box<Throttle<'a>>>,
@@ -88,6 +91,7 @@ impl<'a> Direction<'a> {
             source_reset: false,
             write_blocked: false,
             is_bulk: false,
+            awaits_input: false,
             bytes_transferred: 0,
             pending_write: None,
             throttle: Throttle::new(pacers).map(Box::new),
@@ -137,6 +141,16 @@ impl<'a> Direction<'a> {
         self.bytes_transferred
     }
 
+    /// Whether polling again with the same waker would have no effect, because the direction has
+    /// finished or its plain socket has received nothing. This takes no system call and no lock.
+    #[inline]
+    pub(super) fn is_idle(&self, from: &mut impl RelayIo) -> bool {
+        if !self.awaits_input {
+            return self.is_finished();
+        }
+        from.plain_socket().is_some_and(|from| from.try_io(Interest::READABLE, || Ok(())).is_err())
+    }
+
     /// Transfers as much as possible, and sets `active` if there was progress. `is_last` means that
     /// the other direction finished cleanly, so closing the socket signals EOF and the `shutdown`
     /// call can be skipped.
@@ -148,6 +162,7 @@ impl<'a> Direction<'a> {
         is_last: bool,
         active: &mut bool,
     ) -> Poll<Result<(), TransferError>> {
+        self.awaits_input = false;
         let polled = self.poll_transfer(cx, from, to, is_last, active);
         if polled.is_ready() {
             self.stage = Stage::Finished;
@@ -188,7 +203,14 @@ impl<'a> Direction<'a> {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let read = ready!(self.poll_transfer_chunk(cx, from, to, None, active))?;
+            let Poll::Ready(read) = self.poll_transfer_chunk(cx, from, to, None, active) else {
+                // Pacing and batching have timers. A read that has used up the task's cooperative
+                // budget yields without storing the waker.
+                self.awaits_input =
+                    self.throttle.is_none() && !self.is_bulk && has_budget_remaining();
+                return Poll::Pending;
+            };
+            let read = read?;
             budget = budget.saturating_sub(read);
             // The kernel reports a reset only once, and later reads look like a clean EOF.
             if read == 0 && self.source_reset && !from.is_input_complete(true) {

@@ -128,12 +128,19 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             self.counter.progress(self.last_active_at);
         }
         let mut active = false;
-        let is_last = self.down.is_finished() && self.write_failure.is_none();
-        let up = poll_direction(&mut self.up, cx, client, upstream, is_last, &mut active);
-        let up = self.record_write_failure(Side::Upstream, up);
-        let is_last = self.up.is_finished() && self.write_failure.is_none();
-        let down = poll_direction(&mut self.down, cx, upstream, client, is_last, &mut active);
-        let down = self.record_write_failure(Side::Client, down);
+        let (mut up, mut down) = (None, None);
+        // Most wakeups concern one direction. The other can be skipped unless the waker may change.
+        let is_one_task = self.timer_has_waker.is_some();
+        if !(is_one_task && self.up.is_idle(client)) {
+            let is_last = self.down.is_finished() && self.write_failure.is_none();
+            let polled = poll_direction(&mut self.up, cx, client, upstream, is_last, &mut active);
+            up = self.record_write_failure(Side::Upstream, polled);
+        }
+        if !(is_one_task && self.down.is_idle(upstream)) {
+            let is_last = self.up.is_finished() && self.write_failure.is_none();
+            let polled = poll_direction(&mut self.down, cx, upstream, client, is_last, &mut active);
+            down = self.record_write_failure(Side::Client, polled);
+        }
         if active {
             self.record_activity();
             if self.is_write_blocked() {

@@ -65,8 +65,8 @@ pub struct RelayOptions<'a> {
     pub upload: [Option<&'a Pacer>; 2],
     /// Bandwidth limits on data to the client. All of them apply.
     pub download: [Option<&'a Pacer>; 2],
-    /// Set this if one task polls the relay from start to finish, so that the timer need not be
-    /// polled on every wakeup. If it is false, the future may move between tasks.
+    /// Set this if one task polls the relay from start to finish, so that the timer and an idle
+    /// direction need not be polled on every wakeup. If it is false, the future may move between tasks.
     pub one_task: bool,
 }
 
@@ -287,6 +287,8 @@ impl<C: RelayIo, U: RelayIo, M: ByteCounter> Drop for Relay<'_, C, U, M> {
     }
 }
 
+#[cfg(test)]
+mod shortcut_tests;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod test_streams;

@@ -1,0 +1,51 @@
+//! Tests of the work that a relay skips or postpones.
+
+use std::task::Poll;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::coop::{consume_budget, has_budget_remaining};
+use tokio::time::timeout;
+
+use super::test_streams::socket_pair;
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+fn one_task() -> RelayOptions<'static> {
+    RelayOptions { one_task: true, ..RelayOptions::default() }
+}
+
+/// Polls `future` once, and returns whether it is still pending.
+async fn is_pending(future: &mut (impl Future + Unpin)) -> bool {
+    poll_fn(|cx| Poll::Ready(pin!(&mut *future).poll(cx).is_pending())).await
+}
+
+#[tokio::test]
+async fn relay_is_woken_by_data_after_it_ran_out_of_budget() {
+    let (mut client, mut downstream) = socket_pair().await;
+    let (mut server, mut upstream) = socket_pair().await;
+    // An accepted socket counts as readable until a read has found it empty.
+    for socket in [&downstream, &upstream] {
+        assert!(socket.try_read(&mut [0]).is_err());
+    }
+    let (waiting, is_waiting) = tokio::sync::oneshot::channel();
+    tokio::spawn(async move {
+        let mut relay = pin!(relay(&mut downstream, &mut upstream, one_task(), &()));
+        while has_budget_remaining() {
+            consume_budget().await;
+        }
+        assert!(is_pending(&mut relay).await);
+        tokio::task::yield_now().await;
+        assert!(is_pending(&mut relay).await);
+        waiting.send(()).unwrap();
+        relay.await
+    });
+    is_waiting.await.unwrap();
+
+    for byte in 0..3 {
+        client.write_u8(byte).await.unwrap();
+        assert_eq!(timeout(TIMEOUT, server.read_u8()).await.unwrap().unwrap(), byte);
+        server.write_u8(byte).await.unwrap();
+        assert_eq!(timeout(TIMEOUT, client.read_u8()).await.unwrap().unwrap(), byte);
+    }
+}
