@@ -83,10 +83,13 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
 
     /// Creates a timer for the idle timeout or the first liveness check, whichever is earlier.
     pub(super) fn create_timer(&self) -> Option<Sleep> {
+        Some(sleep_until((self.last_active_at + self.first_timer_delay()?).into()))
+    }
+
+    fn first_timer_delay(&self) -> Option<Duration> {
         let idle = (self.idle_timeout_ms > 0).then(|| self.idle_timeout());
         let keepalive_delay = self.keepalive.map(|keepalive| KEEPALIVE_DELAY.min(keepalive.idle));
-        let first_delay = idle.into_iter().chain(keepalive_delay).min()?;
-        Some(sleep_until((self.last_active_at + first_delay).into()))
+        idle.into_iter().chain(keepalive_delay).min()
     }
 
     /// Whether the relay is unfinished and must reset both connections when dropped.
@@ -304,6 +307,12 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         let Some(mut timer) = timer.as_pin_mut() else { return Poll::Pending };
         // The timer already has the task's waker, so it need not be polled until it fires.
         if self.timer_has_waker == Some(true) && !timer.is_elapsed() {
+            return Poll::Pending;
+        }
+        // The first poll registers the timer with the runtime, which a short relay never needs.
+        if self.timer_has_waker == Some(false)
+            && self.first_timer_delay().is_some_and(|delay| self.counter.has_alarm_within(delay))
+        {
             return Poll::Pending;
         }
         self.timer_has_waker = self.timer_has_waker.map(|_| true);

@@ -145,6 +145,14 @@ pub trait ByteCounter {
     fn progress(&self, last_transfer_at: Instant) {
         let _ = last_transfer_at;
     }
+
+    /// Whether the relay's task is certain to be woken before a timer of `delay` expires, so that
+    /// the timer need not be started yet. Used only with [`RelayOptions::one_task`].
+    #[doc(hidden)]
+    fn has_alarm_within(&self, delay: Duration) -> bool {
+        let _ = delay;
+        false
+    }
 }
 
 /// Counts nothing.

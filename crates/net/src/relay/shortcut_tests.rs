@@ -1,5 +1,6 @@
 //! Tests of the work that a relay skips or postpones.
 
+use std::cell::Cell;
 use std::task::Poll;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -48,4 +49,28 @@ async fn relay_is_woken_by_data_after_it_ran_out_of_budget() {
         server.write_u8(byte).await.unwrap();
         assert_eq!(timeout(TIMEOUT, client.read_u8()).await.unwrap().unwrap(), byte);
     }
+}
+
+/// Reports an alarm while its flag is set.
+struct Alarm(Cell<bool>);
+
+impl ByteCounter for Alarm {
+    fn moved(&self, _: u64, _: u64) {}
+
+    fn has_alarm_within(&self, _: Duration) -> bool {
+        self.0.get()
+    }
+}
+
+#[tokio::test]
+async fn timer_starts_after_the_alarm_with_its_original_deadline() {
+    let (_client, mut downstream) = socket_pair().await;
+    let (mut upstream, _server) = socket_pair().await;
+    let (alarm, idle_timeout) = (Alarm(Cell::new(true)), Duration::from_millis(20));
+    let options = RelayOptions { idle_timeout, ..one_task() };
+    let mut relay = pin!(relay(&mut downstream, &mut upstream, options, &alarm));
+    assert!(timeout(idle_timeout * 2, &mut relay).await.is_err(), "the timer was started");
+
+    alarm.0.set(false);
+    assert!(!is_pending(&mut relay).await, "the deadline has passed");
 }

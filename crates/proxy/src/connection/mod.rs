@@ -77,6 +77,9 @@ fn serve(accepted: Accepted, mut record: SessionRecord) -> impl Future<Output = 
             .registry
             .register_socket(record.client.ip(), accepted.stream.as_raw_fd());
         record.registry_index = handle.index();
+        if record.rule.http.is_none() {
+            record.set_first_alarm();
+        }
         let result = handle.run_until_closed(pin!(run(accepted, &mut record))).await;
         next_stage(result, record, handle)
     }

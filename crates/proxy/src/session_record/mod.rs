@@ -23,7 +23,9 @@ use crate::listener::context::ListenerContext;
 use crate::outcome::{Level, Outcome, Reason, Side};
 use crate::rule::Rule;
 use crate::stats::Phase;
+use crate::worker::registry::Tick;
 
+mod alarm;
 mod idle;
 mod live;
 mod parked;
@@ -43,6 +45,8 @@ pub(crate) struct SessionRecord {
     pub(crate) tls: Option<Box<TlsDetails>>,
     /// The session's index in the worker's `ConnectionRegistry`.
     pub(crate) registry_index: u32,
+    /// The tick that wakes a new TCP session. See [`SessionRecord::set_first_alarm`].
+    first_alarm: Tick,
     /// The start time in microseconds since the listener opened, which is half the size of an
     /// `Instant`.
     started_us: u64,
@@ -104,6 +108,7 @@ impl SessionRecord {
             backend: None,
             tls: None,
             registry_index: 0,
+            first_alarm: Tick::PAST,
             started_us: start_offset.as_micros() as u64,
             handshake_us: 0,
             wait_us: 0,

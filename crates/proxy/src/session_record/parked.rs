@@ -12,6 +12,7 @@ use super::{LogDetails, SessionRecord, State};
 use crate::access_log::TlsDetails;
 use crate::listener::context::ListenerContext;
 use crate::rule::Rule;
+use crate::worker::registry::Tick;
 
 /// A [`SessionRecord`] without the fields that only a TCP relay uses. The session counts as open
 /// until the result of [`ParkedRecord::resume`] is dropped.
@@ -85,6 +86,7 @@ impl ParkedRecord {
             backend: None,
             tls,
             registry_index,
+            first_alarm: Tick::PAST,
             started_us: self.started_us,
             handshake_us,
             wait_us: 0,

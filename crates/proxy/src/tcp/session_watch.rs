@@ -69,6 +69,10 @@ impl ByteCounter for SessionWatch<'_> {
         self.cut_reason().is_some()
     }
 
+    fn has_alarm_within(&self, delay: Duration) -> bool {
+        self.record.is_woken_within(delay)
+    }
+
     fn wants_progress(&self) -> bool {
         self.record.is_report_requested()
     }

@@ -16,6 +16,8 @@ pub(crate) struct Tick(u32);
 impl Tick {
     /// The interval between calls to [`ConnectionRegistry::fire_alarms`].
     pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
+    /// No tick is earlier.
+    pub(crate) const PAST: Tick = Tick(0);
     pub(crate) const NEVER: Tick = Tick(u32::MAX);
 
     pub(crate) fn next(self) -> Tick {
