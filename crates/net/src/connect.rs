@@ -25,6 +25,21 @@ pub async fn connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStrea
     Ok(stream)
 }
 
+/// Like [`connect`], but sets no socket option.
+///
+/// # Errors
+/// The same as for [`connect`].
+#[doc(hidden)]
+pub async fn connect_without_options(addr: SocketAddr) -> io::Result<TcpStream> {
+    let stream = {
+        let opts = TcpOptions { nodelay: false, ..TcpOptions::default() };
+        start_connect(addr, &opts, HandshakeAck::Immediate)
+            .map_err(|error| classify_error(error, addr))?
+    };
+    poll_fn(|cx| poll_connected(cx, &stream, addr)).await?;
+    Ok(stream)
+}
+
 /// Like [`connect`], but the last ACK of the handshake travels with the first data or the FIN, which
 /// saves a packet. The caller must write or close before it reads.
 ///

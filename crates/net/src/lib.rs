@@ -63,7 +63,7 @@ pub use proxy_header::{
 pub use relay::transport::RelayIo;
 pub use relay::{ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, relay, relay_legs};
 #[doc(hidden)]
-pub use relay::{close_both, relay_or_reset, relay_paced, reset_on_close};
+pub use relay::{RelayExtras, close_both, relay_or_reset, relay_with_extras, reset_on_close};
 #[doc(hidden)]
 pub use renamed::*;
 pub use resolver::{Family, ResolveError, Resolved, Resolver};

@@ -1,7 +1,10 @@
 //! Bytes and connection closes are relayed unchanged.
 
+use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::backend::Backend;
@@ -141,4 +144,58 @@ async fn client_reset_is_counted_as_client_reset() {
     socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
     drop(client);
     proxy.wait_for_outcome("client_reset", 1).await;
+}
+
+/// A session starts timers of 2 s or more only when its worker's next tick wakes it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postponed_idle_timeout_ends_a_silent_session() {
+    let backend = Backend::echo().await;
+    let mut plan = plan(&[backend.address]);
+    plan.idle_timeout = Duration::from_secs(2);
+    let proxy = Proxy::start(plan).await;
+    let _client = proxy.connect().await;
+    proxy.wait_for_outcome("idle_timeout", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn postponed_connect_timeout_ends_an_unanswered_attempt() {
+    // The kernel drops SYNs once the accept queue is full.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let backend = socket.listen(0).unwrap();
+    let address = backend.local_addr().unwrap();
+    let _queued = tokio::net::TcpStream::connect(address).await.unwrap();
+
+    let mut plan = plan(&[address]);
+    plan.pool.connect_timeout = Duration::from_secs(2);
+    let proxy = Proxy::start(plan).await;
+    let _client = proxy.connect().await;
+    proxy.wait_for_outcome("connect_timeout", 1).await;
+}
+
+/// The relay sets the option when it first matters, which is before its second write.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backend_connection_gets_nodelay() {
+    let backend = Backend::echo().await;
+    let proxy = Proxy::for_backends(&[backend.address]).await;
+    let mut client = proxy.connect().await;
+    for byte in 0..2 {
+        client.write_u8(byte).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), byte);
+    }
+    assert!(has_nodelay(backend.address));
+}
+
+/// Whether `TCP_NODELAY` is set on this process's socket whose peer is `address`.
+fn has_nodelay(address: SocketAddr) -> bool {
+    for entry in std::fs::read_dir("/proc/self/fd").unwrap() {
+        let number = entry.unwrap().file_name().to_string_lossy().parse().unwrap();
+        // SAFETY: the descriptor is only queried, which fails if another test has closed it.
+        let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
+        let socket = SockRef::from(&descriptor);
+        if socket.peer_addr().is_ok_and(|peer| peer.as_socket() == Some(address)) {
+            return socket.tcp_nodelay().unwrap();
+        }
+    }
+    panic!("no socket is connected to {address}");
 }

@@ -77,6 +77,8 @@ pub struct Direction<'a> {
     is_bulk: bool,
     /// Whether the last poll left the task's waker with the source, and waits for nothing else.
     awaits_input: bool,
+    /// Whether `TCP_NODELAY` has yet to be set on the destination.
+    lacks_nodelay: bool,
     bytes_transferred: u64,
     pending_write: Option<Box<PendingWrite>>,
     throttle: Option<Box<Throttle<'a>>>,
@@ -92,6 +94,7 @@ impl<'a> Direction<'a> {
             write_blocked: false,
             is_bulk: false,
             awaits_input: false,
+            lacks_nodelay: false,
             bytes_transferred: 0,
             pending_write: None,
             throttle: Throttle::new(pacers).map(Box::new),
@@ -109,6 +112,13 @@ impl<'a> Direction<'a> {
     /// start.
     pub fn expect_length(&mut self, length: u64) {
         self.is_bulk = length >= BULK_MIN_REMAINING;
+    }
+
+    /// Sets `TCP_NODELAY` on the destination, a new connection, before the second write. Nagle's
+    /// algorithm holds data back only while an earlier small segment is unacknowledged, so a
+    /// connection with one write never needs that system call.
+    pub(super) fn postpone_nodelay(&mut self) {
+        self.lacks_nodelay = true;
     }
 
     /// Whether this direction has finished.
@@ -322,16 +332,30 @@ impl<'a> Direction<'a> {
         to: &mut T,
         bytes: &[u8],
     ) -> io::Result<()> {
+        if self.lacks_nodelay && self.bytes_transferred > 0 {
+            self.set_nodelay(to);
+        }
         let written = match to.poll_write(cx, bytes) {
             Poll::Ready(written) => written?,
             Poll::Pending => 0,
         };
         self.bytes_transferred += written as u64;
         if written < bytes.len() {
+            if self.lacks_nodelay {
+                self.set_nodelay(to);
+            }
             let bytes = bytes[written..].into();
             self.pending_write = Some(Box::new(PendingWrite::Bytes { bytes, offset: 0 }));
         }
         Ok(())
+    }
+
+    fn set_nodelay(&mut self, to: &impl RelayIo) {
+        self.lacks_nodelay = false;
+        if let Some(socket) = to.socket() {
+            // This fails only for a Unix socket, which holds nothing back.
+            let _ = socket.set_nodelay(true);
+        }
     }
 
     /// Transfers bytes through one of the thread's pipes, or falls back to [`Self::poll_copy`] if

@@ -14,10 +14,9 @@ use super::corked::Corked;
 use super::direction::{Direction, TransferError, is_reset};
 use super::liveness::{self, Liveness};
 use super::transport::RelayIo;
-use super::{ByteCounter, RelayEnd, RelayOptions, Side};
+use super::{ByteCounter, RelayEnd, RelayExtras, RelayOptions, Side};
 use crate::Keepalive;
 use tidegate_base::common::time;
-use tidegate_base::pacing::Pacer;
 
 /// Interval between byte count reports while data is flowing.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,20 +52,21 @@ pub(super) struct Duplex<'a, M: ByteCounter> {
 }
 
 impl<'a, M: ByteCounter> Duplex<'a, M> {
-    /// `extra_pacers` adds a pacer to each direction (up, then down). With `reset_on_drop`, dropping an
-    /// unfinished relay resets both connections.
+    /// With `reset_on_drop`, dropping an unfinished relay resets both connections.
     pub(super) fn new(
         options: &RelayOptions<'a>,
-        extra_pacers: [Option<&'a Pacer>; 2],
+        extras: RelayExtras<'a>,
         counter: &'a M,
         reset_on_drop: bool,
     ) -> Self {
         let now = time::now();
-        let ([up, down], [extra_up, extra_down]) =
-            ([options.upload, options.download], extra_pacers);
+        let mut up = Direction::new([options.upload[0], options.upload[1], extras.pacers[0]]);
+        if extras.sets_nodelay {
+            up.postpone_nodelay();
+        }
         Duplex {
-            up: Direction::new([up[0], up[1], extra_up]),
-            down: Direction::new([down[0], down[1], extra_down]),
+            up,
+            down: Direction::new([options.download[0], options.download[1], extras.pacers[1]]),
             idle_timeout_ms: to_millis_ceil(options.idle_timeout),
             keepalive: options.keepalive.filter(|keepalive| !keepalive.idle.is_zero()),
             keepalive_set: false,

@@ -70,6 +70,16 @@ pub struct RelayOptions<'a> {
     pub one_task: bool,
 }
 
+/// The settings that only the node's own relays use.
+#[derive(Clone, Copy, Debug, Default)]
+#[doc(hidden)]
+pub struct RelayExtras<'a> {
+    /// One more bandwidth limit per direction: upload, then download.
+    pub pacers: [Option<&'a Pacer>; 2],
+    /// Whether the relay must set `TCP_NODELAY` on the backend socket, which has sent nothing yet.
+    pub sets_nodelay: bool,
+}
+
 /// One side of a relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
@@ -230,21 +240,20 @@ pub fn relay_or_reset<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     options: RelayOptions<'a>,
     counter: &'a M,
 ) -> impl Future<Output = RelayEnd> + use<'a, C, U, M> {
-    relay_paced(client, upstream, options, [None; 2], counter)
+    relay_with_extras(client, upstream, options, RelayExtras::default(), counter)
 }
 
-/// Relays bytes like `relay_or_reset`, with one more bandwidth limiter per direction in
-/// `extra_pacers` (upload, then download).
+/// Like [`relay_or_reset`], with further settings.
 #[doc(hidden)]
-pub fn relay_paced<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
+pub fn relay_with_extras<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     client: &'a mut C,
     upstream: &'a mut U,
     options: RelayOptions<'a>,
-    extra_pacers: [Option<&'a Pacer>; 2],
+    extras: RelayExtras<'a>,
     counter: &'a M,
 ) -> impl Future<Output = RelayEnd> + use<'a, C, U, M> {
     let mut relay =
-        Relay { client, upstream, duplex: Duplex::new(&options, extra_pacers, counter, true) };
+        Relay { client, upstream, duplex: Duplex::new(&options, extras, counter, true) };
     async move {
         let mut timer = pin!(relay.duplex.create_timer());
         poll_fn(|cx| relay.duplex.poll(cx, relay.client, relay.upstream, timer.as_mut())).await
@@ -259,8 +268,8 @@ fn run_relay<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     options: RelayOptions<'a>,
     counter: &'a M,
 ) -> impl Future<Output = RelayEnd> + use<'a, C, U, M> {
-    let mut relay =
-        Relay { client, upstream, duplex: Duplex::new(&options, [None; 2], counter, false) };
+    let duplex = Duplex::new(&options, RelayExtras::default(), counter, false);
+    let mut relay = Relay { client, upstream, duplex };
     async move {
         let end = {
             let mut timer = pin!(relay.duplex.create_timer());

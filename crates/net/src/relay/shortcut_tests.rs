@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::task::Poll;
 
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::timeout;
@@ -73,4 +74,27 @@ async fn timer_starts_after_the_alarm_with_its_original_deadline() {
 
     alarm.0.set(false);
     assert!(!is_pending(&mut relay).await, "the deadline has passed");
+}
+
+#[tokio::test]
+async fn postponed_nodelay_is_set_before_the_second_write() {
+    for sets_nodelay in [true, false] {
+        let (mut client, mut downstream) = socket_pair().await;
+        let (mut upstream, mut server) = socket_pair().await;
+        // Duplicate the descriptor to inspect the socket while the relay borrows it.
+        let inspected = SockRef::from(&upstream).try_clone().unwrap();
+        let extras = RelayExtras { sets_nodelay, ..RelayExtras::default() };
+        let relay = relay_with_extras(&mut downstream, &mut upstream, one_task(), extras, &());
+        let script = async {
+            for expected in [false, sets_nodelay] {
+                client.write_u8(1).await.unwrap();
+                server.read_u8().await.unwrap();
+                assert_eq!(inspected.tcp_nodelay().unwrap(), expected);
+            }
+        };
+        tokio::select! {
+            end = relay => panic!("ended unexpectedly: {end:?}"),
+            result = timeout(TIMEOUT, script) => result.unwrap(),
+        }
+    }
 }

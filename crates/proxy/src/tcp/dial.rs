@@ -17,7 +17,7 @@ use crate::outcome::Outcome;
 use crate::session_record::SessionRecord;
 use crate::survey::live_connection::Activity;
 use crate::upstream::{
-    BackendFilter, DialError, Dialed, Lease, Preamble, QueueEntry, Sample, WaitContext,
+    BackendFilter, DialError, Dialed, Lease, Opening, Preamble, QueueEntry, Sample, WaitContext,
     WaitingDialError,
 };
 
@@ -42,6 +42,9 @@ impl Authenticated {
                 record.backend = Some(dialed.lease.address());
                 record.record_backend_names(|_| BackendNames::from_lease(&dialed.lease));
                 let sample = self.sample(record, &dialed.lease);
+                let lacks_nodelay = self.is_plain_tcp(record)
+                    && dialed.session.is_none()
+                    && record.rule.pool.plan().tcp.nodelay;
                 let upstream = MaybeTlsStream::with_optional_tls(dialed.stream, dialed.session);
                 let Admitted { client, permit, pacer } = self.admitted;
                 let stream = client.peer.0.stream;
@@ -52,6 +55,7 @@ impl Authenticated {
                 Ok(Connected {
                     client,
                     upstream,
+                    lacks_nodelay,
                     lease: dialed.lease,
                     sample,
                     pacer,
@@ -124,16 +128,12 @@ impl Authenticated {
         &self,
         record: &mut SessionRecord,
     ) -> Result<Dialed, WaitingDialError> {
-        let client = &self.admitted.client;
-        let is_plain_tcp = self.client_tls.is_none()
-            && client.peeked.is_empty()
-            && record.rule.plan.pool.send_proxy.is_none()
-            && !record.rule.plan.keep_port
-            && !record.is_health_check;
-        let dialed = if is_plain_tcp {
+        let dialed = if self.is_plain_tcp(record) {
+            let client = self.admitted.client.address;
             let waiting = WaitContext { client: Some(self.client_watch()), entry: None };
-            let preamble = Preamble::default();
-            let dialing = record.rule.pool.dial_waiting(client.address, None, preamble, waiting);
+            let is_woken_within = |delay| record.is_woken_within(delay);
+            let opening = Opening::ForRelay(&is_woken_within);
+            let dialing = record.rule.pool.dial_opening(client, None, opening, waiting);
             record.with_activity(Activity::Waiting, pin!(dialing)).await
         } else if record.is_health_check {
             // A health check may disconnect right after its PROXY header.
@@ -155,6 +155,15 @@ impl Authenticated {
             }
             dialed => dialed,
         }
+    }
+
+    /// Whether the session may use any backend, and has nothing to send before the relay starts.
+    fn is_plain_tcp(&self, record: &SessionRecord) -> bool {
+        self.client_tls.is_none()
+            && self.admitted.client.peeked.is_empty()
+            && record.rule.plan.pool.send_proxy.is_none()
+            && !record.rule.plan.keep_port
+            && !record.is_health_check
     }
 
     /// Continues to connect after a reload replaced the pool in which the client was queued. The new

@@ -17,6 +17,8 @@ pub use session_watch::is_early_backend_close;
 pub(crate) struct Connected {
     client: MaybeTlsStream,
     upstream: MaybeTlsStream,
+    /// Whether the dial has left `TCP_NODELAY` of `upstream` to the relay.
+    lacks_nodelay: bool,
     lease: Lease,
     sample: Option<Box<Sample>>,
     pacer: Option<Box<ClientPacer>>,

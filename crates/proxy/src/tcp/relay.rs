@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_limits::{ClientPacer, Permit};
-use tidegate_net::{self as net, MaybeTlsStream, RelayEnd, RelayOptions};
+use tidegate_net::{self as net, MaybeTlsStream, RelayEnd, RelayExtras, RelayOptions};
 
 use super::Connected;
 use super::session_watch::SessionWatch;
@@ -40,7 +40,8 @@ impl Connected {
         self,
         record: &SessionRecord,
     ) -> impl Future<Output = Result<RelayEnd, CutReason>> {
-        let Connected { client, upstream, lease, sample, pacer, _permit: permit } = self;
+        let Connected { client, upstream, lacks_nodelay, lease, sample, pacer, _permit: permit } =
+            self;
         let session = SessionWatch { record, lease, sample: sample.into() };
         let mut state = RelayState { client, upstream, session, pacer, permit };
         async move {
@@ -60,13 +61,15 @@ impl Connected {
                 download: [download, session.lease.download()],
                 one_task: true,
             };
+            let extras = RelayExtras { sets_nodelay: lacks_nodelay, ..RelayExtras::default() };
             let end = match (client, upstream) {
                 (MaybeTlsStream::Bare(client), MaybeTlsStream::Bare(upstream)) => {
-                    net::relay_or_reset(client, upstream, options, session).await
+                    net::relay_with_extras(client, upstream, options, extras, session).await
                 }
                 // Boxed, so that plaintext connections do not pay for the TLS relay's memory.
                 (client, upstream) => {
-                    Box::pin(net::relay_or_reset(client, upstream, options, session)).await
+                    Box::pin(net::relay_with_extras(client, upstream, options, extras, session))
+                        .await
                 }
             };
             let session = &state.session;

@@ -1,18 +1,22 @@
 //! One connection attempt to a backend, including TLS and the initial bytes.
 
 use std::error::Error;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::failover::ConnectFailure;
+use tidegate_net::connect::connect_without_options;
 use tidegate_net::tls::Session;
 use tidegate_net::{self as net, MaybeTlsStream};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep_until, timeout};
 
 use super::backend::{Lease, PoolBackend};
 use super::error::DialError;
@@ -27,10 +31,28 @@ pub struct Preamble<'a> {
     pub first: &'a [u8],
 }
 
+/// Returns whether the current task will be woken before a timer of the given length expires.
+type AlarmCheck<'a> = &'a (dyn Fn(Duration) -> bool + Sync);
+
+/// How a backend connection starts.
+#[derive(Clone, Copy)]
+pub(crate) enum Opening<'a> {
+    /// The socket gets the pool's `tcp` options, and the preamble is sent.
+    Preamble(Preamble<'a>),
+    /// Nothing is sent. Unless the backend uses TLS, the caller's relay sets `TCP_NODELAY`.
+    ForRelay(AlarmCheck<'a>),
+}
+
+impl<'a> From<Preamble<'a>> for Opening<'a> {
+    fn from(preamble: Preamble<'a>) -> Self {
+        Opening::Preamble(preamble)
+    }
+}
+
 /// A newly opened backend connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// Connected, with the pool's `tcp` options.
+    /// Connected, with the options that its [`Opening`] describes.
     pub(crate) stream: TcpStream,
     /// The TLS session, if the backend uses TLS.
     pub(crate) session: Option<Box<Session>>,
@@ -50,6 +72,15 @@ impl Preamble<'_> {
     }
 }
 
+impl<'a> Opening<'a> {
+    fn preamble(&self) -> Preamble<'a> {
+        match self {
+            Opening::Preamble(preamble) => *preamble,
+            Opening::ForRelay(_) => Preamble::default(),
+        }
+    }
+}
+
 impl Pool {
     /// Connects to the backend of `lease` within `connect_timeout` and before `deadline`. Failures
     /// of the backend count against it. Success is recorded only by [`Lease::report`], because a
@@ -61,10 +92,10 @@ impl Pool {
     pub(crate) fn connect<'a>(
         &'a self,
         lease: &'a Lease,
-        preamble: Preamble<'a>,
+        opening: Opening<'a>,
         deadline: Instant,
     ) -> impl Future<Output = Result<Connection, DialError>> + use<'a> {
-        self.connect_to(lease.backend(), preamble, deadline)
+        self.connect_to(lease.backend(), opening, deadline)
     }
 
     /// Like [`Pool::connect`], for a connection that is not tied to one lease.
@@ -72,7 +103,7 @@ impl Pool {
     pub(super) fn connect_to<'a>(
         &'a self,
         backend: &'a PoolBackend,
-        preamble: Preamble<'a>,
+        opening: Opening<'a>,
         deadline: Instant,
     ) -> impl Future<Output = Result<Connection, DialError>> + use<'a> {
         async move {
@@ -87,36 +118,40 @@ impl Pool {
                 self.inner().connecting_while_suspended(&backend.counters, started_at);
             }
             let attempt_timeout = plan.connect_timeout.min(remaining);
+            // The result is `None` after a timeout.
             let result = if let BackendSocket::Tcp(address) = &backend.counters.address
-                && preamble.is_empty()
+                && opening.preamble().is_empty()
                 && backend.tls.is_none()
             {
-                timeout(attempt_timeout, net::connect(*address, &plan.tcp))
-                    .await
-                    .map(|connected| connected.map(|stream| (stream, None)))
+                let connected = if let Opening::ForRelay(is_woken_within) = &opening {
+                    connect_for_relay(address, &started_at, &attempt_timeout, is_woken_within).await
+                } else {
+                    timeout(attempt_timeout, net::connect(*address, &plan.tcp)).await.ok()
+                };
+                connected.map(|connected| connected.map(|stream| (stream, None)))
             } else {
                 // Boxed, because most connections are plain TCP without a preamble.
                 let mut accepted = false;
                 let target = &backend.counters.address;
                 let connecting =
-                    connect_with_preamble(self, backend, target, preamble, &mut accepted);
+                    connect_with_preamble(self, backend, target, opening.preamble(), &mut accepted);
                 match timeout(attempt_timeout, Box::pin(connecting)).await {
                     // The TCP connect succeeded, so it is the TLS handshake that timed out.
-                    Err(_) if accepted => Ok(Err(tls_handshake_error("TLS handshake timed out"))),
-                    result => result,
+                    Err(_) if accepted => Some(Err(tls_handshake_error("TLS handshake timed out"))),
+                    result => result.ok(),
                 }
             };
             let elapsed = time::now().saturating_duration_since(started_at);
             let took_us = u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX);
             let address = backend.counters.address.clone();
             let dial_error = match result {
-                Ok(Ok((stream, session))) => {
+                Some(Ok((stream, session))) => {
                     backend.counters.record_connect();
                     self.inner().record_reachable(&backend.counters);
                     return Ok(Connection { stream, session, connect_time: elapsed });
                 }
-                Ok(Err(error)) => DialError::Connect { address, error, attempts: 1, took_us },
-                Err(_) => DialError::Timeout { address, attempts: 1, took_us },
+                Some(Err(error)) => DialError::Connect { address, error, attempts: 1, took_us },
+                None => DialError::Timeout { address, attempts: 1, took_us },
             };
             if is_backend_failure(&dial_error) {
                 self.report_failed_attempt(backend, &dial_error, started_at);
@@ -189,6 +224,35 @@ fn with_port_of(listener: SocketAddr, backend: &BackendSocket) -> io::Result<Bac
     }
     address.set_port(listener.port());
     Ok(BackendSocket::Tcp(address))
+}
+
+/// Connects without socket options, or returns `None` at `limit` after `started_at`. The timer is
+/// started only once no alarm precedes it. The arguments are references to keep the future small.
+#[expect(clippy::manual_async_fn, reason = "memory per dial")]
+fn connect_for_relay(
+    address: &SocketAddr,
+    started_at: &Instant,
+    limit: &Duration,
+    is_woken_within: &AlarmCheck<'_>,
+) -> impl Future<Output = Option<io::Result<TcpStream>>> {
+    async move {
+        let mut connecting = pin!(connect_without_options(*address));
+        let mut timer = pin!(None);
+        poll_fn(|cx| {
+            if let Poll::Ready(connected) = connecting.as_mut().poll(cx) {
+                return Poll::Ready(Some(connected));
+            }
+            if timer.is_none() && !is_woken_within(*limit) {
+                // A limit that overflows the clock never expires.
+                timer.set(started_at.checked_add(*limit).map(|at| sleep_until(at.into())));
+            }
+            match timer.as_mut().as_pin_mut() {
+                Some(timer) => timer.poll(cx).map(|()| None),
+                None => Poll::Pending,
+            }
+        })
+        .await
+    }
 }
 
 /// Connects, then sends the PROXY header, performs the TLS handshake and sends the client's bytes.

@@ -52,6 +52,7 @@ mod waiting;
 
 pub use backend::Lease;
 pub use carryover::{Carryover, SavedHealth, SavedLimits, SharedCarryover};
+pub(crate) use connect::Opening;
 pub use connect::Preamble;
 pub(crate) use connections::idle_quota::IdleQuota;
 pub(crate) use connections::private::{ConnectionOwner, PrivateConnections, PrivateScope};

@@ -122,7 +122,8 @@ pub(super) async fn tunnel(cx: &mut RequestContext<'_>, attempt: &mut Attempt<'_
     let (client, backend) = (&mut *cx.client, &mut *attempt.backend);
     let mut abandoned = client.inbound().map(|stream| stream.abandoned());
     let end = {
-        let mut relay = pin!(net::relay_paced(client, backend, options, route_pacers, &cx.record));
+        let extras = net::RelayExtras { pacers: route_pacers, sets_nodelay: false };
+        let mut relay = pin!(net::relay_with_extras(client, backend, options, extras, &cx.record));
         // The relay does not read a stream that has ended or whose backend is not reading, so it would
         // miss a reset. Dropping the relay resets the backend connection.
         let watched = poll_fn(|task| match (relay.as_mut().poll(task), &mut abandoned) {

@@ -32,7 +32,7 @@ impl Pool {
             let deadline = selection.extend_deadline(deadline);
             let is_configured_port = lease.address().tcp_or_unspecified().port() == listener.port();
             let result = if is_configured_port {
-                self.connect(&lease, preamble, deadline).await
+                self.connect(&lease, preamble.into(), deadline).await
             } else {
                 self.connect_to_port_of(listener, lease.backend(), preamble, deadline).await
             };

@@ -12,7 +12,7 @@ use tidegate_net::tls::Session;
 use tokio::net::TcpStream;
 
 use super::backend::Lease;
-use super::connect::{Connection, Preamble};
+use super::connect::{Connection, Opening, Preamble};
 use super::connections::ConnectionLookup;
 use super::error::DialError;
 use super::plan::BackendProtocol;
@@ -121,7 +121,7 @@ impl Pool {
                 _ => None,
             };
             let connected =
-                self.connect_to_any(&mut selection, preamble, deadline, take_idle).await;
+                self.connect_to_any(&mut selection, preamble.into(), deadline, take_idle).await;
             connected.map(|(lease, source, connect_time)| match source {
                 ConnectionSource::Idle(stream) => (lease, stream, true, connect_time),
                 ConnectionSource::New(connection) => {
@@ -180,14 +180,25 @@ impl Pool {
 
     /// Like [`Pool::dial_with`], for a client that may disconnect or move to a replacement pool
     /// while it is queued. Use [`WaitingDialError`] as `E` to tell these cases apart.
-    ///
-    /// Not an `async fn`, which would store its arguments twice.
-    #[expect(clippy::manual_async_fn, reason = "memory per dial")]
     pub fn dial_waiting<'a, E: From<WaitingDialError> + From<DialError>>(
         self: &'a Arc<Self>,
         client: ClientAddr,
         filter: Option<BackendFilter<'a>>,
         preamble: Preamble<'a>,
+        wait_context: WaitContext<'a>,
+    ) -> impl Future<Output = Result<Dialed, E>> + use<'a, E> {
+        self.dial_opening(client, filter, preamble.into(), wait_context)
+    }
+
+    /// Like [`Pool::dial_waiting`], with any [`Opening`].
+    ///
+    /// Not an `async fn`, which would store its arguments twice.
+    #[expect(clippy::manual_async_fn, reason = "memory per dial")]
+    pub(crate) fn dial_opening<'a, E: From<WaitingDialError> + From<DialError>>(
+        self: &'a Arc<Self>,
+        client: ClientAddr,
+        filter: Option<BackendFilter<'a>>,
+        opening: Opening<'a>,
         wait_context: WaitContext<'a>,
     ) -> impl Future<Output = Result<Dialed, E>> + use<'a, E> {
         async move {
@@ -196,7 +207,7 @@ impl Pool {
             let mut selection = self.select(params, wait_context)?;
             let no_idle = |_: &Lease, _| None::<Infallible>;
             let (lease, ConnectionSource::New(connection), connect) =
-                self.connect_to_any(&mut selection, preamble, deadline, no_idle).await?;
+                self.connect_to_any(&mut selection, opening, deadline, no_idle).await?;
             // The relayed protocol is opaque, so a successful connect counts as a success.
             lease.report(Ok(()));
             selection.report_connected();
@@ -215,7 +226,7 @@ impl Pool {
     fn connect_to_any<T>(
         &self,
         selection: &mut Selection<'_>,
-        preamble: Preamble<'_>,
+        opening: Opening<'_>,
         deadline: Instant,
         mut take_idle: impl FnMut(&Lease, Duration) -> Option<T>,
     ) -> impl Future<Output = Result<(Lease, ConnectionSource<T>, Duration), WaitingDialError>>
@@ -227,7 +238,7 @@ impl Pool {
                 if let Some(connection) = take_idle(&lease, selection.queue_time() + connect_time) {
                     return Ok((lease, ConnectionSource::Idle(connection), connect_time));
                 }
-                match self.connect(&lease, preamble, selection.extend_deadline(deadline)).await {
+                match self.connect(&lease, opening, selection.extend_deadline(deadline)).await {
                     Ok(connection) => {
                         let total = connect_time + connection.connect_time;
                         return Ok((lease, ConnectionSource::New(connection), total));

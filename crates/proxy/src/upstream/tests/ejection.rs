@@ -112,7 +112,7 @@ async fn consecutive_request_failures_eject_backend() {
     lease.report(Err(&"502"));
     // A backend that fails every request gets a new connection each time, which is not a success.
     let deadline = time::now() + Duration::from_secs(8);
-    pool.connect(&lease, Preamble::default(), deadline).await.unwrap();
+    pool.connect(&lease, Preamble::default().into(), deadline).await.unwrap();
     lease.report(Err(&"502"));
     assert_eq!(backend_state(&pool, address), BackendState::Ejected);
     assert_eq!(backend_status(&pool, address).connect_failures, 0);

@@ -22,7 +22,8 @@ impl Worker {
     async fn connect(&self) -> (Lease, MaybeTlsStream) {
         let lease = self.pool.try_lease(client(), None).expect("a free slot");
         let deadline = time::now() + Duration::from_secs(8);
-        let connection = self.pool.connect(&lease, Preamble::default(), deadline).await.unwrap();
+        let connection =
+            self.pool.connect(&lease, Preamble::default().into(), deadline).await.unwrap();
         (lease, connection.into())
     }
 

@@ -180,7 +180,7 @@ async fn connect_makes_one_attempt_to_leased_backend() {
     let mut seen = [false; 2];
     for _ in 0..2 {
         let lease = pool.try_lease(client(), None).unwrap();
-        match pool.connect(&lease, Preamble::default(), connect_deadline()).await {
+        match pool.connect(&lease, Preamble::default().into(), connect_deadline()).await {
             Ok(connection) => {
                 let stream = MaybeTlsStream::from(connection);
                 assert_eq!(stream.socket().peer_addr().unwrap(), live.address);
@@ -196,6 +196,6 @@ async fn connect_makes_one_attempt_to_leased_backend() {
     assert_eq!(seen, [true, true]);
 
     let lease = pool.try_lease(client(), None).unwrap();
-    let error = pool.connect(&lease, Preamble::default(), time::now()).await.unwrap_err();
+    let error = pool.connect(&lease, Preamble::default().into(), time::now()).await.unwrap_err();
     assert!(matches!(error, DialError::Deadline), "{error}");
 }

@@ -154,7 +154,7 @@ async fn open_connection(
     deadline: Instant,
 ) -> Result<OpenedConnection, DialError> {
     let preamble = Preamble { header, first: &[] };
-    let connection = pool.connect_to(backend, preamble, deadline).await?;
+    let connection = pool.connect_to(backend, preamble.into(), deadline).await?;
     let alpn = connection.session.as_ref().map(|session| session.agreed().alpn_protocol());
     if pool.plan().protocol.negotiated(alpn) == BackendProtocol::Http1 {
         return Ok(OpenedConnection::Http1(connection.into()));
