@@ -332,6 +332,7 @@ impl Workers {
 }
 
 /// Once per second, fires the alarms of client connections and closes expired backend connections.
+/// New TCP sessions start their connect, idle and keepalive timers only after such an alarm.
 ///
 /// The timer also saves system calls. An idle runtime sleeps until its earliest timer, and setting
 /// an earlier one has to wake it. Without this tick, every connect timeout would do so unless

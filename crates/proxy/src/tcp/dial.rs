@@ -44,6 +44,7 @@ impl Authenticated {
                 let sample = self.sample(record, &dialed.lease);
                 let lacks_nodelay = self.is_plain_tcp(record)
                     && dialed.session.is_none()
+                    && matches!(record.backend, Some(BackendSocket::Tcp(_)))
                     && record.rule.pool.plan().tcp.nodelay;
                 let upstream = MaybeTlsStream::with_optional_tls(dialed.stream, dialed.session);
                 let Admitted { client, permit, pacer } = self.admitted;
