@@ -1,10 +1,10 @@
 //! Bytes and connection closes are relayed unchanged.
 
 use std::net::SocketAddr;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, RawFd};
 use std::time::{Duration, Instant};
 
-use socket2::SockRef;
+use socket2::{SockAddr, SockRef};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::backend::Backend;
@@ -190,12 +190,26 @@ async fn backend_connection_gets_nodelay() {
 fn has_nodelay(address: SocketAddr) -> bool {
     for entry in std::fs::read_dir("/proc/self/fd").unwrap() {
         let number = entry.unwrap().file_name().to_string_lossy().parse().unwrap();
-        // SAFETY: the descriptor is only queried, which fails if another test has closed it.
-        let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
-        let socket = SockRef::from(&descriptor);
-        if socket.peer_addr().is_ok_and(|peer| peer.as_socket() == Some(address)) {
-            return socket.tcp_nodelay().unwrap();
+        if peer_of(number) == Some(address) {
+            // SAFETY: the caller's session keeps this socket open.
+            let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
+            return SockRef::from(&descriptor).tcp_nodelay().unwrap();
         }
     }
     panic!("no socket is connected to {address}");
+}
+
+/// Takes a raw number, because another test may close the descriptor at any time.
+fn peer_of(descriptor: RawFd) -> Option<SocketAddr> {
+    // SAFETY: `getpeername` writes at most `length` bytes to the storage, and updates `length`.
+    let ((), peer) = unsafe {
+        SockAddr::try_init(|storage, length| {
+            match libc::getpeername(descriptor, storage.cast(), length) {
+                0 => Ok(()),
+                _ => Err(std::io::Error::last_os_error()),
+            }
+        })
+    }
+    .ok()?;
+    peer.as_socket()
 }
