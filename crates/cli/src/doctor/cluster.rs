@@ -137,7 +137,8 @@ pub(super) fn check_node_settings(facts: &Facts) -> CheckResult {
 pub(super) fn split_writes_note(facts: &Facts) -> Option<String> {
     let status = &facts.node.as_ref().ok()?.status;
     let gossip = status.gossip.as_ref()?;
-    if gossip.alive + gossip.failed != 2 || status.active_backends.is_empty() {
+    let size = gossip.alive + gossip.failed + gossip.absent.len();
+    if size != 2 || status.active_backends.is_empty() {
         return None;
     }
     Some(format!(

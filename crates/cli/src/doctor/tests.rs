@@ -697,12 +697,20 @@ fn peer_that_cannot_be_queried_is_skipped() {
 
 #[test]
 fn two_nodes_with_an_active_backend_are_warned_about_partitions() {
-    for (alive, failed, is_warned) in [(2, 0, true), (1, 1, true), (2, 1, false), (1, 0, false)] {
+    for (alive, failed, stopped, is_warned) in [
+        (2, 0, 0, true),
+        (1, 1, 0, true),
+        (1, 0, 1, true),
+        (2, 1, 0, false),
+        (2, 0, 1, false),
+        (1, 0, 0, false),
+    ] {
         let mut facts = healthy_facts();
         let status = &mut node_mut(&mut facts).status;
         status.active_backends.insert("db".to_owned(), "10.0.1.1:5432".to_owned());
         let gossip = status.gossip.as_mut().unwrap();
         (gossip.alive, gossip.failed) = (alive, failed);
+        gossip.absent.resize_with(stopped, Default::default);
         let notes = run_checks(&facts).notes;
         assert_eq!(notes.concat().contains("split the writes of db"), is_warned, "{notes:?}");
     }
