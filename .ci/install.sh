@@ -124,6 +124,23 @@ unpack_from_debian_14() (
     done
 )
 
+# QEMU, a kernel and BusyBox. They are only unpacked, because installing QEMU could remove a newer qemu-utils.
+stage_vm_packages() (
+    install_missing gcc:gcc python3:python3
+    [ ! -d "$tools/vm" ] || return 0
+    work=$(mktemp -d "$tools/vm.XXXXXX")
+    trap 'rm -rf "$work"' EXIT
+    cd "$work"
+    [ "$(id -u)" != 0 ] || apt-get update -q
+    kernel=$(apt-cache depends linux-image-cloud-amd64 | awk '$1 == "Depends:" { print $2; exit }')
+    missing=$(apt-get install --simulate --no-install-recommends qemu-system-x86 | awk '$1 == "Inst" { print $2 }')
+    apt-get download -q $(printf '%s\n' "$kernel" busybox-static qemu-system-{x86,common,data} seabios $missing | sort -u)
+    for package in *.deb; do
+        dpkg-deb --extract "$package" files
+    done
+    mv files "$tools/vm"
+)
+
 start_docker() {
     echo 'starting the Docker daemon'
     service docker start || setsid dockerd >/var/log/dockerd.log 2>&1 </dev/null &

@@ -118,3 +118,9 @@ stage_databases() {
     benches/databases/compare.py "$binary" --check
     benches/databases/compare.py "$binary" --check --nodes 1
 }
+
+# Reloads and upgrades a node that holds 100,000 connections, in a VM.
+stage_many_connections() {
+    [ -n "${TIDEGATE_BIN:-}" ] || cargo build --locked --release --package tidegate
+    benches/cost/many_connections/check.py "${TIDEGATE_BIN:-$target/release/tidegate}" --packages "$tools/vm"
+}
