@@ -77,8 +77,9 @@ fn inspect(bed: &Testbed, round: usize) -> Result<Restored, String> {
         let history = bed.history.lock();
         (history.lifecycle.credentials.clone(), history.baseline.is_none())
     };
-    let is_admitted = |_: &usize| quota_status(&Key::Greedy.name(round - 1)) == Some(200);
-    // A busy host can fail one request.
+    // A busy host can fail one request. Only a 429 shows that the quota is used up.
+    let is_admitted =
+        |_: &usize| (0..2).find_map(|_| quota_status(&Key::Greedy.name(round - 1))) != Some(429);
     let present = |credential| (0..2).find_map(|_| credentials::status(credential));
     Ok(Restored {
         state: state(&status),

@@ -48,7 +48,8 @@ pub(super) fn probe_some(bed: &Testbed, node: usize, turn: usize) {
 
 pub(super) fn probe_all(bed: &Testbed) {
     for (node, machine) in bed.machines.iter().enumerate() {
-        machine.host.run_inside(|| probe(bed, node, |_, _| true));
+        // The checker ignores a probe without a response, so every credential must get one here.
+        retry(bed, || machine.host.run_inside(|| probe(bed, node, |_, _| true)));
     }
 }
 
@@ -62,15 +63,19 @@ pub(super) fn status(credential: &Credential) -> Option<u16> {
     Some(exchange(connect_locally(port)?, request, &header, "")?.0)
 }
 
-fn probe(bed: &Testbed, node: usize, is_selected: impl Fn(usize, &Credential) -> bool) {
+/// Returns whether every selected credential got a response.
+fn probe(bed: &Testbed, node: usize, is_selected: impl Fn(usize, &Credential) -> bool) -> bool {
+    let mut is_complete = true;
     let credentials = bed.history.lock().lifecycle.credentials.clone();
     for (index, credential) in credentials.iter().enumerate() {
         if is_selected(index, credential) {
             let (span, status) = bed.timed(|| status(credential));
+            is_complete &= status.is_some();
             let probe = CredentialProbe { span, node, credential: index, status };
             bed.history.lock().lifecycle.credential_probes.push(probe);
         }
     }
+    is_complete
 }
 
 fn create_one(operator: &Operator<'_>, kind: CredentialKind) -> Option<()> {

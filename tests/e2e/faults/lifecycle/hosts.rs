@@ -26,6 +26,12 @@ pub(in crate::faults) fn end_maintenance(bed: &Testbed, node: usize) {
     retry(bed, || cli(bed, node, "maintenance off").is_some());
 }
 
+pub(super) fn rehearse_maintenance(bed: &Testbed) {
+    for line in ["maintenance on", "maintenance off"] {
+        retry(bed, || cli(bed, 0, line).is_some());
+    }
+}
+
 /// Tells the first peer that accepts the command to forget a stopped node. If no peer does, the
 /// node's successor replaces it.
 pub(in crate::faults) fn forget(bed: &Testbed, node: usize) {

@@ -60,7 +60,10 @@ pub(super) fn rules(ip: &str, version: u32) -> String {
 
 /// Runs each command without faults, so that no checker passes only because its command never works.
 pub(super) fn rehearse(bed: &Testbed, round: usize) {
-    credentials::restock(&Operator { bed, node: 0, round });
+    let first = Operator { bed, node: 0, round };
+    credentials::restock(&first);
+    hosts::rehearse_maintenance(bed);
+    rollbacks::rehearse_override(&first);
     for (index, operation) in Operation::LIFECYCLE.into_iter().enumerate() {
         let operator = Operator { bed, node: index % bed.machines.len(), round };
         retry(bed, || operator.run(operation));

@@ -2,8 +2,8 @@
 
 use std::thread;
 
-use super::RETRY_INTERVAL;
 use super::sample::has_override;
+use super::{RETRY_INTERVAL, retry};
 use crate::faults::clients::admin_view;
 use crate::faults::history::{Register, Span};
 use crate::faults::machine::Machine;
@@ -13,6 +13,7 @@ use crate::faults::testbed::Testbed;
 
 /// In seconds. Nodes look for obsolete overrides every 2 s.
 const END_TIMEOUT: f64 = 5.0;
+const OVERRIDE_COMMAND: &str = "backend weight --rule edited edited 99";
 
 /// Runs an apply or a rollback that results in `version`, and records its revision.
 pub(in crate::faults) fn publish(operator: &Operator<'_>, line: &str, version: u32) -> bool {
@@ -41,11 +42,18 @@ pub(in crate::faults) fn revert_edit(operator: &Operator<'_>) -> bool {
     if let Some(period) = bed.history.lock().lifecycle.ended_overrides.last_mut() {
         period.end = period.end.min(bed.now());
     }
-    if !operator.cli("backend weight --rule edited edited 99") || !operator.run(Operation::Apply) {
+    if !operator.cli(OVERRIDE_COMMAND) || !operator.run(Operation::Apply) {
         return false;
     }
     wait_for_end_of_override(bed);
     roll_back(operator)
+}
+
+/// Shows that the samples can see the override. The next [`revert_edit`] ends it.
+pub(super) fn rehearse_override(operator: &Operator<'_>) {
+    let is_visible = || admin_view("status").is_some_and(|status| has_override(&status));
+    let host = &operator.bed.machines[operator.node].host;
+    retry(operator.bed, || host.run_inside(|| operator.cli(OVERRIDE_COMMAND) && is_visible()));
 }
 
 fn wait_for_end_of_override(bed: &Testbed) {

@@ -97,14 +97,18 @@ impl Builder {
         self.run(15_500, role, Operation::Upgrade);
     }
 
+    /// The end of the override has a deadline only in a round without other faults.
     fn rollback_with_overrides(&mut self) {
+        self.allows_random_faults = false;
         self.run(300, 0, Operation::RevertEdit);
         self.run(1000, 1, Operation::SetWeight);
         self.run(2000, 1, Operation::ToggleBans);
         self.run(11_000, 1, Operation::Rollback);
     }
 
+    /// The failover has a deadline only in a round without other faults.
     fn backend_failover(&mut self) {
+        self.allows_random_faults = false;
         self.inject(1000, 0, Fault::ActiveDown, 8000);
         let role = self.any_role();
         self.run(10_000, role, Operation::Upgrade);
