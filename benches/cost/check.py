@@ -101,7 +101,7 @@ def measure(binary: Path, case: Case, directory: Path) -> Cost:
         for node in nodes:
             node.start_counting()
         for node in nodes:
-            node.connect()
+            node.find_request_threads()
         for _ in range(ROUNDS):
             for _ in range(REQUESTS_PER_ROUND):
                 nodes[0].request()

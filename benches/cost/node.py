@@ -53,7 +53,8 @@ class Node:
         self.case, self.directory, self.requests = case, directory, 0
         self.backend = cleanup.enter_context(contextlib.closing(traffic.Backend()))
         self.port, admin_port = reserve_port(cleanup), reserve_port(cleanup)
-        self.client = cleanup.enter_context(traffic.configure(socket.socket()))
+        self.client: socket.socket | None = None
+        cleanup.callback(self.close_client)
         self.threads: list[Path] = []
         directory.mkdir(parents=True)
         (directory / "lb.yaml").write_text(case.config(self.port, admin_port, self.backend.port))
@@ -80,8 +81,7 @@ class Node:
             timeout=traffic.TIMEOUT_SECONDS,
         )
 
-    def connect(self) -> None:
-        self.client.connect(("127.0.0.1", self.port))
+    def find_request_threads(self) -> None:
         # Threads name themselves. After a request, all request threads have done so.
         self.request()
         for thread in Path(f"/proc/{self.process.pid}/task").iterdir():
@@ -94,19 +94,44 @@ class Node:
     def request(self) -> None:
         """Sends data only to an idle node, so that no read races with the arrival of data."""
         log_size = self.access_log_size()
-        self.client.sendall(self.case.encode_request(self.requests))
+        client = self.client or self.open_client()
+        client.sendall(self.case.encode_request(self.requests))
         connection = self.backend.receive_request()
         self.wait_until("the node to become idle", self.is_idle)
         connection.sendall(traffic.RESPONSE)
-        traffic.receive_until(self.client, traffic.BODY)
+        traffic.receive_until(client, traffic.BODY)
         if traffic.ACCESS_LOG in self.case.settings:
             # Otherwise, the number of lines per write would depend on the speed of the host.
             self.wait_until("an access log line", lambda: self.access_log_size() > log_size, 0.002)
         self.wait_until("the node to become idle", self.is_idle)
+        if self.case.is_short:
+            self.end_session(connection)
         self.requests += 1
 
+    def open_client(self) -> socket.socket:
+        address = ("127.0.0.1", self.port)
+        self.client = traffic.configure(socket.create_connection(address, traffic.TIMEOUT_SECONDS))
+        if self.case.is_short:
+            self.backend.accept()
+            self.wait_until("the node to become idle", self.is_idle)
+        return self.client
+
+    def close_client(self) -> None:
+        if self.client is not None:
+            self.client.close()
+        self.client = None
+
+    def end_session(self, connection: socket.socket) -> None:
+        """Closes the client, and then the backend's `connection` after it has received the FIN."""
+        self.close_client()
+        if connection.recv(1):
+            raise self.failure("the backend received data after the request")
+        self.wait_until("the node to become idle", self.is_idle)
+        self.backend.close_connection(connection)
+        self.wait_until("the node to become idle", self.is_idle)
+
     def stop(self) -> None:
-        self.client.close()
+        self.close_client()
         self.backend.close()
         self.process.terminate()
 

@@ -54,6 +54,8 @@ def encode_http2(index: int) -> bytes:
 class Case:
     settings: str
     encode_request: Callable[[int], bytes]
+    # Whether each request has its own client and backend connection.
+    is_short: bool = False
 
     def config(self, port: int, admin_port: int, backend_port: int) -> str:
         return f"""\
@@ -69,6 +71,7 @@ rules:
 
 CASES = {
     "tcp": Case("", encode_http1),
+    "tcp-connect": Case("", encode_http1, is_short=True),
     "http1": Case(HTTP, encode_http1),
     "auto": Case(HTTP + AUTO, encode_http1),
     "production": Case(HTTP + PRODUCTION, encode_http1),
@@ -81,22 +84,29 @@ class Backend:
 
     def __init__(self) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
+        self.listener.settimeout(TIMEOUT_SECONDS)
         self.port: int = self.listener.getsockname()[1]
         self.connections: list[socket.socket] = []
+
+    def accept(self) -> None:
+        self.connections.append(configure(self.listener.accept()[0]))
+
+    def close_connection(self, connection: socket.socket) -> None:
+        self.connections.remove(connection)
+        connection.close()
 
     def receive_request(self) -> socket.socket:
         """Returns the connection on which the request arrived."""
         while ready := select.select([self.listener, *self.connections], [], [], TIMEOUT_SECONDS)[0]:
             connection = ready[0]
             if connection is self.listener:
-                self.connections.append(configure(self.listener.accept()[0]))
+                self.accept()
             elif connection.recv(1, socket.MSG_PEEK):
                 receive_until(connection, b"\r\n\r\n")
                 return connection
             else:
                 # The node closes idle connections if the host stalls for a few seconds.
-                self.connections.remove(connection)
-                connection.close()
+                self.close_connection(connection)
         raise TimeoutError("the backend received no request")
 
     def close(self) -> None:
