@@ -86,7 +86,7 @@ fn memory_after_an_edit_is_proportional_to_the_moved_keys() {
 
 /// Each pair of an old and a new quota gives the reporting node another name in the owner tables.
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "release: large-scale variant"]
 fn new_node_is_counted_after_moves_between_many_quotas() {
     const CLIENTS: u32 = 200 * 200;
     let mut harness =

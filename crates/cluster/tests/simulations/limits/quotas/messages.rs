@@ -83,7 +83,7 @@ fn requests_that_compete_for_the_last_tokens_of_two_limits_do_not_block_each_oth
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "release: large-scale variant"]
 fn half_used_keys_cost_as_much_on_30_nodes_as_on_3() {
     let [small, large] = [3, 30].map(|nodes| {
         let mut harness = settled(LAN, nodes, vec![daily_window(5)]);

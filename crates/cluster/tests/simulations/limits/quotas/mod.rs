@@ -263,7 +263,7 @@ fn stop(harness: &mut Harness, nodes: &[usize]) {
 /// As many clients as the limit can track use their only request of the day. No kind of restart
 /// may grant any of them a second request.
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "release: large-scale variant"]
 fn max_keys_quotas_survive_rolling_restarts_replacement_and_a_full_restart() {
     let limit = daily_window(1);
     let keys = limit.max_keys;
