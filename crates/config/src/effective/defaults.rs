@@ -1,8 +1,9 @@
 //! Defaults that depend on other settings. No default is shown for a key that would conflict with
 //! another key, or that would change behavior if it were set explicitly.
 
-use tidegate_base::health::OutlierPlan;
+use tidegate_base::health::{CheckPlan, OutlierPlan};
 use tidegate_proxy::RuleSpec;
+use tidegate_proxy::upstream::plan::DEFAULT_CONNECT_ATTEMPTS;
 
 use crate::file::{
     File, HealthCheck, Mapping, PATRONI_PORT, ROLE_INTERVAL, Retries, Rule, Upstream, Yaml,
@@ -19,6 +20,8 @@ pub(super) enum ShownDefault {
     /// A value derived from other settings. Setting it explicitly would have the same effect but
     /// change the digest, so nodes would appear to have different configurations.
     Derived(Yaml),
+    /// `auto`, with the value that it selects. Writing that value would change the behavior.
+    Auto(Yaml),
     /// No value is shown.
     Nothing,
 }
@@ -37,8 +40,8 @@ pub(super) fn shown_default(
     if let Some(shown) = standby_default((section, key), field, written, plan) {
         return shown;
     }
-    if let Some(value) = commented_default(section, key, field, plan) {
-        return if has(key) { ShownDefault::Nothing } else { ShownDefault::Derived(value) };
+    if let Some(shown) = commented_default(section, key, field, plan) {
+        return if has(key) { ShownDefault::Nothing } else { shown };
     }
     match (section, key) {
         // For an explicitly set key, the plan holds the configured value rather than a default.
@@ -101,9 +104,9 @@ fn check_timeout_default(written: &Mapping) -> ShownDefault {
         return ShownDefault::Nothing;
     };
     match check.derived_timeout() {
-        None => ShownDefault::Default,
+        None => ShownDefault::Value(CheckPlan::default().timeout.canonical().into()),
         Some(_) if written.contains_key("timeout") => ShownDefault::Nothing,
-        Some(timeout) => ShownDefault::Derived(timeout.canonical().into()),
+        Some(timeout) => ShownDefault::Auto(timeout.canonical().into()),
     }
 }
 
@@ -147,18 +150,21 @@ fn may_have_standbys(field: &str, plan: &Plan) -> bool {
 }
 
 /// The default of a pool setting that can be shown only as a comment.
-fn commented_default(section: &str, key: &str, field: &str, plan: &Plan) -> Option<Yaml> {
-    let value: Yaml = match (section, key) {
-        // Writing one of these keys changes behavior, even with its default value.
-        ("outlier", "failures") => return Some(OutlierPlan::default().failures.into()),
-        ("rules" | "upstreams", "connect_attempts") => Rule::default().connect_attempts.into(),
-        ("rules" | "upstreams", "panic_threshold") => "0%".into(),
+fn commented_default(section: &str, key: &str, field: &str, plan: &Plan) -> Option<ShownDefault> {
+    let shown = match (section, key) {
+        ("outlier", "failures") => {
+            return Some(ShownDefault::Auto(OutlierPlan::default().failures.into()));
+        }
+        ("rules" | "upstreams", "connect_attempts") => {
+            ShownDefault::Auto(DEFAULT_CONNECT_ATTEMPTS.into())
+        }
+        ("rules" | "upstreams", "panic_threshold") => ShownDefault::Auto("0%".into()),
         // These are comments so that the output also loads in versions that lack the keys.
         ("rules" | "upstreams", "connect_retry_for") => {
-            Rule::default().connect_retry_for.0.canonical().into()
+            ShownDefault::Derived(Rule::default().connect_retry_for.0.canonical().into())
         }
         ("rules" | "upstreams", "dns_expire_after") => {
-            Rule::default().dns_expire_after.0.canonical().into()
+            ShownDefault::Derived(Rule::default().dns_expire_after.0.canonical().into())
         }
         _ => return None,
     };
@@ -166,7 +172,7 @@ fn commented_default(section: &str, key: &str, field: &str, plan: &Plan) -> Opti
     if rule_at(field, plan).is_some_and(relies_on_upstreams) {
         return None;
     }
-    Some(value)
+    Some(shown)
 }
 
 fn has_value(written: &Mapping, key: &str, word: &str) -> bool {

@@ -236,16 +236,9 @@ fn canonical_rule(written: &Yaml, route_indexes: &[usize]) -> Option<(Value, Ite
     let mut rule = File::from_checked(&Yaml::Mapping(file)).ok()?.rules.pop()??;
     let routes = std::mem::take(&mut rule.routes);
     let mut settings = to_json(&rule);
-    // Writing the default value of these keys changes behavior.
-    for key in ["slow_start", "connect_attempts", "panic_threshold"] {
-        if written.get(key).is_none() {
-            settings[key] = Value::Null;
-        }
-    }
-    for (section, key) in [("outlier", "failures"), ("health_check", "timeout")] {
-        if written[section].get(key).is_none() {
-            settings[section][key] = Value::Null;
-        }
+    // The default depends on `balance`, so any written value is a change.
+    if written.get("slow_start").is_none() {
+        settings["slow_start"] = Value::Null;
     }
     Some((settings, routes))
 }

@@ -47,6 +47,8 @@ pub(super) enum Content {
     Scalar(Yaml),
     /// A value derived from other settings, rendered as a comment in YAML.
     Derived(Yaml),
+    /// The value that `auto` selects. JSON shows the value, and YAML shows `auto` as a comment.
+    Auto(Yaml),
     /// A string with unexpanded variables, whose values may be secret.
     Variable(String),
     List(Vec<Node>),
@@ -75,6 +77,7 @@ impl Node {
         let content = match content {
             Content::Scalar(value) => Content::Scalar(with_readable_unit(value)),
             Content::Derived(value) => Content::Derived(with_readable_unit(value)),
+            Content::Auto(value) => Content::Auto(with_readable_unit(value)),
             other => other,
         };
         Node { content, comment: Some("default".to_owned()), origin: Origin::Default }
@@ -203,7 +206,9 @@ impl Node {
 impl Serialize for Node {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.content {
-            Content::Scalar(value) | Content::Derived(value) => value.serialize(serializer),
+            Content::Scalar(value) | Content::Derived(value) | Content::Auto(value) => {
+                value.serialize(serializer)
+            }
             Content::Variable(text) => text.serialize(serializer),
             Content::List(items) => {
                 serializer.collect_seq(items.iter().filter(|item| !item.is_comment()))
@@ -248,7 +253,9 @@ impl EffectiveConfig {
 /// Writes the entries indented by `indent` spaces. A non-empty `first_prefix` replaces the
 /// indentation of the first entry.
 fn write_section(out: &mut String, entries: &[(String, Node)], indent: usize, first_prefix: &str) {
-    let is_derived = |(_, node): &&(String, Node)| matches!(node.content, Content::Derived(_));
+    let is_derived = |(_, node): &&(String, Node)| {
+        matches!(node.content, Content::Derived(_) | Content::Auto(_))
+    };
     let padding = " ".repeat(indent);
     // Derived values are comments, which cannot be the first entry after a list dash.
     for (index, (key, node)) in entries.iter().filter(|entry| !is_derived(entry)).enumerate() {
@@ -308,6 +315,7 @@ fn write_line(out: &mut String, key: &str, value: &str, node: &Node) {
 /// Formats `content` as a YAML scalar. Returns an empty string if it is not a scalar.
 fn format_scalar(content: &Content) -> String {
     match content {
+        Content::Auto(_) => "auto".to_owned(),
         Content::Scalar(value) | Content::Derived(value) => match value {
             // Escape `${` so that it is not expanded when the output is loaded.
             Yaml::String(text) => quoted(&text.replace("${", "$${")),

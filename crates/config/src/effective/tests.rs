@@ -91,10 +91,10 @@ access_log: ./access.log
         false,
     );
     assert_eq!(line(&yaml, "idle_timeout"), "idle_timeout: 5m # line 4");
-    assert_eq!(line(&yaml, "# connect_attempts"), "# connect_attempts: 3 # default");
+    assert_eq!(line(&yaml, "# connect_attempts"), "# connect_attempts: auto # default");
     assert_eq!(line(&yaml, "shutdown_timeout"), "shutdown_timeout: 30s # default");
     assert_eq!(line(&yaml, "max_ejected"), "max_ejected: \"50%\" # default");
-    assert_eq!(line(&yaml, "# panic_threshold"), "# panic_threshold: \"0%\" # default");
+    assert_eq!(line(&yaml, "# panic_threshold"), "# panic_threshold: auto # default");
     assert_eq!(line(&yaml, "# burst"), "# burst: 5 # default");
     assert_eq!(line(&yaml, "# name"), "# name: \"127.0.0.1:8001\" # default");
     assert_eq!(line(&yaml, "output"), "output: /etc/tidegate/access.log # line 6");

@@ -84,7 +84,13 @@ impl Walker<'_> {
                         .push((key.name.to_owned(), Node::from_default(Content::Derived(value))));
                     continue;
                 }
-                ShownDefault::Derived(_) | ShownDefault::Nothing => Cow::Owned(Yaml::Null),
+                ShownDefault::Auto(value) if mode == Mode::Full => {
+                    entries.push((key.name.to_owned(), Node::from_default(Content::Auto(value))));
+                    continue;
+                }
+                ShownDefault::Derived(_) | ShownDefault::Auto(_) | ShownDefault::Nothing => {
+                    Cow::Owned(Yaml::Null)
+                }
             };
             let node = match written.get(key.name) {
                 Some(value) => {

@@ -24,7 +24,7 @@ section! {
             => optional(Text(interval));
         fast_interval: Option<Scalar<Duration>>
             => optional(Text(interval)), omit_if "Option::is_none";
-        timeout: Scalar<Duration> = Scalar(CheckPlan::default().timeout) => optional(TIMEOUT);
+        timeout: OrAuto<Scalar<Duration>> => optional(Kind::OrAuto(&TIMEOUT));
         rise: u32 = CheckPlan::default().rise => optional(Int(1, 1000));
         fall: u32 = CheckPlan::default().fall => optional(Int(1, 1000));
         port: Option<u16> => optional(PORT);
@@ -52,11 +52,9 @@ section! {
 }
 
 impl HealthCheck {
-    /// The timeout if none is written, for the types that do not use the general default. An HTTP or
+    /// The timeout that `auto` selects, for the types that do not use the general default. An HTTP or
     /// gRPC endpoint often queries a database, and a slow database must not empty the pool, so these
     /// checks may take their interval within bounds.
-    ///
-    /// The field keeps the released default, so that the digest stays the same.
     pub(crate) fn derived_timeout(&self) -> Option<Duration> {
         match self.kind {
             CheckType::Http | CheckType::Grpc => {

@@ -128,7 +128,7 @@ impl Backend {
 
 section! {
     struct Outlier {
-        failures: u32 = OutlierPlan::default().failures => optional(COUNT_OR_NONE);
+        failures: OrAuto<u32> => optional(Kind::OrAuto(&COUNT_OR_NONE));
         eject_for: Scalar<Duration> = Scalar(OutlierPlan::default().eject_for) => optional(TIMEOUT);
         max_ejected: Scalar<Ratio> = Scalar(OutlierPlan::default().max_ejected)
             => optional(Kind::Ratio);
@@ -149,7 +149,7 @@ section! {
 section! {
     /// `100` or `auto`, or `{ limit: 100 }`.
     struct BackendConnectionLimit {
-        limit: Option<CountOrAuto> => required(Kind::CountOrAuto);
+        limit: Option<OrAuto<u32>> => required(Kind::OrAuto(&COUNT));
         scope: Option<Scope> => SCOPE;
         adaptive: bool => guard(Bool, "the limit is fixed"), omit_if "is_false";
     }
@@ -159,18 +159,10 @@ impl BackendConnectionLimit {
     /// The key that makes the limit adaptive, if there is one.
     pub(crate) fn adaptive_key(&self) -> Option<&'static str> {
         match self.limit {
-            Some(CountOrAuto::Auto) => Some("backend_connection_limit"),
+            Some(OrAuto::Auto) => Some("backend_connection_limit"),
             _ => self.adaptive.then_some("backend_connection_limit.adaptive"),
         }
     }
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) enum CountOrAuto {
-    #[serde(rename = "auto")]
-    Auto,
-    #[serde(untagged)]
-    Count(u32),
 }
 
 section! {

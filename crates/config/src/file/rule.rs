@@ -38,13 +38,12 @@ rule_and_route! {
     inherited prefer_zone: bool => optional(Bool), omit_if "is_false";
     inherited health_check: Box<HealthCheck> => optional(Section(HealthCheck::KEYS));
     inherited outlier: Outlier => optional(Section(Outlier::KEYS));
-    inherited panic_threshold: Scalar<Ratio> = Scalar(default_pool().panic_threshold)
-        => optional(Kind::Ratio);
+    inherited panic_threshold: OrAuto<Scalar<Ratio>> => optional(Kind::OrAuto(&Kind::Ratio));
     inherited slow_start: Scalar<Duration> = Scalar(default_pool().slow_start)
         => optional(DURATION);
     inherited connect_timeout: Scalar<Duration> = Scalar(default_pool().connect_timeout)
         => optional(TIMEOUT);
-    inherited connect_attempts: u32 = default_pool().connect_attempts => optional(Int(1, 100));
+    inherited connect_attempts: OrAuto<u32> => optional(Kind::OrAuto(&Int(1, 100)));
     inherited connect_retry_for: Scalar<Duration> = Scalar(FailoverPlan::NODE.retry_for)
         => optional(DURATION), omit_if "is_default_retry_for";
     inherited dns_expire_after: Scalar<Duration> = Scalar(default_pool().dns_expire_after)

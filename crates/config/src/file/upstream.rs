@@ -18,13 +18,12 @@ section! {
         prefer_zone: bool => rule_key("prefer_zone"), omit_if "is_false";
         health_check: HealthCheck => rule_key("health_check");
         outlier: Outlier => rule_key("outlier");
-        panic_threshold: Scalar<Ratio> = Rule::default().panic_threshold
-            => rule_key("panic_threshold");
+        panic_threshold: OrAuto<Scalar<Ratio>> => rule_key("panic_threshold");
         /// The default depends on `balance`.
         slow_start: Option<Scalar<Duration>> => rule_key("slow_start");
         connect_timeout: Scalar<Duration> = Rule::default().connect_timeout
             => rule_key("connect_timeout");
-        connect_attempts: u32 = Rule::default().connect_attempts => rule_key("connect_attempts");
+        connect_attempts: OrAuto<u32> => rule_key("connect_attempts");
         connect_retry_for: Scalar<Duration> = Rule::default().connect_retry_for
             => rule_key("connect_retry_for"), omit_if "is_default_retry_for";
         dns_expire_after: Scalar<Duration> = Rule::default().dns_expire_after

@@ -108,10 +108,11 @@ impl Builder {
             Kind::Int(min, max) => {
                 or_variable(vec![json!({ "type": "integer", "minimum": min, "maximum": max })])
             }
-            Kind::CountOrAuto => or_variable(vec![
-                json!({ "type": "integer", "minimum": 1, "maximum": u32::MAX }),
-                json!({ "enum": ["auto"] }),
-            ]),
+            Kind::OrAuto(kind) => {
+                let mut forms = self.forms(kind, scope);
+                forms.push(json!({ "enum": ["auto"] }));
+                forms
+            }
             Kind::Rate => or_variable(vec![json!({ "type": "number", "exclusiveMinimum": 0 })]),
             Kind::Ratio => or_variable(formats::percentage()),
             Kind::Text(parser) => {

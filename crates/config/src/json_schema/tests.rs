@@ -11,7 +11,10 @@ fn for_each_leaf(
     visit: &mut dyn FnMut(&[&'static str], &Kind),
 ) {
     match kind {
-        Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => {
+        Kind::List(item)
+        | Kind::NonEmptyList(item)
+        | Kind::OneOrMore(item)
+        | Kind::OrAuto(item) => {
             for_each_leaf(path, item, visit);
         }
         Kind::Section(keys)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest as sha256};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
@@ -12,7 +13,7 @@ use tidegate_limits::request_limits::OverridePlan;
 use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan};
 
 use super::Plan;
-use crate::file::{File, Http, INHERITED, Route, Rule, Upstream, to_json};
+use crate::file::{File, Http, INHERITED, Route, Rule, Scalar, Upstream, to_json};
 use crate::referenced_files::overrides;
 use crate::schema::{Key, Kind};
 
@@ -134,6 +135,7 @@ fn canonical(mut file: File) -> String {
 
 fn canonical_upstream(upstream: &Upstream) -> String {
     let mut json = to_json(upstream);
+    replace_auto(&mut json);
     hide_keys(&mut json, Upstream::KEYS);
     encode(json, Vec::new())
 }
@@ -149,6 +151,7 @@ fn canonical_rule(mut rule: Rule) -> String {
     // Nodes may listen on different addresses, so only the ports count.
     json["listen"] = rule.listen_addresses().iter().map(|address| address.port()).collect();
     fill_tls_defaults(&mut json);
+    replace_auto(&mut json);
     normalize_panic_threshold(&mut json);
     hide_keys(&mut json, Rule::KEYS);
     let mut http = json["http"].take();
@@ -175,6 +178,7 @@ fn canonical_route(mut route: Route, rule: &Value, options: &Value, default: &Va
     let mut json = to_json(&route);
     // Most keys are null, and removing them first speeds up the lookups below.
     remove_equal_keys(&mut json, &Value::Null);
+    replace_auto(&mut json);
     normalize_panic_threshold(&mut json);
     hide_keys(&mut json, Route::KEYS);
     remove_equal_keys(&mut json["http"], options);
@@ -191,6 +195,24 @@ fn canonical_route(mut route: Route, rule: &Value, options: &Value, default: &Va
     let nested = nested.into_iter().flatten();
     let nested = nested.map(|route| canonical_route(route, &Value::Null, &Value::Null, default));
     encode(json, vec![("routes", encode_list(nested))])
+}
+
+/// Replaces `auto` in an upstream, rule or route with the values that releases before 0.6.0 hash for
+/// an omitted key.
+fn replace_auto(section: &mut Value) {
+    let released_defaults: [(&str, Value); 4] = [
+        ("/connect_attempts", 3.into()),
+        ("/panic_threshold", "0".into()),
+        ("/outlier/failures", 5.into()),
+        ("/health_check/timeout", to_json(&Scalar(Duration::from_secs(1)))),
+    ];
+    for (path, default) in released_defaults {
+        if let Some(value) = section.pointer_mut(path)
+            && *value == "auto"
+        {
+            *value = default;
+        }
+    }
 }
 
 /// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that

@@ -78,8 +78,8 @@ pub(crate) enum Kind {
     Bool,
     /// An integer within these bounds.
     Int(u64, u64),
-    /// A positive 32-bit integer, or `auto`.
-    CountOrAuto,
+    /// A scalar of this kind, or `auto`.
+    OrAuto(&'static Kind),
     /// A number above 0, fractions allowed.
     Rate,
     /// A percentage.

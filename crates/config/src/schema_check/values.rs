@@ -8,7 +8,7 @@ use crate::error::{Problem, quote};
 use crate::file::{Number, Yaml};
 use crate::scalars::{ConfigScalar as _, matches_keyword, parse_bool};
 use crate::schema::parsers::path;
-use crate::schema::{COUNT, Kind, Word};
+use crate::schema::{Kind, Word};
 use crate::syntax::yaml::{SpannedNode, Value};
 
 /// Validates a scalar against its schema type, and returns it as a typed YAML value.
@@ -22,8 +22,8 @@ pub(crate) fn check_scalar(kind: &Kind, node: &SpannedNode) -> Result<Yaml, Prob
             Problem::new(format!("found {}", quote(text)), "write `true` or `false`")
         }),
         Kind::Int(min, max) => parse_int(text, *min, *max).map(Yaml::from),
-        Kind::CountOrAuto if text.eq_ignore_ascii_case("auto") => Ok(Yaml::from("auto")),
-        Kind::CountOrAuto => check_scalar(&COUNT, node).map_err(|Problem { message, hint }| {
+        Kind::OrAuto(_) if text.eq_ignore_ascii_case("auto") => Ok(Yaml::from("auto")),
+        Kind::OrAuto(kind) => check_scalar(kind, node).map_err(|Problem { message, hint }| {
             Problem::new(message, format!("{hint}, or `auto`"))
         }),
         Kind::Rate => parse_rate(text).map(|rate| Yaml::Number(Number::from(rate))),
@@ -42,7 +42,7 @@ fn describe_kind(kind: &Kind) -> &'static str {
     match kind {
         Kind::Bool => "`true` or `false`",
         Kind::Int(..) | Kind::Rate => "a number",
-        Kind::CountOrAuto => "a number or `auto`",
+        Kind::OrAuto(Kind::Int(..)) => "a number or `auto`",
         Kind::Words(_) => "a keyword",
         _ => "a string",
     }

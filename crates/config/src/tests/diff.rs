@@ -42,7 +42,7 @@ fn two_values(site: &KeySite) -> Option<[String; 2]> {
         Kind::Section(_) | Kind::AnyOf(..) | Kind::Shorthand(_) | Kind::TextOr(..) => return None,
         Kind::Bool => ["true", "false"],
         Kind::Int(min, _) => return Some([min.to_string(), (min + 1).to_string()]),
-        Kind::CountOrAuto | Kind::Rate | Kind::Ratio => ["7", "8"],
+        Kind::OrAuto(Kind::Int(..) | Kind::Ratio) | Kind::Rate | Kind::Ratio => ["7", "8"],
         Kind::Words([Word::Name(first), Word::Name(second), ..]) => [*first, *second],
         Kind::Pairs(..) | Kind::PairsOfMore(..) => ["{ a: b }", "{ a: c }"],
         _ if site.field == "networks" => ["{ a: [192.0.2.1] }", "{ a: [192.0.2.2] }"],

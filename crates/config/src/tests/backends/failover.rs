@@ -36,6 +36,42 @@ fn written_default_keeps_its_released_meaning_and_digest() {
 }
 
 #[test]
+fn auto_is_the_same_as_an_omitted_key() {
+    for (written, omitted) in [
+        ("connect_attempts: auto", ""),
+        ("panic_threshold: Auto", ""),
+        ("outlier: { failures: auto }", ""),
+        ("health_check: { type: http, timeout: auto }", "health_check: { type: http }"),
+        ("health_check: { timeout: auto }", ""),
+        ("balance: active_standby\noutlier: { failures: auto }", "balance: active_standby"),
+    ] {
+        let [with_auto, without] = [written, omitted].map(|keys| load_valid(&rule(keys)).plan);
+        assert_eq!(with_auto.rules[0].pool, without.rules[0].pool, "{written}");
+        assert_eq!(with_auto.digest, without.digest, "{written}");
+    }
+}
+
+#[test]
+fn auto_on_a_route_replaces_the_value_of_its_rule() {
+    let text = "
+rules:
+  - listen: '127.0.0.1:80'
+    protocol: http
+    connect_attempts: 7
+    panic_threshold: 0%
+    outlier: { failures: 2 }
+    routes:
+      - backends: ['b:1']
+        connect_attempts: auto
+        panic_threshold: auto
+        outlier: { failures: auto }
+";
+    let loaded = load_valid(text);
+    let pool = loaded.plan.rules.pools().find(|pool| !pool.backends.is_empty()).unwrap();
+    assert_eq!((pool.failover, pool.connect_attempts, pool.outlier.failures), (NODE, 3, 5));
+}
+
+#[test]
 fn http_check_may_take_its_interval_unless_a_timeout_is_written() {
     let load = |keys: &str| load_valid(&rule(&format!("health_check: {{ {keys} }}"))).plan;
     for (keys, seconds) in [

@@ -92,7 +92,7 @@ impl Level<'_, '_> {
             self.warn("retries.", retries, &["on", "methods"], "`attempts: 1` allows no retry");
         }
         if let Some(outlier) = settings.outlier
-            && outlier.failures == 0
+            && outlier.failures.value() == Some(&0)
         {
             self.warn("outlier.", outlier, &["eject_for"], "`failures: 0` disables ejection");
         }

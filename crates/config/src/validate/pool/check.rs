@@ -24,11 +24,10 @@ pub(in crate::validate) fn plan(
     reject_misplaced_name(check, field_path, diagnostics);
     check_http_request(check, field_path, diagnostics);
     let default_timeout = check.derived_timeout().unwrap_or(CheckPlan::default().timeout);
-    let has_timeout = diagnostics.positions.has(&format!("{field_path}.timeout"));
     CheckPlan {
         kind: check_kind(check, field_path, diagnostics),
         interval: check.interval.0,
-        timeout: if has_timeout { check.timeout.0 } else { default_timeout },
+        timeout: check.timeout.value().map_or(default_timeout, |timeout| timeout.0),
         rise: check.rise,
         fall: check.fall,
         port: check.port,

@@ -1,33 +1,39 @@
 //! Validation of the settings with which a pool handles refusals, restarts and slow checks.
 
+use tidegate_base::common::Ratio;
+use tidegate_base::health::OutlierPlan;
 use tidegate_proxy::upstream::PoolPlan;
+use tidegate_proxy::upstream::plan::{DEFAULT_CONNECT_ATTEMPTS, DEFAULT_PANIC_THRESHOLD};
 
-use crate::file::InheritedSettings;
-use crate::validate::Diagnostics;
-use crate::validate::context::RuleContext;
+use crate::file::{InheritedSettings, OrAuto};
 
 /// Copies the failover settings of a rule or route into `pool`. An unset key keeps the current value.
 ///
-/// Three keys turn off a default behavior if they are written, even with their default value, so that
-/// a file that sets them keeps its meaning.
-pub(in crate::validate) fn apply(
-    settings: &InheritedSettings<'_>,
-    pool: &mut PoolPlan,
-    context: RuleContext<'_>,
-    diagnostics: &Diagnostics<'_>,
-) {
-    let is_written = |key: &str| diagnostics.positions.has(&context.field(key));
+/// Any value other than `auto` turns off the behavior that tidegate adds to the plain setting.
+pub(in crate::validate) fn apply(settings: &InheritedSettings<'_>, pool: &mut PoolPlan) {
     let failover = &mut pool.failover;
-    if is_written("connect_attempts") {
-        failover.refusals_are_free = false;
+    if let Some(attempts) = settings.connect_attempts {
+        pool.connect_attempts = attempts.value().copied().unwrap_or(DEFAULT_CONNECT_ATTEMPTS);
+        failover.refusals_are_free = attempts.is_auto();
     }
-    if settings.outlier.is_some() {
-        failover.has_default_ejection = !is_written("outlier.failures");
+    if let Some(outlier) = settings.outlier {
+        pool.outlier = OutlierPlan {
+            failures: outlier.failures.value().copied().unwrap_or(OutlierPlan::default().failures),
+            eject_for: outlier.eject_for.0,
+            max_ejected: outlier.max_ejected.0,
+        };
+        failover.has_default_ejection = outlier.failures.is_auto();
     }
-    if let Some(threshold) = settings.panic_threshold
-        && is_written("panic_threshold")
-    {
-        failover.fails_open = threshold.0.fraction() > 0.0;
+    match settings.panic_threshold {
+        Some(OrAuto::Auto) => {
+            pool.panic_threshold = Ratio::percent(DEFAULT_PANIC_THRESHOLD);
+            failover.fails_open = true;
+        }
+        Some(OrAuto::Value(threshold)) => {
+            pool.panic_threshold = threshold.0;
+            failover.fails_open = threshold.0.fraction() > 0.0;
+        }
+        None => {}
     }
     if let Some(check) = settings.health_check {
         failover.fast_interval = check.fast_interval.as_ref().map(|interval| interval.0);

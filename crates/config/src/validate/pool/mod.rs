@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tidegate_base::balance::Policy;
 use tidegate_base::health::failover::FailoverPlan;
-use tidegate_base::health::{BackupPolicy, BreakerPlan, CheckKind, OutlierPlan, most_out};
+use tidegate_base::health::{BackupPolicy, BreakerPlan, CheckKind, most_out};
 use tidegate_limits::BandwidthPlan;
 use tidegate_net::tls::TlsRoute;
 use tidegate_net::{HeaderVersion, TcpOptions};
@@ -102,15 +102,8 @@ pub(super) fn apply(
             file::OnDown::Reset => OnDown::Reset,
         };
     }
-    if let Some(file::Outlier { failures, eject_for, max_ejected }) = settings.outlier {
-        let (eject_for, max_ejected) = (eject_for.0, max_ejected.0);
-        pool.outlier = OutlierPlan { failures: *failures, eject_for, max_ejected };
-    }
     if let Some(config) = settings.circuit_breaker {
         pool.breaker = Some(breaker_plan(config));
-    }
-    if let Some(ratio) = settings.panic_threshold {
-        pool.panic_threshold = ratio.0;
     }
     if let Some(time) = settings.slow_start {
         pool.slow_start = time.0;
@@ -124,9 +117,8 @@ pub(super) fn apply(
     if let Some(time) = settings.connect_timeout {
         pool.connect_timeout = time.0;
     }
-    pool.connect_attempts = settings.connect_attempts.copied().unwrap_or(pool.connect_attempts);
+    failover::apply(&settings, pool);
     standby::apply(&settings, pool, context, diagnostics);
-    failover::apply(&settings, pool, context, diagnostics);
     if let Some(config) = settings.backend_connection_limit {
         if let (Some(key), Some(file::Scope::Cluster)) = (config.adaptive_key(), config.scope) {
             let message =
@@ -135,8 +127,8 @@ pub(super) fn apply(
         }
         pool.adaptive = config.adaptive_key().is_some();
         pool.connection_limit = match config.limit {
-            Some(file::CountOrAuto::Count(limit)) => NonZeroU32::new(limit),
-            Some(file::CountOrAuto::Auto) | None => None,
+            Some(file::OrAuto::Value(limit)) => NonZeroU32::new(limit),
+            Some(file::OrAuto::Auto) | None => None,
         };
         pool.shared_caps = limits::cluster_limit_id(
             config.scope,

@@ -31,7 +31,7 @@ pub(super) fn apply(
         None => pool.active_standby && is_written("balance"),
     };
     pool.active_standby = is_requested || pool.role == Some(Role::Primary);
-    if (had_standbys || pool.has_standbys()) && !is_written("outlier.failures") {
+    if (had_standbys || pool.has_standbys()) && pool.failover.has_default_ejection {
         pool.outlier.failures =
             if pool.has_standbys() { 0 } else { OutlierPlan::default().failures };
     }
