@@ -99,7 +99,7 @@ enum Command {
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Run a demo cluster of three nodes and three backends on loopback
-    Demo,
+    Demo(test_tools::demo::DemoArgs),
     /// List the cluster members as one node sees them
     Members(ViewArgs),
     /// List the floating IPs and their holders, or move one
@@ -252,7 +252,7 @@ pub fn main() -> ExitCode {
         },
         Command::Apply(args) => operate::apply::apply(&args),
         Command::Config(command) => setup::show_config::run(&command),
-        Command::Demo => return test_tools::demo::demo(),
+        Command::Demo(args) => return test_tools::demo::demo(&args),
         Command::Members(args) => print_view(&args, GetMembers::PATH, tables::render_members),
         Command::Ips(args) => operate::ips::ips(&args),
         Command::Certificates(args) => operate::certificates::run(&args),

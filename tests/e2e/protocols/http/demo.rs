@@ -21,8 +21,11 @@ impl Drop for Demo {
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn every_command_printed_by_the_demo_works() {
     let Some(_permit) = acquire_permit(&[CURL]) else { return };
-    let mut child =
-        Command::new(binary()).arg("demo").stdout(Stdio::piped()).spawn().expect("the demo starts");
+    let mut child = Command::new(binary())
+        .args(["demo", "--all"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the demo starts");
     let guide = BufReader::new(child.stdout.take().unwrap());
     let _demo = Demo(child);
     let mut commands = Vec::new();
@@ -60,4 +63,11 @@ fn every_command_printed_by_the_demo_works() {
     ] {
         assert!(transcript.contains(expected), "no {expected:?} in:\n{transcript}");
     }
+    // No command uses this rule, so its requests are the demo's sample traffic.
+    let has_sample_traffic = transcript.lines().any(|line| {
+        line.starts_with("tidegate_requests_total{")
+            && line.contains("rule=\"sample\"")
+            && !line.ends_with(" 0")
+    });
+    assert!(has_sample_traffic, "{transcript}");
 }

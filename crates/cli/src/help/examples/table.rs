@@ -88,6 +88,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ]),
     ("tidegate demo", &[
         ("Run the demo until you press Ctrl-C", "tidegate demo"),
+        ("Also print the commands for routing, caching and overload", "tidegate demo --all"),
     ]),
     ("tidegate members", &[
         ("List the members that the local node knows", "tidegate members"),

@@ -1,7 +1,9 @@
 //! `tidegate demo`: runs three nodes and three backends on loopback in one process, and prints
 //! commands to try. It needs no configuration and no other software.
 
-use std::fmt::Write as _;
+mod guide;
+mod traffic;
+
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -13,6 +15,7 @@ use tidegate_config::{LogFormat, LogPlan};
 use tidegate_net::raise_descriptor_limit;
 use tidegate_node::lifecycle::logging;
 use tidegate_node::{Node, StopSignals, control_runtime, print_failure};
+use tokio::task::JoinSet;
 
 use super::backend_server::{Backend, Mode};
 use crate::setup::keys;
@@ -24,6 +27,14 @@ const CONNECTION_RATE_LIMIT: u32 = 5;
 /// Cluster-wide limit of the `routed` rule, in requests per [`WINDOW_SECS`] seconds.
 const REQUEST_LIMIT: usize = 10;
 const WINDOW_SECS: u32 = 10;
+
+/// The options of `tidegate demo`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DemoArgs {
+    /// Print the commands for all features, instead of one screen.
+    #[arg(long)]
+    all: bool,
+}
 
 /// The ports that every node uses. Each node has its own loopback address, like three separate
 /// hosts, so that the configurations match.
@@ -38,6 +49,8 @@ struct Ports {
     cached: u16,
     /// HTTP, with a learned limit and a fair queue.
     busy: u16,
+    /// HTTP, for the sample traffic. Its separate pool leaves the results of the commands unchanged.
+    sample: u16,
     admin: u16,
     gossip: u16,
     /// The connections between the nodes' caches.
@@ -68,19 +81,19 @@ fn node_ip(index: usize) -> Ipv4Addr {
 }
 
 /// Runs until Ctrl-C or SIGTERM. Exit codes: 0, or 1 when something could not be started.
-pub(crate) fn demo() -> ExitCode {
+pub(crate) fn demo(args: &DemoArgs) -> ExitCode {
     let _log = logging::init(&LogPlan { level: "warn".into(), format: LogFormat::Text });
     // Best effort: the default limit is enough for the demo.
     let _ = raise_descriptor_limit();
     match control_runtime() {
-        Ok(runtime) => runtime.block_on(run()),
+        Ok(runtime) => runtime.block_on(run(args)),
         Err(error) => print_failure(&format_args!("cannot start the control runtime: {error}")),
     }
 }
 
 /// Starts the demo backends and nodes, prints the usage guide, and drains the nodes on a
 /// signal.
-async fn run() -> ExitCode {
+async fn run(args: &DemoArgs) -> ExitCode {
     let mut stop = match StopSignals::new() {
         Ok(stop) => stop,
         Err(error) => {
@@ -111,10 +124,18 @@ async fn run() -> ExitCode {
         // Nothing has been printed yet, so there are no clients to drain.
         _ = stop.recv() => return ExitCode::SUCCESS,
     };
+    let mut clients = JoinSet::new();
+    for index in 0..NODE_COUNT {
+        clients.spawn(traffic::send_requests((node_ip(index), ports.sample).into()));
+    }
+    let program = std::env::args().next().unwrap_or_else(|| "tidegate".into());
+    let guide =
+        if args.all { guide::complete(&program, &ports) } else { guide::short(&program, &ports) };
     // The demo keeps running even if stdout is closed.
-    let _ = std::io::stdout().write_all(usage_guide(&ports).as_bytes());
+    let _ = std::io::stdout().write_all(guide.as_bytes());
 
     stop.recv().await;
+    clients.shutdown().await;
     let drain_tasks: Vec<_> =
         nodes.into_iter().map(|node| tokio::spawn(async move { node.drain().await })).collect();
     let drained = async {
@@ -157,6 +178,7 @@ fn pick_ports() -> std::io::Result<Ports> {
         routed: pick_port(8082, |address| TcpListener::bind(address)?.local_addr())?,
         cached: pick_port(8083, |address| TcpListener::bind(address)?.local_addr())?,
         busy: pick_port(8084, |address| TcpListener::bind(address)?.local_addr())?,
+        sample: pick_port(8085, |address| TcpListener::bind(address)?.local_addr())?,
         admin: pick_port(9900, |address| TcpListener::bind(address)?.local_addr())?,
         gossip: pick_port(9090, bind_cluster_port)?,
         cache_peers: pick_port(9091, |address| TcpListener::bind(address)?.local_addr())?,
@@ -263,6 +285,10 @@ rules:
     backends: [{first}]
     backend_connection_limit: auto
     fair_by: "header:User-Agent"
+  - name: sample
+    listen: "{host}:{sample}"
+    protocol: http
+    backends: [{backends}]
 cluster:
   enabled: true
   node_name: n{name}
@@ -276,102 +302,23 @@ cluster:
         routed = ports.routed,
         cached = ports.cached,
         busy = ports.busy,
+        sample = ports.sample,
         gossip = ports.gossip,
         name = index + 1,
     )
 }
 
-/// Builds the text that lists the demo's addresses and the commands to try.
-fn usage_guide(ports: &Ports) -> String {
-    let Ports { web, limited, routed, cached, busy, admin, gossip, .. } = ports;
-    let program = std::env::args().next().unwrap_or_else(|| "tidegate".into());
-    let mut text = String::from(
-        "tidegate demo: three nodes and three backends in one process. Press Ctrl-C to \
-         stop.\n\n",
-    );
-    for index in 0..NODE_COUNT {
-        let (name, host) = (index + 1, node_ip(index));
-        let _ = writeln!(
-            text,
-            "  n{name}: web {host}:{web}   limited {host}:{limited}   routed {host}:{routed}   \
-             cached {host}:{cached}   busy {host}:{busy}   admin http://{host}:{admin}   \
-             gossip {host}:{gossip}"
-        );
-    }
-    let on_all_nodes = |port: &u16, path: &str| {
-        let addresses: Vec<String> =
-            (0..NODE_COUNT).map(|index| format!("{}:{port}{path}", node_ip(index))).collect();
-        addresses.join(" ")
-    };
-    let (all_limited, all_routed) = (on_all_nodes(limited, ""), on_all_nodes(routed, "/apiA"));
-    // Send more than two windows' worth, because a window may end during the loop.
-    let rounds: Vec<String> =
-        (0..=2 * REQUEST_LIMIT / NODE_COUNT).map(|i| (i + 1).to_string()).collect();
-    let rounds = rounds.join(" ");
-    let (first, second, last) = (node_ip(0), node_ip(1), node_ip(NODE_COUNT - 1));
-    let cached_url = format!("http://{first}:{cached}/max-age/300");
-    let work_url = format!("http://{first}:{busy}/work/100ms");
-    let _ = write!(
-        text,
-        "
-Try these commands in another terminal:
-
-  Send a request to each node; every node balances across all backends
-    curl http://{first}:{web} http://{second}:{web} http://{last}:{web}
-
-  Exceed the cluster-wide limit of {CONNECTION_RATE_LIMIT} connections per second; the excess is rejected
-    (for i in 1 2 3 4 5 6; do for a in {all_limited}; do {{ curl -s http://$a || echo refused by $a; }} & done; done; wait)
-
-  Route by path: /apiA goes to backend1, and /apiB goes to the others with the prefix stripped
-    curl http://{first}:{routed}/apiA/users http://{first}:{routed}/apiB/users
-
-  Exceed the cluster-wide limit of {REQUEST_LIMIT} requests per {WINDOW_SECS} seconds; the excess gets 429 with Retry-After
-    for i in {rounds}; do for a in {all_routed}; do curl -s -o /dev/null -w '%{{http_code}} ' http://$a; done; done; echo
-    curl -i http://{second}:{routed}/apiA
-
-  Cache a response; Cache-Status shows a miss (fwd=uri-miss) and then a hit
-    curl -i {cached_url}
-    curl -i {cached_url}
-
-  Show whether a URL is cached on each node and, if not, why
-    {program} cache explain {cached_url} --all-nodes --admin http://{first}:{admin}
-
-  Purge it on all nodes
-    {program} purge {cached_url} --admin http://{first}:{admin}
-
-  Start a surge of twice a backend's capacity, and watch http://{first}:{admin}/; the crawler is shed while you are served
-    ({program} bench http {work_url} -H 'User-Agent: crawler' --rate 80 --connections 200 --duration 15s & sleep 7; for i in 1 2 3 4 5; do curl -s -o /dev/null -w 'your request: %{{http_code}} in %{{time_total}} s\\n' {work_url}; sleep 1; done; wait)
-
-  Show requests, errors and latency per route, and the cache's hit ratio
-    {program} rules --admin http://{first}:{admin}
-
-  List the cluster members as n1 sees them
-    {program} members --admin http://{first}:{admin}
-
-  Show backend health votes, rate limits and node status
-    {program} backends --admin http://{second}:{admin}
-    {program} limits --admin http://{first}:{admin}
-    {program} status --admin http://{first}:{admin}
-
-  Take a backend out of service on all nodes, and put it back
-    {program} drain backend3 --admin http://{first}:{admin}
-    {program} undrain backend3 --admin http://{first}:{admin}
-
-  Stop one node; the others notice within a second and keep serving
-    {program} leave --admin http://{last}:{admin}
-
-  Monitor the cluster in the terminal, in a browser or with Prometheus
-    {program} top --admin http://{first}:{admin}
-    http://{first}:{admin}/
-    curl http://{first}:{admin}/metrics
-",
-    );
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_guide_fits_one_screen() {
+        let text = guide::short("target/debug/tidegate", &pick_ports().unwrap());
+        let rows: usize = text.lines().map(|line| line.len().div_ceil(80).max(1)).sum();
+        // The cursor needs the last row.
+        assert!(rows < 24, "{rows} rows:\n{text}");
+    }
 
     #[test]
     fn cluster_port_avoids_a_tcp_listener() {
