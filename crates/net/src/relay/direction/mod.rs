@@ -5,17 +5,18 @@
 //! Open ── EOF read ──▶ Ending ── data and EOF forwarded ──▶ Finished
 //! ```
 
+mod splicing;
+
 use std::io;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::Interest;
-use tokio::net::TcpStream;
 use tokio::task::coop::has_budget_remaining;
 
 use super::batch::Batching;
 use super::buffer::with_sized_buffer;
 use super::pace::{Pacers, Throttle};
-use super::splice::{self, PIPE_SIZE, Pipe};
+use super::splice::{self, Pipe};
 use super::transport::RelayIo;
 use crate::write_size::{DEFAULT_WRITE_SIZE, write_size};
 
@@ -27,12 +28,6 @@ const BULK_THRESHOLD: u64 = 1024 * 1024;
 const BULK_MIN_REMAINING: u64 = 64 * 1024;
 /// Minimum read size for switching to bulk mode. Small messages are cheaper to copy.
 const BULK_MIN_READ: usize = 32 * 1024;
-/// Bytes that a direction must transfer before it batches wakeups.
-const BATCHING_THRESHOLD: u64 = 16 * 1024 * 1024;
-/// Minimum remainder of a body for batching wakeups.
-const BATCHING_MIN_REMAINING: u64 = 1024 * 1024;
-/// A splice smaller than this switches back to copying.
-const MIN_SPLICE_LEN: usize = 8 * 1024;
 
 /// The reason that a transfer failed.
 #[derive(Debug)]
@@ -355,91 +350,6 @@ impl<'a> Direction<'a> {
         if let Some(socket) = to.socket() {
             // This fails only for a Unix socket, which holds nothing back.
             let _ = socket.set_nodelay(true);
-        }
-    }
-
-    /// Transfers bytes through one of the thread's pipes, or falls back to [`Self::poll_copy`] if
-    /// none is available. The pipe is returned as soon as it is empty, so only slow readers hold
-    /// one.
-    fn poll_splice(
-        &mut self,
-        cx: &mut Context<'_>,
-        from: &mut TcpStream,
-        to: &mut TcpStream,
-        max_len: usize,
-        remaining: Option<u64>,
-    ) -> Poll<Result<usize, TransferError>> {
-        loop {
-            match from.poll_read_ready(cx) {
-                Poll::Ready(ready) => ready.map_err(TransferError::Read)?,
-                Poll::Pending => {
-                    if let Some(batching) = &mut self.batching {
-                        batching.poll_timeout(cx, from, self.bytes_transferred);
-                    }
-                    return Poll::Pending;
-                }
-            }
-            let Some(mut pipe) = splice::acquire() else {
-                self.stop_batching(from);
-                return self.poll_copy(cx, from, to, max_len, remaining);
-            };
-            let filled =
-                from.try_io(Interest::READABLE, || pipe.fill_from(from, max_len.min(PIPE_SIZE)));
-            let read = match filled {
-                Ok(0) => {
-                    splice::release(pipe);
-                    return Poll::Ready(Ok(0));
-                }
-                Ok(read) => read,
-                Err(error) => {
-                    splice::release(pipe);
-                    if error.kind() == io::ErrorKind::WouldBlock {
-                        self.maybe_start_batch(from, remaining);
-                        continue;
-                    }
-                    if splice::requires_copy(&error) {
-                        self.stop_batching(from);
-                        return self.poll_copy(cx, from, to, max_len, remaining);
-                    }
-                    return Poll::Ready(Err(TransferError::Read(error)));
-                }
-            };
-            // Small messages are cheaper to copy than to splice.
-            if read < MIN_SPLICE_LEN {
-                self.is_bulk = false;
-                self.stop_batching(from);
-            }
-            match to.try_io(Interest::WRITABLE, || pipe.drain_to(to)) {
-                Ok(written) => self.bytes_transferred += written as u64,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Poll::Ready(Err(TransferError::Write(error))),
-            }
-            if pipe.buffered() == 0 {
-                splice::release(pipe);
-            } else {
-                self.pending_write = Some(Box::new(PendingWrite::Piped(pipe)));
-            }
-            return Poll::Ready(Ok(read));
-        }
-    }
-
-    /// Called when the source has no more data. On a long transfer, raises `SO_RCVLOWAT` so that
-    /// the task wakes for large batches only. Bandwidth-limited transfers read too little at a time
-    /// for this.
-    fn maybe_start_batch(&mut self, from: &TcpStream, remaining: Option<u64>) {
-        if remaining.is_some_and(|remaining| remaining < BATCHING_MIN_REMAINING) {
-            // The remaining data may not fill a batch.
-            self.stop_batching(from);
-        } else if self.bytes_transferred >= BATCHING_THRESHOLD && self.throttle.is_none() {
-            let batching = self.batching.get_or_insert_with(|| Box::new(Batching::new()));
-            batching.start_batch(from, self.bytes_transferred);
-        }
-    }
-
-    /// Stops batching, so that any amount of data wakes the task.
-    pub fn stop_batching(&mut self, from: &TcpStream) {
-        if let Some(batching) = &mut self.batching {
-            batching.stop(from, self.bytes_transferred);
         }
     }
 
