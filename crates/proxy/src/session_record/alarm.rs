@@ -21,7 +21,7 @@ impl SessionRecord {
 
     /// Whether the session will be woken before a timer of `delay` expires.
     #[inline]
-    pub(crate) fn is_woken_within(&self, delay: Duration) -> bool {
+    pub(crate) fn has_alarm_within(&self, delay: Duration) -> bool {
         delay >= MIN_POSTPONED_DELAY
             && self.listener.worker.registry.current_tick() < self.first_alarm
     }

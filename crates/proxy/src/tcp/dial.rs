@@ -132,8 +132,8 @@ impl Authenticated {
         let dialed = if self.is_plain_tcp(record) {
             let client = self.admitted.client.address;
             let waiting = WaitContext { client: Some(self.client_watch()), entry: None };
-            let is_woken_within = |delay| record.is_woken_within(delay);
-            let opening = Opening::ForRelay(&is_woken_within);
+            let has_alarm_within = |delay| record.has_alarm_within(delay);
+            let opening = Opening::ForRelay(&has_alarm_within);
             let dialing = record.rule.pool.dial_opening(client, None, opening, waiting);
             record.with_activity(Activity::Waiting, pin!(dialing)).await
         } else if record.is_health_check {

@@ -70,7 +70,7 @@ impl ByteCounter for SessionWatch<'_> {
     }
 
     fn has_alarm_within(&self, delay: Duration) -> bool {
-        self.record.is_woken_within(delay)
+        self.record.has_alarm_within(delay)
     }
 
     fn wants_progress(&self) -> bool {

@@ -123,8 +123,9 @@ impl Pool {
                 && opening.preamble().is_empty()
                 && backend.tls.is_none()
             {
-                let connected = if let Opening::ForRelay(is_woken_within) = &opening {
-                    connect_for_relay(address, &started_at, &attempt_timeout, is_woken_within).await
+                let connected = if let Opening::ForRelay(has_alarm_within) = &opening {
+                    connect_for_relay(address, &started_at, &attempt_timeout, has_alarm_within)
+                        .await
                 } else {
                     timeout(attempt_timeout, net::connect(*address, &plan.tcp)).await.ok()
                 };
@@ -233,7 +234,7 @@ fn connect_for_relay(
     address: &SocketAddr,
     started_at: &Instant,
     limit: &Duration,
-    is_woken_within: &AlarmCheck<'_>,
+    has_alarm_within: &AlarmCheck<'_>,
 ) -> impl Future<Output = Option<io::Result<TcpStream>>> {
     async move {
         let mut connecting = pin!(connect_without_options(*address));
@@ -242,7 +243,7 @@ fn connect_for_relay(
             if let Poll::Ready(connected) = connecting.as_mut().poll(cx) {
                 return Poll::Ready(Some(connected));
             }
-            if timer.is_none() && !is_woken_within(*limit) {
+            if timer.is_none() && !has_alarm_within(*limit) {
                 // A limit that overflows the clock never expires.
                 timer.set(started_at.checked_add(*limit).map(|at| sleep_until(at.into())));
             }
