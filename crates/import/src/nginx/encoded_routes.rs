@@ -1,8 +1,8 @@
 //! Selects the routes that must also match encoded spellings of their paths, such as `/admin%2Fa`.
 //!
 //! tidegate's ambiguity check rejects a request if decoding its slashes would select a protected route.
-//! That check decodes no other escapes, and knows nothing about redirects or the kept nginx's
-//! restrictions.
+//! The ambiguity check decodes no other escapes, and knows nothing about redirects or the kept
+//! nginx's restrictions.
 
 use serde_json::Value;
 
