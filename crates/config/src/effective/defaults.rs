@@ -37,6 +37,15 @@ pub(super) fn shown_default(
     // Use the last path segment: `rules[3].routes[0]` is a route.
     let section = field.rsplit('.').next().unwrap_or_default();
     let section = section.split('[').next().unwrap_or_default();
+    let is_default_auto = matches!(
+        (section, key),
+        ("rules" | "upstreams", "connect_attempts" | "panic_threshold")
+            | ("outlier", "failures")
+            | ("health_check", "timeout")
+    );
+    if is_default_auto && has_value(written, key, "auto") {
+        return ShownDefault::Value("auto".into());
+    }
     if let Some(shown) = standby_default((section, key), field, written, plan) {
         return shown;
     }

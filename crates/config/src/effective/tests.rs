@@ -72,10 +72,22 @@ fn health_check_timeout_depends_on_the_type() {
         ("{ type: patroni, role: primary }", "# timeout", "3s"),
     ] {
         let rule = format!("listen: '127.0.0.1:8001', backends: ['a:1'], health_check: {check}");
-        let yaml = effective_yaml(&format!("rules: [{{ {rule} }}]"), false);
+        let options = ShowOptions { changed: false, rule: None };
+        let config = show(&plan(&format!("rules: [{{ {rule} }}]")), &options, &[]).unwrap();
+        assert_eq!(config.to_json()["rules"][0]["health_check"]["timeout"], value, "{check}");
+
+        let yaml = config.to_yaml();
         let section = &yaml[yaml.find("health_check:").unwrap()..];
-        assert_eq!(line(section, key), format!("{key}: {value} # default"), "{check}");
+        let shown = if key.starts_with('#') { "auto" } else { value };
+        assert_eq!(line(section, key), format!("{key}: {shown} # default"), "{check}");
     }
+}
+
+#[test]
+fn auto_is_not_a_change() {
+    let rule = "listen: '127.0.0.1:8001', backends: ['a:1'], connect_attempts: auto";
+    let yaml = effective_yaml(&format!("rules: [{{ {rule}, panic_threshold: 0% }}]"), true);
+    assert!(!yaml.contains("connect_attempts") && yaml.contains("panic_threshold"), "{yaml}");
 }
 
 #[test]

@@ -36,6 +36,8 @@ pub(super) fn udp_default(
             return (owns_pool && pool.check.kind.is_none())
                 .then_some(ShownDefault::Value(passive));
         }
+        // The default check of a UDP rule sends nothing.
+        ("health_check", "timeout") if written.is_empty() => ShownDefault::Nothing,
         // Every explicit type differs from the default, if only by silencing a warning.
         ("health_check", "type") if written.contains_key(key) => ShownDefault::Nothing,
         ("" | "health_check", _) if is_rejected() => ShownDefault::Nothing,

@@ -110,7 +110,7 @@ impl Builder {
             }
             Kind::OrAuto(kind) => {
                 let mut forms = self.forms(kind, scope);
-                forms.push(json!({ "enum": ["auto"] }));
+                forms.insert(1, json!({ "enum": ["auto"] }));
                 forms
             }
             Kind::Rate => or_variable(vec![json!({ "type": "number", "exclusiveMinimum": 0 })]),

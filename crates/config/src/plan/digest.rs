@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest as sha256};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
@@ -13,7 +12,7 @@ use tidegate_limits::request_limits::OverridePlan;
 use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan};
 
 use super::Plan;
-use crate::file::{File, Http, INHERITED, Route, Rule, Scalar, Upstream, to_json};
+use crate::file::{File, Http, INHERITED, Route, Rule, Upstream, replace_auto, to_json};
 use crate::referenced_files::overrides;
 use crate::schema::{Key, Kind};
 
@@ -195,24 +194,6 @@ fn canonical_route(mut route: Route, rule: &Value, options: &Value, default: &Va
     let nested = nested.into_iter().flatten();
     let nested = nested.map(|route| canonical_route(route, &Value::Null, &Value::Null, default));
     encode(json, vec![("routes", encode_list(nested))])
-}
-
-/// Replaces `auto` in an upstream, rule or route with the values that releases before 0.6.0 hash for
-/// an omitted key.
-fn replace_auto(section: &mut Value) {
-    let released_defaults: [(&str, Value); 4] = [
-        ("/connect_attempts", 3.into()),
-        ("/panic_threshold", "0".into()),
-        ("/outlier/failures", 5.into()),
-        ("/health_check/timeout", to_json(&Scalar(Duration::from_secs(1)))),
-    ];
-    for (path, default) in released_defaults {
-        if let Some(value) = section.pointer_mut(path)
-            && *value == "auto"
-        {
-            *value = default;
-        }
-    }
 }
 
 /// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that

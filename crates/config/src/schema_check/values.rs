@@ -23,9 +23,13 @@ pub(crate) fn check_scalar(kind: &Kind, node: &SpannedNode) -> Result<Yaml, Prob
         }),
         Kind::Int(min, max) => parse_int(text, *min, *max).map(Yaml::from),
         Kind::OrAuto(_) if text.eq_ignore_ascii_case("auto") => Ok(Yaml::from("auto")),
-        Kind::OrAuto(kind) => check_scalar(kind, node).map_err(|Problem { message, hint }| {
-            Problem::new(message, format!("{hint}, or `auto`"))
-        }),
+        Kind::OrAuto(kind @ Kind::Int(..)) => {
+            check_scalar(kind, node).map_err(|Problem { message, hint }| {
+                Problem::new(message, format!("{hint}, or `auto`"))
+            })
+        }
+        // The hints for percentages and durations propose a corrected value.
+        Kind::OrAuto(kind) => check_scalar(kind, node),
         Kind::Rate => parse_rate(text).map(|rate| Yaml::Number(Number::from(rate))),
         Kind::Ratio => Ratio::read(text).map(|_| Yaml::from(text)),
         Kind::Words(words) => parse_keyword(text, words).map(Yaml::from),

@@ -29,6 +29,17 @@ fn role_and_active_standby_change_the_defaults() {
 }
 
 #[test]
+fn route_with_its_own_outlier_section_ejects_no_standby() {
+    let keys = "protocol: http\nbalance: active_standby\noutlier: { failures: 3 }\n\
+                routes: [{ backends: ['b:1'], outlier: { max_ejected: 20% } }]";
+    let loaded = load_valid(&rule(keys));
+    let mut failures: Vec<u32> =
+        loaded.plan.rules.pools().map(|pool| pool.outlier.failures).collect();
+    failures.sort_unstable();
+    assert_eq!(failures, [0, 3]);
+}
+
+#[test]
 fn patroni_check_may_take_longer_than_its_interval() {
     let pool = pool("health_check: { type: patroni, role: primary }");
     assert_eq!(pool.check.timeout, Duration::from_secs(3));

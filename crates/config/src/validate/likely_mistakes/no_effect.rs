@@ -6,7 +6,7 @@ use tidegate_proxy::plan::http_plan::HttpOptions;
 
 use crate::file::{
     Auth, CheckType, ConnectionLimit, File, Http, InheritedSettings, Items, LimitKey, Protocol,
-    RateLimit, Rule, Scope, to_json,
+    RateLimit, Rule, Scope, replace_auto, to_json,
 };
 use crate::validate::Diagnostics;
 use crate::validate::route_context::{RouteRecord, RoutesByRule};
@@ -176,7 +176,7 @@ impl Level<'_, '_> {
         for key in keys {
             let field = format!("{}.{prefix}{key}", self.path);
             if self.diagnostics.positions.has(&field)
-                && to_json(section)[key] != to_json(default)[key]
+                && value_of(section, key) != value_of(default, key)
             {
                 self.diagnostics.warn(
                     &field,
@@ -186,4 +186,12 @@ impl Level<'_, '_> {
             }
         }
     }
+}
+
+/// The value of `key` in `section`, with numbers in place of `auto`, because `config show` prints
+/// some of these numbers.
+fn value_of(section: &impl Serialize, key: &str) -> serde_json::Value {
+    let mut json = to_json(section);
+    replace_auto(&mut json);
+    json.get_mut(key).map(serde_json::Value::take).unwrap_or_default()
 }
