@@ -22,6 +22,7 @@ impl Step {
 /// The first steps, which fit a terminal of 80 columns and 24 rows.
 pub(super) fn short(program: &str, ports: &Ports) -> String {
     let mut steps = first_steps(ports);
+    steps.extend(limit_steps(ports));
     steps.push(stop_a_node(program, ports));
     steps.push(Step::new(
         "For routing, caching, overload and operations, restart the demo with",
@@ -33,6 +34,9 @@ pub(super) fn short(program: &str, ports: &Ports) -> String {
 /// Every address and every step.
 pub(super) fn complete(program: &str, ports: &Ports) -> String {
     let mut steps = first_steps(ports);
+    // Routing comes first, because it shares the request limit that the next step exhausts.
+    steps.push(route_by_path(ports));
+    steps.extend(limit_steps(ports));
     steps.extend(http_steps(program, ports));
     steps.extend(operation_steps(program, ports));
     let Ports { web, limited, routed, cached, busy, sample, admin, gossip, .. } = ports;
@@ -55,11 +59,9 @@ fn render(steps: &[Step]) -> String {
     text
 }
 
-/// The dashboard, load balancing and the cluster-wide rate limits.
+/// The dashboard and load balancing.
 fn first_steps(ports: &Ports) -> Vec<Step> {
-    let Ports { web, limited, routed, admin, .. } = ports;
-    // Send more than two windows' worth, because a window may end during the loop.
-    let rounds = 2 * REQUEST_LIMIT / NODE_COUNT + 1;
+    let Ports { web, admin, .. } = ports;
     vec![
         Step::new(
             "Open the dashboard, which already shows sample traffic",
@@ -69,6 +71,23 @@ fn first_steps(ports: &Ports) -> Vec<Step> {
             "In another terminal, send a request to each node",
             [format!("curl http://127.0.0.1:{web} http://127.0.0.2:{web} http://127.0.0.3:{web}")],
         ),
+    ]
+}
+
+fn route_by_path(ports: &Ports) -> Step {
+    let url = format!("http://127.0.0.1:{}", ports.routed);
+    Step::new(
+        "Route by path; /apiA goes to backend1, and /apiB to the others without its prefix",
+        [format!("curl {url}/apiA/users {url}/apiB/users")],
+    )
+}
+
+/// The cluster-wide rate limits.
+fn limit_steps(ports: &Ports) -> Vec<Step> {
+    let Ports { limited, routed, .. } = ports;
+    // Send more than two windows' worth, because a window may end during the loop.
+    let rounds = 2 * REQUEST_LIMIT / NODE_COUNT + 1;
+    vec![
         Step::new(
             &format!(
                 "Exceed the cluster-wide limit of {REQUEST_LIMIT} requests per {WINDOW_SECS} seconds, and get 429"
@@ -90,9 +109,9 @@ fn first_steps(ports: &Ports) -> Vec<Step> {
     ]
 }
 
-/// Routing, caching and overload protection.
+/// Caching and overload protection.
 fn http_steps(program: &str, ports: &Ports) -> Vec<Step> {
-    let Ports { routed, cached, busy, .. } = ports;
+    let Ports { cached, busy, .. } = ports;
     let admin = admin_option(0, ports);
     let cached_url = format!("http://127.0.0.1:{cached}/max-age/300");
     let work_url = format!("http://127.0.0.1:{busy}/work/100ms");
@@ -113,13 +132,6 @@ fn http_steps(program: &str, ports: &Ports) -> Vec<Step> {
                  --connections 200 --duration 15s & sleep 7; for i in 1 2 3 4 5; do curl -s \
                  -o /dev/null -w 'your request: %{{http_code}} in %{{time_total}} s\\n' {work_url}; \
                  sleep 1; done; wait)"
-            )],
-        ),
-        // This step shares the request limit, whose window has ended during the previous step.
-        Step::new(
-            "Route by path; /apiA goes to backend1, and /apiB to the others without its prefix",
-            [format!(
-                "curl http://127.0.0.1:{routed}/apiA/users http://127.0.0.1:{routed}/apiB/users"
             )],
         ),
     ]
