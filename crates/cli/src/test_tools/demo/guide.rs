@@ -85,8 +85,8 @@ fn route_by_path(ports: &Ports) -> Step {
 /// The cluster-wide rate limits.
 fn limit_steps(ports: &Ports) -> Vec<Step> {
     let Ports { limited, routed, .. } = ports;
-    // Send more than two windows' worth, because a window may end during the loop.
-    let rounds = 2 * REQUEST_LIMIT / NODE_COUNT + 1;
+    // A window may end during the loop, so send more than two windows' worth, even if a node has left.
+    let rounds = 2 * REQUEST_LIMIT / (NODE_COUNT - 1) + 1;
     vec![
         Step::new(
             &format!(
