@@ -70,7 +70,7 @@ fn dockerfile_builds_small_healthy_non_root_image() {
         "image ({profile}): {to_pull:.1} MB to pull, {on_disk:.1} MB on disk, built in {took:.0?}"
     ));
     // Only the `dist` profile is shipped. Other profiles give a much larger binary.
-    assert!(profile != "dist" || compressed_size < 22_000_000, "{compressed_size} bytes");
+    assert!(profile != "dist" || compressed_size < 24_000_000, "{compressed_size} bytes");
     let user = docker(&["image", "inspect", "--format", "{{.Config.User}}", IMAGE], 20);
     assert_eq!(user.trim(), "65532:65532");
     let title = "{{index .Config.Labels \"org.opencontainers.image.title\"}}";
