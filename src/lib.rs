@@ -24,11 +24,9 @@ mod compat;
 
 #[doc(inline)]
 pub use compat::proxy::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
-pub use compat::{base, net, proxy, upstream};
+pub use compat::{base, net, proxy, traffic, upstream};
 #[doc(inline)]
 pub use tidegate_base::{balance, health};
-#[doc(inline)]
-pub use tidegate_limits as traffic;
 
 // The remaining modules have no stable API. The tests, benchmarks and fuzz targets use them.
 #[cfg(feature = "node")]

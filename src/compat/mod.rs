@@ -1,4 +1,5 @@
-//! The released library API, which `tidegate` exports as `base`, `upstream` and `proxy`.
+//! The released library API, which `tidegate` exports as `base`, `net`, `traffic`, `upstream` and
+//! `proxy`.
 //!
 //! The types here are frozen: they never gain a field or a variant. Entry points convert them to the
 //! data plane's own types, which can change, and newer settings get their defaults. A type that
@@ -40,4 +41,5 @@ macro_rules! frozen_enum {
 pub mod base;
 pub mod net;
 pub mod proxy;
+pub mod traffic;
 pub mod upstream;

@@ -4,6 +4,7 @@
 /// `examples/balancer.rs` from 0.1.0.
 #[allow(dead_code, reason = "it is compiled, not run")]
 mod balancer;
+mod release_0_5;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::num::NonZeroU64;

@@ -48,7 +48,9 @@ pub use dialogue::{
     Dialogue, Finding, Step, dialogue, grpc_health_request, read_grpc_health, shown,
 };
 #[doc(hidden)]
-pub use dialogue::{MysqlLogin, MysqlTlsRequest, read_patroni_status, role_dialogue};
+pub use dialogue::{
+    MysqlLogin, MysqlTlsRequest, MysqlTlsUpgrade, read_patroni_status, role_dialogue,
+};
 pub use ejection::{Ejection, may_eject, most_out};
 pub use error_rate::{ErrorRate, RequestTotals};
 pub use peers::{CombinedVerdict, NoVotes, VoteSource, join};

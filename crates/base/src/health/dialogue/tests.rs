@@ -152,7 +152,7 @@ proptest! {
     ) {
         let greeting = mysql_packet(0, &[&b"\x0a8.4.1\0"[..], &rest].concat());
         let offered = rest.get(14).is_some_and(|flags| flags & 0x08 != 0);
-        let Step::End { send, .. } = MysqlTlsRequest::default().read(&greeting) else { panic!("incomplete") };
+        let Step::End { send, .. } = MysqlTlsUpgrade::default().read(&greeting) else { panic!("incomplete") };
         prop_assert_eq!(send.len(), if offered { 36 } else { 0 });
     }
 }

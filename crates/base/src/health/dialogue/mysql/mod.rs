@@ -7,14 +7,16 @@
 //! count.
 //!
 //! A server that requires TLS rejects the plaintext login. The check then reconnects, sends
-//! [`MysqlTlsRequest`] and logs in over TLS.
+//! [`MysqlTlsUpgrade`] and logs in over TLS.
 //!
 //! The packets: <https://dev.mysql.com/doc/dev/mysql-server/latest/PAGE_PROTOCOL.html>.
 
 mod auth;
+mod released;
 mod role;
 
 use self::auth::{NATIVE, PasswordAuth};
+pub use self::released::MysqlTlsRequest;
 use self::role::{GALERA_QUERY, Progress, RoleResults};
 use super::{Dialogue, Finding, Step, requires_tls, shown, split_at_nul};
 use crate::health::plan::Password;
@@ -45,12 +47,13 @@ const GALERA_NOT_READY: u16 = 1047;
 
 /// The exchange that precedes a TLS handshake. It ends with the `SSLRequest` packet to send and
 /// `Up` with the server version, or with the reason why the server does not accept the connection.
+#[doc(hidden)]
 #[derive(Default)]
-pub struct MysqlTlsRequest {
+pub struct MysqlTlsUpgrade {
     greeting: Vec<u8>,
 }
 
-impl Dialogue for MysqlTlsRequest {
+impl Dialogue for MysqlTlsUpgrade {
     fn opening(&self) -> Vec<u8> {
         Vec::new()
     }
@@ -119,9 +122,10 @@ impl MysqlLogin {
         }
     }
 
-    /// Makes this the login that follows `request` and the TLS handshake.
-    pub fn over_tls(mut self, request: &MysqlTlsRequest) -> Self {
-        self.read_greeting(&request.greeting);
+    /// Makes this the login that follows `upgrade` and the TLS handshake.
+    #[doc(hidden)]
+    pub fn after_upgrade(mut self, upgrade: &MysqlTlsUpgrade) -> Self {
+        self.read_greeting(&upgrade.greeting);
         self.is_encrypted = true;
         self
     }

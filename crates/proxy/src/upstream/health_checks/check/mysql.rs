@@ -4,7 +4,7 @@
 //! not verified, as in the default mode of MySQL's own client.
 
 use tidegate_base::common::Endpoint;
-use tidegate_base::health::{Finding, MysqlLogin, MysqlTlsRequest};
+use tidegate_base::health::{Finding, MysqlLogin, MysqlTlsUpgrade};
 use tidegate_net::tls::{OriginatePlan, Originator, Trust};
 use tokio::io::AsyncWriteExt as _;
 
@@ -61,9 +61,8 @@ async fn check_over_tls(
     outcome: &mut Option<CheckOutcome>,
 ) -> bool {
     let Ok(mut stream) = connect(target, Usage::Interactive).await else { return false };
-    let mut tls_request = MysqlTlsRequest::default();
-    let Ok((Finding::Up(_), request)) = exchange_messages(&mut tls_request, &mut stream).await
-    else {
+    let mut upgrade = MysqlTlsUpgrade::default();
+    let Ok((Finding::Up(_), request)) = exchange_messages(&mut upgrade, &mut stream).await else {
         return false;
     };
     if stream.write_all(&request).await.is_err() {
@@ -80,7 +79,7 @@ async fn check_over_tls(
         return false;
     };
     (*transport, *outcome) = (MysqlTransport::Tls, None);
-    run_dialogue(&mut new_login(user, target).over_tls(&tls_request), stream, outcome).await;
+    run_dialogue(&mut new_login(user, target).after_upgrade(&upgrade), stream, outcome).await;
     true
 }
 
