@@ -1,6 +1,7 @@
 //! The changes that a reload reports in the log, in `status` and to `tidegate reload`.
 
 use std::collections::HashSet;
+use std::path::{PathBuf, absolute};
 
 use tidegate_admin::api_types::RuleChange;
 use tidegate_base::common::RuleName;
@@ -150,7 +151,7 @@ pub(crate) fn keys_requiring_restart(boot: &Plan, new: &Plan) -> Vec<String> {
         _ => keys.push("cluster".to_owned()),
     }
     let is_top_level = [boot, new].iter().any(|plan| plan.state_dir_key == "state_dir");
-    if is_top_level && boot.acme.state_dir != new.acme.state_dir {
+    if is_top_level && path_differs(boot.acme.state_dir.as_ref(), new.acme.state_dir.as_ref()) {
         keys.retain(|key| key != "cluster.state_dir");
         keys.push("state_dir".to_owned());
     }
@@ -198,6 +199,12 @@ fn global_key(path: &str) -> &str {
     }
 }
 
+/// Compares paths in their absolute form, which is how `config show` prints a relative path.
+fn path_differs(old: Option<&PathBuf>, new: Option<&PathBuf>) -> bool {
+    let resolve = |path: &PathBuf| absolute(path).unwrap_or_else(|_| path.clone());
+    old.map(resolve) != new.map(resolve)
+}
+
 fn differing_keys(keys: &[(&str, bool)]) -> Vec<String> {
     keys.iter().filter(|(_, differs)| *differs).map(|(key, _)| (*key).to_owned()).collect()
 }
@@ -224,6 +231,8 @@ fn changed_cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
         keys,
         plaintext_until,
     } = old;
+    let old_keys_file = keys.as_ref().map(|keys| &keys.file);
+    let new_keys_file = new.keys.as_ref().map(|keys| &keys.file);
     differing_keys(&[
         ("cluster.bind_addr", *bind != new.bind),
         ("cluster.advertise_addr", *advertise != new.advertise),
@@ -235,10 +244,10 @@ fn changed_cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
         ("cluster.profile", *profile != new.profile),
         ("cluster.traffic_cap", *traffic_cap != new.traffic_cap),
         ("cluster.insecure", *insecure != new.insecure),
-        ("cluster.state_dir", *state_dir != new.state_dir),
+        ("cluster.state_dir", path_differs(state_dir.as_ref(), new.state_dir.as_ref())),
         ("cluster.shared_config", *shared_config != new.shared_config),
         ("cluster.probe_all_below", *probe_all_below != new.probe_all_below),
-        ("cluster.keys_file", *keys != new.keys),
+        ("cluster.keys_file", path_differs(old_keys_file, new_keys_file)),
         ("cluster.accept_plaintext_until", *plaintext_until != new.plaintext_until),
     ])
 }
@@ -246,6 +255,10 @@ fn changed_cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use std::sync::Arc;
+
+    use tidegate_cluster::Keys;
+    use tidegate_cluster::transport::keyring::{Key, KeyId, Keyring};
 
     use super::*;
 
@@ -277,6 +290,31 @@ mod tests {
             ("cluster: { state_dir: a }", "state_dir: a\ncluster: {}", &[]),
         ] {
             assert_eq!(keys_requiring_restart(&with(boot), &with(new)), expected, "{new}");
+        }
+    }
+
+    #[test]
+    fn absolute_form_of_a_relative_path_requires_no_restart() {
+        let key = Key::new(KeyId::MIN, Default::default());
+        let keyring = Arc::new(Keyring::new(Default::default(), key));
+        let with = |settings: &str, dir: &Path| {
+            let settings = settings.replace("DIR", &format!("{:?}", dir.join("state")));
+            let mut plan =
+                plan(&format!("rules: [{{ listen: 1, backends: ['b:1'] }}]\n{settings}"));
+            let keys = Keys { file: dir.join("cluster.keys"), keyring: Arc::clone(&keyring) };
+            plan.node.cluster.as_mut().unwrap().keys = Some(keys);
+            plan
+        };
+        let current_dir = std::env::current_dir().unwrap();
+        for (settings, key) in [
+            ("state_dir: DIR\ncluster: {}", "state_dir"),
+            ("cluster: { state_dir: DIR }", "cluster.state_dir"),
+        ] {
+            let boot = with(settings, Path::new("."));
+            assert_eq!(keys_requiring_restart(&boot, &with(settings, &current_dir)), [""; 0]);
+            let mut moved = keys_requiring_restart(&boot, &with(settings, Path::new("/moved")));
+            moved.sort();
+            assert_eq!(moved, ["cluster.keys_file", key]);
         }
     }
 
