@@ -83,6 +83,7 @@ impl FakeNode {
                 }),
                 bans: 2,
                 active_backends: Default::default(),
+                active_unavailable: Vec::new(),
                 overlay: vec![BackendOverride {
                     rule: "web".into(),
                     backend: "10.0.0.8:8081".into(),

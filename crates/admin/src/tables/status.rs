@@ -41,7 +41,8 @@ pub fn render_status(view: &Status) -> String {
         lines.add(if index == 0 { "overrides" } else { "" }, &describe_override(backend_override));
     }
     for (index, (pool, address)) in view.active_backends.iter().enumerate() {
-        lines.add(if index == 0 { "active" } else { "" }, &format!("{address} in {pool}"));
+        let state = if view.active_unavailable.contains(pool) { ", UNAVAILABLE" } else { "" };
+        lines.add(if index == 0 { "active" } else { "" }, &format!("{address} in {pool}{state}"));
     }
     if let Some(age) = view.tickets.sealing_s {
         let shared =

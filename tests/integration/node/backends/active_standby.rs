@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::json;
 use tidegate::admin::api::commands::CommandKind;
 use tidegate::admin::api_types::{Backends, Status};
+use tidegate::admin::tables::render_status;
 use tidegate::node::ReloadOutcome;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -224,6 +225,21 @@ async fn reverted_rename_and_added_rule_keep_the_active_backend() {
         saved.is_ok_and(|text| text.contains("added"))
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_marks_an_active_backend_that_is_down() {
+    let (server, host) = (Server::start().await, unique_host());
+    let nodes = [TestNode::start(host, &rule("db", host, &[&server])).await];
+    connect_all(&nodes, &server).await;
+    for (is_healthy, suffix) in [(false, ", UNAVAILABLE"), (true, "")] {
+        server.is_healthy.store(is_healthy, Relaxed);
+        let line = format!(" {} in db{suffix}\n", server.address());
+        wait_until("the status shows the state of the active backend", || async {
+            render_status(&status(&nodes[0]).await).contains(&line)
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 //! The state of this node: its configuration, certificates, tickets and gossip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -117,11 +117,7 @@ impl StatusView {
         differs_from.extend(members.drifting_peers().map(|peer| peer.name.clone()));
         differs_from.sort_by(|a, b| tidegate_admin::humanize::natural_order(a, b));
         differs_from.dedup();
-        let active_backends = active_standby_pools(&self.config.snapshot())
-            .filter_map(|pool| {
-                Some((pool.plan().rule.to_string(), pool.active_address()?.to_string()))
-            })
-            .collect();
+        let (active_backends, active_unavailable) = self.active_backends();
         api_types::Status {
             node: self.name.to_string(),
             version: tidegate_base::common::version::version().to_owned(),
@@ -130,6 +126,7 @@ impl StatusView {
             not_ready: ready.err().unwrap_or_default(),
             maintenance: self.maintenance.is_enabled(),
             active_backends,
+            active_unavailable,
             config: api_types::ConfigStatus {
                 not_kept: self.last_good_writes.last_error(),
                 waits_for_restart: keys_requiring_restart(
@@ -169,6 +166,20 @@ impl StatusView {
             old_processes: self.old_processes.status(),
             gossip: self.cluster.as_deref().map(|cluster| self.gossip_status(cluster)),
         }
+    }
+
+    /// The active backend of each `active_standby` pool, and the pools that cannot use theirs.
+    fn active_backends(&self) -> (BTreeMap<String, String>, Vec<String>) {
+        let (mut addresses, mut unavailable) = (BTreeMap::new(), BTreeSet::new());
+        for pool in active_standby_pools(&self.config.snapshot()) {
+            let Some(address) = pool.active_address() else { continue };
+            let name = pool.plan().rule.to_string();
+            if !pool.snapshot().backends.iter().any(|backend| backend.is_usable()) {
+                unavailable.insert(name.clone());
+            }
+            addresses.insert(name, address.to_string());
+        }
+        (addresses, unavailable.into_iter().collect())
     }
 
     fn listen_ports(&self, is_selected: fn(&RuleSpec) -> bool) -> Vec<u16> {
