@@ -29,11 +29,12 @@ stage_library_api() (
 )
 
 # Cargo runs in this directory, so both versions use the same toolchain. Each version has its own build directory, because
-# Cargo cannot distinguish two checkouts of one workspace. The `node` feature adds only hidden items.
+# Cargo cannot distinguish two checkouts of one workspace. The `node` feature adds documented items only to `net`.
 document_library() {
     local output=$target/library-api/$2
     CARGO_TARGET_DIR=$output CARGO_BUILD_BUILD_DIR=$output \
-        cargo doc --locked --manifest-path "$1/Cargo.toml" --package tidegate --lib --no-default-features --no-deps
+        cargo doc --locked --manifest-path "$1/Cargo.toml" --package tidegate --lib --no-deps \
+        --no-default-features --features tidegate-net/node
 }
 
 # Builds the unmodified deploy/Dockerfile. The binary has only the features that the product needs.

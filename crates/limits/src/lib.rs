@@ -41,23 +41,20 @@ pub use authorization::{
 };
 pub use bandwidth::client_pacers::{ClientPacer, ClientPacers, HeldBack, HeldBackClients};
 pub use bandwidth::shared_pacers::{BandwidthDemand, PacerControl, SharedPacers};
-pub use caps::adaptive::{AdaptiveCap, Ending, Tells};
 #[doc(hidden)]
-pub use caps::adaptive::{LearnedLimit, LowPriorityCap};
-#[doc(hidden)]
+pub use caps::adaptive::LowPriorityCap;
+pub use caps::adaptive::{AdaptiveCap, Ending, LearnedLimit, Tells};
 pub use caps::fair_order;
 #[doc(hidden)]
 pub use caps::inherited::{CapUsage, Recount};
 #[doc(hidden)]
 pub use caps::permits::UsedPermits;
-#[doc(hidden)]
 pub use caps::permits::spare_permits;
 #[doc(hidden)]
 pub use caps::permits::waitlist::{PermitQueue, RELEASE_GRACE, Rank, Waiters};
 pub use caps::permits::{CapKey, PermitControl, PermitStore, PermitUsage, SharedCap};
 pub use caps::queue::{CapQueueEntry, CapQueuePlan};
 pub use caps::{CapDenial, CapReached, ConnectionCaps, Permit};
-#[doc(hidden)]
 pub use client_key::{ClientOptions, client_network, client_subnet};
 pub use cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitSpec, NoCluster, UsageReport, UsageSource,
@@ -81,7 +78,8 @@ pub use plan::{
 pub use renamed::*;
 pub use retry_budget::RetryBudget;
 #[doc(hidden)]
-pub use tidegate_base::networks::{geoip, list::NetworkList, set::NetworkSet};
+pub use tidegate_base::networks::geoip;
+pub use tidegate_base::networks::{list::NetworkList, set::NetworkSet};
 #[doc(inline)]
 pub use tidegate_base::pacing::Pacer;
 pub use turnover::Turnover;

@@ -39,7 +39,6 @@ pub mod unix;
 mod write_size;
 
 pub use client_hello::{ClientHello, ClientHelloError, read_hello};
-#[doc(hidden)]
 pub use client_watch::{CancellableStream, ClientWatch, ReceivedData};
 pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
 pub use descriptors::{connections_for, raise_descriptor_limit};
@@ -49,7 +48,6 @@ pub use listener::{PauseCause, Pauses, poll_accept};
 pub use options::has_address;
 pub use options::{Keepalive, TcpOptions, bind_listener, bind_listeners, bind_udp};
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub use port_holder::port_in_use_hint;
 pub use prefetch::prefetch;
 #[doc(hidden)]
@@ -59,25 +57,23 @@ pub use proxy_header::{
     Header, HeaderFault, HeaderVersion, ProxyInfo, ProxyTlsInfo, read_header, write_header,
     write_local,
 };
-#[doc(hidden)]
 pub use relay::transport::RelayIo;
-pub use relay::{ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, relay, relay_legs};
+pub use relay::{
+    ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, close_both, relay, relay_legs,
+    reset_on_close,
+};
 #[doc(hidden)]
-pub use relay::{RelayExtras, close_both, relay_or_reset, relay_with_extras, reset_on_close};
+pub use relay::{RelayExtras, relay_or_reset, relay_with_extras};
 #[doc(hidden)]
 pub use renamed::*;
 pub use resolver::{Family, ResolveError, Resolved, Resolver};
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub use system::allocator::{Allocator, release_free_memory};
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub use system::host::{clock_is_synchronised, disk_space, executed_path, monotonic_clock};
 #[cfg(feature = "node")]
 pub use system::reader_gone::reader_gone;
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub use system::timer::PreciseTimer;
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub use system::user::{is_writable, switch_user};

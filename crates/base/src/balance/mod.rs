@@ -30,12 +30,10 @@ pub use latency::PeakLatency;
 pub use load::{BackendLoad, LoadEntry, LoadTable};
 pub use parts::PARTS;
 pub use pick::PickSeed;
-#[doc(hidden)]
 pub use rendezvous::HashBalanceFactor;
 pub use rendezvous::belongs_to;
 pub use selector::{Candidates, Loads, Selector};
 pub use smooth_wrr::MAX_SEQUENCE;
-#[doc(hidden)]
 pub use zones::{ZoneDemand, ZoneSplit};
 
 /// The load balancing algorithm.

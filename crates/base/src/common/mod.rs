@@ -38,7 +38,6 @@ pub mod whole_file;
 pub use addr::{BackendAddr, ClientAddr, Endpoint, EndpointError, GossipAddr, Host, ListenAddr};
 #[doc(hidden)]
 pub use backend::backend_socket::BackendSocket;
-#[doc(hidden)]
 pub use backend::service::{Service, ServiceError};
 pub use cell::{Publisher, View, publish_and_view};
 pub use drain::{DrainWatch, Draining, drain_signal};
@@ -48,7 +47,6 @@ pub use id::{
 };
 pub use identity::Identity;
 pub use metrics::histogram::PhaseHistogram;
-#[doc(hidden)]
 pub use pool_key::PoolKey;
 pub use ratio::Ratio;
 #[doc(hidden)]

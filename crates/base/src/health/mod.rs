@@ -36,21 +36,18 @@ mod tracker;
 mod verdicts;
 mod votes;
 
-#[doc(hidden)]
 pub use backups::BackupPolicy;
 pub use breaker::{AnswerFault, BreakerPlan};
 pub use check_sharing::{ALL_BELOW, CHECKERS, CheckDuty, CheckSharing};
 pub use circuit::{Circuit, CircuitState, Stance};
 pub use circuit_table::{CircuitTable, SharedCircuit};
-#[doc(hidden)]
 pub use datagram::DatagramCheck;
 pub use dialogue::{
-    Dialogue, Finding, Step, dialogue, grpc_health_request, read_grpc_health, shown,
+    Dialogue, Finding, MysqlLogin, MysqlTlsRequest, Step, dialogue, grpc_health_request,
+    read_grpc_health, shown,
 };
 #[doc(hidden)]
-pub use dialogue::{
-    MysqlLogin, MysqlTlsRequest, MysqlTlsUpgrade, read_patroni_status, role_dialogue,
-};
+pub use dialogue::{MysqlTlsUpgrade, read_patroni_status, role_dialogue};
 pub use ejection::{Ejection, may_eject, most_out};
 pub use error_rate::{ErrorRate, RequestTotals};
 pub use peers::{CombinedVerdict, NoVotes, VoteSource, join};

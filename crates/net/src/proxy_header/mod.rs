@@ -11,7 +11,6 @@ mod v2;
 
 use std::net::SocketAddr;
 
-#[doc(hidden)]
 pub use encode::write_datagram_header;
 pub use encode::{ProxyInfo, ProxyTlsInfo, write_header, write_local};
 

@@ -44,7 +44,6 @@ pub mod splice;
 #[doc(hidden)]
 pub mod transport;
 
-#[doc(hidden)]
 pub use closing::{close_both, reset_on_close};
 use closing::{surviving_socket, wait_for_delivery};
 use duplex::Duplex;

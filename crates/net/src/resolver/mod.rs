@@ -28,12 +28,10 @@ use self::answer::{DnsAnswer, LookupResult, combine_answers, sort_and_dedup};
 pub use self::endpoint::resolve_endpoint;
 pub use self::families::Family;
 use self::families::HostConnectivity;
-#[doc(hidden)]
 pub use self::interfaces::addresses as interface_addresses;
 use self::name_servers::NameServers;
 use self::search::Search;
 use self::settings::Settings;
-#[doc(hidden)]
 pub use self::srv::{SrvAnswer, SrvError, SrvRecord};
 use tidegate_base::common::{Host, time};
 

@@ -30,12 +30,10 @@ mod unbuffered;
 use std::sync::{Arc, OnceLock};
 
 pub use cert_info::CertInfo;
-#[doc(hidden)]
 pub use challenge::respond_to_challenge;
 pub use crl::RevocationLists;
 pub use expiry::{Expiring, ExpiringKind};
 pub use handshake_error::HandshakeFault;
-#[doc(hidden)]
 pub use managed::{ChallengeResponses, ManagedCertificates, OnDemandCertificates, OnDemandSource};
 pub use material::{Certificate, CertificateFiles, FileRole, MaterialError};
 pub use originate::Originator;
@@ -47,11 +45,9 @@ pub use renamed::*;
 pub use roots::Roots;
 pub use route::TlsRoute;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-#[doc(hidden)]
 pub use session::MAX_RECORD_SIZE;
 pub use session::Session;
 pub use setup_error::SetupError;
-#[doc(hidden)]
 pub use terminate::CipherSuites;
 pub use terminate::Terminator;
 pub use tickets::{MOST_TICKET, TICKET_LIFETIME, TicketKeys, TicketSecret, TicketSet};

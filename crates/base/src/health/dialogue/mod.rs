@@ -95,6 +95,7 @@ pub fn dialogue(kind: &CheckKind) -> Option<Box<dyn Dialogue>> {
 }
 
 /// The dialogue for `kind` that also queries the server's role, if the protocol has one.
+#[doc(hidden)]
 pub fn role_dialogue(
     kind: &CheckKind,
     mysql_password: Option<&Password>,

@@ -114,6 +114,7 @@ impl MysqlLogin {
     }
 
     /// Starts a login that is followed by the role queries.
+    #[doc(hidden)]
     pub fn for_role(user: &str, password: Option<&Password>) -> Self {
         MysqlLogin {
             auth: password.map(PasswordAuth::new),
