@@ -1,7 +1,6 @@
 //! The changes that a reload reports in the log, in `status` and to `tidegate reload`.
 
 use std::collections::HashSet;
-use std::path::{PathBuf, absolute};
 
 use tidegate_admin::api_types::RuleChange;
 use tidegate_base::common::RuleName;
@@ -9,6 +8,8 @@ use tidegate_cluster::ClusterPlan;
 use tidegate_config::effective::diff::{Diff, diff, first_key};
 use tidegate_config::{AdminPlan, LogPlan, Plan};
 use tidegate_net::TcpOptions;
+
+use crate::storage::paths::path_differs;
 
 /// Maximum number of setting paths reported per rule. Its top-level keys are always complete.
 const MAX_PATHS: usize = 20;
@@ -197,12 +198,6 @@ fn global_key(path: &str) -> &str {
         }
         _ => first_key(path),
     }
-}
-
-/// Compares paths in their absolute form, which is how `config show` prints a relative path.
-fn path_differs(old: Option<&PathBuf>, new: Option<&PathBuf>) -> bool {
-    let resolve = |path: &PathBuf| absolute(path).unwrap_or_else(|_| path.clone());
-    old.map(resolve) != new.map(resolve)
 }
 
 fn differing_keys(keys: &[(&str, bool)]) -> Vec<String> {

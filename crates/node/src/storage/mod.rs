@@ -2,6 +2,7 @@
 
 pub(crate) mod disk_writes;
 pub(crate) mod monitor;
+pub(crate) mod paths;
 pub mod registry;
 pub(crate) mod state_file;
 pub(crate) mod state_owner;

@@ -19,6 +19,7 @@ use crate::services::{
     Drain, Hook, LoadedState, Prepare, Reload, Reloadable, Service, Startup, UpgradeCheck, done,
 };
 use crate::state::Tasks;
+use crate::storage::paths::path_differs;
 
 /// How long a starting node waits for certificates from its peers.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -110,7 +111,7 @@ impl Acme {
     /// Rejects an upgrade that switches to another `state_dir`, if that directory lacks a
     /// certificate that this process has.
     fn check_successor(&self, boot_plan: &Plan, next: &LoadedState) -> Result<(), String> {
-        if next.state_dir != boot_plan.acme.state_dir {
+        if path_differs(boot_plan.acme.state_dir.as_ref(), next.state_dir.as_ref()) {
             let issued = self.names(true);
             if let Some(name) = next.missing_certificates.iter().find(|n| issued.contains(n)) {
                 return Err(format!(

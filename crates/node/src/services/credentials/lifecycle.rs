@@ -23,6 +23,7 @@ use crate::services::{
     Hook, LoadedState, Prepare, Reload, Reloadable, Service, Startup, Upgrade, UpgradeCheck, done,
 };
 use crate::state::Tasks;
+use crate::storage::paths::path_differs;
 
 /// Maximum time for which the listeners of a starting node wait for the store.
 const LISTENER_DELAY: Duration = Duration::from_secs(5);
@@ -141,7 +142,8 @@ impl CredentialService {
 
     /// Rejects an upgrade that switches to a `state_dir` without the current entries.
     fn check_successor(&self, next: &LoadedState) -> Result<(), String> {
-        let is_moved = next.state_dir != self.config.boot_plan.acme.state_dir;
+        let is_moved =
+            path_differs(self.config.boot_plan.acme.state_dir.as_ref(), next.state_dir.as_ref());
         if is_moved && next.credential_entries < Some(self.store.entry_count()) {
             let error = "the new `state_dir` lacks API keys or tokens; copy the directory first";
             return Err(error.to_owned());
