@@ -3400,7 +3400,7 @@ components:
       properties:
         acme: {$ref: "#/components/schemas/AcmeStatus", description: "A summary of the ACME certificates; omitted if no rule uses ACME."}
         active_backends: {type: "object", additionalProperties: {type: "string"}, description: "The address of the active backend of each `active_standby` pool; omitted if there are none."}
-        active_unavailable: {type: "array", items: {type: "string"}, description: "The pools whose active backend this node cannot use; omitted if there are none."}
+        active_unavailable: {type: "array", items: {type: "string"}, description: "The pools whose active backend is not up on this node; omitted if there are none."}
         bans: {type: "integer", description: "Active bans."}
         certificates: {type: "array", items: {$ref: "#/components/schemas/Certificate"}, description: "Certificates in use, including CAs."}
         certificates_fault: {type: ["string", "null"], description: "Why watched files, such as TLS files, failed to load, one error per line; `null` if all are in use."}

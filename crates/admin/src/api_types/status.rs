@@ -52,7 +52,7 @@ pub struct Status {
     /// The address of the active backend of each `active_standby` pool; omitted if there are none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub active_backends: BTreeMap<String, String>,
-    /// The pools whose active backend this node cannot use; omitted if there are none.
+    /// The pools whose active backend is not up on this node; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub active_unavailable: Vec<String>,
     /// Why watched files, such as TLS files, failed to load, one error per line; `None` if all are in use.

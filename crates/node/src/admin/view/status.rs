@@ -168,12 +168,13 @@ impl StatusView {
         }
     }
 
-    /// The active backend of each `active_standby` pool, and the pools that cannot use theirs.
+    /// The active backend of each `active_standby` pool, and the pools in which it is not up.
     fn active_backends(&self) -> (BTreeMap<String, String>, Vec<String>) {
         let (mut addresses, mut unavailable) = (BTreeMap::new(), BTreeSet::new());
         for pool in active_standby_pools(&self.config.snapshot()) {
             let Some(address) = pool.active_address() else { continue };
             let name = pool.plan().rule.to_string();
+            // Every other backend is a standby, so only the active one can be usable.
             if !pool.snapshot().backends.iter().any(|backend| backend.is_usable()) {
                 unavailable.insert(name.clone());
             }
