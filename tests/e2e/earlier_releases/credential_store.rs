@@ -7,7 +7,7 @@ use super::{release_binary, releases};
 use crate::harness::backend::Backend;
 use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::server::temp_dir;
-use crate::harness::{Requirement, acquire_permit, binary};
+use crate::harness::{Requirement, acquire_permit, binary, wait_until};
 
 /// The last release that lacks the credential store.
 const RELEASE_WITHOUT_STORE: &str = "91c2266c";
@@ -31,7 +31,16 @@ fn sign_up_names_the_member_that_is_too_old() {
         node.spawn(Command::new);
         check_membership(&members);
 
-        let error = members[0].node.cli("api-keys add acme --store a --min-copies 1").unwrap_err();
+        // The node learns the member's version from a query. Until the response arrives, it treats
+        // the member as unresponsive, which `--min-copies 1` allows.
+        let add_key = || members[0].node.cli("api-keys add acme --store a --min-copies 1");
+        let (error, _) = wait_until("the key is rejected", DEFAULT_TIMEOUT, || match add_key() {
+            Ok(output) => {
+                assert!(output.contains("not confirmed: old"), "{release}: {output}");
+                None
+            }
+            Err(error) => Some(error),
+        });
         assert!(error.contains("upgrade old first"), "{release}: {error}");
     }
 }
