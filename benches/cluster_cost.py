@@ -49,8 +49,8 @@ from limits_lab.network import enter_new_namespace
 from limits_lab.products import Tidegate
 from limits_lab.saturation import Round, Saturation
 
-# Keeps the gossip of the startup, or of the previous round, out of a baseline round.
-SETTLE_SECONDS = 0.5
+# Keeps the gossip of the previous round out of a baseline round.
+PAUSE_SECONDS = 0.5
 
 
 def configure(fleet: Fleet, case: Case) -> None:
@@ -69,9 +69,10 @@ async def measure(case: Case, shape: str, fleet_name: str, arguments: argparse.N
         fleet = FLEETS[fleet_name](lab, arguments.nodes)
         configure(fleet, case)
         await fleet.start()
+        await fleet.settle()
         load = Saturation(fleet, case, shape == "pinned", arguments.connections, arguments.seconds)
         for _ in range(arguments.rounds):
-            await asyncio.sleep(SETTLE_SECONDS)
+            await asyncio.sleep(PAUSE_SECONDS)
             plain.append(await load.run_round(case.baseline_path))
             limited.append(await load.run_round(f"/{case.name}"))
     if failed := sum(result.failed for result in plain):

@@ -62,7 +62,7 @@ async def play(trial: Trial, fleet: str) -> list[Row]:
         await run.fleet.start()
         count = 16 * trial.size
         await Clients(run.fleet, "warm-up", HOURLY, trial.seed).batch(0, count, count, sprayed)
-        await asyncio.sleep(2)
+        await run.fleet.settle()
         if trial.scenario == "cost":
             return [await request_cost(run.fleet, trial.seed)]
         await SCENARIOS[trial.scenario](run)

@@ -13,6 +13,8 @@ from .model import LIMITS, Limit
 
 # The number of nodes that the scenario `autoscale` adds.
 MAX_EXTRA_NODES = 7
+# A new tidegate cluster needs about 2 s before its nodes use their leases.
+SETTLE_SECONDS = 3
 
 
 @dataclass(frozen=True)
@@ -55,6 +57,10 @@ class Fleet(ABC):
 
     async def start(self) -> None:
         await asyncio.gather(*map(self.add, range(self.size)))
+
+    async def settle(self) -> None:
+        """Waits until a fleet that has just started is in its steady state."""
+        await asyncio.sleep(SETTLE_SECONDS)
 
     async def add(self, number: int) -> Proxy:
         name = f"{self.name}{number}"
