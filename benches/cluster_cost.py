@@ -51,6 +51,7 @@ from limits_lab.saturation import Round, Saturation
 
 # Keeps the gossip of the previous round out of a baseline round.
 PAUSE_SECONDS = 0.5
+NAME_WIDTH = max(len(case.name) for case in CASES)
 
 
 def configure(fleet: Fleet, case: Case) -> None:
@@ -102,13 +103,14 @@ def summarize(plain: list[Round], limited: list[Round], target: float | None) ->
 
 
 def print_line(cells: Iterable[str | float]) -> None:
-    print("".join(f"{cell:>10}" for cell in cells), flush=True)
+    name, *others = cells
+    print(f"{name:{NAME_WIDTH}}" + "".join(f"{cell:>10}" for cell in others), flush=True)
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__,
-        epilog="\n".join(f"{case.name:12}{case.summary}" for case in CASES),
+        epilog="\n".join(f"{case.name:{NAME_WIDTH}}  {case.summary}" for case in CASES),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     cases, fleets = [case.name for case in CASES], ["tidegate", "container", "redis"]

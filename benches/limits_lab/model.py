@@ -14,6 +14,8 @@ class Limit:
     requests: int
     seconds: int
     burst: int
+    # Whether the responses to admitted requests have a `RateLimit` header.
+    headers: bool = True
 
     @property
     def rate(self) -> float:

@@ -1,5 +1,6 @@
 """The fleets of tidegate, nginx with Redis, and HAProxy, all with the same limits."""
 
+import json
 import signal
 import subprocess
 
@@ -39,8 +40,8 @@ class Tidegate(Fleet):
         match: {{ path: /{limit.name} }}
         upstream: app
         rate_limit: {{ limit: {limit.requests}, window: {limit.seconds}s, burst: {limit.burst},
-          key: "{"rule" if limit is GLOBAL else "header:X-Key"}", headers: true,
-          consistency: {self.consistency} }}"""
+          key: "{"rule" if limit is GLOBAL else "header:X-Key"}",
+          headers: {json.dumps(limit.headers)}, consistency: {self.consistency} }}"""
             for limit in self.limits
         )
         for name, settings in self.extra_routes.items():
@@ -136,13 +137,15 @@ local script = [[
   return {0, math.floor(tokens - 1)}
 ]]
 local sha = ngx.sha1_bin(script):gsub(".", function(c) return ("%02x"):format(c:byte()) end)
-package.loaded.limiter = function(host, rate, burst)
+package.loaded.limiter = function(host, rate, burst, headers)
   local client, key = redis:new(), ngx.var.uri .. ngx.var.http_x_key
   assert(client:connect(host, 6379))
   local reply = client:evalsha(sha, 1, key, rate, burst)
     or assert(client:eval(script, 1, key, rate, burst))
   client:set_keepalive(60000, 256)
-  ngx.header["RateLimit"] = '"limit";r=' .. reply[2]
+  if headers or reply[1] > 0 then
+    ngx.header["RateLimit"] = '"limit";r=' .. reply[2]
+  end
   if reply[1] > 0 then
     ngx.header["Retry-After"] = reply[1]
     return ngx.exit(429)
@@ -170,7 +173,8 @@ class NginxRedis(Fleet):
     def command(self, number: int) -> Command:
         locations = "".join(
             f"""location = /{limit.name} {{ proxy_pass http://app; access_by_lua_block {{
-                require("limiter")("{REDIS_HOST}", {limit.rate}, {limit.burst}) }} }}"""
+                require("limiter")("{REDIS_HOST}", {limit.rate}, {limit.burst},
+                    {json.dumps(limit.headers)}) }} }}"""
             for limit in self.limits
         )
         http = f"""init_by_lua_block {{ {LUA_LIMITER} }}
