@@ -23,8 +23,11 @@ sets of times, and only a count outside both results is wrong. Redis is the cont
 row has errors, the host was too busy. On a busy host, the raised priority of the gossip thread favors
 tidegate. The fleet `container` is tidegate without that priority, as in a container.
 
-Two scenarios run only on request. `scale` measures what tidegate's cluster itself costs. `cost` measures
-the latency and the CPU time, including Redis, that an exact limit adds to a request.
+These scenarios run only on request:
+
+  scale     measures what tidegate's cluster itself costs
+  cost      measures the latency and the CPU time, including Redis, that a limit of 100 per minute
+            adds to a request, with `RateLimit` headers and with default settings (no headers)
 
   benches/limits.py target/release/tidegate --nodes 3,10 --json limits.json
   benches/limits.py target/release/tidegate --only scale --nodes 3,10,30,60

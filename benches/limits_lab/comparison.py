@@ -64,6 +64,6 @@ async def play(trial: Trial, fleet: str) -> list[Row]:
         await Clients(run.fleet, "warm-up", HOURLY, trial.seed).batch(0, count, count, sprayed)
         await run.fleet.settle()
         if trial.scenario == "cost":
-            return [await request_cost(run.fleet, trial.seed)]
+            return await request_cost(run.fleet, trial.seed)
         await SCENARIOS[trial.scenario](run)
     return [clients.score() for clients in run.groups]

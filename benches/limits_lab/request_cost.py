@@ -1,20 +1,28 @@
 """Measures the latency and the CPU time that an exact limit adds to a request."""
 
+import asyncio
 import statistics
 
 from .fleet import Fleet
-from .model import PLAN, Limit, Row
+from .model import PLAN, SILENT, Limit, Row
 from .traffic import Clients
 
 ROUNDS, ROUND_SECONDS, REQUESTS_PER_SECOND = 15, 2, 500
-# Each key sends one request per round, which is well within its limit.
+# Each key sends one request per round, which is well below half of its limit.
 KEYS = ROUND_SECONDS * REQUESTS_PER_SECOND
+# Usage that a node reports in the background counts toward the round that caused it.
+REPORT_SECONDS = 0.5
+# The same limit with `headers: true` and with default settings.
+MEASURED_LIMITS = (PLAN, SILENT)
+
+Costs = dict[str, float]
 
 
-async def measure_round(fleet: Fleet, limit: Limit | None, seed: int) -> dict[str, float]:
+async def measure_round(fleet: Fleet, limit: Limit | None, seed: int) -> Costs:
     clients = Clients(fleet, "cost", limit, seed)
     cpu_before = fleet.cpu_seconds()
     await clients.stream(REQUESTS_PER_SECOND, ROUND_SECONDS, KEYS)
+    await asyncio.sleep(REPORT_SECONDS)
     cpu = fleet.cpu_seconds() - cpu_before
     score = clients.score()
     if score["admitted"] != score["sent"]:
@@ -23,14 +31,21 @@ async def measure_round(fleet: Fleet, limit: Limit | None, seed: int) -> dict[st
     return latencies | {"CPU µs": 1e6 * cpu / float(score["sent"])}
 
 
-async def request_cost(fleet: Fleet, seed: int) -> Row:
-    """Alternates rounds without and with the limit, and returns the medians over the pairs."""
-    pairs = []
+async def request_cost(fleet: Fleet, seed: int) -> list[Row]:
+    """Alternates rounds without a limit and with each limit, and returns a row for each limit."""
+    pairs: dict[Limit, list[tuple[Costs, Costs]]] = {limit: [] for limit in MEASURED_LIMITS}
     for round_seed in range(seed, seed + ROUNDS):
         plain = await measure_round(fleet, None, round_seed)
-        pairs.append((plain, await measure_round(fleet, PLAN, round_seed)))
-    row: Row = {"fleet": fleet.name}
-    for name in plain:
+        for limit in MEASURED_LIMITS:
+            pairs[limit].append((plain, await measure_round(fleet, limit, round_seed)))
+    return [summarize(fleet, limit, pairs[limit]) for limit in MEASURED_LIMITS]
+
+
+def summarize(fleet: Fleet, limit: Limit, pairs: list[tuple[Costs, Costs]]) -> Row:
+    """Returns the medians over pairs of rounds without and with the limit."""
+    row: Row = {"limit": str(limit), "headers": "on" if limit.headers else "off"}
+    row["fleet"] = fleet.name
+    for name in pairs[0][0]:
         row[name] = round(statistics.median(limited[name] for _, limited in pairs), 2)
         added = (limited[name] - unlimited[name] for unlimited, limited in pairs)
         row[f"added {name}"] = round(statistics.median(added), 2)
