@@ -28,9 +28,12 @@ These scenarios run only on request:
   scale     measures what tidegate's cluster itself costs
   cost      measures the latency and the CPU time, including Redis, that a limit of 100 per minute
             adds to a request, with `RateLimit` headers and with default settings (no headers)
+  distance  loads pages of 15 requests under that limit with default settings, on one node and on
+            nodes 30 ms apart; the cluster should add at most 10 ms to a page
 
   benches/limits.py target/release/tidegate --nodes 3,10 --json limits.json
   benches/limits.py target/release/tidegate --only scale --nodes 3,10,30,60
+  benches/limits.py target/release/tidegate --only distance --fleets tidegate,redis
 
 The script creates its own network namespaces. It needs root, Python 3.11, and the Debian packages
 iproute2, nginx, libnginx-mod-http-lua, lua-nginx-redis, redis-server and haproxy.
@@ -44,11 +47,13 @@ from pathlib import Path
 
 from harness.bench import prepare_process
 from limits_lab.arguments import names_from
-from limits_lab.comparison import DEFAULT_FLEETS, FLEETS, Trial, compare
+from limits_lab.comparison import DEFAULT_FLEETS, FLEETS, Trial, compare, compare_with_one_node
 from limits_lab.model import Row
 from limits_lab.network import enter_new_namespace
 from limits_lab.scale import scale
 from limits_lab.scenarios import SCENARIOS
+
+DEFAULT_RTT_MS = {"regions": 80, "distance": 30}
 
 
 def print_table(title: str, rows: list[Row]) -> None:
@@ -71,11 +76,11 @@ def parse_arguments() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("binary", type=Path, help="the tidegate binary to measure")
-    all_scenarios = [*SCENARIOS, "scale", "cost"]
+    all_scenarios = [*SCENARIOS, "scale", "cost", "distance"]
     add("--only", type=names_from(all_scenarios), default=[*SCENARIOS], help="scenarios")
     add("--fleets", type=names_from(FLEETS), default=DEFAULT_FLEETS, help="fleets to compare")
     add("--nodes", type=sizes, default=[3], help="cluster sizes, such as 3,10")
-    add("--rtt", type=int, help="round trip between two regions in ms (80 for `regions`, else 0)")
+    add("--rtt", type=int, help="round trip between regions in ms (`regions`: 80, `distance`: 30)")
     add("--seed", type=int, default=1, help="select the arrivals and their nodes")
     add("--json", type=Path, metavar="FILE", help="also write the rows to this file")
     arguments = parser.parse_args()
@@ -88,20 +93,27 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
+def measure(name: str, size: int, arguments: argparse.Namespace) -> tuple[int, list[Row]]:
+    """Runs a scenario, and returns the round trip that it used and its rows."""
+    binary = arguments.binary.resolve()
+    if name == "scale":
+        return 0, asyncio.run(scale(binary, size, arguments.seed))
+    rtt_ms = arguments.rtt or DEFAULT_RTT_MS.get(name, 0)
+    trial = Trial(binary, name, size, rtt_ms, arguments.seed)
+    if name == "distance":
+        return rtt_ms, compare_with_one_node(trial, arguments.fleets)
+    return rtt_ms, compare(trial, arguments.fleets)
+
+
 def main() -> None:
     arguments = parse_arguments()
-    binary = arguments.binary.resolve()
     prepare_process()
     os.umask(0o077)
     enter_new_namespace()
     results: list[Row] = []
     for size in arguments.nodes:
         for name in arguments.only:
-            if name == "scale":
-                rtt_ms, rows = 0, asyncio.run(scale(binary, size, arguments.seed))
-            else:
-                rtt_ms = arguments.rtt or (80 if name == "regions" else 0)
-                rows = compare(Trial(binary, name, size, rtt_ms, arguments.seed), arguments.fleets)
+            rtt_ms, rows = measure(name, size, arguments)
             load = round(os.getloadavg()[0], 1)
             print_table(f"{name}: {size} nodes, round trip {rtt_ms} ms, host load {load}", rows)
             setting: Row = {"scenario": name, "nodes": size, "rtt_ms": rtt_ms, "host_load": load}

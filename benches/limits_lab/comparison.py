@@ -5,9 +5,10 @@ import os
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from .distance import page_times, with_added_times
 from .fleet import Fleet
 from .lab import Lab, open_lab
 from .model import HOURLY, Row
@@ -49,6 +50,15 @@ def compare(trial: Trial, fleets: list[str]) -> list[Row]:
     return [row for same_clients in zip(*tables, strict=True) for row in same_clients]
 
 
+def compare_with_one_node(trial: Trial, fleets: list[str]) -> list[Row]:
+    """Returns each fleet's page times on one node, followed by its page times as a cluster."""
+    singles, clusters = compare(replace(trial, size=1), fleets), compare(trial, fleets)
+    rows = []
+    for single, cluster in zip(singles, clusters, strict=True):
+        rows += [single, with_added_times(single, cluster)]
+    return rows
+
+
 def play_in_own_session(trial: Trial, fleet: str) -> list[Row]:
     """Linux divides CPU time between sessions, so each client and each node gets its own."""
     os.setsid()
@@ -65,5 +75,7 @@ async def play(trial: Trial, fleet: str) -> list[Row]:
         await run.fleet.settle()
         if trial.scenario == "cost":
             return await request_cost(run.fleet, trial.seed)
+        if trial.scenario == "distance":
+            return [await page_times(run.fleet)]
         await SCENARIOS[trial.scenario](run)
     return [clients.score() for clients in run.groups]

@@ -4,7 +4,7 @@ import json
 import signal
 import subprocess
 
-from harness.bench import output
+from harness.bench import output, require
 from harness.node import TOKEN
 
 from .client import Endpoint, Response, wait_for
@@ -79,6 +79,12 @@ cluster:
         endpoint.close()
         return response
 
+    async def metrics(self) -> str:
+        """Returns the concatenated metrics of all serving nodes."""
+        pages = [(await self.admin(node, "/metrics")).body for node in self.serving]
+        require(all("tidegate_asks_total" in page for page in pages), "cannot read the metrics")
+        return "\n".join(pages)
+
     async def is_ready(self, node: Proxy) -> bool:
         return (await self.admin(node, "/readyz")).status == 200
 
@@ -117,6 +123,17 @@ class ContainerTidegate(Tidegate):
 
     def command(self, number: int) -> Command:
         return ["setpriv", "--bounding-set", "-sys_nice", *super().command(number)]
+
+
+async def count_queries(fleet: Fleet) -> tuple[int, int]:
+    """Returns the number of queries to owners so far, and how many of them no owner decided."""
+    if not isinstance(fleet, Tidegate):
+        return 0, 0
+    metrics = await fleet.metrics()
+    queries = metric_sum(metrics, "asks_total")
+    granted = metric_sum(metrics, 'asks_total{result="granted"')
+    refused = metric_sum(metrics, 'asks_total{result="refused"')
+    return int(queries), int(queries - granted - refused)
 
 
 def metric_sum(metrics: str, prefix: str) -> float:

@@ -13,7 +13,7 @@ from harness.node import Node
 from .cost_cases import KEY_STORE, Case
 from .fleet import Fleet, Proxy
 from .model import LOGIN
-from .products import ADMIN_PORT, Tidegate, metric_sum
+from .products import ADMIN_PORT, count_queries
 
 # A client's address, which is also its key. The numbers are its group and its index.
 CLIENT_FORMAT = "2001:db8:%x:%x::1"
@@ -132,19 +132,6 @@ class Saturation:
         nodes, header = self.fleet.serving * (LOGIN.burst + 1), f"X-Key: {self.round_number}"
         attempts = (node.front.get(f"/{LOGIN.name}", header) for node in nodes)
         return sum(response.status == 200 for response in await asyncio.gather(*attempts))
-
-
-async def count_queries(fleet: Fleet) -> tuple[int, int]:
-    """Returns the number of queries to owners so far, and how many of them no owner decided."""
-    if not isinstance(fleet, Tidegate):
-        return 0, 0
-    pages = [await fleet.admin(node, "/metrics") for node in fleet.serving]
-    require(all("tidegate_asks_total" in page.body for page in pages), "cannot read the metrics")
-    metrics = "\n".join(page.body for page in pages)
-    queries = metric_sum(metrics, "asks_total")
-    granted = metric_sum(metrics, 'asks_total{result="granted"')
-    refused = metric_sum(metrics, 'asks_total{result="refused"')
-    return int(queries), int(queries - granted - refused)
 
 
 def datagrams_sent() -> int:
