@@ -78,7 +78,7 @@ impl<'a> UsageSaver<'a> {
         let is_busy = self.store.is_busy();
         // If a caller waits for a save while the previous write is still running, retry soon.
         self.next_save = now + if is_waiting && is_busy { STEP_PAUSE } else { SAVE_INTERVAL };
-        let changes = (machine.limit_sync().change_count(), self.usage.admissions());
+        let changes = (machine.limit_sync().tables().change_count(), self.usage.admissions());
         if !is_busy && (is_waiting || changes != self.saved_changes || self.store.is_failing()) {
             self.saved_changes = changes;
             self.notify_pending = std::mem::take(&mut self.notify_next);
@@ -89,7 +89,7 @@ impl<'a> UsageSaver<'a> {
     /// Saves everything immediately, and notifies `done` when the file is written. If there is
     /// nothing to save, `done` is dropped, which also ends the caller's wait.
     pub(super) fn finish(self, now: Instant, machine: &GossipMachine, done: oneshot::Sender<()>) {
-        let changes = (machine.limit_sync().change_count(), self.usage.admissions());
+        let changes = (machine.limit_sync().tables().change_count(), self.usage.admissions());
         if changes == (0, 0) && !self.has_inherited_usage {
             // No limit has been used, so there is nothing to add to the file.
             return;

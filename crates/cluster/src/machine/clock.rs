@@ -97,7 +97,7 @@ impl GossipMachine {
             self.clock.ignored_peers.clear();
         }
         self.clock.offset_ms = unix_ms.saturating_sub(self.clock.elapsed_ms(now));
-        self.limit_sync.set_clock(now, unix_ms);
+        self.limit_sync.tables_mut().set_clock(now, unix_ms);
         self.clock.max_offset_ms = self.clock.max_offset_ms.max(self.clock.offset_ms);
     }
 

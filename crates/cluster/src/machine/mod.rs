@@ -417,7 +417,7 @@ impl GossipMachine {
             row.state.is_active()
                 && digest.is_some_and(|digest| *digest != self.setup.config_digest)
         });
-        let (owned_keys, owned_rows) = self.limit_sync.key_and_row_counts();
+        let (owned_keys, owned_rows) = self.limit_sync.tables().key_and_row_counts();
         ClusterMetrics {
             sent,
             received,
@@ -428,10 +428,10 @@ impl GossipMachine {
             duplicate_ids: self.duplicate_ids.len() as u64,
             owned_rows: owned_rows as u64,
             owned_keys: owned_keys as u64,
-            owner_untracked: self.limit_sync.untracked(),
-            owner_failovers: self.limit_sync.totals.failovers,
-            reports: self.limit_sync.totals.reported,
-            reports_resent: self.limit_sync.totals.resent,
+            owner_untracked: self.limit_sync.tables().untracked(),
+            owner_failovers: self.limit_sync.totals().failovers,
+            reports: self.limit_sync.totals().reported,
+            reports_resent: self.limit_sync.totals().resent,
             owner_rtt: self.limit_sync.rtt(),
             probe_rtt: round_trips.max().unwrap_or_default(),
             drifted_members: drifted.count() as u64,

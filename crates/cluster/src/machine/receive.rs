@@ -224,7 +224,7 @@ impl GossipMachine {
                 self.limit_sync.receive_levels(now, peer.actor, &levels, &*self.deps.levels);
             }
             Record::KeyRecords(records) => {
-                self.limit_sync.receive_key_records(now, &records, &*self.deps.levels);
+                self.limit_sync.tables_mut().receive_key_records(now, &records, &*self.deps.levels);
             }
             Record::TokenRequest(request) => {
                 self.limit_sync.receive_token_request(now, peer.actor, request, &*self.deps.levels);

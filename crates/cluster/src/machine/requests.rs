@@ -21,11 +21,14 @@ impl GossipMachine {
         reset: bool,
     ) -> Vec<f64> {
         let levels = &*self.deps.levels;
-        keys.iter().for_each(|key| self.limit_sync.return_batch(now, *key));
-        keys.iter().for_each(|key| self.limit_sync.merge_siblings(now, *key, levels));
-        let used = keys.iter().map(|key| self.limit_sync.tokens_used(now, *key, levels)).collect();
+        keys.iter().for_each(|key| self.limit_sync.return_batch(now, *key, levels));
+        keys.iter().for_each(|key| self.limit_sync.tables_mut().merge_siblings(now, *key, levels));
+        let used = keys
+            .iter()
+            .map(|key| self.limit_sync.tables().tokens_used(now, *key, levels))
+            .collect();
         if reset {
-            keys.iter().for_each(|key| self.limit_sync.reset_key(now, *key, levels));
+            keys.iter().for_each(|key| self.limit_sync.tables_mut().reset_key(now, *key, levels));
         }
         used
     }
@@ -54,7 +57,11 @@ impl GossipMachine {
     /// Adds the next batch of this node's rate limit counters to `snapshot`, which is saved to
     /// disk. Returns `true` when the snapshot is complete.
     pub fn extend_snapshot(&self, now: Instant, snapshot: &mut Snapshot) -> bool {
-        self.limit_sync.extend_snapshot((now, self.unix_ms(now)), snapshot, &*self.deps.levels)
+        self.limit_sync.tables().extend_snapshot(
+            (now, self.unix_ms(now)),
+            snapshot,
+            &*self.deps.levels,
+        )
     }
 
     /// Restores rate limit usage from a usage file.
@@ -63,7 +70,7 @@ impl GossipMachine {
     /// The file is damaged or has another format.
     pub fn restore_usage(&mut self, now: Instant, bytes: &[u8]) -> Result<(), UsageFileError> {
         let unix_ms = self.unix_ms(now);
-        self.limit_sync.restore((now, unix_ms), bytes, &*self.deps.levels)
+        self.limit_sync.tables_mut().restore((now, unix_ms), bytes, &*self.deps.levels)
     }
 
     /// Starts a worker's request for a rate limit token or for concurrency permits from the node

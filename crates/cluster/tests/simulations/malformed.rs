@@ -117,9 +117,9 @@ fn invalid_datagrams_are_counted_by_reason_and_ignored() {
         assert_eq!(dropped(&after, reason), dropped(&before, reason) + 1, "{reason}");
         assert_eq!(datagrams_seen(&after), datagrams_seen(&before) + 1, "{reason} is counted once");
     }
-    assert_eq!(fabric.machine(0).limit_sync().key_and_row_counts(), (0, 0));
+    assert_eq!(fabric.machine(0).limit_sync().tables().key_and_row_counts(), (0, 0));
     inject_datagram(&mut fabric, "10.0.0.2:9090", &valid);
-    assert_eq!(fabric.machine(0).limit_sync().key_and_row_counts(), (1, 1));
+    assert_eq!(fabric.machine(0).limit_sync().tables().key_and_row_counts(), (1, 1));
     fabric.run(5 * SECOND);
     assert!(fabric.has_converged() && fabric.false_failures.is_empty());
 }

@@ -156,7 +156,7 @@ impl World {
         let running = self.fabric.running_hosts();
         let limiter = self.fabric.hosts[running[0]].limiter.as_ref().expect("a limit");
         let key = limiter.key(CLIENT).expect("not exempt");
-        let owners = self.fabric.machine(running[0]).limit_sync().owners();
+        let owners = self.fabric.machine(running[0]).limit_sync().tables().owners();
         let owner = owners.for_key(limiter.plan().id, key).expect("there are members").primary;
         let is_owner = |node: &usize| self.fabric.machine(*node).identity().actor == owner;
         running.into_iter().find(is_owner).expect("the owner is running")
@@ -282,7 +282,7 @@ impl World {
 
     /// The number of limit rows sent so far by all nodes.
     pub(crate) fn rows_sent(&self) -> u64 {
-        let totals = |host: usize| self.fabric.machine(host).limit_sync().totals;
+        let totals = |host: usize| self.fabric.machine(host).limit_sync().totals();
         let running = self.fabric.running_hosts().into_iter();
         running.map(totals).map(|totals| totals.reported + totals.levels + totals.low_keys).sum()
     }

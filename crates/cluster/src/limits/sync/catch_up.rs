@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
 
-use super::LimitSync;
+use super::tables::OwnerTables;
 use crate::limits::LimitedKey;
-use crate::limits::links::ProtocolSupport;
+use crate::limits::links::{Links, ProtocolSupport};
 use crate::wire::usage::{FetchedRow, MAX_FETCH_KEYS, Request, UsageMessage};
 
 /// Interval between status requests to a peer that is not in sync.
@@ -240,33 +240,31 @@ impl PeerStatus {
     }
 }
 
-impl LimitSync {
-    /// Whether the limits are loaded, and every responsive peer agrees with this node about the
-    /// owners and has no further resets for it.
-    pub fn is_ready(&self) -> bool {
-        self.catalog.is_some() && self.peers_agree() && !self.has_unread_resets()
-    }
-
-    /// Whether every responsive peer has the same owners as this node.
-    pub(super) fn peers_agree(&self) -> bool {
-        let agrees = |(peer, status): (&Actor, &PeerStatus)| {
-            !self.peers.is_responsive(*peer) || status.owners_digest == Some(self.owners.digest())
-        };
-        !self.is_active() || self.catch_up.peers.iter().all(agrees)
+impl CatchUp {
+    /// Whether every responsive peer has the owners with this `digest`.
+    pub(super) fn peers_agree(&self, links: &Links, digest: u32) -> bool {
+        self.peers.iter().all(|(peer, status)| {
+            !links.is_responsive(*peer) || status.owners_digest == Some(digest)
+        })
     }
 
     /// Whether no responsive peer may have usage that this node lacks.
-    pub(super) fn has_caught_up(&self) -> bool {
-        let mut ahead =
-            self.catch_up.peers.iter().filter(|(_, status)| status.missing != Missing::Nothing);
-        !ahead.any(|(peer, _)| self.peers.is_responsive(*peer))
+    pub(super) fn has_caught_up(&self, links: &Links) -> bool {
+        let mut ahead = self.peers.iter().filter(|(_, status)| status.missing != Missing::Nothing);
+        !ahead.any(|(peer, _)| links.is_responsive(*peer))
     }
 
     /// Fetches the usage of `key` from the peers that may have newer usage than this node. Returns
     /// `None` until all of them have responded, and the caller tries again later.
-    pub(super) fn fetch(&mut self, now: Instant, key: LimitedKey) -> Option<FetchResult> {
-        let ttl = self.fetch_ttl();
-        let CatchUp { peers, fetches, unsent, .. } = &mut self.catch_up;
+    pub(super) fn fetch(
+        &mut self,
+        tables: &OwnerTables,
+        links: &Links,
+        now: Instant,
+        key: LimitedKey,
+    ) -> Option<FetchResult> {
+        let ttl = self.fetch_ttl(links);
+        let CatchUp { peers, fetches, unsent, .. } = self;
         match fetches.get(&key) {
             Some(fetch) if !fetch.pending.is_empty() => return None,
             Some(fetch) if now < fetch.updated_at + ttl => return Some(fetch.result),
@@ -274,13 +272,13 @@ impl LimitSync {
         }
         let mut stand_ins = Vec::new();
         if peers.values().any(|status| status.missing == Missing::StandInKeys) {
-            let ranked = self.owners.ranked(key.0, key.1);
-            stand_ins.extend(ranked.filter(|peer| self.peers.is_responsive(*peer)).take(STAND_INS));
+            let ranked = tables.owners().ranked(key.0, key.1);
+            stand_ins.extend(ranked.filter(|peer| links.is_responsive(*peer)).take(STAND_INS));
         }
         let sources = peers.iter().filter(|(peer, status)| match status.missing {
             Missing::Nothing => false,
             Missing::StandInKeys => stand_ins.contains(peer),
-            Missing::AnyKey => self.peers.is_responsive(**peer),
+            Missing::AnyKey => links.is_responsive(**peer),
         });
         let sources: BTreeSet<Actor> = sources.map(|(peer, _)| *peer).collect();
         if sources.is_empty() {
@@ -295,13 +293,13 @@ impl LimitSync {
     }
 
     /// Sends the queued requests for peers' usage of keys, and records their sequence numbers.
-    pub(super) fn send_fetches(&mut self, now: Instant) {
-        for ((peer, limit), keys) in std::mem::take(&mut self.catch_up.unsent) {
+    pub(super) fn send_fetches(&mut self, links: &mut Links, now: Instant) {
+        for ((peer, limit), keys) in std::mem::take(&mut self.unsent) {
             for keys in keys.chunks(MAX_FETCH_KEYS) {
-                let seq = self.peers.send(now, peer, Request::Fetch(limit.0, keys.to_vec()));
+                let seq = links.send(now, peer, Request::Fetch(limit.0, keys.to_vec()));
                 for key in keys {
                     let id = (limit, KeyHash::from_be_bytes(*key));
-                    if let Some(fetch) = self.catch_up.fetches.get_mut(&id) {
+                    if let Some(fetch) = self.fetches.get_mut(&id) {
                         fetch.pending.insert(peer, Some(seq));
                     }
                 }
@@ -310,15 +308,19 @@ impl LimitSync {
     }
 
     /// Polls the peers that are not in sync, and probes those that are unresponsive.
-    pub(super) fn send_status_requests(&mut self, now: Instant) {
-        let is_active = self.is_active();
-        for (peer, status) in &mut self.catch_up.peers {
-            if !self.peers.is_responsive(*peer) {
+    pub(super) fn send_status_requests(
+        &mut self,
+        links: &mut Links,
+        now: Instant,
+        is_active: bool,
+    ) {
+        for (peer, status) in &mut self.peers {
+            if !links.is_responsive(*peer) {
                 status.next_request_at.get_or_insert(now);
             } else if !is_active {
                 continue;
             }
-            let is_legacy = self.peers.support(*peer) == ProtocolSupport::Legacy;
+            let is_legacy = links.support(*peer) == ProtocolSupport::Legacy;
             // A peer that turned out not to be a legacy node must not wait for the slow recheck.
             if !is_legacy && std::mem::take(&mut status.was_legacy) {
                 status.next_request_at = Some(now);
@@ -327,7 +329,7 @@ impl LimitSync {
                 && status.next_request_at.is_some_and(|request_at| now >= request_at)
             {
                 status.was_legacy = is_legacy;
-                status.request = Some((self.peers.send(now, *peer, Request::Status), false));
+                status.request = Some((links.send(now, *peer, Request::Status), false));
                 status.next_request_at =
                     Some(if is_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });
             }
@@ -335,15 +337,13 @@ impl LimitSync {
     }
 
     /// Removes completed fetches of peers' usage whose results are too old to reuse.
-    pub(super) fn expire_fetches(&mut self, now: Instant) {
-        let ttl = self.fetch_ttl();
-        self.catch_up
-            .fetches
-            .retain(|_, fetch| !fetch.pending.is_empty() || now < fetch.updated_at + ttl);
+    pub(super) fn expire_fetches(&mut self, links: &Links, now: Instant) {
+        let ttl = self.fetch_ttl(links);
+        self.fetches.retain(|_, fetch| !fetch.pending.is_empty() || now < fetch.updated_at + ttl);
     }
 
     /// How long the result of fetching a key's usage from peers can be reused.
-    fn fetch_ttl(&self) -> Duration {
-        FETCH_TTL.max(3 * self.peers.slowest_rtt())
+    fn fetch_ttl(&self, links: &Links) -> Duration {
+        FETCH_TTL.max(3 * links.slowest_rtt())
     }
 }

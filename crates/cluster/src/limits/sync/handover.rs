@@ -10,22 +10,19 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::LevelSink;
 
-use super::LimitSync;
+use super::tables::{MIN_REFILL_TIME, OwnerTables, SCAN_STEP};
+use super::transport::Transport;
 use crate::limits::LimitedKey;
 use crate::limits::links::ProtocolSupport;
 use crate::limits::owners::Owners;
-use crate::limits::reservations::Reservation;
 use crate::wire::MAX_DATAGRAM;
-use crate::wire::usage::{MAX_RECORD_BYTES, RecordsBuilder, Request, UsageRecords};
+use crate::wire::usage::{Request, UsageRecords};
 
 /// Delay before a legacy node receives its keys again.
 const LEGACY_RESEND_DELAY: Duration = Duration::from_millis(500);
 /// The same delay on a node that is leaving.
 const LEGACY_RESEND_DELAY_LEAVING: Duration = Duration::from_millis(50);
-/// Keys of optimistic limits that refill sooner are not copied, because new reports replace them.
-pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
-/// Maximum number of keys scanned in one poll.
-pub(super) const SCAN_STEP: usize = 4096;
+
 /// Maximum number of earlier owner sets remembered during a scan.
 const MAX_FORMER_OWNERS: usize = 8;
 /// Maximum unacknowledged requests to one peer. Several senders together must not overflow that
@@ -106,6 +103,24 @@ impl Handover {
         self.unscanned.is_empty() && self.queues.values().all(HandoverQueue::is_empty)
     }
 
+    /// Whether the scan has ended, and `peer` has received all of its keys.
+    pub(super) fn is_done_for(&self, peer: Actor) -> bool {
+        self.unscanned.is_empty() && !self.has_queued(peer)
+    }
+
+    pub(super) fn last_progress(&self) -> Option<Instant> {
+        self.last_progress
+    }
+
+    /// Queues the keys that `tables` wants to be copied to their owners. Returns whether it had any.
+    pub(super) fn queue_forwards(&mut self, tables: &mut OwnerTables) -> bool {
+        let forwards = tables.take_forwards();
+        for (owner, key) in &forwards {
+            self.queues.entry(*owner).or_default().keys.insert(*key);
+        }
+        !forwards.is_empty()
+    }
+
     pub(super) fn has_queued(&self, peer: Actor) -> bool {
         self.queues.get(&peer).is_some_and(|queue| !queue.is_empty())
     }
@@ -151,55 +166,35 @@ impl Handover {
     }
 }
 
-impl LimitSync {
-    /// When the handover last advanced.
-    pub fn last_handover_progress(&self) -> Option<Instant> {
-        self.handover.last_progress
-    }
-
-    /// Queues a copy of the key's usage for its owners, other than this node and `except`.
-    pub(super) fn forward_to_owners(&mut self, key: LimitedKey, except: Option<Actor>) {
-        let plans = self.plan_tiers(key.0);
-        let owners = self.owners.for_key(key.0, key.1).into_iter().flat_map(|owners| owners.iter());
-        for owner in owners.filter(|owner| *owner != self.local && Some(*owner) != except) {
-            let queue = &mut self.handover.queues.entry(owner).or_default().keys;
-            queue.insert(key);
-            plans
-                .iter()
-                .flat_map(|tiers| tiers.iter())
-                .for_each(|tier| queue.insert((*tier, key.1)));
-            self.next_poll = self.next_poll.min(self.last_poll + super::BUSY_POLL_INTERVAL);
-        }
-    }
-
-    /// Whether `peer` has all usage that this node knows for the peer's keys: the handover to it
-    /// has finished, and this node has no tokens reserved for those keys.
-    pub(super) fn is_synced_to(&self, peer: Actor) -> bool {
-        let is_owned_by_peer = |(key, _, reservation): (LimitedKey, _, &Reservation)| {
-            reservation.batch.is_none_or(|batch| !batch.is_copy)
-                && self.owners.for_key(key.0, key.1).is_some_and(|owners| owners.primary == peer)
-        };
-        self.handover.unscanned.is_empty()
-            && !self.handover.has_queued(peer)
-            && !self.has_resets_for(peer)
-            && !self.reservations.iter().any(is_owned_by_peer)
-    }
-
+impl Handover {
     /// Copies usage to the new owners of keys. Continues the scan for moved keys, and sends about
-    /// `budget_bytes` of queued keys, taking the peers in turn.
-    pub(super) fn hand_over(&mut self, now: Instant, levels: &dyn LevelSink, budget_bytes: usize) {
-        self.scan_for_moved_keys(now, levels);
+    /// `budget_bytes` of queued keys, taking the peers in turn. `is_active` is whether this node takes
+    /// part in the usage protocol.
+    pub(super) fn hand_over(
+        &mut self,
+        tables: &OwnerTables,
+        transport: &mut Transport,
+        now: Instant,
+        levels: &dyn LevelSink,
+        (budget_bytes, is_active): (usize, bool),
+    ) {
+        self.scan_for_moved_keys(tables, now, levels);
         let mut datagrams = budget_bytes.div_ceil(MAX_DATAGRAM);
-        let mut peers: VecDeque<Actor> = self.handover.queues.keys().copied().collect();
+        let mut peers: VecDeque<Actor> = self.queues.keys().copied().collect();
         while datagrams > 0
             && let Some(peer) = peers.pop_front()
         {
-            let sent = match self.peers.support(peer) {
-                ProtocolSupport::Legacy => self.send_legacy_batch(now, peer, levels),
-                ProtocolSupport::Unknown if !self.is_active() => {
-                    self.send_legacy_batch(now, peer, levels)
+            let sent = match transport.links.support(peer) {
+                ProtocolSupport::Legacy => {
+                    self.send_legacy_batch(tables, transport, now, peer, levels)
                 }
-                _ => self.peers.is_responsive(peer) && self.send_batch(now, peer, levels),
+                ProtocolSupport::Unknown if !is_active => {
+                    self.send_legacy_batch(tables, transport, now, peer, levels)
+                }
+                _ => {
+                    transport.links.is_responsive(peer)
+                        && self.send_batch(tables, transport, now, peer, levels)
+                }
             };
             if sent {
                 datagrams -= 1;
@@ -209,41 +204,48 @@ impl LimitSync {
     }
 
     /// Scans up to `SCAN_STEP` more table entries, and queues the keys that have new owners.
-    fn scan_for_moved_keys(&mut self, now: Instant, levels: &dyn LevelSink) {
-        let (table_time, mut budget) = (self.table_time(now), SCAN_STEP);
+    fn scan_for_moved_keys(&mut self, tables: &OwnerTables, now: Instant, levels: &dyn LevelSink) {
+        let (table_time, mut budget) = (tables.table_time(now), SCAN_STEP);
         while budget > 0
-            && let Some(&limit) = self.handover.unscanned.front()
+            && let Some(&limit) = self.unscanned.front()
         {
-            let start = self.handover.position;
+            let start = self.position;
             let (mut end, mut size) = (start, 0);
-            if let Some((table, meter)) = self.tables.get(&limit).zip(self.meter(limit, levels)) {
+            if let Some((table, meter)) = tables.get(limit).zip(tables.meter(limit, levels)) {
                 size = table.keys.capacity();
                 end = size.clamp(start, start + budget);
                 let min_refill = if table.exact { Duration::ZERO } else { MIN_REFILL_TIME };
                 for key in table.keys.keys_in_use(table_time, &meter, start..end, min_refill) {
-                    self.handover.queue_if_moved(self.local, &self.owners, (limit, key));
+                    self.queue_if_moved(tables.local(), tables.owners(), (limit, key));
                 }
             }
             budget -= end - start;
             if end < size {
-                self.handover.position = end;
+                self.position = end;
             } else {
-                self.handover.position = 0;
-                self.handover.unscanned.pop_front();
+                self.position = 0;
+                self.unscanned.pop_front();
             }
-            self.handover.last_progress = Some(now);
+            self.last_progress = Some(now);
         }
         // A leaving node remembers all former owners. Otherwise, two nodes that leave together would
         // each rely on the other to copy the keys that they share.
-        if self.handover.unscanned.is_empty() && self.owners.members().contains(&self.local) {
-            self.handover.former_owners.clear();
+        if self.unscanned.is_empty() && tables.owners().members().contains(&tables.local()) {
+            self.former_owners.clear();
         }
     }
 
     /// Sends `peer` the next batch of keys that are being handed over to it. Returns `false` if
     /// nothing is queued for the peer, or too many batches are unacknowledged.
-    fn send_batch(&mut self, now: Instant, peer: Actor, levels: &dyn LevelSink) -> bool {
-        let Some(mut queue) = self.handover.queues.remove(&peer) else { return false };
+    fn send_batch(
+        &mut self,
+        tables: &OwnerTables,
+        transport: &mut Transport,
+        now: Instant,
+        peer: Actor,
+        levels: &dyn LevelSink,
+    ) -> bool {
+        let Some(mut queue) = self.queues.remove(&peer) else { return false };
         // The peer may have been classified as legacy by mistake.
         for (limit, keys) in std::mem::take(&mut queue.resend.0) {
             queue.keys.0.entry(limit).or_default().extend(keys);
@@ -253,59 +255,31 @@ impl LimitSync {
             let mut keys = std::iter::from_fn(|| queue.keys.pop(limit));
             // The owners may have changed again since the key was queued.
             let keys = keys.by_ref().filter(|key| {
-                self.owners.for_key(limit, *key).is_some_and(|owners| owners.contains(peer))
+                tables.owners().for_key(limit, *key).is_some_and(|owners| owners.contains(peer))
             });
-            let (batches, left_over) = self.pack_keys(now, limit, keys, levels);
+            let (batches, left_over) = tables.pack_keys(now, limit, keys, levels);
             left_over.into_iter().for_each(|key| queue.keys.insert((limit, key)));
             for records in batches {
                 queue.in_flight += 1;
-                self.peers.send(now, peer, Request::Store(records));
+                transport.links.send(now, peer, Request::Store(records));
             }
         }
-        self.handover.queues.insert(peer, queue);
+        self.queues.insert(peer, queue);
         limit.is_some()
-    }
-
-    /// Packs the usage of `keys` into one datagram-sized record. Returns the records, and the first
-    /// key that did not fit. A key with very many reporters adds extra records. If the limit has no
-    /// table, all keys are consumed and nothing is returned.
-    pub(super) fn pack_keys(
-        &self,
-        now: Instant,
-        limit: LimitId,
-        keys: impl Iterator<Item = KeyHash>,
-        levels: &dyn LevelSink,
-    ) -> (Vec<UsageRecords>, Option<KeyHash>) {
-        let table = self.tables.get(&limit).zip(self.meter(limit, levels));
-        let Some(((table, meter), info)) = table.zip(self.limit_info(now, limit, levels)) else {
-            keys.for_each(drop);
-            return (Vec::new(), None);
-        };
-        let (table_time, new_builder) =
-            (self.table_time(now), || RecordsBuilder::new(info, MAX_RECORD_BYTES));
-        let (mut records, mut builder, mut left_over) = (Vec::new(), new_builder(), None);
-        for copy in keys.filter_map(|key| table.keys.copy_of(table_time, &meter, key)) {
-            let totals = self.totals_by_actor(&copy);
-            let (first, rest) = totals.split_at(totals.len().min(RecordsBuilder::MAX_TOTALS));
-            if !builder.push(copy.key.0, copy.used, first) {
-                left_over = Some(copy.key);
-                break;
-            }
-            for chunk in rest.chunks(RecordsBuilder::MAX_TOTALS) {
-                let mut extra = new_builder();
-                extra.push(copy.key.0, copy.used, chunk);
-                records.extend(extra.finish());
-            }
-        }
-        records.extend(builder.finish());
-        (records, left_over)
     }
 
     /// Hands one batch of keys over to a peer that runs an older version. Such a peer does not
     /// acknowledge, so each key is sent again after a delay. Returns `false` if no keys are due.
-    fn send_legacy_batch(&mut self, now: Instant, peer: Actor, levels: &dyn LevelSink) -> bool {
-        let is_leaving = !self.owners.members().contains(&self.local);
-        let Some(queue) = self.handover.queues.get_mut(&peer) else { return false };
+    fn send_legacy_batch(
+        &mut self,
+        tables: &OwnerTables,
+        transport: &mut Transport,
+        now: Instant,
+        peer: Actor,
+        levels: &dyn LevelSink,
+    ) -> bool {
+        let is_leaving = !tables.owners().members().contains(&tables.local());
+        let Some(queue) = self.queues.get_mut(&peer) else { return false };
         let (limit, keys): (_, Vec<KeyHash>) = if let Some(limit) = queue.keys.first_limit() {
             let keys: Vec<_> =
                 std::iter::from_fn(|| queue.keys.pop(limit)).take(LEGACY_BATCH_SIZE).collect();
@@ -323,12 +297,12 @@ impl LimitSync {
         } else {
             return false;
         };
-        self.handover.last_progress = Some(now);
-        if let Some((table, meter)) = self.tables.get(&limit).zip(self.meter(limit, levels)) {
-            let table_time = self.table_time(now);
+        self.last_progress = Some(now);
+        if let Some((table, meter)) = tables.get(limit).zip(tables.meter(limit, levels)) {
+            let table_time = tables.table_time(now);
             let copies =
                 keys.into_iter().filter_map(|key| table.keys.copy_of(table_time, &meter, key));
-            self.outbox.copies.entry((peer, limit)).or_default().extend(copies);
+            transport.outbox.copies.entry((peer, limit)).or_default().extend(copies);
         }
         true
     }

@@ -1,13 +1,20 @@
 use parking_lot::Mutex;
-use tidegate_base::common::{BootId, NodeId, time};
-use tidegate_limits::{Algorithm, ClusterSize, LimitSpec, Quota};
+use tidegate_base::common::{BootId, KeyHash, LimitId, NodeId, time};
+use tidegate_limits::limiter::meter::Meter;
+use tidegate_limits::{Algorithm, ClusterSize, LevelUpdate, LimitSpec, Quota, UsageReport};
 
-use super::limit_tables::{
+use super::holder::reports::BYTES_PER_REPORT;
+use super::schedule::{BUSY_POLL_INTERVAL, IDLE_AFTER};
+use super::tables::limit_tables::{
     FOREIGN_SPEC_TIMEOUT, FOREIGN_TABLE_RETENTION, MAX_FOREIGN_LIMITS, MAX_SILENT_FOREIGN_LIMITS,
 };
 use super::*;
+use crate::limits::owners::{KeyOwners, Owners};
 use crate::wire::key_records::{KeyRecordRow, KeyRecords};
-use crate::wire::limits::{LevelRow, TokenReply, WireAlgorithm};
+use crate::wire::limits::{
+    LevelRow, Levels as LevelRows, LowKeyRow, LowKeys, ReportRow, Reports, TokenReply,
+    WireAlgorithm,
+};
 use crate::wire::records::{Record, decode_records};
 
 const LIMIT: LimitId = LimitId(9);
@@ -85,9 +92,9 @@ impl Node {
         let limiter = MockLimiter::default();
         sync.set_members(now, &[1, 2, 3].map(|node| (actor(node), 0)), &limiter);
         // Make all members established rather than new.
-        sync.newcomers = Newcomers::new(actor(node));
+        sync.transport = Transport::new(actor(node), now);
         sync.handover = Handover::default();
-        sync.next_interval = now;
+        sync.schedule.end_interval(now);
         Node { sync, limiter }
     }
 
@@ -146,7 +153,7 @@ fn report_goes_to_owner_and_backup_but_only_owner_responds() {
     assert_eq!(node1.sync.rtt(), MS);
     // Both have the same records.
     for node in [&node2, &node3] {
-        assert_eq!(node.sync.key_and_row_counts(), (1, 1));
+        assert_eq!(node.sync.tables.key_and_row_counts(), (1, 1));
     }
 }
 
@@ -237,11 +244,17 @@ fn silent_owner_causes_resend_then_failover_to_backup() {
     assert!(total_silence >= 90 * MS, "{total_silence:?}");
     node1.receive(now, 3, payload_to(&responses, 1).unwrap());
     assert_eq!(node1.limiter.levels.lock()[0].1.level.round(), 130.0);
-    assert_eq!(node1.sync.totals.failovers, 1);
+    assert_eq!(node1.sync.totals().failovers, 1);
     // The failover lasts three seconds, and then the owner is used again.
-    assert_eq!(node1.sync.responder(now, LIMIT, KeyHash(key)), Some(actor(3)));
+    assert_eq!(
+        node1.sync.transport.responder(&node1.sync.tables, now, LIMIT, KeyHash(key)),
+        Some(actor(3))
+    );
     let later = now + Duration::from_secs(3);
-    assert_eq!(node1.sync.responder(later, LIMIT, KeyHash(key)), Some(actor(2)));
+    assert_eq!(
+        node1.sync.transport.responder(&node1.sync.tables, later, LIMIT, KeyHash(key)),
+        Some(actor(2))
+    );
 }
 
 #[test]
@@ -251,7 +264,9 @@ fn stalled_owner_still_receives_reports_after_failover() {
     let key = key_owned_by(2, 3);
     node1.limiter.spend(key, 50);
     let mut now = start;
-    while node1.sync.responder(now, LIMIT, KeyHash(key)) == Some(actor(2)) {
+    while node1.sync.transport.responder(&node1.sync.tables, now, LIMIT, KeyHash(key))
+        == Some(actor(2))
+    {
         assert!(now < start + 200 * MS, "no failover happened");
         node1.poll(now);
         now += 5 * MS;
@@ -289,11 +304,11 @@ fn foreign_limit_gets_table_until_idle() {
         (0..64).for_each(|round| {
             node2.poll(now + offset + round * REPORT_INTERVAL);
         });
-        node2.sync.key_and_row_counts()
+        node2.sync.tables.key_and_row_counts()
     };
     assert_eq!(poll_until_swept(&mut node2, 2 * FOREIGN_TABLE_RETENTION), (1, 1));
     assert_eq!(poll_until_swept(&mut node2, Duration::from_secs(100_000)), (0, 0));
-    assert_eq!(node2.sync.memory_usage(), 0);
+    assert_eq!(node2.sync.tables.memory_usage(), 0);
 }
 
 /// Two nodes report different bursts for a limit that the owner lacks, as during a rollout. The
@@ -315,8 +330,8 @@ fn first_spec_of_foreign_limit_applies_while_reported() {
         };
         let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row], withheld: None };
         node2.sync.receive_reports(at, actor(from), &reports, &node2.limiter);
-        let table = &node2.sync.tables[&LimitId(5)];
-        node2.sync.level(at, LimitId(5), key, &table.meter).unwrap().round()
+        let table = node2.sync.tables.get(LimitId(5)).unwrap();
+        node2.sync.tables.level(at, LimitId(5), key, &table.meter).unwrap().round()
     };
     assert_eq!(report(now, 1, 20.0, 15), 5.0);
     for total in 1..4 {
@@ -336,23 +351,23 @@ fn first_spec_of_foreign_limit_applies_while_reported() {
 fn foreign_limit_count_is_bounded() {
     let now = time::now();
     let mut node2 = Node::new(2, now);
-    node2.sync.catalog = Some(Arc::default());
+    node2.sync.tables.replace_catalog(Default::default());
     let algorithm = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
     let row = ReportRow { key: [1; 8], total: 1, tenure: 1, recent: 1, level: None };
     for limit in (100..).take(MAX_FOREIGN_LIMITS + 10) {
         let reports = Reports { seq: 1, limit, algorithm, rows: vec![row], withheld: None };
         node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
-    assert_eq!(node2.sync.tables.len(), MAX_FOREIGN_LIMITS);
+    assert_eq!(node2.sync.tables.limits().count(), MAX_FOREIGN_LIMITS);
     // The limits with the oldest reports make room.
     let reports = Reports { seq: 2, limit: 100, algorithm, rows: vec![row], withheld: None };
     node2.sync.receive_reports(now + MS, actor(1), &reports, &node2.limiter);
     let now = now + 2 * FOREIGN_TABLE_RETENTION;
-    node2.sync.sweep(now, &node2.limiter);
-    assert_eq!(node2.sync.tables.len(), MAX_SILENT_FOREIGN_LIMITS);
-    assert!(node2.sync.tables.contains_key(&LimitId(100)));
-    node2.sync.sweep(now, &node2.limiter);
-    let table_count = node2.sync.tables.len();
+    node2.sync.tables.sweep(now, &node2.limiter);
+    assert_eq!(node2.sync.tables.limits().count(), MAX_SILENT_FOREIGN_LIMITS);
+    assert!(node2.sync.tables.get(LimitId(100)).is_some());
+    node2.sync.tables.sweep(now, &node2.limiter);
+    let table_count = node2.sync.tables.limits().count();
     // Invalid parameters create no table.
     for algorithm in [
         WireAlgorithm::Bucket { rate: f64::NAN, burst: 10.0 },
@@ -362,7 +377,7 @@ fn foreign_limit_count_is_bounded() {
         let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row], withheld: None };
         node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
-    assert_eq!(node2.sync.tables.len(), table_count);
+    assert_eq!(node2.sync.tables.limits().count(), table_count);
 }
 
 #[test]
@@ -405,7 +420,7 @@ fn queued_records_are_sent_immediately_and_batched_under_load() {
     for n in 0..1000u32 {
         let now = now + n * Duration::from_micros(100);
         let reply = TokenReply { request_id: n.into(), granted: true, level: 1.0 };
-        node1.sync.enqueue(now, actor(2), Record::TokenReply(reply));
+        node1.sync.transport.enqueue(now, actor(2), Record::TokenReply(reply));
         let payloads = node1.sync.take_payloads(now);
         assert!(n > 0 || payloads.len() == 1, "the first record is sent immediately");
         sent += payloads.len();
@@ -422,8 +437,8 @@ fn legacy_handover_keeps_usage_if_quotas_differ() {
         let algorithm = WireAlgorithm::Bucket { rate: 0.001, burst: burst.into() };
         let row = KeyRecordRow { key: key.0.to_be_bytes(), level: burst - 6.0, totals: Vec::new() };
         let records = KeyRecords { limit: LIMIT.0, algorithm, actors: Vec::new(), rows: vec![row] };
-        node.sync.receive_key_records(now, &records, &node.limiter);
-        let level = node.sync.level(now, LIMIT, key, &Meter::new(ALGORITHM, 0));
+        node.sync.tables.receive_key_records(now, &records, &node.limiter);
+        let level = node.sync.tables.level(now, LIMIT, key, &Meter::new(ALGORITHM, 0));
         assert_eq!(level.map(f64::round), Some(194.0), "sender's burst {burst}");
     }
 }
@@ -438,7 +453,7 @@ fn nodes_with_different_shares_agree_on_usage() {
         reporter.limiter.spend(key, 30);
         reporter.limiter.reports.lock()[0].level = Some(level);
         owner.receive(now, 1, payload_to(&reporter.poll(now), 2).unwrap());
-        let used = owner.sync.tokens_used(now, (LIMIT, KeyHash(key)), &owner.limiter);
+        let used = owner.sync.tables.tokens_used(now, (LIMIT, KeyHash(key)), &owner.limiter);
         assert_eq!(used.round(), 30.0);
         reporter.receive(now, 2, payload_to(&owner.sync.take_payloads(now), 1).unwrap());
         assert_eq!(reporter.limiter.levels.lock()[0].1.level.round(), level);

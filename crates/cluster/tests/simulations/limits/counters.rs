@@ -40,13 +40,13 @@ fn assert_owner_totals(fabric: &Fabric, spent: &[Vec<u64>]) {
 /// The cluster-wide tokens consumed for `key`, according to the node that owns the key. Returns
 /// `None` if that node has no record of the key.
 pub(crate) fn usage_at_owner(fabric: &Fabric, key: u64) -> Option<u64> {
-    let owners = fabric.machine(0).limit_sync().owners();
+    let owners = fabric.machine(0).limit_sync().tables().owners();
     let owner = owners.for_key(LIMIT, KeyHash(key)).expect("there are members").primary;
     let is_owner = |host: &usize| fabric.machine(*host).identity().actor == owner;
     let owner = fabric.running_hosts().into_iter().find(is_owner).expect("the owner is running");
     let meter = Meter::new(ALGORITHM, 0);
     let limit_sync = fabric.machine(owner).limit_sync();
-    let level = limit_sync.level(fabric.now, LIMIT, KeyHash(key), &meter)?;
+    let level = limit_sync.tables().level(fabric.now, LIMIT, KeyHash(key), &meter)?;
     Some((BURST as f64 - level).round() as u64)
 }
 

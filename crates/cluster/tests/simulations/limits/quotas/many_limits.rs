@@ -80,7 +80,7 @@ fn memory_after_an_edit_is_proportional_to_the_moved_keys() {
     keep_first_release();
     const CLIENTS: u32 = 1000;
     let harness = cluster_after_edit(CLIENTS, [|client| 10 + client, |client| 2000 + client]);
-    let bytes = harness.fabric.machine(NODES[0]).limit_sync().memory_usage();
+    let bytes = harness.fabric.machine(NODES[0]).limit_sync().tables().memory_usage();
     assert!(bytes < 1000 * CLIENTS as usize, "{bytes} B");
 }
 
@@ -127,8 +127,9 @@ fn rollout_is_exact_after_many_edits() {
 fn large_edit_is_applied_in_steps_and_stays_exact() {
     const CLIENTS: u32 = 10_000;
     let mut harness = cluster_after_edit(CLIENTS, [|_| 10, |_| 20]);
-    let key_count =
-        |harness: &Harness| harness.fabric.machine(NODES[0]).limit_sync().key_and_row_counts().0;
+    let key_count = |harness: &Harness| {
+        harness.fabric.machine(NODES[0]).limit_sync().tables().key_and_row_counts().0
+    };
     let keys_in_tiers = |tiers: usize| tiers * CLIENTS as usize;
     harness.run_until("all keys have moved", |harness| key_count(harness) == keys_in_tiers(2));
     harness.set_overrides(CLIENTS, daily_window(2).algorithm);
@@ -152,8 +153,9 @@ fn time_to_add_overrides(plan_count: u32) -> Duration {
     let requests = |count| (0..USED_KEYS).flat_map(move |client| vec![(0, client); count]);
     assert_eq!(request_each(&mut harness, NODES[0], requests(2)), 2 * u64::from(USED_KEYS));
     (0..100).for_each(|_| harness.step());
-    let key_count =
-        |harness: &Harness| harness.fabric.machine(NODES[0]).limit_sync().key_and_row_counts().0;
+    let key_count = |harness: &Harness| {
+        harness.fabric.machine(NODES[0]).limit_sync().tables().key_and_row_counts().0
+    };
     let (start, keys_after) = (harness.fabric.now, key_count(&harness) + USED_KEYS as usize);
     harness.set_overrides(10_000, daily_window(5).algorithm);
     NODES.iter().for_each(|node| harness.reload(*node, false));

@@ -10,7 +10,7 @@ use tidegate_base::common::{KeyHash, LimitId};
 use tidegate_limits::LevelSink;
 use tidegate_limits::cluster_api::{MovePath, MovedKey, MovedKeys};
 
-use super::LimitSync;
+use super::OwnerTables;
 use crate::limits::LimitedKey;
 use crate::limits::owner_table::KeyCopy;
 use crate::wire::limits::WireAlgorithm;
@@ -94,7 +94,7 @@ impl Moves {
     }
 }
 
-impl LimitSync {
+impl OwnerTables {
     /// Starts copying the usage of keys whose override has changed to their new limit and its owners.
     pub(super) fn move_keys(&mut self, now: Instant, levels: &dyn LevelSink) {
         for keys in levels.take_moved_keys() {
@@ -154,7 +154,7 @@ impl LimitSync {
 
     /// If `key` has moved to another limit, copies its usage there. Nodes that have not reloaded
     /// yet still report to the previous limit, so this runs after each such report.
-    pub(super) fn follow_move(
+    pub(in crate::limits::sync) fn follow_move(
         &mut self,
         now: Instant,
         (from, key): LimitedKey,

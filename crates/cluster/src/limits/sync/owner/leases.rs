@@ -12,13 +12,14 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
+use tidegate_limits::LeaseSizes;
 use tidegate_limits::limiter::meter::Meter;
-use tidegate_limits::{LeaseSizes, LevelSink};
 
-use super::LimitSync;
+use super::{LocalEvent, Owner};
 use crate::limits::LimitedKey;
 use crate::limits::announcement::{ANNOUNCEMENT_TTL, Announcement};
 use crate::limits::owner_table::{KeySlot, ReportedRate};
+use crate::limits::sync::context::Context;
 use crate::wire::limits::LowKeyRow;
 
 /// The owner waits for confirmations for this time or three round trips, whichever is longer.
@@ -40,24 +41,24 @@ pub(super) struct LeasedKey<'a> {
     pub(super) sizes: LeaseSizes,
 }
 
-impl LimitSync {
+impl Owner {
     /// Announces a key's level if the leases do not fit beside `wanted` further tokens, or if the
     /// announcement of smaller leases must be repeated.
     pub(super) fn fit_leases(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         leased: LeasedKey<'_>,
         wanted: u32,
-        levels: &dyn LevelSink,
     ) {
-        let level = self.unreserved_level(now, leased) - f64::from(wanted);
+        let level = self.unreserved_level(cx, now, leased) - f64::from(wanted);
         let stage = leased.sizes.stage_at(level);
         let is_needed = match self.announcement(now, leased.key) {
             Some(last) => stage > last.stage || (last.stage > 0 && last.is_due(now)),
             None => stage > 0,
         };
         if is_needed {
-            self.announce(now, leased, level, levels);
+            self.announce(cx, now, leased, level);
         }
     }
 
@@ -65,53 +66,39 @@ impl LimitSync {
     /// reported and unreported usage together could exceed the rate unnoticed.
     pub(super) fn announce_if_busy(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         (limit, slot): (LimitId, KeySlot),
         meter: &Meter,
         sizes: LeaseSizes,
-        levels: &dyn LevelSink,
     ) {
         let key = (limit, slot.key());
-        let Some(table) = self.tables.get(&limit) else { return };
+        let Some(table) = cx.tables.get(limit) else { return };
         let ReportedRate { total, busiest_node } =
-            table.keys.reported_rate(self.table_time(now), slot);
+            table.keys.reported_rate(cx.tables.table_time(now), slot);
         if !meter.refills()
             || total < BUSY_SHARE * meter.rate()
             || self.announcement(now, key).is_some_and(|last| !last.is_due(now))
-            || self.responder(now, limit, key.1) != Some(self.local)
+            || cx.responder(now, limit, key.1) != Some(cx.tables.local())
         {
             return;
         }
         let leased = LeasedKey { key, meter, sizes };
-        let level = self.unreserved_level(now, leased);
-        self.announce(now, leased, level, levels);
+        let level = self.unreserved_level(cx, now, leased);
+        self.announce(cx, now, leased, level);
         if level >= STEADY_LEVEL * meter.burst()
             && let Some(announcement) = self.announcements.get_mut(&key)
         {
             // The owner table backdates the report that starts a burst, but not the later ones.
-            let lag = (total - busiest_node) * self.interval.as_secs_f64();
+            let lag = (total - busiest_node) * cx.tables.interval().as_secs_f64();
             announcement.lag_credit = lag.min(MAX_LAG_CREDIT * meter.burst());
         }
     }
 
-    /// Applies the announcement of the owner `from`, which may be this node, and confirms it.
-    pub(super) fn obey_announcement(
-        &mut self,
-        now: Instant,
-        from: Actor,
-        (limit, key): LimitedKey,
-        level: f32,
-        levels: &dyn LevelSink,
-    ) {
-        if let Some(report) = levels.apply_announcement(now, limit, key, level) {
-            self.deliver_report(now, from, &report, false, levels);
-        }
-    }
-
     /// Records that `node` has shrunk its lease. The freed tokens can serve local requests that wait.
-    fn confirm_lease(&mut self, now: Instant, key: LimitedKey, node: Actor) {
+    fn confirm_lease(&mut self, key: LimitedKey, node: Actor) {
         if self.announcements.get_mut(&key).is_some_and(|last| last.confirm(node)) {
-            self.claims.retry_now(now, key);
+            self.local_events.push((key, LocalEvent::TokensFreed));
         }
     }
 
@@ -120,21 +107,21 @@ impl LimitSync {
     /// Reports are cumulative, so ignoring some loses nothing.
     pub(super) fn must_ignore_reports(
         &self,
+        cx: &Context<'_>,
         now: Instant,
         limit: LimitId,
         meter: &Meter,
-        levels: &dyn LevelSink,
     ) -> bool {
         self.resumed_at.is_some_and(|at| now < at + MAX_CATCH_UP_TIME)
             && meter.refills()
-            && levels.lease_sizes(limit).is_some()
-            && !self.has_caught_up()
+            && cx.levels.lease_sizes(limit).is_some()
+            && !cx.has_caught_up()
     }
 
     /// Completes the report of a lease, after its tokens are counted.
     pub(super) fn settle_lease(
         &mut self,
-        now: Instant,
+        cx: &mut Context<'_>,
         key: LimitedKey,
         reporter: Actor,
         wants_response: bool,
@@ -142,10 +129,10 @@ impl LimitSync {
     ) {
         self.reservations.settle(key, reporter, total);
         if !wants_response {
-            self.confirm_lease(now, key, reporter);
-        } else if !self.is_primary(key) {
+            self.confirm_lease(key, reporter);
+        } else if !cx.tables.is_primary(key) {
             // As for a claim, a stand-in copies the key to the owner that the reporter has bypassed.
-            self.forward_to_owners(key, None);
+            cx.tables.forward_to_owners(key, None);
         }
     }
 
@@ -153,13 +140,14 @@ impl LimitSync {
     /// a round trip, so it could otherwise spend the leases that it is still recalling.
     pub(super) fn renewal_level(
         &self,
+        cx: &Context<'_>,
         now: Instant,
         leased: LeasedKey<'_>,
         reporter: Actor,
     ) -> f64 {
-        let level = self.unreserved_level(now, leased);
+        let level = self.unreserved_level(cx, now, leased);
         match self.announcement(now, leased.key) {
-            Some(last) if reporter == self.local => {
+            Some(last) if reporter == cx.tables.local() => {
                 level - f64::from(last.unconfirmed(now, leased.sizes))
             }
             _ => level,
@@ -167,9 +155,9 @@ impl LimitSync {
     }
 
     /// The tokens of a key that are neither used nor reserved.
-    fn unreserved_level(&self, now: Instant, leased: LeasedKey<'_>) -> f64 {
+    fn unreserved_level(&self, cx: &Context<'_>, now: Instant, leased: LeasedKey<'_>) -> f64 {
         let LeasedKey { key, meter, .. } = leased;
-        let level = self.level(now, key.0, key.1, meter).unwrap_or(meter.burst());
+        let level = cx.tables.level(now, key.0, key.1, meter).unwrap_or(meter.burst());
         level + self.lag_credit(now, key) - f64::from(self.reservations.reserved(key, None))
     }
 
@@ -187,24 +175,19 @@ impl LimitSync {
         self.announcements.get(&key).filter(|last| now < last.expires_at)
     }
 
-    fn announce(
-        &mut self,
-        now: Instant,
-        leased: LeasedKey<'_>,
-        level: f64,
-        levels: &dyn LevelSink,
-    ) {
+    fn announce(&mut self, cx: &mut Context<'_>, now: Instant, leased: LeasedKey<'_>, level: f64) {
         let LeasedKey { key, meter, sizes } = leased;
         let level = level.max(0.0) as f32;
         let stage = sizes.stage_at(level.into());
         let last = self.announcements.remove(&key).filter(|last| now < last.expires_at);
         let mut next = last.unwrap_or_else(|| Announcement::first(now));
         if stage > next.stage {
-            let peers = self.peers.peers().filter(|peer| self.peers.is_responsive(*peer));
-            next.start_recall(now, peers, now + MIN_RECALL_TIMEOUT.max(3 * self.rtt()));
+            let peers =
+                cx.transport.links.peers().filter(|peer| cx.transport.links.is_responsive(*peer));
+            next.start_recall(now, peers, now + MIN_RECALL_TIMEOUT.max(3 * cx.transport.rtt()));
         }
         // Every node starts a fixed window with its first lease.
-        let window_left = meter.window_left(self.table_time(now).ticks);
+        let window_left = meter.window_left(cx.tables.table_time(now).ticks);
         let ttl =
             if meter.refills() { ANNOUNCEMENT_TTL } else { ANNOUNCEMENT_TTL.min(window_left) };
         next.stage = stage;
@@ -212,13 +195,12 @@ impl LimitSync {
         next.expires_at = now + ttl;
         self.announcements.insert(key, next);
 
-        let row = LowKeyRow {
-            key: key.1.0.to_be_bytes(),
-            level: self.outgoing_level(key.0, level, levels),
-        };
-        for peer in self.peers.peers() {
-            self.outbox.low_keys.entry((peer, key.0)).or_default().push(row);
+        let row = LowKeyRow { key: key.1.0.to_be_bytes(), level: cx.outgoing_level(key.0, level) };
+        for peer in cx.transport.links.peers() {
+            cx.transport.outbox.low_keys.entry((peer, key.0)).or_default().push(row);
         }
-        self.obey_announcement(now, self.local, key, level, levels);
+        if let Some(confirmation) = cx.levels.apply_announcement(now, key.0, key.1, level) {
+            self.apply_local_report(cx, now, &confirmation, false);
+        }
     }
 }

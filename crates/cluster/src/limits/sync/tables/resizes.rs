@@ -10,11 +10,11 @@ use tidegate_base::common::LimitId;
 use tidegate_limits::LevelSink;
 use tidegate_limits::limiter::meter::Meter;
 
-use super::LimitSync;
+use super::OwnerTables;
 use super::limit_tables::Resize;
 use crate::limits::owner_table::KeyCopy;
 
-impl LimitSync {
+impl OwnerTables {
     /// Copies the usage above the cap of each resized limit, after a load or reload.
     pub(super) fn follow_resizes(&mut self, now: Instant, levels: &dyn LevelSink) {
         let tables = self.tables.iter_mut();

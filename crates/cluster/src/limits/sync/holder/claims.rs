@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
 use tidegate_limits::limiter::meter::Meter;
-use tidegate_limits::{Algorithm, LevelSink, OwnerReply, TokenTerms, UsageReport, UsageSource};
+use tidegate_limits::{Algorithm, OwnerReply, TokenTerms, UsageReport, UsageSource};
 
-use super::LimitSync;
+use super::Holder;
 use super::open_claims::key_of;
 use crate::limits::LimitedKey;
 use crate::limits::batch_sizes::max_tokens_at_risk;
@@ -18,6 +18,8 @@ use crate::limits::links::ProtocolSupport;
 use crate::limits::message_queue::Urgency;
 use crate::limits::owners::KeyOwners;
 use crate::limits::requests::RequestId;
+use crate::limits::sync::context::Context;
+use crate::limits::sync::owner::Owner;
 use crate::wire::usage::{ClaimRow, GrantRow, LimitInfo, Request, Response};
 
 /// Maximum wait for a token. After that, the worker decides from its local table.
@@ -37,36 +39,39 @@ struct ClaimedLimit {
 /// The rows for each recipient and limit, and the highest urgency among them.
 type Outgoing = BTreeMap<(Actor, LimitId), (Vec<ClaimRow>, Urgency)>;
 
-impl LimitSync {
+impl Holder {
     /// Requests tokens for a worker. The reply appears in [`LimitSync::take_replies`].
-    pub fn request_token(
+    pub(in crate::limits::sync) fn request_token(
         &mut self,
+        cx: &mut Context<'_>,
+        owner: &mut Owner,
         now: Instant,
         (id, terms): (RequestId, TokenTerms),
         mut report: UsageReport,
         usage: &dyn UsageSource,
-        levels: &dyn LevelSink,
     ) {
-        self.detect_stall(now);
-        // An open claim must get its new ID before a request can open a second one under that ID.
-        self.refresh_catalog(now, levels);
-        if levels.lease_sizes(report.limit).is_none() {
+        if cx.levels.lease_sizes(report.limit).is_none() {
             // Other requests may have been admitted while this one was queued. With its older
             // total, the owner would take those admissions for tokens that are still unused.
             report = usage.report(now, report.limit, report.key).unwrap_or(report);
         } else if let Some(spent) = usage.lease_report(now, report.limit, report.key) {
             // The lease is used up, so its renewal must not wait for the next poll.
             report.total = spent.total;
-            self.route_report(now, spent, levels);
-            self.poll_soon(now);
+            self.route_report(cx, owner, now, spent);
+            cx.schedule.poll_soon(now);
         }
-        report.limit = self.resolve_limit_id(report.limit.0);
+        report.limit = cx.tables.resolve_limit_id(report.limit.0);
         self.claims.get_or_create(now, report).enqueue_request(now, (id, terms), report);
-        self.start_batch_if_busy(now, report, terms.cost, levels);
+        self.start_batch_if_busy(cx, now, report, terms.cost);
     }
 
     /// Releases the tokens that were granted to a request which no longer waits for it.
-    pub fn release_token(&mut self, now: Instant, report: UsageReport, cost: u32) {
+    pub(in crate::limits::sync) fn release_token(
+        &mut self,
+        now: Instant,
+        report: UsageReport,
+        cost: u32,
+    ) {
         let outcome = TokenOutcome { token: TokenUse::Released, cost, report };
         self.claims.record_outcome(now, outcome);
     }
@@ -74,66 +79,75 @@ impl LimitSync {
     /// Counts usage in this node's own tables, so that a snapshot includes it: the latest admissions
     /// of a node without peers, and the metered costs that their owners have not acknowledged. No
     /// reservation would stand in for them after an upgrade.
-    pub fn keep_unreported_usage(
+    pub(in crate::limits::sync) fn keep_unreported_usage(
         &mut self,
+        cx: &mut Context<'_>,
+        owner: &mut Owner,
         now: Instant,
         usage: &dyn UsageSource,
-        levels: &dyn LevelSink,
     ) {
-        if !self.has_peers() {
+        if !cx.tables.has_peers() {
             let mut reports = Vec::new();
             usage.drain(now, true, usize::MAX, &mut reports);
-            reports.into_iter().for_each(|report| self.route_report(now, report, levels));
+            reports.into_iter().for_each(|report| self.route_report(cx, owner, now, report));
         }
-        self.collect_token_outcomes(now, usage, levels);
-        let open = self
-            .claims
-            .open
-            .iter()
-            .filter(|(key, (claim, _))| self.is_metered(key.0) && claim.unreplicated() > 0);
+        self.collect_token_outcomes(cx, owner, now, usage);
+        let open =
+            self.claims.open.iter().filter(|(key, (claim, _))| {
+                cx.tables.is_metered(key.0) && claim.unreplicated() > 0
+            });
         let costs: Vec<_> = open
             .map(|(key, (claim, _))| (*key, (claim.report.total as u32, claim.unreplicated())))
             .collect();
         for (key, counts) in costs {
-            if let Some(meter) = self.ensure_table(now, key.0, None, levels) {
-                self.count_admissions(now, &meter, (key, self.local), counts, levels);
+            if let Some(meter) = cx.tables.ensure_table(now, key.0, None, cx.levels) {
+                owner.count_admissions(cx, now, &meter, (key, cx.tables.local()), counts);
             }
         }
     }
 
     /// Takes the replies to the workers' requests.
-    pub fn take_replies(&mut self) -> Vec<(RequestId, OwnerReply)> {
+    pub(in crate::limits::sync) fn take_replies(&mut self) -> Vec<(RequestId, OwnerReply)> {
         std::mem::take(&mut self.claims.replies)
     }
 
     /// Collects from the workers whether each request was admitted or released its token, and
     /// schedules the reports to the keys' owners.
-    pub(super) fn collect_token_outcomes(
+    pub(in crate::limits::sync) fn collect_token_outcomes(
         &mut self,
+        cx: &mut Context<'_>,
+        owner: &mut Owner,
         now: Instant,
         usage: &dyn UsageSource,
-        levels: &dyn LevelSink,
     ) {
         let mut outcomes = Vec::new();
         usage.take_outcomes(&mut outcomes);
-        let may_have_legacy_peer = !outcomes.is_empty() && !self.peers.all_support_batches();
+        let may_have_legacy_peer =
+            !outcomes.is_empty() && !cx.transport.links.all_support_batches();
         for mut outcome in outcomes {
-            outcome.report.limit = self.resolve_limit_id(outcome.report.limit.0);
+            outcome.report.limit = cx.tables.resolve_limit_id(outcome.report.limit.0);
             self.claims.record_outcome(now, outcome);
             if outcome.token.adds_usage() && may_have_legacy_peer {
-                let grantor = self.token_grantor(now, (outcome.report.limit, outcome.report.key));
-                self.report_to_legacy_owners(now, &outcome.report, grantor, levels);
+                let grantor =
+                    self.token_grantor(cx, now, (outcome.report.limit, outcome.report.key));
+                self.report_to_legacy_owners(cx, owner, now, &outcome.report, grantor);
             }
-            self.totals.reported += u64::from(outcome.token.adds_usage());
-            self.totals.claimed += u64::from(outcome.token.adds_usage());
+            cx.transport.totals.reported += u64::from(outcome.token.adds_usage());
+            cx.transport.totals.claimed += u64::from(outcome.token.adds_usage());
         }
     }
 
     /// Sends the pending token requests and admission counts of every key that has changed or whose
     /// timer has expired, grouped by recipient and limit.
-    pub(super) fn advance_claims(&mut self, now: Instant, levels: &dyn LevelSink) {
+    pub(in crate::limits::sync) fn advance_claims(
+        &mut self,
+        cx: &mut Context<'_>,
+        owner: &mut Owner,
+        now: Instant,
+    ) {
         self.expire_legacy_requests(now);
         self.claims.fire_timers(now);
+        self.receive_local_events(owner, cx.tables.local(), now);
         // Claims on this node's own keys are served immediately, and then need another pass.
         while !self.claims.changed.is_empty() {
             let mut keys = std::mem::take(&mut self.claims.changed);
@@ -141,16 +155,16 @@ impl LimitSync {
             keys.dedup();
             let mut outgoing = Outgoing::new();
             for keys in keys.chunk_by(|a, b| a.0 == b.0) {
-                let limit = self.claimed_limit(keys[0].0, levels);
+                let limit = self.claimed_limit(cx, keys[0].0);
                 for &key in keys {
-                    self.advance_claim(now, key, limit.as_ref(), &mut outgoing);
+                    self.advance_claim(cx, now, key, limit.as_ref(), &mut outgoing);
                     self.claims.reschedule(now, key);
                 }
             }
             for ((to, limit), (rows, urgency)) in outgoing {
-                let Some(info) = self.limit_info(now, limit, levels) else { continue };
+                let Some(info) = cx.tables.limit_info(now, limit, cx.levels) else { continue };
                 for rows in rows.chunks(ClaimRow::max_per_message(&rows)) {
-                    self.send_claims(now, (to, urgency), &info, rows, levels);
+                    self.send_claims(cx, owner, now, (to, urgency), &info, rows);
                 }
             }
         }
@@ -161,26 +175,26 @@ impl LimitSync {
     /// request's sequence number. `window_left` is the milliseconds left in the owner's fixed
     /// window. If the owner is in a different window than this node, its grants and rejections
     /// still apply, but the level in the replies ignores the usage that the owner reported.
-    pub(super) fn apply_grants<'a>(
+    pub(in crate::limits::sync) fn apply_grants<'a>(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         request: (Actor, u32),
         (info, window_left): (&LimitInfo, u64),
         rows: impl Iterator<Item = (&'a ClaimRow, GrantRow)>,
-        levels: &dyn LevelSink,
     ) {
-        let Some(meter) = self.meter(LimitId(info.id), levels) else { return };
+        let Some(meter) = cx.tables.meter(LimitId(info.id), cx.levels) else { return };
         // The owner has rounded down, and a booked token must not be used before its window.
         let owner_window_left = Duration::from_millis(window_left.saturating_add(1));
         let same_window =
-            meter.same_window(self.table_time(now).ticks, Duration::from_millis(window_left));
-        let is_leased = levels.lease_sizes(LimitId(info.id)).is_some();
-        let is_metered = self.is_metered(LimitId(info.id));
+            meter.same_window(cx.tables.table_time(now).ticks, Duration::from_millis(window_left));
+        let is_leased = cx.levels.lease_sizes(LimitId(info.id)).is_some();
+        let is_metered = cx.tables.is_metered(LimitId(info.id));
         for (row, grant) in rows {
             let key = key_of(info, row);
             let has_usage = same_window && grant.used > 0.0 && grant.used.is_finite();
-            if is_metered && has_usage && !self.is_outdated(request.0, key.1) {
-                levels.raise_usage(now, key.0, key.1, grant.used.into());
+            if is_metered && has_usage && !cx.is_outdated(request.0, key.1) {
+                cx.levels.raise_usage(now, key.0, key.1, grant.used.into());
             }
             let Some((claim, _)) = self.claims.open.get_mut(&key) else { continue };
             let Some(sent) = claim.record_response(request.0, request.1, grant.granted) else {
@@ -201,21 +215,15 @@ impl LimitSync {
             let corrects_level = claim.has_stale_level && row.wanted == 0 && row.held == 0;
             if corrects_level
                 && same_window
-                && !(is_metered || is_leased || is_booking || self.is_outdated(request.0, key.1))
-                && self.token_grantor(now, key) == Some(request.0)
+                && !(is_metered || is_leased || is_booking || cx.is_outdated(request.0, key.1))
+                && self.token_grantor(cx, now, key) == Some(request.0)
             {
-                levels.correct_level(now, key, level, row.total);
+                cx.levels.correct_level(now, key, level, row.total);
             }
             if sent.to_grantor {
-                let is_current = same_window && !self.is_outdated(request.0, key.1);
+                let is_current = same_window && !cx.is_outdated(request.0, key.1);
                 let batch = if is_current { grant.batch } else { None };
-                self.apply_batch_grant(
-                    now,
-                    (key, &sent),
-                    batch,
-                    (&meter, owner_window_left),
-                    levels,
-                );
+                self.apply_batch_grant(cx, now, (key, &sent), batch, (&meter, owner_window_left));
             }
             self.claims.replies.extend(replies.into_iter().map(|(id, reply)| match reply {
                 // The granted tokens will only be held, so they do not lower the level.
@@ -232,13 +240,13 @@ impl LimitSync {
         }
     }
 
-    fn claimed_limit(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<ClaimedLimit> {
-        let spec = levels.limit_spec(limit, self.started_at);
+    fn claimed_limit(&self, cx: &Context<'_>, limit: LimitId) -> Option<ClaimedLimit> {
+        let spec = cx.levels.limit_spec(limit, cx.tables.started_at());
         Some(ClaimedLimit {
-            meter: spec.map(|spec| spec.meter).or_else(|| self.meter(limit, levels))?,
+            meter: spec.map(|spec| spec.meter).or_else(|| cx.tables.meter(limit, cx.levels))?,
             algorithm: spec.map(|spec| spec.algorithm),
-            is_leased: levels.lease_sizes(limit).is_some(),
-            allows_concurrent_rows: self.peers.all_support_batches(),
+            is_leased: cx.levels.lease_sizes(limit).is_some(),
+            allows_concurrent_rows: cx.transport.links.all_support_batches(),
         })
     }
 
@@ -246,19 +254,20 @@ impl LimitSync {
     /// granting node runs an older version, the waiting requests are sent to it individually instead.
     fn advance_claim(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         key: LimitedKey,
         limit: Option<&ClaimedLimit>,
         outgoing: &mut Outgoing,
     ) {
-        let owners = self.owners.for_key(key.0, key.1);
+        let owners = cx.tables.owners().for_key(key.0, key.1);
         let grantor = match owners {
-            Some(owners) if self.is_usable_grantor(now, owners.primary, key) => {
+            Some(owners) if self.is_usable_grantor(cx, now, owners.primary, key) => {
                 Some(owners.primary)
             }
-            _ => self.token_grantor(now, key),
+            _ => self.token_grantor(cx, now, key),
         };
-        let targets = owners.map(|owners| self.targets(owners, grantor));
+        let targets = owners.map(|owners| self.targets(cx, owners, grantor));
         let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return };
         let is_removed = targets.is_none() || limit.is_none_or(|limit| limit.algorithm.is_none());
         if is_removed {
@@ -274,7 +283,7 @@ impl LimitSync {
             return;
         };
         let ClaimedLimit { meter, algorithm, is_leased, allows_concurrent_rows } = limit;
-        let round_trip = grantor.map_or(Duration::ZERO, |grantor| self.peers.rtt(grantor));
+        let round_trip = grantor.map_or(Duration::ZERO, |grantor| cx.transport.links.rtt(grantor));
         let max_wait = if *is_leased { MAX_LEASED_WAIT + 4 * round_trip } else { MAX_WAIT };
         self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
         let context = RowContext {
@@ -282,9 +291,10 @@ impl LimitSync {
             cached: claim.report.level.map_or(0.0, |level| meter.burst() as f32 - level),
             allows_concurrent_rows: *allows_concurrent_rows,
             round_trip,
-            max_unreported: (grantor == Some(self.local)).then(|| max_tokens_at_risk(meter)),
+            max_unreported: (grantor == Some(cx.tables.local())).then(|| max_tokens_at_risk(meter)),
         };
-        let is_responsive = |node| node == self.local || self.peers.is_responsive(node);
+        let is_responsive =
+            |node| node == cx.tables.local() || cx.transport.links.is_responsive(node);
         claim.send_rows(now, &context, is_responsive, |to, row, urgency| {
             let (rows, highest) = outgoing.entry((to, key.0)).or_default();
             rows.push(row);
@@ -301,6 +311,7 @@ impl LimitSync {
                     continue;
                 }
                 self.request_legacy_token(
+                    cx,
                     now,
                     (waiter.id, grantor),
                     (report, waiter.terms.cost),
@@ -314,59 +325,79 @@ impl LimitSync {
     /// served and the result is applied immediately.
     fn send_claims(
         &mut self,
+        cx: &mut Context<'_>,
+        owner: &mut Owner,
         now: Instant,
         (to, urgency): (Actor, Urgency),
         info: &LimitInfo,
         rows: &[ClaimRow],
-        levels: &dyn LevelSink,
     ) {
-        let seq = if to == self.local {
-            self.peers.next_seq()
+        let seq = if to == cx.tables.local() {
+            cx.transport.links.next_seq()
         } else {
-            self.peers.send_with(now, to, Request::Claims(*info, rows.to_vec()), urgency)
+            cx.transport.links.send_with(now, to, Request::Claims(*info, rows.to_vec()), urgency)
         };
         for row in rows {
             if let Some((claim, _)) = self.claims.open.get_mut(&key_of(info, row)) {
                 claim.record_sent(to, seq);
             }
         }
-        if to == self.local
+        if to == cx.tables.local()
             && let Response::Grants { window_left_ms: window_left, rows: grants } =
-                self.serve_claims(now, (to, seq, true), info, rows, levels)
+                owner.serve_claims(cx, now, (to, seq, true), info, rows)
         {
-            self.apply_grants(now, (to, seq), (info, window_left), rows.iter().zip(grants), levels);
+            self.receive_local_events(owner, to, now);
+            self.apply_grants(cx, now, (to, seq), (info, window_left), rows.iter().zip(grants));
         }
     }
 
     /// The node that grants the tokens of `key`: the highest-ranked member that is responsive.
-    pub(super) fn token_grantor(&self, now: Instant, (limit, key): LimitedKey) -> Option<Actor> {
-        self.owners
-            .first_usable(limit, key, |member| self.is_usable_grantor(now, member, (limit, key)))
+    pub(super) fn token_grantor(
+        &self,
+        cx: &Context<'_>,
+        now: Instant,
+        (limit, key): LimitedKey,
+    ) -> Option<Actor> {
+        cx.tables.owners().first_usable(limit, key, |member| {
+            self.is_usable_grantor(cx, now, member, (limit, key))
+        })
     }
 
     /// Whether `member` is responsive. A member that runs an older version counts as responsive
     /// unless it has failed over or the key's backup stands in for it.
-    fn is_usable_grantor(&self, now: Instant, member: Actor, (limit, key): LimitedKey) -> bool {
-        if self.peers.support(member) != ProtocolSupport::Legacy {
-            return member == self.local || self.peers.is_responsive(member);
+    fn is_usable_grantor(
+        &self,
+        cx: &Context<'_>,
+        now: Instant,
+        member: Actor,
+        (limit, key): LimitedKey,
+    ) -> bool {
+        if cx.transport.links.support(member) != ProtocolSupport::Legacy {
+            return member == cx.tables.local() || cx.transport.links.is_responsive(member);
         }
-        if self.is_failed_over(now, member) {
+        if cx.transport.is_failed_over(now, member) {
             return false;
         }
-        if let Some(owners) = self.owners.for_key(limit, key)
+        if let Some(owners) = cx.tables.owners().for_key(limit, key)
             && owners.primary == member
             && let Some(backup) = owners.backup
         {
-            return !self.backup_stands_in(now, member, backup);
+            return !cx.transport.backup_stands_in(now, member, backup);
         }
         true
     }
 
     /// Returns the nodes to contact about a key: the node that grants its tokens, unless that node
     /// runs an older version, and the key's responsive owners.
-    pub(super) fn targets(&self, owners: KeyOwners, grantor: Option<Actor>) -> Targets {
-        let is_legacy = |node: &Actor| self.peers.support(*node) == ProtocolSupport::Legacy;
-        let is_responsive = |node: &Actor| *node == self.local || self.peers.is_responsive(*node);
+    pub(super) fn targets(
+        &self,
+        cx: &Context<'_>,
+        owners: KeyOwners,
+        grantor: Option<Actor>,
+    ) -> Targets {
+        let is_legacy = |node: &Actor| cx.transport.links.support(*node) == ProtocolSupport::Legacy;
+        let is_responsive =
+            |node: &Actor| *node == cx.tables.local() || cx.transport.links.is_responsive(*node);
         Targets {
             grantor: grantor.filter(|node| !is_legacy(node)),
             failover: grantor != Some(owners.primary),

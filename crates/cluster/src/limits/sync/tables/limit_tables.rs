@@ -12,40 +12,40 @@ use tidegate_limits::limiter::reload::former_usage::{FormerUsage, ReplacedTable}
 use tidegate_limits::limiter::ticks::ticks_of;
 use tidegate_limits::{LevelSink, LimitSpec};
 
-use super::LimitSync;
+use super::OwnerTables;
 use crate::limits::owner_table::{KeyCopy, OwnerTable, TableTime};
 use crate::wire::limits::WireAlgorithm;
 use crate::wire::usage::LimitInfo;
 
 /// Maximum number of foreign limits. They include a node's former tiers, the new tiers of its peers
 /// during a rollout, and all limits until the node has loaded its own.
-pub(super) const MAX_FOREIGN_LIMITS: usize = 1 << 18;
+pub(in crate::limits::sync) const MAX_FOREIGN_LIMITS: usize = 1 << 18;
 /// Maximum number of foreign limits without a report for [`FOREIGN_TABLE_RETENTION`]. Each edit of
 /// the overrides can add more, and they must leave room for the limits that are in use.
-pub(super) const MAX_SILENT_FOREIGN_LIMITS: usize = 1 << 16;
+pub(in crate::limits::sync) const MAX_SILENT_FOREIGN_LIMITS: usize = 1 << 16;
 /// Maximum number of keys across all foreign limits.
 const MAX_FOREIGN_KEYS: usize = 1 << 18;
 /// The same bound for limits whose `max_keys` a peer or the usage file has declared.
 const MAX_DECLARED_FOREIGN_KEYS: usize = 1 << 24;
 /// A foreign limit's table is dropped once it is empty and has had no report for this long.
-pub(super) const FOREIGN_TABLE_RETENTION: Duration = Duration::from_secs(60);
+pub(in crate::limits::sync) const FOREIGN_TABLE_RETENTION: Duration = Duration::from_secs(60);
 /// If peers disagree about a foreign limit, the first spec applies until no node has reported it
 /// for this long. A larger size applies immediately, because a smaller bucket would cap the usage.
-pub(super) const FOREIGN_SPEC_TIMEOUT: Duration = Duration::from_secs(5);
+pub(in crate::limits::sync) const FOREIGN_SPEC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The usage of a shorter period expires before another edit can need it.
 const MIN_PERIOD: Duration = Duration::from_secs(10);
 
 /// Owner table of one limit.
 #[derive(Debug)]
-pub(super) struct LimitTable {
-    pub(super) keys: OwnerTable,
+pub(in crate::limits::sync) struct LimitTable {
+    pub(in crate::limits::sync) keys: OwnerTable,
     /// The limit's algorithm, from the local configuration or else from reports.
-    pub(super) algorithm: WireAlgorithm,
-    pub(super) meter: Meter,
+    pub(in crate::limits::sync) algorithm: WireAlgorithm,
+    pub(in crate::limits::sync) meter: Meter,
     /// This node has served claims for the limit.
-    pub(super) exact: bool,
-    /// Set from a change of the quota until [`LimitSync::follow_resizes`] runs.
+    pub(in crate::limits::sync) exact: bool,
+    /// Set from a change of the quota until [`OwnerTables::follow_resizes`] runs.
     pub(super) resize: Option<Resize>,
     /// The limit's `max_keys` on another node.
     declared_max_keys: usize,
@@ -141,12 +141,12 @@ impl Resize {
     }
 }
 
-impl LimitSync {
+impl OwnerTables {
     /// Creates the owner table of `limit` if needed, and returns its meter. The local configuration
     /// takes precedence over the algorithm that a peer `reported`. Returns `None` if neither gives
     /// a valid algorithm, or if there are too many limits that only other nodes have (foreign
     /// limits).
-    pub(super) fn ensure_table(
+    pub(in crate::limits::sync) fn ensure_table(
         &mut self,
         now: Instant,
         limit: LimitId,
@@ -220,8 +220,8 @@ impl LimitSync {
         Some(meter)
     }
 
-    /// Like [`LimitSync::ensure_table`], for a limit that a peer or the usage file describes.
-    pub(super) fn ensure_table_from_info(
+    /// Like [`OwnerTables::ensure_table`], for a limit that a peer or the usage file describes.
+    pub(in crate::limits::sync) fn ensure_table_from_info(
         &mut self,
         now: Instant,
         info: &LimitInfo,
@@ -235,7 +235,7 @@ impl LimitSync {
     }
 
     /// Describes a limit that this node has, or has a table for.
-    pub(super) fn limit_info(
+    pub(in crate::limits::sync) fn limit_info(
         &self,
         now: Instant,
         limit: LimitId,
@@ -258,7 +258,11 @@ impl LimitSync {
     }
 
     /// The meter of a limit, from the local configuration or else from its table.
-    pub(super) fn meter(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<Meter> {
+    pub(in crate::limits::sync) fn meter(
+        &self,
+        limit: LimitId,
+        levels: &dyn LevelSink,
+    ) -> Option<Meter> {
         match (levels.limit_spec(limit, self.started_at), self.tables.get(&limit)) {
             // A load may just have changed the share. A bucket is stored as a refill time, so
             // reading it at another rate would multiply its usage.
@@ -272,10 +276,27 @@ impl LimitSync {
         }
     }
 
+    /// Converts the tables after a change of this node's share of the limits.
+    pub(in crate::limits::sync) fn apply_rate_shares(
+        &mut self,
+        now: Instant,
+        levels: &dyn LevelSink,
+    ) {
+        let table_time = self.table_time(now);
+        for (limit, table) in &mut self.tables {
+            // A table whose quota was edited is converted when the reload is processed.
+            if let Some(spec) = levels.limit_spec(*limit, self.started_at)
+                && table.algorithm == spec.algorithm.into()
+            {
+                table.set_algorithm(table_time, table.algorithm, spec.meter);
+            }
+        }
+    }
+
     /// Applies the local configuration to the owner tables, and drops the tables, keys and
     /// reporters that are no longer needed. The levels of a limit that was not configured here
     /// before are copied to its local table.
-    pub(super) fn sweep(&mut self, now: Instant, levels: &dyn LevelSink) {
+    pub(in crate::limits::sync) fn sweep(&mut self, now: Instant, levels: &dyn LevelSink) {
         let (table_time, node_count) = (self.table_time(now), self.owners.members().len());
         let (mut newly_configured, mut foreign) = (Vec::new(), ForeignLimits::default());
         self.tables.retain(|limit, table| {
@@ -310,7 +331,7 @@ impl LimitSync {
         });
         self.foreign = foreign;
         self.drop_oldest_foreign_tables(now);
-        self.prune_tier_keys(now);
+
         let in_use = self.tables.values().flat_map(|table| table.keys.reporters());
         self.reporters.release_idle(now, in_use);
         newly_configured
@@ -334,5 +355,34 @@ impl LimitSync {
             let (oldest, ..) = silent.select_nth_unstable(excess);
             oldest.iter().for_each(|(_, limit)| _ = self.tables.remove(limit));
         }
+    }
+
+    /// Moves the usage stored under a limit's old ID `from` to its current ID `into`. Returns whether
+    /// both limits exist.
+    pub(in crate::limits::sync) fn merge_tables(
+        &mut self,
+        now: Instant,
+        from: LimitId,
+        into: LimitId,
+        levels: &dyn LevelSink,
+    ) -> bool {
+        let Some(source) = self.tables.remove(&from) else { return false };
+        self.former.set_aside(
+            ReplacedTable { limit: from, meter: source.meter, origin: self.started_at },
+            None,
+            || source.keys.buckets(),
+        );
+        let Some(meter) = self.ensure_table(now, into, None, levels) else { return false };
+        let table_time = self.table_time(now);
+        let keys =
+            source.keys.keys_in_use(table_time, &source.meter, 0..usize::MAX, Duration::ZERO);
+        for copy in keys.filter_map(|key| source.keys.copy_of(table_time, &source.meter, key)) {
+            self.merge_copy(now, (into, &meter), &copy, levels);
+        }
+        if let Some(table) = self.tables.get_mut(&into) {
+            table.exact |= source.exact;
+            table.resize = Resize::new(&source, &meter, table_time);
+        }
+        true
     }
 }

@@ -3,11 +3,10 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, KeyHash, LimitId};
-use tidegate_limits::LevelSink;
 use tidegate_limits::limiter::meter::Meter;
 
+use super::Owner;
 use super::leases::LeasedKey;
-use super::{LimitSync, RESERVATION_POLL_INTERVAL};
 use crate::limits::LimitedKey;
 use crate::limits::batch_sizes::BATCH_TTL;
 use crate::limits::links::MIN_TIMEOUT;
@@ -15,6 +14,8 @@ use crate::limits::message_queue::Urgency;
 use crate::limits::owner_table::KeyCopy;
 use crate::limits::reservations::{Reservation, ReservedBatch};
 use crate::limits::supply::Supply;
+use crate::limits::sync::context::Context;
+use crate::limits::sync::schedule::RESERVATION_POLL_INTERVAL;
 use crate::wire::usage::{BatchGrant, ClaimRow, GrantRow};
 
 /// The holds of a metered limit end if their node has not renewed them for this long.
@@ -31,18 +32,18 @@ struct Competing {
     in_batches: u32,
 }
 
-impl LimitSync {
+impl Owner {
     /// Decides how many of the tokens that `node` wants are granted, and reserves them together
     /// with the tokens that it still holds. A repeated request `seq` gets its earlier result. The
     /// reply says to retry if tokens are missing but may still become available.
     pub(super) fn reserve(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         meter: &Meter,
         (key, node): (LimitedKey, Actor),
         (seq, same_view): (u32, bool),
         claim: &ClaimRow,
-        levels: &dyn LevelSink,
     ) -> GrantRow {
         let duplicate = self.reservations.granted_if_duplicate(key, node, seq);
         let previous = self.reservations.get(key, node);
@@ -53,10 +54,10 @@ impl LimitSync {
         let needs_decision = claim.wanted > 0 && duplicate.is_none();
         // This is `None` if no decision is needed, or if this node may not grant tokens yet.
         let on_peers = needs_decision
-            .then(|| self.prepare_to_grant(now, key, claim.force, same_view))
+            .then(|| self.prepare_to_grant(cx, now, key, claim.force, same_view))
             .flatten();
-        let mut supply = self.supply(now, meter, (key, node), claim, on_peers.is_some(), levels);
-        let competing = self.competing_reservations(key, node);
+        let mut supply = self.supply(cx, now, meter, (key, node), claim, on_peers.is_some());
+        let competing = self.competing_reservations(cx, key, node);
         let held = held_by_requests(claim, &in_flight);
         let here = f64::from(competing.for_requests) + f64::from(held);
         let elsewhere = f64::from(on_peers.unwrap_or(0));
@@ -75,11 +76,11 @@ impl LimitSync {
         }
         let mut response = supply.response(claim, granted, on_peers.is_some());
 
-        let room = supply.batch_grantable(claim, granted, self.owners.members().len());
+        let room = supply.batch_grantable(claim, granted, cx.tables.owners().members().len());
         let keeps_batch = claim.holdings.has_batch()
             && same_view
             && recalled_at.is_none()
-            && self.may_grant_batch(key);
+            && self.may_grant_batch(cx, key);
         let added = match duplicate {
             _ if !keeps_batch => None,
             None => room,
@@ -103,7 +104,7 @@ impl LimitSync {
             tokens: in_batch,
             granted: added,
             follows_grants: claim.holdings.follows_grants,
-            is_copy: same_view && for_requests == 0 && !self.is_primary(key),
+            is_copy: same_view && for_requests == 0 && !cx.tables.is_primary(key),
             recalled_at,
         });
         let tokens = for_requests.saturating_add(in_batch);
@@ -122,11 +123,11 @@ impl LimitSync {
 
         // A recall starts as soon as the bucket is low, so that it rarely delays a request.
         if supply.batched > 0.0 && (response.retry || (granted > 0 && room.is_none())) {
-            self.recall_batches(now, key);
+            self.recall_batches(cx, now, key);
         } else if competing.in_batches > 0 && (granted > 0 || added > 0) {
             // Tokens that only refill a batch are not spent immediately.
             let urgency = if granted > 0 { Urgency::Immediate } else { Urgency::Deferrable };
-            self.publish_grant(now, (key, node), granted.saturating_add(added.into()), urgency);
+            self.publish_grant(cx, (key, node), granted.saturating_add(added.into()), urgency);
         }
         response
     }
@@ -134,7 +135,11 @@ impl LimitSync {
     /// Ends reservations that their holders no longer renew. If the holder is gone, its tokens
     /// count as used, because it may have admitted the requests. The holds of a metered limit
     /// never count as used, because only a settlement knows the cost.
-    pub(super) fn expire_reservations(&mut self, now: Instant, levels: &dyn LevelSink) {
+    pub(in crate::limits::sync) fn expire_reservations(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+    ) {
         if now < self.next_expiry {
             return;
         }
@@ -144,22 +149,24 @@ impl LimitSync {
         self.reservations.forget_finished(now);
         let mut overdue = Vec::new();
         for (key, holder, reservation) in self.reservations.iter() {
-            if self.is_overdue(now, key.0, holder, reservation) {
+            if self.is_overdue(cx, now, key.0, holder, reservation) {
                 overdue.push((key, holder, reservation.clone()));
             }
         }
         for (key, holder, Reservation { total, tokens, renewed_at, batch, .. }) in overdue {
             let usable_until = if batch.is_some() { renewed_at + BATCH_TTL } else { renewed_at };
-            if !self.is_metered(key.0) && holder != self.local && !self.peers.is_responsive(holder)
+            if !cx.tables.is_metered(key.0)
+                && holder != cx.tables.local()
+                && !cx.transport.links.is_responsive(holder)
             {
-                if let Some(meter) = self.meter(key.0, levels) {
+                if let Some(meter) = cx.tables.meter(key.0, cx.levels) {
                     let counts = (total.wrapping_add(tokens), tokens);
-                    self.count_admissions(now, &meter, (key, holder), counts, levels);
-                    self.forward_to_owners(key, None);
+                    self.count_admissions(cx, now, &meter, (key, holder), counts);
+                    cx.tables.forward_to_owners(key, None);
                 }
-            } else if now < usable_until + 6 * self.peers.timeout(holder) {
+            } else if now < usable_until + 6 * cx.transport.links.timeout(holder) {
                 // The holder may only be slow, so check that it responds and keep waiting.
-                self.catch_up.ping(now, holder);
+                cx.catch_up.ping(now, holder);
                 continue;
             }
             self.reservations.release(now, key, holder);
@@ -169,6 +176,7 @@ impl LimitSync {
     /// Whether `holder` should have renewed or ended its reservation by now.
     fn is_overdue(
         &self,
+        cx: &Context<'_>,
         now: Instant,
         limit: LimitId,
         holder: Actor,
@@ -178,8 +186,8 @@ impl LimitSync {
         match reservation.batch {
             // Until the tokens are needed, a brief silence of the holder costs the client nothing.
             Some(batch) if batch.recalled_at.is_none() => age >= BATCH_TTL + MIN_TIMEOUT,
-            _ if self.is_metered(limit) => age >= METERED_HOLD_TIMEOUT,
-            _ => age >= self.peers.timeout(holder),
+            _ if cx.tables.is_metered(limit) => age >= METERED_HOLD_TIMEOUT,
+            _ => age >= cx.transport.links.timeout(holder),
         }
     }
 
@@ -187,44 +195,45 @@ impl LimitSync {
     /// it first adopts the usage of an unknown key and shrinks the leases.
     fn supply<'a>(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         meter: &'a Meter,
         (key, node): (LimitedKey, Actor),
         claim: &ClaimRow,
         is_deciding: bool,
-        levels: &dyn LevelSink,
     ) -> Supply<'a> {
-        let leased = levels.lease_sizes(key.0).map(|sizes| LeasedKey { key, meter, sizes });
+        let leased = cx.levels.lease_sizes(key.0).map(|sizes| LeasedKey { key, meter, sizes });
         if is_deciding {
-            self.adopt_cached_usage(now, meter, key, claim.cached.into());
+            self.adopt_cached_usage(cx, now, meter, key, claim.cached.into());
             if let Some(leased) = leased {
                 self.reservations.settle(key, node, claim.total);
-                self.fit_leases(now, leased, claim.wanted, levels);
+                self.fit_leases(cx, now, leased, claim.wanted);
             }
         }
         // The report of a lease can overtake a claim, whose lower total then proves no prepayment.
         let credit = match leased {
             Some(_) => self.lag_credit(now, key),
-            None => self.prepaid_tokens(now, key, node, claim.total).into(),
+            None => self.prepaid_tokens(cx, now, key, node, claim.total).into(),
         };
-        let holders = self.reservations.of(key).iter().map(|(holder, _)| self.peers.rtt(*holder));
+        let holders =
+            self.reservations.of(key).iter().map(|(holder, _)| cx.transport.links.rtt(*holder));
         Supply {
             meter,
-            level: self.level(now, key.0, key.1, meter).unwrap_or(meter.burst()) + credit,
+            level: cx.tables.level(now, key.0, key.1, meter).unwrap_or(meter.burst()) + credit,
             reserved: 0.0,
             batched: 0.0,
             certain: 0.0,
             leased: leased.map_or(0, |leased| self.leased_tokens(now, leased)).into(),
-            window_left: meter.window_left(self.table_time(now).ticks),
-            round_trip: holders.fold(self.peers.rtt(node), Duration::max),
-            is_metered: self.is_metered(key.0),
+            window_left: meter.window_left(cx.tables.table_time(now).ticks),
+            round_trip: holders.fold(cx.transport.links.rtt(node), Duration::max),
+            is_metered: cx.tables.is_metered(key.0),
         }
     }
 
     /// The reservations of `key` for other nodes than `node`, and in other tiers.
-    fn competing_reservations(&self, key: LimitedKey, node: Actor) -> Competing {
+    fn competing_reservations(&self, cx: &Context<'_>, key: LimitedKey, node: Actor) -> Competing {
         let others = self.reservations.of(key).iter().filter(|(holder, _)| *holder != node);
-        let in_tiers = self.siblings(key).flat_map(|tier| self.reservations.of((tier, key.1)));
+        let in_tiers = cx.tables.siblings(key).flat_map(|tier| self.reservations.of((tier, key.1)));
         let mut sum = Competing::default();
         for (_, reservation) in others.chain(in_tiers) {
             let for_requests = reservation.request_tokens();
@@ -238,8 +247,8 @@ impl LimitSync {
     }
 
     /// Whether this node owns `key`, and no responsive peer has usage or resets that it lacks.
-    fn may_grant_batch(&self, key: LimitedKey) -> bool {
-        self.is_primary(key) && !self.has_unread_resets() && self.has_caught_up()
+    fn may_grant_batch(&self, cx: &Context<'_>, key: LimitedKey) -> bool {
+        cx.tables.is_primary(key) && !cx.has_unread_resets() && cx.has_caught_up()
     }
 
     /// Checks that this node may grant tokens of `key`, and returns the tokens reserved on other
@@ -248,20 +257,21 @@ impl LimitSync {
     /// owners.
     fn prepare_to_grant(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         key: LimitedKey,
         force: bool,
         same_view: bool,
     ) -> Option<u32> {
-        let may_miss_members = !same_view && self.catch_up.has_just_joined(now);
-        if !force && (may_miss_members || self.has_unread_resets() || !self.is_primary(key)) {
+        let may_miss_members = !same_view && cx.catch_up.has_just_joined(now);
+        if !force && (may_miss_members || cx.has_unread_resets() || !cx.tables.is_primary(key)) {
             return None;
         }
         // While nodes disagree about the owners, another node may have granted tokens too.
         if force && !same_view {
-            self.catch_up.mark_peers_out_of_sync(now);
+            cx.catch_up.mark_peers_out_of_sync(now);
         }
-        self.fetch(now, key)
+        cx.fetch(now, key)
             .filter(|fetched| force || !fetched.contested)
             .map(|fetched| fetched.reserved)
     }
@@ -270,6 +280,7 @@ impl LimitSync {
     /// has a record of the key, both owners were lost, and that cache is the best source.
     pub(super) fn adopt_cached_usage(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         meter: &Meter,
         (limit, key): LimitedKey,
@@ -279,11 +290,11 @@ impl LimitSync {
         let reservations = self.reservations.of((limit, key)).iter();
         let used =
             used - reservations.map(|(_, held)| f64::from(held.request_tokens())).sum::<f64>();
-        let table_time = self.table_time(now);
-        let Some(table) = self.tables.get_mut(&limit) else { return };
+        let table_time = cx.tables.table_time(now);
+        let Some(table) = cx.tables.get_mut(limit) else { return };
         if used > 0.0 && used.is_finite() && table.keys.level_of(table_time, meter, key).is_none() {
             table.keys.merge_copy(table_time, meter, &KeyCopy { key, used, totals: Vec::new() });
-            self.forward_to_owners((limit, key), None);
+            cx.tables.forward_to_owners((limit, key), None);
         }
     }
 
@@ -291,20 +302,18 @@ impl LimitSync {
     /// used while the node was unresponsive, so it may still use them.
     fn prepaid_tokens(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         (limit, key): (LimitId, KeyHash),
         node: Actor,
         total: u32,
     ) -> u32 {
-        if self.is_metered(limit) {
+        if cx.tables.is_metered(limit) {
             return 0;
         }
-        let table = self.tables.get(&limit).zip(self.reporters.get_or_assign(now, node));
+        let reporter = cx.tables.reporter(now, node);
+        let table = cx.tables.get(limit).zip(reporter);
         table.map_or(0, |(table, reporter)| table.keys.prepaid_tokens(key, reporter, total))
-    }
-
-    pub(super) fn is_primary(&self, (limit, key): LimitedKey) -> bool {
-        self.owners.for_key(limit, key).is_some_and(|owners| owners.primary == self.local)
     }
 }
 

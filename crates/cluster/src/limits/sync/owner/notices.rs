@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
 
-use super::LimitSync;
+use super::{LocalEvent, Owner};
 use crate::limits::LimitedKey;
 use crate::limits::message_queue::Urgency;
+use crate::limits::sync::context::Context;
 use crate::wire::usage::{MAX_NOTICES, Notice, Request};
 
 /// A recall is repeated after this time if the tokens are still needed.
@@ -75,13 +76,13 @@ impl Notices {
     }
 }
 
-impl LimitSync {
+impl Owner {
     /// Requests all batches of `key` back, in its limit and the other tiers.
-    pub(super) fn recall_batches(&mut self, now: Instant, key: LimitedKey) {
-        let tiers: Vec<_> = self.siblings(key).chain([key.0]).collect();
+    pub(super) fn recall_batches(&mut self, cx: &mut Context<'_>, now: Instant, key: LimitedKey) {
+        let tiers: Vec<_> = cx.tables.siblings(key).chain([key.0]).collect();
         for key in tiers.into_iter().map(|tier| (tier, key.1)) {
             for (holder, seq) in self.reservations.recall(now, key, RECALL_INTERVAL) {
-                self.notify(now, holder, key, Notice::Recall { seq }, Urgency::Immediate);
+                self.notify(cx, holder, key, Notice::Recall { seq }, Urgency::Immediate);
             }
         }
     }
@@ -90,13 +91,13 @@ impl LimitSync {
     /// and advertise the remaining quota.
     pub(super) fn publish_grant(
         &mut self,
-        now: Instant,
+        cx: &Context<'_>,
         (key, grantee): (LimitedKey, Actor),
         tokens: u32,
         urgency: Urgency,
     ) {
         let mut followers = Vec::new();
-        for tier in self.siblings(key).chain([key.0]) {
+        for tier in cx.tables.siblings(key).chain([key.0]) {
             for (holder, reservation) in self.reservations.of((tier, key.1)) {
                 if *holder != grantee && reservation.batch.is_some_and(|batch| batch.follows_grants)
                 {
@@ -105,14 +106,14 @@ impl LimitSync {
             }
         }
         for (holder, tier) in followers {
-            self.notify(now, holder, (tier, key.1), Notice::Granted(tokens), urgency);
+            self.notify(cx, holder, (tier, key.1), Notice::Granted(tokens), urgency);
         }
     }
 
-    pub(super) fn send_notices(&mut self, now: Instant) {
+    pub(in crate::limits::sync) fn send_notices(&mut self, cx: &mut Context<'_>, now: Instant) {
         for ((holder, limit), rows, urgency) in self.notices.take_due(now) {
             for rows in rows.chunks(MAX_NOTICES) {
-                self.peers.send_with(
+                cx.transport.links.send_with(
                     now,
                     holder,
                     Request::Notices(limit.0, rows.to_vec()),
@@ -124,7 +125,7 @@ impl LimitSync {
 
     /// Handles a `notice` that found no claim on its holder. The holder has reported to other nodes
     /// while this one was unresponsive, so no row will end the reservation.
-    pub(super) fn release_abandoned(
+    pub(in crate::limits::sync) fn release_abandoned(
         &mut self,
         now: Instant,
         holder: Actor,
@@ -140,16 +141,16 @@ impl LimitSync {
 
     fn notify(
         &mut self,
-        now: Instant,
+        cx: &Context<'_>,
         holder: Actor,
         key: LimitedKey,
         notice: Notice,
         urgency: Urgency,
     ) {
-        if holder != self.local {
+        if holder != cx.tables.local() {
             self.notices.push(holder, key, notice, urgency);
-        } else if !self.apply_notice(now, holder, key, notice) {
-            self.release_abandoned(now, holder, key, notice);
+        } else {
+            self.local_events.push((key, LocalEvent::Notice(notice)));
         }
     }
 }

@@ -12,9 +12,10 @@ use tidegate_limits::LevelSink;
 use tidegate_limits::limiter::meter::Meter;
 use tidegate_limits::limiter::tiers::tier_name;
 
-use super::LimitSync;
+use super::OwnerTables;
 use crate::limits::LimitedKey;
 use crate::limits::owner_table::KeyCopy;
+use crate::limits::owners::Owners;
 use crate::wire::limits::WireAlgorithm;
 
 /// Maximum number of entries that one sweep checks.
@@ -35,7 +36,7 @@ impl TierKeys {
     }
 }
 
-impl LimitSync {
+impl OwnerTables {
     /// Merges the usage that `key` has in the other tables of its family into the table of `limit`.
     /// A family consists of a limit and its override tiers.
     pub fn merge_siblings(
@@ -63,7 +64,10 @@ impl LimitSync {
     }
 
     /// The other limits in the family of `limit` that may know `key`.
-    pub(super) fn siblings(&self, (limit, key): LimitedKey) -> impl Iterator<Item = LimitId> {
+    pub(in crate::limits::sync) fn siblings(
+        &self,
+        (limit, key): LimitedKey,
+    ) -> impl Iterator<Item = LimitId> {
         let family = self.owners.family(limit);
         let tiers = self.tier_keys.of(key).filter(move |tier| self.owners.family(*tier) == family);
         tiers.chain([family]).filter(move |other| *other != limit)
@@ -114,8 +118,12 @@ impl LimitSync {
         KeyCopy { totals: totals.collect(), ..*copy }
     }
 
-    /// Applies [`LimitSync::follow_renamed_tier`] to the keys of all tiers.
-    pub(super) fn copy_renamed_tiers(&mut self, now: Instant, levels: &dyn LevelSink) {
+    /// Applies [`OwnerTables::follow_renamed_tier`] to the keys of all tiers.
+    pub(in crate::limits::sync) fn copy_renamed_tiers(
+        &mut self,
+        now: Instant,
+        levels: &dyn LevelSink,
+    ) {
         for (key, tier) in self.tier_keys.entries.clone() {
             self.follow_renamed_tier(now, (tier, key), levels);
         }
@@ -176,10 +184,10 @@ impl LimitSync {
         Actor { node: NodeId(actor.node.0 ^ mask), ..actor }
     }
 
-    /// Updates the families after a load or reload, and hands over the keys of tables that turn out
-    /// to be tiers.
-    pub(super) fn refresh_families(&mut self, now: Instant) {
-        let Some(catalog) = self.catalog.clone() else { return };
+    /// Updates the families after a load or reload. If a table turns out to be a tier, returns the
+    /// new owners, to which the caller must hand its keys over.
+    pub(in crate::limits::sync) fn refresh_families(&mut self, now: Instant) -> Option<Owners> {
+        let catalog = self.catalog.clone()?;
         let mut owners = self.owners.clone();
         let parents = owners.parents_mut();
         parents.retain(|tier, _| self.tables.contains_key(tier));
@@ -195,10 +203,10 @@ impl LimitSync {
             }
         }
         if has_moved {
-            self.change_owners(now, owners);
-        } else {
-            self.owners = owners;
+            return Some(owners);
         }
+        self.owners = owners;
+        None
     }
 
     /// Returns the tables among `limits` that this node has not configured, but that are tiers of
@@ -231,24 +239,19 @@ impl LimitSync {
         found
     }
 
-    /// Gives each tier its own owners while an older node is running, because that node does so.
-    pub(super) fn update_tier_placement(&mut self, now: Instant) {
-        if let Some(separate) = self.peers.has_older_peer()
-            && separate != self.owners.separates_tiers()
-        {
-            self.change_owners(now, self.owners.with_separate_tiers(separate));
-        }
-    }
-
     /// Removes keys that their tier no longer has from a part of the index.
-    pub(super) fn prune_tier_keys(&mut self, now: Instant) {
+    pub(in crate::limits::sync) fn prune_tier_keys(
+        &mut self,
+        now: Instant,
+        is_reserved: impl Fn(LimitedKey) -> bool,
+    ) {
         let start = self.tier_keys.cursor.unwrap_or((KeyHash(0), LimitId(0)));
         let mut entries = self.tier_keys.entries.range(start..).copied();
         let is_unused = |&(key, tier): &(KeyHash, LimitId)| {
             self.tables
                 .get(&tier)
                 .is_none_or(|table| self.level(now, tier, key, &table.meter).is_none())
-                && self.reservations.reserved((tier, key), None) == 0
+                && !is_reserved((tier, key))
         };
         let unused: Vec<_> = entries.by_ref().take(PRUNE_STEP).filter(is_unused).collect();
         self.tier_keys.cursor = entries.next();

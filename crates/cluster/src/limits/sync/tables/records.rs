@@ -8,13 +8,13 @@ use tidegate_limits::LevelSink;
 use tidegate_limits::cluster_api::NoCluster;
 use tidegate_limits::limiter::meter::Meter;
 
-use super::LimitSync;
-use super::handover::{MIN_REFILL_TIME, SCAN_STEP};
+use super::{MIN_REFILL_TIME, OwnerTables, SCAN_STEP};
 use crate::limits::owner_table::KeyCopy;
-use crate::limits::usage_file::{self, Table, UsageFile, UsageFileError};
-use crate::wire::usage::{
-    FetchedRow, LimitInfo, MAX_FETCH_KEYS, MAX_RECORD_BYTES, RecordsBuilder, Response, UsageRecords,
-};
+use crate::limits::usage_file;
+use crate::limits::usage_file::{Table, UsageFile, UsageFileError};
+use crate::wire::key_records::{KeyRecords, MAX_ACTORS};
+use crate::wire::limits::WireAlgorithm;
+use crate::wire::usage::{LimitInfo, MAX_RECORD_BYTES, RecordsBuilder, UsageRecords};
 
 /// The work of visiting a table during a snapshot, expressed in table entries.
 const TABLE_COST: usize = 16;
@@ -57,12 +57,7 @@ impl Snapshot {
     }
 }
 
-impl LimitSync {
-    /// A number that changes whenever usage is added to an owner table.
-    pub fn change_count(&self) -> u64 {
-        self.change_count
-    }
-
+impl OwnerTables {
     /// Adds the next `SCAN_STEP` table entries to the usage file in `snapshot`, so that a large
     /// table does not delay gossip. Returns `true` when the snapshot is complete.
     pub fn extend_snapshot(
@@ -73,7 +68,7 @@ impl LimitSync {
     ) -> bool {
         // The resets come first, so that a file never has a reset together with older usage.
         if !std::mem::replace(&mut snapshot.has_metadata, true) {
-            let rows: Vec<_> = self.resets.log.after(now, 0).map(|(_, row)| row).collect();
+            let rows: Vec<_> = self.resets.after(now, 0).map(|(_, row)| row).collect();
             snapshot.file.push_resets(unix_ms, &rows);
             snapshot.file.push_identities(unix_ms, levels);
             self.save_complete_plans((now, unix_ms), &mut snapshot.file, levels);
@@ -132,7 +127,7 @@ impl LimitSync {
         levels.restore_plan_ids(metadata.plans);
         self.complete_plans.extend(metadata.complete_plans);
         buckets.into_iter().for_each(|saved| levels.restore_buckets(saved));
-        metadata.resets.into_iter().for_each(|row| _ = self.resets.log.append(now, row));
+        metadata.resets.into_iter().for_each(|row| _ = self.resets.append(now, row));
         Ok(())
     }
 
@@ -145,7 +140,7 @@ impl LimitSync {
     /// Merges usage records from a peer or the usage file into an owner table. If `forward_from`
     /// names the sender, each key whose usage grew is also forwarded to its owners other than the
     /// sender.
-    pub(super) fn merge_records(
+    pub(in crate::limits::sync) fn merge_records(
         &mut self,
         now: Instant,
         records: &UsageRecords,
@@ -180,7 +175,7 @@ impl LimitSync {
     }
 
     /// Merges one key into its owner table and the local table. Returns whether its usage grew.
-    pub(super) fn merge_copy(
+    pub(in crate::limits::sync) fn merge_copy(
         &mut self,
         now: Instant,
         (limit, meter): (LimitId, &Meter),
@@ -198,40 +193,44 @@ impl LimitSync {
         grew
     }
 
-    /// Responds to a peer's request for the usage of `keys`. The response covers as many keys as
-    /// fit in a datagram, in order.
-    pub(super) fn serve_fetch(
+    /// Packs the usage of `keys` into one datagram-sized record. Returns the records, and the first
+    /// key that did not fit. A key with very many reporters adds extra records. If the limit has no
+    /// table, all keys are consumed and nothing is returned.
+    pub(in crate::limits::sync) fn pack_keys(
         &self,
         now: Instant,
-        limit: u64,
-        keys: &[[u8; 8]],
+        limit: LimitId,
+        keys: impl Iterator<Item = KeyHash>,
         levels: &dyn LevelSink,
-    ) -> Response {
-        /// Maximum encoded size of a [`FetchedRow`].
-        const ROW_BYTES: usize = 4;
-        let (limit, table_time) = (self.resolve_limit_id(limit), self.table_time(now));
+    ) -> (Vec<UsageRecords>, Option<KeyHash>) {
         let table = self.tables.get(&limit).zip(self.meter(limit, levels));
-        let size = MAX_RECORD_BYTES - MAX_FETCH_KEYS * ROW_BYTES;
-        let mut builder =
-            self.limit_info(now, limit, levels).map(|info| RecordsBuilder::new(info, size));
-        let mut rows = Vec::new();
-        for key in keys.iter().take(MAX_FETCH_KEYS).map(|key| KeyHash::from_be_bytes(*key)) {
-            if let Some((table, meter)) = table
-                && let Some(copy) = table.keys.copy_of(table_time, &meter, key)
-                && let Some(builder) = &mut builder
-            {
-                let mut totals = self.totals_by_actor(&copy);
-                totals.truncate(RecordsBuilder::MAX_TOTALS);
-                if !builder.push(key.0, copy.used, &totals) {
-                    break;
-                }
+        let Some(((table, meter), info)) = table.zip(self.limit_info(now, limit, levels)) else {
+            keys.for_each(drop);
+            return (Vec::new(), None);
+        };
+        let (table_time, new_builder) =
+            (self.table_time(now), || RecordsBuilder::new(info, MAX_RECORD_BYTES));
+        let (mut records, mut builder, mut left_over) = (Vec::new(), new_builder(), None);
+        for copy in keys.filter_map(|key| table.keys.copy_of(table_time, &meter, key)) {
+            let totals = self.totals_by_actor(&copy);
+            let (first, rest) = totals.split_at(totals.len().min(RecordsBuilder::MAX_TOTALS));
+            if !builder.push(copy.key.0, copy.used, first) {
+                left_over = Some(copy.key);
+                break;
             }
-            let tiers = self.siblings((limit, key)).chain([limit]);
-            let reserved = tiers.map(|tier| self.reservations.reserved((tier, key), None));
-            let reserved = reserved.fold(0, u32::saturating_add).try_into().unwrap_or(u16::MAX);
-            rows.push(FetchedRow { reserved, is_owner: self.is_primary((limit, key)) });
+            for chunk in rest.chunks(RecordsBuilder::MAX_TOTALS) {
+                let mut extra = new_builder();
+                extra.push(copy.key.0, copy.used, chunk);
+                records.extend(extra.finish());
+            }
         }
-        Response::Fetched(rows, builder.and_then(RecordsBuilder::finish))
+        records.extend(builder.finish());
+        (records, left_over)
+    }
+
+    /// Applies [`OwnerTables::copy_levels_to_local_table`] to all limits.
+    pub(in crate::limits::sync) fn copy_all_levels(&self, now: Instant, levels: &dyn LevelSink) {
+        self.limits().for_each(|limit| self.copy_levels_to_local_table(now, limit, levels));
     }
 
     /// Copies the levels of an owner table to the local table, which is about to decide on its own.
@@ -253,9 +252,56 @@ impl LimitSync {
     }
 
     /// Returns each reporting node of `copy`, with its cumulative total and its share of the usage.
-    pub(super) fn totals_by_actor(&self, copy: &KeyCopy) -> Vec<(Actor, u32, f64)> {
+    pub(in crate::limits::sync) fn totals_by_actor(
+        &self,
+        copy: &KeyCopy,
+    ) -> Vec<(Actor, u32, f64)> {
         let with_actor =
             |&(reporter, total, share)| Some((self.reporters.actor(reporter)?, total, share));
         copy.totals.iter().filter_map(with_actor).collect()
     }
+
+    /// Merges the usage that a node running an older version hands over to this node.
+    pub fn receive_key_records(
+        &mut self,
+        now: Instant,
+        records: &KeyRecords,
+        levels: &dyn LevelSink,
+    ) {
+        let limit = self.resolve_limit_id(records.limit);
+        let Some(meter) = self.ensure_table(now, limit, Some(records.algorithm), levels) else {
+            return;
+        };
+        // Levels are relative to the sender's quota, which may differ from the local quota. A
+        // partition is assumed to reduce both quotas by the same factor.
+        let local_burst = self.tables.get(&limit).and_then(|table| full_burst(table.algorithm));
+        let Some((sender, local)) = full_burst(records.algorithm).zip(local_burst) else { return };
+        let sender_burst = sender * (meter.burst() / local);
+        let actors = records.actors.iter().take(MAX_ACTORS);
+        let reporters: Vec<_> =
+            actors.map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
+        for row in records.rows.iter().filter(|row| row.level.is_finite()) {
+            // Legacy records have no per-node shares of the usage, so each share is 0.
+            let totals = row.totals.iter().filter_map(|&(index, total)| {
+                Some(((*reporters.get(usize::from(index))?)?, total, 0.0))
+            });
+            let (key, used) =
+                (KeyHash::from_be_bytes(row.key), sender_burst - f64::from(row.level));
+            // A starting node also sends these records, before it has read any reset log.
+            if self.resets.has_reset_after(0, key) {
+                continue;
+            }
+            self.merge_copy(
+                now,
+                (limit, &meter),
+                &KeyCopy { key, used, totals: totals.collect() },
+                levels,
+            );
+        }
+    }
+}
+
+/// The configured size of a bucket or window, or `None` if `algorithm` is invalid.
+fn full_burst(algorithm: WireAlgorithm) -> Option<f64> {
+    Some(Meter::new(algorithm.to_algorithm()?, 0).burst())
 }

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{KeyHash, LimitId};
 use tidegate_limits::LevelSink;
-use tidegate_limits::limiter::meter::{Meter, Ticks, duration, ticks_of};
+use tidegate_limits::limiter::meter::{Meter, Ticks};
+use tidegate_limits::limiter::ticks::{duration, ticks_of};
 
-use super::LimitSync;
+use super::OwnerTables;
 use crate::wire::usage::{LimitInfo, UsageRecords};
 
 /// Window boundaries that are closer than this count as equal. It allows for delayed messages.
@@ -45,7 +46,7 @@ struct DeferredCopy {
     reset_position: u32,
 }
 
-impl LimitSync {
+impl OwnerTables {
     /// Records that the wall clock has changed to `unix_ms`.
     pub(crate) fn set_clock(&mut self, now: Instant, unix_ms: u64) {
         self.alignment.pending_clock = Some((now, unix_ms));
@@ -86,7 +87,7 @@ impl LimitSync {
             mismatch.copies.push(DeferredCopy {
                 records: records.clone(),
                 window_end: now + window_left_of(&records.limit, &mismatch.meter),
-                reset_position: self.resets.log.last_position(),
+                reset_position: self.resets.last_position(),
             });
         }
     }
@@ -94,7 +95,11 @@ impl LimitSync {
     /// Realigns fixed windows to a changed wall clock, but only if a peer's window boundaries also
     /// differ from this node's. Then merges the peers' usage that was kept for the limits whose
     /// windows have moved, which a reload can also cause.
-    pub(super) fn realign_windows(&mut self, now: Instant, levels: &dyn LevelSink) {
+    pub(in crate::limits::sync) fn realign_windows(
+        &mut self,
+        now: Instant,
+        levels: &dyn LevelSink,
+    ) {
         if self.alignment.mismatches.is_empty() {
             return;
         }
@@ -124,7 +129,7 @@ impl LimitSync {
             records.limit.window_left_ms = ((window_end - now).as_millis() as u64).max(1);
             // Do not restore the usage of keys that were reset while the copy was waiting.
             records.rows.retain(|row| {
-                !self.resets.log.has_reset_after(reset_position, KeyHash::from_be_bytes(row.key))
+                !self.resets.has_reset_after(reset_position, KeyHash::from_be_bytes(row.key))
             });
             self.merge_records(now, &records, Some(self.local), levels);
         }

@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
 use tidegate_limits::limiter::meter::Meter;
-use tidegate_limits::{LevelSink, OwnerView, UsageReport};
+use tidegate_limits::{OwnerView, UsageReport};
 
-use super::{LimitSync, RESERVATION_POLL_INTERVAL};
+use super::Holder;
 use crate::limits::LimitedKey;
 use crate::limits::batch_sizes::{BATCH_TTL, max_batch};
 use crate::limits::claim::{BatchTerms, InFlight, Refill};
+use crate::limits::sync::context::Context;
+use crate::limits::sync::schedule::RESERVATION_POLL_INTERVAL;
 use crate::wire::usage::{BatchGrant, Notice};
 
 /// A client that sends two requests per second must see an exact countdown, even if it sends them
@@ -26,9 +28,9 @@ const RETURN_SPACING: Duration = Duration::from_micros(20);
 /// A batch ends this long before its fixed window, so that its report counts in that window.
 const WINDOW_MARGIN: Duration = Duration::from_millis(100);
 
-impl LimitSync {
+impl Holder {
     /// Stops all batches of this node, and starts to return them. Returns when the last is due.
-    pub fn return_batches(&mut self, now: Instant) -> Instant {
+    pub(in crate::limits::sync) fn return_batches(&mut self, now: Instant) -> Instant {
         let mut keys = Vec::new();
         for (key, (claim, _)) in self.claims.open.iter_mut().filter(|(_, open)| open.0.has_batch())
         {
@@ -40,8 +42,13 @@ impl LimitSync {
     }
 
     /// Returns this node's batches of a key, in its limit and all plans of that limit.
-    pub fn return_batch(&mut self, now: Instant, (limit, key): LimitedKey) {
-        let plans = self.plan_tiers(limit).unwrap_or_default();
+    pub(in crate::limits::sync) fn return_batch(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        (limit, key): LimitedKey,
+    ) {
+        let plans = cx.tables.plan_tiers(limit).unwrap_or_default();
         for tier in plans.iter().chain([&limit]) {
             if let Some((claim, _)) = self.claims.open.get_mut(&(*tier, key)) {
                 claim.return_batch_by(now);
@@ -54,31 +61,33 @@ impl LimitSync {
     /// is busy and far from its limit.
     pub(super) fn start_batch_if_busy(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         report: UsageReport,
         cost: u32,
-        levels: &dyn LevelSink,
     ) {
         let key = (report.limit, report.key);
         let Some((requests, demand)) = self.busy_keys.record(now, key, cost) else { return };
         // The table describes the limit in the batch's last report, even if a reload has removed it.
-        let Some(meter) = self.ensure_table(now, key.0, None, levels) else { return };
-        if !meter.refills() && meter.window_left(self.table_time(now).ticks) < 2 * WINDOW_MARGIN {
+        let Some(meter) = cx.tables.ensure_table(now, key.0, None, cx.levels) else { return };
+        if !meter.refills()
+            && meter.window_left(cx.tables.table_time(now).ticks) < 2 * WINDOW_MARGIN
+        {
             return;
         }
         let level = report.level.map_or(meter.burst(), f64::from);
-        let max_size = max_batch(&meter, level, self.owners.members().len());
-        if u32::from(max_size) / 2 < cost || !self.may_start_batch(now, key) {
+        let max_size = max_batch(&meter, level, cx.tables.owners().members().len());
+        if u32::from(max_size) / 2 < cost || !self.may_start_batch(cx, now, key) {
             return;
         }
         let Some((claim, _)) = self.claims.open.get_mut(&key) else { return };
         // An earlier handle may belong to a replaced limiter. Dropping it removes the key's entry.
         claim.handle = None;
-        claim.handle = levels.batch_handle(key.0, key.1);
+        claim.handle = cx.levels.batch_handle(key.0, key.1);
         let Some(handle) = &claim.handle else { return self.busy_keys.pause(now, key) };
         if requests >= MIN_REQUESTS_WITH_HEADERS || !handle.advertises_quota() {
-            claim.start_batch(now, self.started_at, demand, max_size);
-            self.next_poll = self.next_poll.min(now + RESERVATION_POLL_INTERVAL);
+            claim.start_batch(now, cx.tables.started_at(), demand, max_size);
+            cx.schedule.poll_by(now + RESERVATION_POLL_INTERVAL);
         }
     }
 
@@ -86,11 +95,11 @@ impl LimitSync {
     /// the rest of the grantor's fixed window.
     pub(super) fn apply_batch_grant(
         &mut self,
+        cx: &mut Context<'_>,
         now: Instant,
         (key, sent): (LimitedKey, &InFlight),
         grant: Option<BatchGrant>,
         (meter, window_left): (&Meter, Duration),
-        levels: &dyn LevelSink,
     ) {
         let Some((claim, _)) = self.claims.open.get_mut(&key) else { return };
         let view = grant.map(|grant| OwnerView {
@@ -99,7 +108,7 @@ impl LimitSync {
             reserved_elsewhere: grant.reserved_elsewhere,
         });
         if view.is_some() && claim.handle.is_none() {
-            claim.handle = levels.batch_handle(key.0, key.1);
+            claim.handle = cx.levels.batch_handle(key.0, key.1);
         }
         claim.apply_view(now, sent, view);
         if !sent.row.holdings.has_batch() {
@@ -112,7 +121,7 @@ impl LimitSync {
         let free = meter.burst() - f64::from(used) - f64::from(reserved_elsewhere);
         // The owner has handled the row after `sent_at`, so all times err on the early side.
         let mut terms = BatchTerms {
-            max_size: max_batch(meter, free, self.owners.members().len()),
+            max_size: max_batch(meter, free, cx.tables.owners().members().len()),
             expires_at: sent.sent_at + BATCH_TTL,
             refill: None,
         };
@@ -128,13 +137,13 @@ impl LimitSync {
         claim.extend_batch(sent, granted, terms);
         if !claim.batch_can_wait(now, RESERVATION_POLL_INTERVAL) {
             self.watch_batches_until = now + BATCH_TTL;
-            self.poll_soon(now);
+            cx.schedule.poll_soon(now);
         }
     }
 
     /// Applies a notice of the owner `from`, which may be this node. Returns whether that node
     /// still receives this node's rows about the key.
-    pub(super) fn apply_notice(
+    pub(in crate::limits::sync) fn apply_notice(
         &mut self,
         now: Instant,
         from: Actor,
@@ -155,17 +164,17 @@ impl LimitSync {
         claim.has_replica(from)
     }
 
-    fn may_start_batch(&self, now: Instant, key: LimitedKey) -> bool {
-        let Some(owners) = self.owners.for_key(key.0, key.1) else { return false };
+    fn may_start_batch(&self, cx: &Context<'_>, now: Instant, key: LimitedKey) -> bool {
+        let Some(owners) = cx.tables.owners().for_key(key.0, key.1) else { return false };
         // The plans of a key share their usage, so a failure would cost the sum of their batches.
-        let plans = self.plan_tiers(key.0).unwrap_or_default();
+        let plans = cx.tables.plan_tiers(key.0).unwrap_or_default();
         let has_batch = plans.iter().chain([&key.0]).any(|tier| {
             self.claims.open.get(&(*tier, key.1)).is_some_and(|(claim, _)| claim.has_batch())
         });
         !has_batch
             && self.claims.open.len() < MAX_OPEN_CLAIMS
-            && self.peers.all_support_batches()
-            && !self.is_leaving()
-            && self.targets(owners, self.token_grantor(now, key)).allow_batch()
+            && cx.transport.links.all_support_batches()
+            && !cx.tables.is_leaving()
+            && self.targets(cx, owners, self.token_grantor(cx, now, key)).allow_batch()
     }
 }

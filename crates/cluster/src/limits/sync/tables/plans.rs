@@ -11,21 +11,14 @@ use std::time::Instant;
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::LevelSink;
 
-use super::LimitSync;
+use super::OwnerTables;
 use crate::limits::LimitedKey;
 use crate::limits::usage_file::UsageFile;
 use crate::wire::usage::ClaimRow;
 
-impl LimitSync {
-    /// Whether `limit` is a metered limit of this node, or one of its tiers.
-    pub(super) fn is_metered(&self, limit: LimitId) -> bool {
-        self.catalog
-            .as_ref()
-            .is_some_and(|catalog| catalog.metered.contains(&self.owners.family(limit)))
-    }
-
+impl OwnerTables {
     /// Records when each plan was configured, after a load or reload.
-    pub(super) fn refresh_plans(&mut self, now: Instant) {
+    pub(in crate::limits::sync) fn refresh_plans(&mut self, now: Instant) {
         let previous = std::mem::take(&mut self.plans_since);
         let Some(catalog) = &self.catalog else { return };
         for tier in catalog.plans.values().flat_map(|tiers| tiers.iter()) {
@@ -73,7 +66,7 @@ impl LimitSync {
 
     /// Copies the earlier usage of `key` to the plans that have not counted it yet. Call this before
     /// a report is counted. Returns whether the limit has plans.
-    pub(super) fn prepare_plans(
+    pub(in crate::limits::sync) fn prepare_plans(
         &mut self,
         now: Instant,
         (limit, key): LimitedKey,
@@ -91,7 +84,7 @@ impl LimitSync {
     /// Debits the tokens that `node` has just used under `limit` from the limit's other plans too,
     /// so that the usage still counts if the key changes plans. `fresh` is the number of new
     /// tokens, and `total` is the node's cumulative count.
-    pub(super) fn mirror_to_plans(
+    pub(in crate::limits::sync) fn mirror_to_plans(
         &mut self,
         now: Instant,
         ((limit, key), node): (LimitedKey, Actor),
@@ -112,7 +105,7 @@ impl LimitSync {
     }
 
     /// Returns the tokens that a `claim` of `node` refunds to `limit` and to its other plans.
-    pub(super) fn refund(
+    pub(in crate::limits::sync) fn refund(
         &mut self,
         now: Instant,
         (limit, key): LimitedKey,
@@ -152,7 +145,7 @@ impl LimitSync {
     }
 
     /// The tiers that count every request in the family of `limit`, if it has plans.
-    pub(super) fn plan_tiers(&self, limit: LimitId) -> Option<Arc<[LimitId]>> {
+    pub(in crate::limits::sync) fn plan_tiers(&self, limit: LimitId) -> Option<Arc<[LimitId]>> {
         self.catalog.as_ref()?.plans.get(&self.owners.family(limit)).cloned()
     }
 }

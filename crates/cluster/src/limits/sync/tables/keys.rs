@@ -1,15 +1,18 @@
 //! Operations on single keys of the owner tables: inspecting, resetting and merging usage.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, BootId, KeyHash, LimitId};
 use tidegate_limits::cluster_api::NodeUsage;
+use tidegate_limits::limiter::ticks::duration;
 use tidegate_limits::{Algorithm, LevelSink, Quota};
 
-use super::LimitSync;
+use super::OwnerTables;
+use crate::limits::LimitedKey;
 use crate::limits::owner_table::KeyCopy;
+use crate::wire::usage::ResetRow;
 
-impl LimitSync {
+impl OwnerTables {
     /// The tokens that `key` has used according to this node's owner table.
     pub fn tokens_used(
         &self,
@@ -88,5 +91,58 @@ impl LimitSync {
             self.merge_copy(now, (to, &meter), copy, levels);
             self.forward_to_owners((to, copy.key), None);
         }
+    }
+
+    /// Appends a reset to the log. Returns whether it is new.
+    pub(in crate::limits::sync) fn log_reset(&mut self, now: Instant, row: ResetRow) -> bool {
+        self.resets.append(now, row)
+    }
+
+    /// Refills all buckets of `key` in a limit and its tiers, and returns their longest period.
+    pub(in crate::limits::sync) fn reset_family(
+        &mut self,
+        now: Instant,
+        (limit, key): LimitedKey,
+        levels: &dyn LevelSink,
+    ) -> Duration {
+        self.finish_moves(now, key, levels);
+        let mut period = levels.reset_key(now, limit, key);
+        self.former.forget(key);
+        for key in self.family_keys((limit, key)) {
+            self.reset_key(now, key, levels);
+            period = period.max(
+                self.meter(key.0, levels).map(|meter| duration(meter.period())).unwrap_or_default(),
+            );
+        }
+        period
+    }
+
+    /// Sends the current usage of the keys in a part of the reset log to their owners again. A peer
+    /// that has just applied these resets may also have cleared newer usage.
+    pub(in crate::limits::sync) fn forward_reset_keys(
+        &mut self,
+        now: Instant,
+        (after, through): (u32, u32),
+        levels: &dyn LevelSink,
+    ) {
+        let read = self.resets.after(now, after).take_while(|(position, _)| *position <= through);
+        let keys: Vec<_> =
+            read.flat_map(|(_, row)| self.family_keys(self.key_of_reset(&row))).collect();
+        for key in keys {
+            if self.tokens_used(now, key, levels) > 0.0 {
+                self.forward_to_owners(key, None);
+            }
+        }
+    }
+
+    /// `key` in each table of its family, also under the ID that the limit had before a reload.
+    pub(in crate::limits::sync) fn family_keys(&self, (limit, key): LimitedKey) -> Vec<LimitedKey> {
+        let is_related =
+            |tier: &LimitId| self.resolve_limit_id(self.owners.family(*tier).0) == limit;
+        self.tier_keys.of(key).filter(is_related).chain([limit]).map(|limit| (limit, key)).collect()
+    }
+
+    pub(in crate::limits::sync) fn key_of_reset(&self, row: &ResetRow) -> LimitedKey {
+        (self.resolve_limit_id(row.limit), KeyHash::from_be_bytes(row.key))
     }
 }

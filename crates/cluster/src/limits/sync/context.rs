@@ -1,0 +1,50 @@
+//! The state that the holder and the owner share.
+
+use std::time::Instant;
+
+use tidegate_base::common::{Actor, KeyHash, LimitId};
+use tidegate_limits::LevelSink;
+
+use super::catch_up::{CatchUp, FetchResult};
+use super::resets::Resets;
+use super::schedule::Schedule;
+use super::tables::OwnerTables;
+use super::transport::Transport;
+use crate::limits::LimitedKey;
+
+/// The parts of a node that both roles use, for the duration of one event.
+pub(super) struct Context<'a> {
+    pub(super) tables: &'a mut OwnerTables,
+    pub(super) transport: &'a mut Transport,
+    pub(super) catch_up: &'a mut CatchUp,
+    pub(super) resets: &'a Resets,
+    pub(super) schedule: &'a mut Schedule,
+    pub(super) levels: &'a dyn LevelSink,
+}
+
+impl Context<'_> {
+    /// See [`Resets::is_outdated`].
+    pub(super) fn is_outdated(&self, peer: Actor, key: KeyHash) -> bool {
+        self.resets.is_outdated(self.tables, &self.transport.links, peer, key)
+    }
+
+    /// See [`Resets::has_unread_resets`].
+    pub(super) fn has_unread_resets(&self) -> bool {
+        self.resets.has_unread_resets(&self.transport.links)
+    }
+
+    /// See [`Transport::responder`].
+    pub(super) fn responder(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<Actor> {
+        self.transport.responder(self.tables, now, limit, key)
+    }
+
+    /// See [`CatchUp::has_caught_up`].
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.catch_up.has_caught_up(&self.transport.links)
+    }
+
+    /// See [`CatchUp::fetch`].
+    pub(super) fn fetch(&mut self, now: Instant, key: LimitedKey) -> Option<FetchResult> {
+        self.catch_up.fetch(self.tables, &self.transport.links, now, key)
+    }
+}
