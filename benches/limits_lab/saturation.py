@@ -14,6 +14,7 @@ from .cost_cases import KEY_STORE, Case
 from .fleet import Fleet, Proxy
 from .model import LOGIN
 from .products import ADMIN_PORT, count_queries
+from .wrk import Wrk
 
 # A client's address, which is also its key. The numbers are its group and its index.
 CLIENT_FORMAT = "2001:db8:%x:%x::1"
@@ -72,14 +73,14 @@ class Saturation:
         """Sends requests to `path` from clients that the fleet has not seen yet."""
         self.round_number += 1
         fleet = self.fleet
-        script = fleet.lab.bench.write("load.lua", WRK_SCRIPT)
+        wrk = Wrk(fleet.lab.bench.write("load.lua", WRK_SCRIPT), self.connections, self.seconds)
         if self.case.has_api_keys:
             self.import_api_keys()
 
         queries_before, fallbacks_before = await count_queries(fleet)
         cpu_before, datagrams_before = fleet.cpu_seconds(), datagrams_sent()
         logins = asyncio.create_task(self.count_admitted_logins())
-        reports = await asyncio.gather(*(self.wrk(script, node, path) for node in fleet.serving))
+        reports = await asyncio.gather(*(self.load_node(wrk, node, path) for node in fleet.serving))
         cpu, datagrams = fleet.cpu_seconds() - cpu_before, datagrams_sent() - datagrams_before
         queries, fallbacks = await count_queries(fleet)
 
@@ -115,16 +116,9 @@ class Saturation:
         first_node = Node(self.fleet.serving[0].process, ADMIN_PORT)
         first_node.request("POST", path, json.dumps({"keys": keys}))
 
-    async def wrk(self, script: Path, node: Proxy, path: str) -> WrkReport:
-        url = f"http://{node.front.host}:{node.front.port}{path}"
-        options = ["-t1", f"-c{self.connections}", f"-d{self.seconds}", f"-s{script}"]
-        arguments = map(str, [CLIENT_FORMAT, self.group(node), self.group_size, node.number])
-        process = await asyncio.create_subprocess_exec(
-            "wrk", *options, url, "--", *arguments, stdout=asyncio.subprocess.PIPE
-        )
-        report = (await process.communicate())[0].decode()
-        require("result" in report, f"wrk failed: {report}")
-        return WrkReport(*map(int, report.partition("result")[2].split()))
+    async def load_node(self, wrk: Wrk, node: Proxy, path: str) -> WrkReport:
+        arguments = (CLIENT_FORMAT, self.group(node), self.group_size, node.number)
+        return WrkReport(*await wrk.run(node, path, *arguments))
 
     async def count_admitted_logins(self) -> int:
         """Exceeds a small limit on every node, while the load is running."""
