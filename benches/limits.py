@@ -30,13 +30,16 @@ These scenarios run only on request:
             adds to a request, with `RateLimit` headers and with default settings (no headers)
   distance  loads pages of 15 requests under that limit with default settings, on one node and on
             nodes 30 ms apart; the cluster should add at most 10 ms to a page
+  flood     saturates tidegate with clients that each exceed a limit of 12 per day; it reports the
+            CPU time per request, the RSS of the largest node, and the admitted and ideal totals
 
   benches/limits.py target/release/tidegate --nodes 3,10 --json limits.json
   benches/limits.py target/release/tidegate --only scale --nodes 3,10,30,60
   benches/limits.py target/release/tidegate --only distance --fleets tidegate,redis
+  benches/limits.py target/release/tidegate --only flood
 
 The script creates its own network namespaces. It needs root, Python 3.11, and the Debian packages
-iproute2, nginx, libnginx-mod-http-lua, lua-nginx-redis, redis-server and haproxy.
+iproute2, nginx, libnginx-mod-http-lua, lua-nginx-redis, redis-server and haproxy. `flood` needs wrk.
 """
 
 import argparse
@@ -48,6 +51,7 @@ from pathlib import Path
 from harness.bench import prepare_process
 from limits_lab.arguments import names_from
 from limits_lab.comparison import DEFAULT_FLEETS, FLEETS, Trial, compare, compare_with_one_node
+from limits_lab.flood import flood
 from limits_lab.model import Row
 from limits_lab.network import enter_new_namespace
 from limits_lab.scale import scale
@@ -76,18 +80,19 @@ def parse_arguments() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("binary", type=Path, help="the tidegate binary to measure")
-    all_scenarios = [*SCENARIOS, "scale", "cost", "distance"]
+    all_scenarios = [*SCENARIOS, "scale", "cost", "distance", "flood"]
     add("--only", type=names_from(all_scenarios), default=[*SCENARIOS], help="scenarios")
     add("--fleets", type=names_from(FLEETS), default=DEFAULT_FLEETS, help="fleets to compare")
     add("--nodes", type=sizes, default=[3], help="cluster sizes, such as 3,10")
     add("--rtt", type=int, help="round trip between regions in ms (`regions`: 80, `distance`: 30)")
+    add("--clients", type=int, default=100_000, help="set the number of clients in `flood`")
     add("--seed", type=int, default=1, help="select the arrivals and their nodes")
     add("--json", type=Path, metavar="FILE", help="also write the rows to this file")
     arguments = parser.parse_args()
     if not arguments.binary.is_file():
         parser.error("pass the path of a tidegate binary")
-    if min(arguments.nodes) < 1:
-        parser.error("--nodes must be at least 1")
+    if min(*arguments.nodes, arguments.clients) < 1:
+        parser.error("--nodes and --clients must be at least 1")
     if 1 in arguments.nodes and {"rolling_restart", "kill", "slow_node"} & set(arguments.only):
         parser.error("rolling_restart, kill and slow_node need at least 2 nodes")
     return arguments
@@ -98,6 +103,8 @@ def measure(name: str, size: int, arguments: argparse.Namespace) -> tuple[int, l
     binary = arguments.binary.resolve()
     if name == "scale":
         return 0, asyncio.run(scale(binary, size, arguments.seed))
+    if name == "flood":
+        return 0, asyncio.run(flood(binary, size, arguments.clients))
     rtt_ms = arguments.rtt or DEFAULT_RTT_MS.get(name, 0)
     trial = Trial(binary, name, size, rtt_ms, arguments.seed)
     if name == "distance":

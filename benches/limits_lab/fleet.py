@@ -15,6 +15,8 @@ from .model import LIMITS, Limit
 MAX_EXTRA_NODES = 7
 # A new tidegate cluster needs about 2 s before its nodes use their leases.
 SETTLE_SECONDS = 3
+# Nodes report usage in the background, so a load still costs CPU time shortly after it ends.
+REPORT_SECONDS = 0.5
 
 
 @dataclass(frozen=True)

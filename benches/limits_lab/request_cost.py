@@ -3,15 +3,13 @@
 import asyncio
 import statistics
 
-from .fleet import Fleet
+from .fleet import REPORT_SECONDS, Fleet
 from .model import PLAN, SILENT, Limit, Row
 from .traffic import Clients
 
 ROUNDS, ROUND_SECONDS, REQUESTS_PER_SECOND = 15, 2, 500
 # Each key sends one request per round, which is well below half of its limit.
 KEYS = ROUND_SECONDS * REQUESTS_PER_SECOND
-# Usage that a node reports in the background counts toward the round that caused it.
-REPORT_SECONDS = 0.5
 # The same limit with `headers: true` and with default settings.
 MEASURED_LIMITS = (PLAN, SILENT)
 
