@@ -29,7 +29,7 @@ mod table_time;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tidegate_base::common::KeyHash;
@@ -109,6 +109,9 @@ pub struct OwnerTable {
     /// How long the level of a new key is adopted from its reporters.
     adoption_period: Duration,
     evicted: EvictedKeys,
+    /// The first rows of the keys that were evicted last, in a newer and an older generation. Without
+    /// its row, a report that is repeated or overlaps the previous one would be debited again.
+    evicted_rows: [BTreeMap<u64, u32>; 2],
     /// A key with usage was evicted since the last [`OwnerTable::take_has_evicted`].
     has_evicted: bool,
     /// Cumulative count of keys evicted with usage, and of rows that the table had no room for.
@@ -131,6 +134,7 @@ impl OwnerTable {
             silence_timeout: MIN_SILENCE_TIMEOUT.max(2 * interval),
             adoption_period: 2 * interval,
             evicted: EvictedKeys::default(),
+            evicted_rows: Default::default(),
             has_evicted: false,
             untracked: 0,
         }

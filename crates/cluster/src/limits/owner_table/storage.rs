@@ -18,6 +18,10 @@ use super::{KeyEntry, KeySlot, OwnerTable, grow_within};
 const EVICTION_SAMPLE: usize = 8;
 /// Maximum number of evicted keys in each generation. They fit maps of 8,192 slots.
 const MAX_EVICTED_KEYS: usize = 7168;
+/// The rows of an evicted key are kept briefly if it was reported within this time.
+const REPEAT_WINDOW: Duration = Duration::from_millis(200);
+/// Maximum number of such keys in each generation.
+const MAX_KEYS_WITH_EVICTED_ROWS: usize = 256;
 /// Rows that a full table can hold per key, on average.
 pub(super) const ROWS_PER_KEY: usize = 4;
 /// Rows that any table can hold, allocated on demand. Even a single key needs a row for each node
@@ -60,6 +64,7 @@ impl OwnerTable {
 
     /// Removes keys and rows that are no longer needed from a part of the table. Call it regularly.
     pub fn sweep(&mut self, now: TableTime, meter: &Meter, node_count: usize) {
+        self.release_evicted_rows();
         // A node's own count of its recent usage drains at 1/nodes of the rate. Its row must
         // outlast that count, or its next report would be counted again.
         let factor = if meter.refills() { node_count as u32 } else { 1 };
@@ -106,6 +111,7 @@ impl OwnerTable {
             return Some(index);
         }
         let used = self.evicted.take(key).unwrap_or_default();
+        let first_row = self.evicted_rows.iter_mut().find_map(|rows| rows.remove(&key));
         if self.index.len() >= self.max_keys {
             // Neighbors arrived together and have similar usage, so each key is sampled separately.
             let sample = (0..EVICTION_SAMPLE as u64).filter_map(|n| {
@@ -123,6 +129,7 @@ impl OwnerTable {
                 self.evicted.insert(victim.key, victim.used, tokens, remembered);
                 self.has_evicted = true;
                 self.untracked += 1;
+                self.keep_recent_rows(now, fullest);
             }
             self.remove_entry(fullest);
         }
@@ -131,8 +138,13 @@ impl OwnerTable {
             self.entries.push(KeyEntry::default());
             self.entries.len() as u32 - 1
         });
-        self.entries[index as usize] =
-            KeyEntry { key, used, adopting_since: now.nonzero_stamp(), ..KeyEntry::default() };
+        self.entries[index as usize] = KeyEntry {
+            key,
+            used,
+            first_row: first_row.unwrap_or(END_OF_LIST),
+            adopting_since: now.nonzero_stamp(),
+            ..KeyEntry::default()
+        };
         self.index.insert(key, index);
         Some(index as usize)
     }
@@ -146,6 +158,28 @@ impl OwnerTable {
         }
         if !self.rows.add(&mut self.entries[index].first_row, row, max_rows) {
             self.untracked += 1;
+        }
+    }
+
+    /// Detaches the rows of the key at `index` before its eviction, if it has just been reported.
+    fn keep_recent_rows(&mut self, now: TableTime, index: usize) {
+        let KeyEntry { key, first_row, .. } = self.entries[index];
+        let is_recent = |row: &Row| elapsed_since(row.reported_at, now.stamp()) < REPEAT_WINDOW;
+        if !self.rows.iter_list(first_row).any(is_recent) {
+            return;
+        }
+        if self.evicted_rows[0].len() >= MAX_KEYS_WITH_EVICTED_ROWS {
+            self.release_evicted_rows();
+        }
+        self.evicted_rows[0].insert(key, first_row);
+        self.entries[index].first_row = END_OF_LIST;
+    }
+
+    /// Frees the older generation of the rows of evicted keys.
+    fn release_evicted_rows(&mut self) {
+        self.evicted_rows.swap(0, 1);
+        for mut first_row in std::mem::take(&mut self.evicted_rows[0]).into_values() {
+            self.rows.remove(&mut first_row, |_| true);
         }
     }
 
