@@ -45,8 +45,8 @@ impl OwnerTables {
         (limit, key): LimitedKey,
         levels: &dyn LevelSink,
     ) {
-        self.finish_moves(now, key, levels);
         self.index_tier_key((limit, key));
+        self.finish_moves(now, key, levels);
         // Only the first copy of the same admissions is merged, and a small bucket caps its usage.
         let mut siblings: Vec<_> = self.siblings((limit, key)).collect();
         let used = |tier: &LimitId| self.usage_in_table(now, (*tier, key)).unwrap_or(0.0);
