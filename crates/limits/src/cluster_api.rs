@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limiter::meter::Meter;
 use super::plan::{Algorithm, Quota};
-use super::{BatchHandle, LeaseSizes};
+use super::{LeaseAck, LeaseGrant, LeaseSizes};
 use tidegate_base::common::{KeyHash, LimitId};
 #[doc(inline)]
 pub use tidegate_base::pacing::UsageReport;
@@ -61,7 +61,8 @@ pub trait UsageSource: Send + Sync {
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
 
     /// Registers `waker` for the outcomes of exact limits, in place of the callback of
-    /// [`UsageSource::on_urgent`]. The worker that queues an outcome wakes it every time.
+    /// [`UsageSource::on_urgent`]. The worker that queues an outcome wakes it, unless
+    /// [`UsageSource::defer_outcomes`] permits a delay.
     #[doc(hidden)]
     fn on_outcome(&self, _waker: Waker) {}
 
@@ -69,6 +70,13 @@ pub trait UsageSource: Send + Sync {
     /// reports whether a token that the key's owner node reserved was used.
     #[doc(hidden)]
     fn take_outcomes(&self, _out: &mut Vec<TokenOutcome>) {}
+
+    /// Promises to take the outcomes by the returned time, which is `until` unless a report is due
+    /// earlier. Tokens from a lease then wake the caller only if they cannot wait that long.
+    #[doc(hidden)]
+    fn defer_outcomes(&self, until: Instant) -> Instant {
+        until
+    }
 
     /// The report that renews the lease of a key, unless the lease is unspent or was just reported.
     #[doc(hidden)]
@@ -112,12 +120,22 @@ pub trait LevelSink: Send + Sync {
         None
     }
 
-    /// Returns a handle for the batch of a key, or `None` if `limit` uses no batches on this node.
-    /// A key must not have two handles at a time.
+    /// Lets the workers use the leases of slow limits, or extends that permission.
     #[doc(hidden)]
-    fn batch_handle(&self, _limit: LimitId, _key: KeyHash) -> Option<BatchHandle> {
-        None
-    }
+    fn open_leases(&self, _grant: LeaseGrant) {}
+
+    /// Ends that permission. When this returns, the outcomes of all leased tokens are queued.
+    #[doc(hidden)]
+    fn close_leases(&self) {}
+
+    /// Like [`LevelSink::close_leases`] for one key, until `ttl_secs` have passed or its owner has
+    /// renewed the lease.
+    #[doc(hidden)]
+    fn recall_lease(&self, _now: Instant, _key: (LimitId, KeyHash), _ttl_secs: u32) {}
+
+    /// Applies an owner's response to a report of a slow limit.
+    #[doc(hidden)]
+    fn acknowledge_lease(&self, _now: Instant, _key: (LimitId, KeyHash), _ack: LeaseAck) {}
 
     /// Resizes the lease of a key for the level that its owner has announced. Returns the report
     /// that confirms this, unless the owner needs none.
@@ -271,8 +289,11 @@ pub struct TokenOutcome {
 pub enum TokenUse {
     /// The request was admitted with a reserved token.
     Taken,
-    /// The request was admitted with a token that was reserved in advance.
-    TakenFromBatch,
+    /// The request was admitted from the lease of a slow limit.
+    Leased {
+        /// When to report the tokens.
+        report_at: Instant,
+    },
     /// The request did not use its reserved token.
     Released,
     /// The request was admitted from the local table, because no owner responded. Metered costs
@@ -292,7 +313,7 @@ pub enum TokenUse {
 impl TokenUse {
     /// Whether the tokens count as used.
     pub fn adds_usage(self) -> bool {
-        matches!(self, TokenUse::Taken | TokenUse::TakenFromBatch | TokenUse::Unreserved)
+        matches!(self, TokenUse::Taken | TokenUse::Leased { .. } | TokenUse::Unreserved)
     }
 }
 
@@ -332,6 +353,10 @@ pub struct LimitCatalog {
     pub plans: BTreeMap<LimitId, Arc<[LimitId]>>,
     /// The limits with node scope. Owner tables can still have their usage with cluster scope.
     pub node_limits: BTreeSet<LimitId>,
+    /// The burst of each slow limit or tier that has leases.
+    pub slow_leases: BTreeMap<LimitId, u32>,
+    /// A digest of those limits, their plans and their overrides. It is never 0.
+    pub lease_digest: u64,
 }
 
 /// The properties by which an HTTP limit is recognized after an edit has changed its ID. The

@@ -60,8 +60,10 @@ pub use cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitSpec, NoCluster, UsageReport, UsageSource,
 };
 #[doc(hidden)]
-pub use limiter::cluster::batches::{BatchHandle, OwnerView};
+pub use limiter::cluster::lease_gate::LeaseGrant;
 pub use limiter::cluster::owner_client::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
+#[doc(hidden)]
+pub use limiter::cluster::slow_leases::{LeaseAck, MAX_SLOW_LEASE, slow_lease_size};
 #[doc(hidden)]
 pub use limiter::cluster::{lease_sizes::LeaseSizes, owner_client::TokenTerms};
 pub use limiter::counts::LimitCounts;

@@ -32,7 +32,6 @@ use crate::wire::MAX_DATAGRAM;
 /// A leaving node abandons its handover after this long without progress.
 const HANDOVER_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for which a suspension waits for replies to workers and for unsent usage reports.
-/// It starts once all batches of tokens have been sent back.
 const SUSPEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of datagrams read before other events are handled.
 const MAX_BATCH_SIZE: usize = 64;
@@ -189,8 +188,8 @@ impl<'a> AgentLoop<'a> {
                 LoopEvent::Stream(stream, event) => self.handle_stream_event(stream, event),
                 LoopEvent::Command(None | Some(AgentCommand::Exit)) => return LoopExit::Stopped,
                 LoopEvent::Command(Some(AgentCommand::Suspend(sender))) => {
-                    let returned_at = self.machine.return_batches(time::now());
-                    self.suspending = Some((returned_at + SUSPEND_TIMEOUT, sender));
+                    self.machine.suspend_leases(time::now());
+                    self.suspending = Some((time::now() + SUSPEND_TIMEOUT, sender));
                 }
                 LoopEvent::Command(Some(AgentCommand::Resume(_, resumed))) => {
                     // The agent is still running, so resuming only cancels a pending suspension.

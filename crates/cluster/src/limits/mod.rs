@@ -1,11 +1,9 @@
 //! Cluster-wide rate limits. An owner and a backup track the usage of each key. Optimistic limits
 //! report to them in the background, and exact limits reserve each token before they admit a
-//! request. Leased limits do the former within a lease, and the latter beyond it.
+//! request. Within a lease, a node admits requests first and reports them afterward.
 
 mod announcement;
-mod batch_sizes;
 pub(crate) mod bf16;
-mod busy_keys;
 mod claim;
 pub(crate) mod deferred_wakeup;
 mod links;
@@ -15,6 +13,7 @@ pub(crate) mod owner_client;
 pub mod owner_link;
 pub mod owner_table;
 pub mod owners;
+mod recall_log;
 pub(crate) mod replies;
 pub mod reporters;
 pub mod requests;

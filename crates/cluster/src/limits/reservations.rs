@@ -27,24 +27,13 @@ pub(super) struct Reservation {
     pub(super) granted: u32,
     /// The sequence numbers and grants of earlier claims whose responses the node had not received.
     pub(super) in_flight: Vec<(u32, u32)>,
-    pub(super) batch: Option<ReservedBatch>,
+    /// The tokens include the batch of a 0.6.0 node, which spends them without a query.
+    pub(super) has_batch: bool,
     pub(super) renewed_at: Instant,
     /// The tokens may belong to delayed requests.
     pub(super) is_booking: bool,
     /// The requests will use their tokens, unless their clients leave.
     pub(super) is_certain: bool,
-}
-
-/// The part of a reservation that its holder spends without a query.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ReservedBatch {
-    pub(super) tokens: u32,
-    /// The part of `tokens` that the last claim added.
-    pub(super) granted: u16,
-    pub(super) follows_grants: bool,
-    /// This node is the backup, and the key's current owner has the same reservation.
-    pub(super) is_copy: bool,
-    pub(super) recalled_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -58,16 +47,6 @@ pub(super) struct Reservations {
 }
 
 impl Reservation {
-    /// The tokens that are not part of a batch.
-    pub(super) fn request_tokens(&self) -> u32 {
-        self.tokens.saturating_sub(self.batch.map_or(0, |batch| batch.tokens))
-    }
-
-    /// The tokens that the repeated claim `seq` may add to its batch, or `None` if that has ended.
-    pub(super) fn added_to_batch(&self, seq: u32) -> Option<u16> {
-        self.batch.map(|batch| if seq == self.seq { batch.granted } else { 0 })
-    }
-
     /// The grants that were on their way to the holder when it sent claim `seq` with `holdings`.
     pub(super) fn grants_in_flight(&self, seq: u32, holdings: Holdings) -> Vec<(u32, u32)> {
         if holdings.in_flight == 0 {
@@ -143,32 +122,6 @@ impl Reservations {
         if let Some(reservation) = self.get(key, holder) {
             self.finish(now, key, holder, reservation.seq);
         }
-    }
-
-    /// Marks the batches of `key` as recalled. Returns the holder and the last claim of each batch
-    /// that has not been recalled within `interval`.
-    pub(super) fn recall(
-        &mut self,
-        now: Instant,
-        key: LimitedKey,
-        interval: Duration,
-    ) -> Vec<(Actor, u32)> {
-        let mut recalled = Vec::new();
-        for (holder, reservation) in self.active.get_mut(&key).into_iter().flatten() {
-            if let Some(batch) = &mut reservation.batch
-                && batch.recalled_at.is_none_or(|at| now >= at + interval)
-            {
-                batch.recalled_at = Some(now);
-                recalled.push((*holder, reservation.seq));
-            }
-        }
-        recalled
-    }
-
-    /// Records that keys may have new owners, which lack the batches that this node has copies of.
-    pub(super) fn promote_copies(&mut self) {
-        let batches = self.active.values_mut().flatten().flat_map(|(_, held)| &mut held.batch);
-        batches.for_each(|batch| batch.is_copy = false);
     }
 
     /// Ends the reservation of the tokens that a report with the cumulative `total` has counted
@@ -249,7 +202,7 @@ mod tests {
             tokens: 2,
             granted: 2,
             in_flight: Vec::new(),
-            batch: None,
+            has_batch: false,
             renewed_at: now,
             is_booking: false,
             is_certain: false,

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tidegate_limits::limiter::meter::Meter;
 
-use super::batch_sizes::max_batch;
 use crate::wire::usage::{ClaimRow, GrantRow};
 
 /// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
@@ -22,8 +21,7 @@ pub(super) struct Supply<'a> {
     /// The reserved tokens, including the claim's grant, whose requests no other limit can reject.
     /// A single node would have admitted those requests already.
     pub(super) certain: f64,
-    /// The part of `level` that is in batches. It never justifies a rejection, because it can be recalled.
-    pub(super) batched: f64,
+
     /// The part of `level` that nodes may spend from their leases.
     pub(super) leased: f64,
     pub(super) window_left: Duration,
@@ -36,22 +34,7 @@ impl Supply<'_> {
     pub(super) fn grantable(&self, claim: &ClaimRow) -> u32 {
         // The time of a booking is known only when all leases have ended.
         let extra = if self.leased > 0.0 { -self.leased } else { self.bookable(claim) };
-        ((self.level - self.reserved - self.batched + extra + ROUNDING_TOLERANCE) as u32)
-            .min(claim.wanted)
-    }
-
-    /// How many tokens can be added to the batch of a claim that has got `granted` tokens for its
-    /// requests. Returns `None` if too few tokens are free for a batch on each of the `nodes`.
-    pub(super) fn batch_grantable(
-        &self,
-        claim: &ClaimRow,
-        granted: u32,
-        nodes: usize,
-    ) -> Option<u16> {
-        let held = claim.holdings.batch;
-        let free = self.level - self.reserved - self.batched - self.leased - f64::from(granted);
-        let max_size = max_batch(self.meter, free + f64::from(held), nodes);
-        (max_size > 0).then(|| max_size.saturating_sub(held).min(claim.holdings.batch_wanted))
+        ((self.level - self.reserved + extra + ROUNDING_TOLERANCE) as u32).min(claim.wanted)
     }
 
     /// The response to a claim that has got `granted` tokens. Without `may_reject`, the requester
@@ -61,7 +44,7 @@ impl Supply<'_> {
         if self.is_metered {
             // Holds last too long to wait for, but they are not usage.
             let used = (self.meter.burst() - self.level) as f32;
-            return GrantRow { granted, used, retry: is_short && !may_reject, batch: None };
+            return GrantRow { granted, used, retry: is_short && !may_reject, renews_lease: false };
         }
         let left = self.level - self.counted_as_used(claim, self.reserved + f64::from(granted));
         let is_rejected = may_reject && left + self.bookable(claim) + ROUNDING_TOLERANCE < 1.0;
@@ -70,7 +53,7 @@ impl Supply<'_> {
             granted,
             used: (self.meter.burst() - level) as f32,
             retry: is_short && !is_rejected,
-            batch: None,
+            renews_lease: false,
         }
     }
 

@@ -430,6 +430,7 @@ impl GossipMachine {
             owned_keys: owned_keys as u64,
             owner_untracked: self.limit_sync.tables().untracked(),
             owner_failovers: self.limit_sync.totals().failovers,
+            has_open_leases: self.limit_sync.has_open_leases(),
             reports: self.limit_sync.totals().reported,
             reports_resent: self.limit_sync.totals().resent,
             owner_rtt: self.limit_sync.rtt(),

@@ -235,7 +235,13 @@ impl GossipMachine {
             // A node that has left must not acknowledge usage, because it cannot pass it on.
             Record::Usage(_) if self.has_left => {}
             Record::Usage(message) => {
-                self.limit_sync.receive_usage(now, peer.actor, message, &*self.deps.levels);
+                self.limit_sync.receive_usage(
+                    now,
+                    peer.actor,
+                    message,
+                    &*self.deps.usage,
+                    &*self.deps.levels,
+                );
             }
             Record::LowKeys(low_keys) => {
                 self.limit_sync.receive_low_keys(now, peer.actor, &low_keys, &*self.deps.levels);

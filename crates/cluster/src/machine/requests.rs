@@ -12,7 +12,7 @@ use crate::limits::usage_file::UsageFileError;
 
 impl GossipMachine {
     /// Returns the tokens used by each of `keys` according to this node's owner tables. With
-    /// `reset`, their buckets are refilled afterward. This node also returns its batches of the keys,
+    /// `reset`, their buckets are refilled afterward. This node also reports its leases of the keys,
     /// so that the owners soon have all of its usage.
     pub fn key_usage(
         &mut self,
@@ -20,8 +20,8 @@ impl GossipMachine {
         keys: &[(LimitId, KeyHash)],
         reset: bool,
     ) -> Vec<f64> {
-        let levels = &*self.deps.levels;
-        keys.iter().for_each(|key| self.limit_sync.return_batch(now, *key, levels));
+        let (usage, levels) = (&*self.deps.usage, &*self.deps.levels);
+        keys.iter().for_each(|key| self.limit_sync.report_leases(now, *key, usage, levels));
         keys.iter().for_each(|key| self.limit_sync.tables_mut().merge_siblings(now, *key, levels));
         let used = keys
             .iter()
@@ -38,10 +38,10 @@ impl GossipMachine {
         keys.iter().for_each(|key| self.limit_sync.reset(now, id, *key, &*self.deps.levels));
     }
 
-    /// Starts to return all batches, which [`GossipMachine::limits_synced`] waits for. Returns when
-    /// the last of them is due.
-    pub fn return_batches(&mut self, now: Instant) -> Instant {
-        self.limit_sync.return_batches(now)
+    /// Stops using the leases of slow limits, and starts to report their tokens.
+    /// [`GossipMachine::limits_synced`] waits for those reports.
+    pub fn suspend_leases(&mut self, now: Instant) {
+        self.limit_sync.suspend_leases(now, &*self.deps.usage, &*self.deps.levels);
     }
 
     /// Prepares the owner tables for a snapshot from which another process continues.

@@ -91,6 +91,9 @@ fn collect_rate_limits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     out.counter("tidegate_limit_books_untracked_total", help, &[], metrics.owner_untracked);
     let help = "Times that this node switched to a backup because an owner did not respond.";
     out.counter("tidegate_limit_failovers_total", help, &[], metrics.owner_failovers);
+    let help =
+        "1 while slow limits decide from leases, and 0 while every request queries an owner.";
+    out.gauge("tidegate_limit_leases_active", help, &[], f64::from(metrics.has_open_leases));
     let help = "Usage reports sent to owners and backups.";
     out.counter("tidegate_limit_reports_total", help, &[], metrics.reports);
     let help = "Usage reports resent because no reply arrived.";

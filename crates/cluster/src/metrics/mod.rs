@@ -77,6 +77,8 @@ pub struct ClusterMetrics {
     pub owner_untracked: u64,
     /// Times that a backup took over because an owner did not respond.
     pub owner_failovers: u64,
+    /// Whether requests currently use the leases of slow limits.
+    pub has_open_leases: bool,
     /// Usage reports sent to owners and backups.
     pub reports: u64,
     /// Usage reports resent because no reply arrived.

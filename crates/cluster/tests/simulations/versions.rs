@@ -117,8 +117,8 @@ fn as_future(kind: Kind, payload: &[u8]) -> Vec<u8> {
 const EXTRA_BYTES: &[u8] = b"more";
 /// A record type that only the future version knows.
 const UNKNOWN_RECORD_TYPE: u8 = 250;
-/// The types of the records whose last fields are omitted if false or empty: `Usage` (`recent`, `terms`
-/// and `batches`), `PermitReport` (`queues`), `PermitGrants` (`rivals`) and `Purges` (`is_soft`).
+/// The types of the records whose last fields are omitted if false or empty: `Usage` (`recent` and
+/// later), `PermitReport` (`queues`), `PermitGrants` (`rivals`) and `Purges` (`is_soft`).
 const TYPES_WITH_OMITTED_FIELD: [u8; 4] = [26, 60, 61, 92];
 
 /// Rewrites records as a future version would send them: prepends a record of an unknown type, and
@@ -129,7 +129,7 @@ fn future_records(payload: &[u8]) -> Vec<u8> {
     for (record_type, body) in split_records(payload).unwrap_or_default() {
         // A version that appends a field must also write the omitted fields before it.
         let omitted: &[u8] =
-            if TYPES_WITH_OMITTED_FIELD.contains(&record_type) { &[0, 0, 0] } else { &[] };
+            if TYPES_WITH_OMITTED_FIELD.contains(&record_type) { &[0, 0, 0, 0] } else { &[] };
         put_record(&mut out, record_type, &[body, omitted, EXTRA_BYTES].concat());
     }
     out

@@ -46,6 +46,12 @@ impl EvictedKeys {
         self.classes.iter_mut().flatten().find(|keys| keys.contains_key(&key))?.remove(&key)
     }
 
+    /// The remembered keys, in no particular order.
+    #[doc(hidden)]
+    pub fn keys(&self) -> impl Iterator<Item = u64> {
+        self.classes.iter().flatten().flat_map(HashMap::keys).copied()
+    }
+
     /// Memory usage in bytes.
     pub fn bytes(&self) -> usize {
         let slots: usize = self.classes.iter().flatten().map(HashMap::capacity).sum();

@@ -85,7 +85,7 @@ impl Limiter {
         shard.take_evicted(key);
         let Some(entry) = shard.find(location, key) else { return };
         (entry.slot.used, entry.slot.local_usage) = (full, BucketState::default());
-        entry.reports.rejected_at = 0;
+        entry.reports.forget_reply();
         entry.reports.set_remote_rate(0.0);
         entry.slot.mark_reported(wrapping_millis(now));
     }

@@ -35,7 +35,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use cluster::batches::Batches;
 use cluster::exact::ExactChannel;
 use cluster::owner_client::{OwnerClient, OwnerReply, OwnerRequest};
 use cluster::rate_share::FULL_RATE;
@@ -130,6 +129,9 @@ pub struct Limiter {
     rate_share: AtomicU32,
     /// Set for limits with cluster scope.
     exact: OnceLock<Arc<ExactChannel>>,
+    /// [`LimitCatalog::lease_digest`](crate::cluster_api::LimitCatalog::lease_digest) of the last load
+    /// that included this limiter, or 0 if it has no slow leases.
+    lease_digest: AtomicU64,
     /// Set for the limits of HTTP rules and routes.
     alternate_ids: OnceLock<AlternateIds>,
     queue: Queue,
@@ -187,7 +189,6 @@ struct LimiterState {
     /// Until when, in ticks, the limit is reported as having a full table.
     full_until: AtomicU64,
     bookings: Bookings,
-    batches: Batches,
     waiting_lines: WaitingLines,
     /// Recently rejected clients.
     refusals: Refusals,
@@ -239,7 +240,6 @@ impl Limiter {
             counts: Arc::default(),
             full_until: AtomicU64::new(0),
             bookings: Bookings::default(),
-            batches: Batches::default(),
             waiting_lines: WaitingLines::default(),
             refusals: Refusals::default(),
             charges: AtomicU64::new(0),
@@ -355,6 +355,7 @@ impl Limiter {
             nodes: AtomicU32::new(1),
             rate_share: AtomicU32::new(FULL_RATE),
             exact: OnceLock::new(),
+            lease_digest: AtomicU64::new(0),
             alternate_ids: OnceLock::new(),
             queue: Queue::new(queue_size),
             counts_logins: false,

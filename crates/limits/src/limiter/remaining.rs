@@ -20,8 +20,7 @@ pub(crate) struct Remaining {
 }
 
 impl Limiter {
-    /// The remaining quota of `key` according to the local table. It omits the batches of other
-    /// nodes, which may be spent already.
+    /// The remaining quota of `key` according to the local table.
     pub(crate) fn remaining(&self, key: TableKey, now: Instant) -> Remaining {
         let (now, table) = (self.ticks(now), &self.state.table);
         let location = table.locate(key);
@@ -29,9 +28,8 @@ impl Limiter {
         let meter = *shard.meter();
         let used =
             shard.find(location, key).map_or_else(|| meter.full(now), |entry| entry.slot.used);
-        let elsewhere = self.state.batches.get(key).map_or(0, |batch| batch.reserved_elsewhere);
         drop(shard);
-        let tokens = meter.tokens_left(used, now).saturating_sub(elsewhere.into());
+        let tokens = meter.tokens_left(used, now);
         let rejects_all = self.active_meter(&meter).is_none();
         Remaining {
             quota: meter.tokens_left(meter.full(now), now),

@@ -17,6 +17,13 @@ pub(crate) struct TierIndex {
 }
 
 impl TierIndex {
+    /// The keys with an override that are not exempt, each with its tier.
+    pub(super) fn overrides(&self) -> impl Iterator<Item = (KeyHash, LimitId)> {
+        self.keys
+            .iter()
+            .filter_map(|(key, index)| Some((KeyHash(*key), self.ids[(*index)? as usize])))
+    }
+
     /// Returns the ID of the tier that counts `key`, or `None` if it has no override or is exempt.
     pub(super) fn tier_of(&self, key: KeyHash) -> Option<LimitId> {
         Some(self.ids[(*self.keys.get(&key.0)?)? as usize])

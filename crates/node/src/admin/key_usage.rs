@@ -63,7 +63,7 @@ impl LimitKeys {
         for chunk in buckets.chunks(BUCKETS_PER_QUERY) {
             let buckets = || chunk.iter().map(|bucket| bucket.id).collect();
             if !reset && self.cluster.is_some() {
-                // The query makes each node report the tokens that it has spent from a batch.
+                // The query makes each node report the tokens that it has spent from its lease.
                 self.query_usage(buckets(), false, None).await;
             }
             let mut responses = self.query_usage(buckets(), reset, None).await;

@@ -2,7 +2,7 @@
 
 use std::io::{BufReader, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::upgrade::{UpgradableNode, stop_together};
 pub(super) const ALL_NODES: [usize; 3] = [0, 1, 2];
 /// With this many keys, a given node almost always owns one of them.
 pub(super) const KEY_COUNT: usize = 9;
-/// After this time, nodes have returned their unused tokens and forgotten their rejections.
+/// After this time, nodes have reported their leases and forgotten their rejections.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 pub(super) struct BusyCluster {
@@ -88,7 +88,21 @@ rules:
         nodes.map(|node| node.metric("tidegate_asks_total", &[]).expect("metrics") as usize).sum()
     }
 
-    /// Upgrades a node to its own binary. Meanwhile, each key sends up to `max_requests` to each
+    /// Waits until all nodes decide from their leases.
+    pub(super) fn wait_for_leases(&self) {
+        for node in &self.cluster.nodes {
+            wait_until("the node uses leases", DEFAULT_TIMEOUT, || {
+                (node.metric("tidegate_limit_leases_active", &[])? == 1.0).then_some(())
+            });
+        }
+    }
+
+    /// Replaces the binary of `node` for its next upgrade.
+    pub(super) fn install(&self, node: usize, program: &Path) {
+        self.cluster.nodes[node].install(program);
+    }
+
+    /// Upgrades a node to its installed binary. Meanwhile, each key sends up to `max_requests` to each
     /// node, which must all be admitted.
     pub(super) fn upgrade_under_load(&mut self, node: usize, max_requests: usize) {
         let TestCluster { nodes, web, .. } = &self.cluster;

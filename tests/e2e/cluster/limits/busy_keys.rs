@@ -1,14 +1,13 @@
-//! Slow limits with the default `consistency`, whose busy keys reserve tokens in batches.
+//! Slow limits with the default `consistency`, whose requests spend the lease of their node.
 
 use std::thread;
-
-use tidegate_test_support::wait::poll_for;
+use std::time::Duration;
 
 use super::busy_cluster::{ALL_NODES, BusyCluster, KEY_COUNT, SETTLE_TIME};
 use super::scenarios::QUOTA;
 use super::testbed::{REQUIREMENTS, Testbed};
-use crate::harness::node::DEFAULT_TIMEOUT;
-use crate::harness::{Requirement, acquire_permit, binary, paced, report};
+
+use crate::harness::{Requirement, acquire_permit, binary, report};
 
 #[test]
 #[ignore = "release: variant that runs alone; starts processes"]
@@ -16,24 +15,18 @@ fn busy_keys_rarely_query_and_get_their_quota_across_an_upgrade_and_a_full_resta
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     let quota = 3000;
     let mut cluster = BusyCluster::with_quota(&[binary(), binary(), binary()], quota);
+    cluster.wait_for_leases();
     let query_share = lowest_query_share(&mut cluster, quota / 2);
 
-    // Traffic directly precedes both events, so the nodes have batches and unreported usage.
+    // Traffic directly precedes both events, so the nodes have unreported usage.
     cluster.upgrade_under_load(0, 200);
     cluster.send_within_quota(&ALL_NODES, 50);
     cluster.restart_all();
 
-    // A busy host can stall a node, which withholds that node's batch from its peers for a while.
-    // The last tokens may therefore take several attempts.
-    let uncontested = quota * 85 / 100 - cluster.admitted[0];
-    cluster.send_within_quota(&ALL_NODES, uncontested / ALL_NODES.len());
-    let exhaust = paced(|| {
-        cluster.send(&ALL_NODES, 50);
-        cluster.admitted.iter().all(|admitted| *admitted >= quota).then_some(())
-    });
-    assert!(poll_for(DEFAULT_TIMEOUT, exhaust).is_some(), "{:?} of {quota}", cluster.admitted);
+    let remaining = quota - cluster.admitted[0];
+    cluster.send(&ALL_NODES, remaining / ALL_NODES.len() + 10);
     cluster.assert_exhausted(quota);
-    assert!(query_share < 0.5, "{:.0}% of the requests queried an owner", 100.0 * query_share);
+    assert!(query_share < 0.05, "{:.0}% of the requests queried an owner", 100.0 * query_share);
 }
 
 #[test]
@@ -42,7 +35,10 @@ fn killed_node_costs_busy_keys_no_more_than_the_failure_bounds() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
     for quota in [200, 3000] {
         let mut cluster = BusyCluster::with_quota(&[binary(), binary(), binary()], quota);
+        cluster.wait_for_leases();
         cluster.send_within_quota(&ALL_NODES, quota / 8);
+        // A crash can lose the tokens of the last few milliseconds.
+        thread::sleep(Duration::from_millis(20));
         cluster.kill(2);
         cluster.send_within_quota(&[0, 1], quota / 8);
         cluster.respawn(&[2]);
@@ -66,7 +62,7 @@ fn healed_partition_sums_the_usage_of_a_busy_key() {
 }
 
 /// Spends `tokens` of each key in several rounds, and returns the lowest share of a round's requests
-/// that queried an owner. Other rounds can be worse while batches grow, or if the host stalls.
+/// that queried an owner. Other rounds can be worse if the host stalls.
 fn lowest_query_share(cluster: &mut BusyCluster, tokens: usize) -> f64 {
     const ROUNDS: usize = 5;
     let count = tokens / ROUNDS / ALL_NODES.len();

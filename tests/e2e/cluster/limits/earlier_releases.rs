@@ -8,6 +8,8 @@ use super::busy_cluster::{ALL_NODES, BusyCluster};
 use crate::earlier_releases::release_binary;
 use crate::harness::{Requirement, acquire_permit, binary, report};
 
+/// Version 0.6.0, whose busy keys reserve batches of tokens in advance.
+const RELEASE_WITH_BATCHES: &str = "2ea8b70d";
 /// Version 0.5.0, which queries the owner for every request of a slow limit.
 const RELEASE_WITHOUT_BATCHES: &str = "c7d1437b";
 /// Version 0.4.0, whose fast limits are optimistic.
@@ -16,15 +18,45 @@ const REQUIREMENTS: [Requirement; 2] = [Requirement::EarlierReleases, Requiremen
 
 #[test]
 #[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
-fn busy_keys_get_exactly_their_quota_beside_a_release_without_batches() {
+fn busy_keys_get_exactly_their_quota_beside_an_earlier_release() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let quota = 1200;
-    for programs in mixed_clusters(RELEASE_WITHOUT_BATCHES) {
+    for programs in
+        [RELEASE_WITH_BATCHES, RELEASE_WITHOUT_BATCHES].into_iter().flat_map(mixed_clusters)
+    {
         for last_nodes in [&ALL_NODES[..], &[0], &[2]] {
             println!("{programs:?}, ending on the nodes {last_nodes:?}");
             let mut cluster = BusyCluster::with_quota(&programs, quota);
             cluster.send_within_quota(&ALL_NODES, quota / 2 / ALL_NODES.len());
             cluster.send_within_quota(last_nodes, quota / 2 / last_nodes.len());
+            cluster.assert_exhausted(quota);
+        }
+    }
+}
+
+#[test]
+#[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
+fn quota_is_exact_across_a_rolling_upgrade_from_batches_and_back() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let (quota, earlier) = (3000, release_binary(RELEASE_WITH_BATCHES));
+    let mut cluster = BusyCluster::with_quota(&[(); 3].map(|()| earlier.clone()), quota);
+    for program in [binary(), earlier.clone()] {
+        for node in ALL_NODES {
+            cluster.send_within_quota(&ALL_NODES, 50);
+            cluster.install(node, &program);
+            cluster.upgrade_under_load(node, 50);
+        }
+        if program != earlier {
+            cluster.wait_for_leases();
+        }
+    }
+    cluster.send(&ALL_NODES, quota / ALL_NODES.len());
+    cluster.assert_exhausted(quota);
+
+    for program in [binary(), earlier.clone()] {
+        for node in ALL_NODES {
+            cluster.install(node, &program);
+            cluster.upgrade_under_load(node, 0);
             cluster.assert_exhausted(quota);
         }
     }

@@ -139,6 +139,7 @@ fn reset_batch() -> Vec<u8> {
         recent: vec![1],
         terms: vec![usage::ClaimTerms { max_delay_ms: 1000, refunded: 1 }],
         batches: None,
+        renewals: None,
     };
     Record::Usage(message).to_bytes()
 }

@@ -36,7 +36,7 @@ pub(super) fn quick_rows() -> Vec<Row> {
             "rate_limit",
             "limit: 5000, window: 30d, headers: true, consistency: strict",
         ),
-        // By default, the headers of a larger quota would omit the batches of this busy client.
+        // By default, the headers of a larger quota would lag behind this busy client.
         Row::new(
             Countdown { quota: 50 },
             Route,

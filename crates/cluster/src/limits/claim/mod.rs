@@ -1,16 +1,15 @@
 //! This node's pending exchange with the owners of one key of an exact limit.
 //!
 //! A claim exists while requests wait for tokens, hold tokens, or have been admitted without both
-//! owners knowing, and while the key has a batch. Each message carries the claim's complete state, so
-//! it can be repeated or sent to another node without counting anything twice.
+//! owners knowing. Each message carries the claim's complete state, so it can be repeated or sent to
+//! another node without counting anything twice.
 //!
 //! An owner grants single tokens, so it may grant only part of a request's cost. Such a part is
 //! released with the next message, because two nodes that kept their parts would block each other.
 //! That message requests no tokens, so its response shows how many are really used. The request is
 //! rejected if too few are left, and tries again otherwise.
 
-mod batch;
-mod batching;
+mod lease;
 mod replica;
 mod rows;
 
@@ -19,12 +18,10 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
-use tidegate_limits::{BatchHandle, OwnerReply, TokenTerms, UsageReport};
+use tidegate_limits::{OwnerReply, TokenTerms, UsageReport};
 
-use self::batch::Batch;
-pub(super) use self::batch::{BatchTerms, Refill};
-pub(super) use self::replica::InFlight;
-use self::replica::{Replica, RowId};
+use self::lease::SpentLease;
+use self::replica::{InFlight, Replica, RowId};
 pub(super) use self::rows::{RowContext, Targets};
 use super::message_queue::Urgency;
 use super::requests::RequestId;
@@ -83,13 +80,7 @@ pub(super) struct Claim {
     /// When a row that has been held back can be sent.
     paced_until: Option<Instant>,
     last_row: RowId,
-    batch: Option<Box<Batch>>,
-    /// Set while this node has a batch, or its response headers must omit those of other nodes.
-    pub(super) handle: Option<BatchHandle>,
-    /// The newest row to which the grantor has responded.
-    last_viewed_row: RowId,
-    /// The claim is kept until then for its `handle`.
-    view_expires_at: Option<Instant>,
+    lease: SpentLease,
 }
 
 impl Claim {
@@ -112,10 +103,7 @@ impl Claim {
             urgency: Urgency::Deferrable,
             paced_until: None,
             last_row: RowId::default(),
-            batch: None,
-            handle: None,
-            last_viewed_row: RowId::default(),
-            view_expires_at: None,
+            lease: SpentLease::default(),
         }
     }
 
@@ -127,16 +115,13 @@ impl Claim {
         report: UsageReport,
     ) {
         // While tokens are held, the total may include an admission whose outcome is still queued.
-        if self.held.is_empty() && self.batch.is_none() && self.replicated == self.admitted {
+        if self.held.is_empty() && self.replicated == self.admitted {
             self.report = report;
         }
         self.report.level = report.level;
         // A part of a larger cost can be released.
         self.is_certain &= terms.is_certain && terms.cost == 1;
         self.waiting.push_back(Waiter { id, terms, since: now, row: None });
-        if let Some(batch) = &mut self.batch {
-            batch.record_demand(now, terms.cost);
-        }
     }
 
     /// Moves the claim to the limit's new ID after a reload. The new ID selects other owners, so
@@ -153,10 +138,10 @@ impl Claim {
     }
 
     /// Records whether a request was admitted or released its token.
-    pub(super) fn record_outcome(&mut self, now: Instant, outcome: TokenOutcome) {
+    pub(super) fn record_outcome(&mut self, outcome: TokenOutcome) {
         let was_granted = match outcome.token {
             TokenUse::Taken | TokenUse::Released => true,
-            TokenUse::Unreserved | TokenUse::TakenFromBatch => false,
+            TokenUse::Unreserved | TokenUse::Leased { .. } => false,
             TokenUse::HoldStarted { was_granted } => {
                 self.unsettled += u64::from(outcome.cost);
                 was_granted
@@ -184,10 +169,8 @@ impl Claim {
                 self.report = outcome.report;
             }
         }
-        if outcome.token == TokenUse::TakenFromBatch
-            && let Some(batch) = &mut self.batch
-        {
-            return batch.record_spent(now, outcome.cost);
+        if let TokenUse::Leased { report_at } = outcome.token {
+            return self.record_leased(report_at);
         }
         if outcome.token.adds_usage() {
             self.mark_outdated();
@@ -207,18 +190,10 @@ impl Claim {
     /// Whether all requests are decided, and the owners have all usage. Holds do not matter, because
     /// they can last for minutes and contain no usage.
     pub(super) fn is_reported(&self) -> bool {
-        let has_only_holds = self.unsettled > 0
+        self.unsettled > 0
             && self.waiting.is_empty()
             && self.held.is_empty()
-            && self.unreplicated() == 0;
-        let has_only_view =
-            self.view_expires_at.is_some() && self.batch.is_none() && !self.is_exchanging();
-        has_only_holds || has_only_view
-    }
-
-    /// Whether `node` receives the rows of this claim.
-    pub(super) fn has_replica(&self, node: Actor) -> bool {
-        self.replicas.iter().any(|replica| replica.node == node)
+            && self.unreplicated() == 0
     }
 
     /// Drops tokens and requests that have timed out, and returns those requests.
@@ -252,7 +227,6 @@ impl Claim {
             return;
         };
         self.waiting.iter_mut().for_each(|waiter| _ = waiter.row.take_if(|row| *row == sent.id));
-        self.return_batch_by(sent.sent_at);
     }
 
     /// Records the response of `node` to request `seq`. Returns its row, unless that is obsolete.
@@ -329,8 +303,7 @@ impl Claim {
             self.is_exchanging().then(|| now + RENEW_INTERVAL),
             must_retry.then_some(self.retry_at),
             self.paced_until,
-            self.batch.as_ref().map(|batch| batch.next_deadline()),
-            self.view_expires_at.filter(|at| *at > now),
+            self.report_at(),
         ];
         deadlines.into_iter().flatten().min()
     }

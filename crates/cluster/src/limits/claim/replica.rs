@@ -30,8 +30,7 @@ pub(super) struct Replica {
     pub(super) is_outdated: bool,
     /// When the last row was sent.
     pub(super) updated_at: Instant,
-    /// The node has been sent a batch, and has not acknowledged its end.
-    has_batch: bool,
+
     last_row: RowId,
     /// Oldest first.
     in_flight: Vec<InFlight>,
@@ -42,7 +41,7 @@ pub(in crate::limits) struct InFlight {
     pub(super) id: RowId,
     /// `None` until the row has been put in a request.
     pub(super) seq: Option<u32>,
-    pub(in crate::limits) sent_at: Instant,
+    pub(super) sent_at: Instant,
     pub(super) admitted: u64,
     pub(super) refunded: u32,
     pub(in crate::limits) row: ClaimRow,
@@ -58,7 +57,7 @@ impl Replica {
             reserved: 0,
             is_outdated,
             updated_at: now,
-            has_batch: false,
+
             last_row: RowId::default(),
             in_flight: Vec::with_capacity(1),
         }
@@ -75,7 +74,7 @@ impl Replica {
 
     /// Whether the node may have a reservation that only a further row can end.
     pub(super) fn may_reserve(&self) -> bool {
-        self.reserved > 0 || self.has_batch || self.in_flight.iter().any(|sent| sent.row.wanted > 0)
+        self.reserved > 0 || self.in_flight.iter().any(|sent| sent.row.wanted > 0)
     }
 
     pub(super) fn has_in_flight(&self, row: RowId) -> bool {
@@ -107,7 +106,7 @@ impl Replica {
         self.is_outdated = false;
         self.updated_at = sent.sent_at;
         self.last_row = sent.id;
-        self.has_batch |= sent.row.holdings.has_batch();
+
         self.in_flight.push(sent);
     }
 
@@ -124,7 +123,7 @@ impl Replica {
         self.admitted = self.admitted.max(sent.admitted);
         self.refunded = self.refunded.max(sent.refunded);
         self.reserved = self.reserved.saturating_add(granted.min(sent.row.wanted));
-        self.has_batch &= sent.id != self.last_row || sent.row.holdings.has_batch();
+
         // A later row may have reserved the tokens that were denied.
         self.is_outdated |= granted < sent.row.wanted && sent.id != self.last_row;
         Some(sent)

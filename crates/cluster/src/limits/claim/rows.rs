@@ -7,7 +7,7 @@ use tidegate_base::common::Actor;
 use super::replica::{InFlight, Replica};
 use super::{Claim, RENEW_INTERVAL};
 use crate::limits::message_queue::Urgency;
-use crate::wire::usage::{ClaimRow, ClaimTerms, Holdings};
+use crate::wire::usage::{ClaimRow, ClaimTerms};
 
 /// A request that has waited this long makes the chosen node decide, even if nodes still disagree
 /// about who owns the key.
@@ -46,11 +46,6 @@ pub(in crate::limits) struct RowContext {
 }
 
 impl Targets {
-    /// Whether the owner grants the tokens, and a backup can record a batch.
-    pub(in crate::limits) fn allow_batch(&self) -> bool {
-        !self.failover && self.owners.iter().all(Option::is_some)
-    }
-
     fn nodes(&self) -> impl Iterator<Item = Actor> {
         [self.grantor].into_iter().chain(self.owners).flatten()
     }
@@ -67,7 +62,7 @@ impl Claim {
         is_responsive: impl Fn(Actor) -> bool,
         mut send: impl FnMut(Actor, ClaimRow, Urgency),
     ) {
-        self.advance_batch(now, &context.targets);
+        self.include_leased_tokens();
         self.update_replicas(now, &context.targets, is_responsive);
         // After a partial grant, one message (the probe) releases that part and requests nothing,
         // so that two nodes do not block each other with their parts.
@@ -114,7 +109,7 @@ impl Claim {
         if !(has_changed || (needs_exchange && replica.is_idle())) {
             return None;
         }
-        let holdings = replica.holdings();
+        let mut holdings = replica.holdings();
         if holdings.in_flight > 0 && !context.allows_concurrent_rows {
             return None;
         }
@@ -125,7 +120,7 @@ impl Claim {
         }
 
         self.last_row.0 += 1;
-        let mut holdings = self.add_batch(now, holdings, is_grantor);
+
         holdings.is_certain = self.is_certain && is_grantor && context.round_trip >= DISTANT;
         if wanted > 0 {
             self.waiting.iter_mut().for_each(|waiter| _ = waiter.row.get_or_insert(self.last_row));
@@ -139,7 +134,7 @@ impl Claim {
             unacked: (self.admitted - replica.admitted) as u32,
             recent: self.report.recent.min(self.report.tenure),
             cached: context.cached,
-            held: held.saturating_add(holdings.in_flight).saturating_add(holdings.batch.into()),
+            held: held.saturating_add(holdings.in_flight),
             wanted,
             force: targets.failover || is_overdue,
             forward,
@@ -182,22 +177,6 @@ impl Claim {
         if replica.reserved > 0 && self.max_delay.is_zero() { held } else { 0 }
     }
 
-    /// Adds the batch to the `holdings` of a new row.
-    fn add_batch(&mut self, now: Instant, mut holdings: Holdings, is_grantor: bool) -> Holdings {
-        let Some(batch) = &mut self.batch else { return holdings };
-        holdings.batch = batch.reserved();
-        holdings.follows_grants =
-            self.handle.as_ref().is_some_and(|handle| handle.advertises_quota());
-        if is_grantor {
-            holdings.batch_wanted = batch.request_tokens(now, self.last_row);
-            if batch.take_report(now, true) || holdings.batch_wanted > 0 {
-                // The grantor is the first replica, so the backup gets its row in the same pass.
-                self.mark_outdated();
-            }
-        }
-        holdings
-    }
-
     fn urgency_of(&self, row: &ClaimRow, context: &RowContext) -> Urgency {
         let is_at_risk = context.max_unreported.is_some_and(|max| row.unacked > max.into());
         if row.is_report() && !is_at_risk { self.urgency } else { Urgency::Immediate }
@@ -211,7 +190,6 @@ impl Claim {
         targets: &Targets,
         is_responsive: impl Fn(Actor) -> bool,
     ) {
-        let has_batch = self.batch.is_some();
         self.replicas.retain(|replica| {
             let is_needed =
                 replica.may_reserve() || targets.nodes().any(|node| node == replica.node);
@@ -225,7 +203,7 @@ impl Claim {
         });
         for node in targets.nodes() {
             if self.replicas.iter().all(|replica| replica.node != node) {
-                let is_outdated = has_batch || self.replicated < self.admitted || self.refunded > 0;
+                let is_outdated = self.replicated < self.admitted || self.refunded > 0;
                 self.replicas.push(Replica::new(now, node, self.replicated, is_outdated));
             }
         }

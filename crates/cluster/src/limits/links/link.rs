@@ -11,7 +11,7 @@ use crate::route::{MIN_RETRANSMIT, Route};
 use crate::wire::usage::Request;
 
 /// Minimum silence before a peer is unresponsive. It allows about 15 attempts on two routes.
-pub(in crate::limits) const MIN_TIMEOUT: Duration = Duration::from_millis(150);
+const MIN_TIMEOUT: Duration = Duration::from_millis(150);
 /// Maximum silence before a peer is unresponsive. It leaves a request time to reach the backup.
 const MAX_TIMEOUT: Duration = Duration::from_millis(1200);
 /// Timeout for a peer that has never responded, whose round-trip time is therefore unknown.
@@ -39,7 +39,9 @@ pub(super) struct Link {
     /// A message from the peer had an extension.
     pub(super) supports_extension: bool,
     /// A message from the peer had the field `batches`.
-    pub(super) supports_batches: bool,
+    pub(super) supports_concurrent_claims: bool,
+    /// Whether a status message from the peer had the field `renewals`. `None` before the first one.
+    pub(super) supports_recalls: Option<bool>,
     /// Any datagram has arrived directly from the peer.
     pub(super) has_gossiped: bool,
     pub(super) unresponsive: bool,

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
 
+pub(super) use self::link::ProtocolSupport;
 use self::link::{INITIAL_TIMEOUT, Link, PendingRequest};
-pub(super) use self::link::{MIN_TIMEOUT, ProtocolSupport};
 use super::LimitedKey;
 use super::message_queue::{MAX_DELAY, MessageQueue, Urgency};
 use super::round_trip::RoundTrip;
@@ -99,10 +99,19 @@ impl Links {
         others.any(|link| link.support() != ProtocolSupport::Unknown).then_some(true)
     }
 
-    /// Whether all peers support batches and concurrent claims. Any peer may become a key's owner,
-    /// or relay a message.
-    pub(super) fn all_support_batches(&self) -> bool {
-        self.peers.values().all(|link| link.supports_batches)
+    /// Whether all peers support concurrent claims. Any peer may become a key's owner, or relay a
+    /// message.
+    pub(super) fn all_support_concurrent_claims(&self) -> bool {
+        self.peers.values().all(|link| link.supports_concurrent_claims)
+    }
+
+    /// Whether `peer` can hold the leases of slow limits, or `None` if that is still unknown.
+    pub(super) fn supports_recalls(&self, peer: Actor) -> Option<bool> {
+        self.peers.get(&peer)?.supports_recalls
+    }
+
+    pub(super) fn is_peer(&self, node: Actor) -> bool {
+        self.peers.contains_key(&node)
     }
 
     /// Whether requests to `peer` can be expected to succeed. A legacy peer is never responsive.
@@ -189,10 +198,16 @@ impl Links {
         if let Some(link) = self.peers.get_mut(&actor) {
             link.supports_usage = true;
             link.supports_extension |= message.extension.is_some();
-            link.supports_batches |= message.batches.is_some();
+            link.supports_concurrent_claims |= message.batches.is_some();
+            if matches!(
+                message.body,
+                Body::Request(Request::Status) | Body::Response(Response::Status { .. })
+            ) {
+                link.supports_recalls = link.supports_recalls.max(Some(message.renewals.is_some()));
+            }
             link.epoch = link.epoch.max(message.epoch);
             // An older peer would hold back its next report until it has the response.
-            if link.supports_batches
+            if link.supports_concurrent_claims
                 && matches!(&message.body, Body::Request(request) if request.is_report())
             {
                 urgency = Urgency::Deferrable;
@@ -353,6 +368,7 @@ impl Links {
             recent: Vec::new(),
             terms: Vec::new(),
             batches: None,
+            renewals: None,
         }
     }
 

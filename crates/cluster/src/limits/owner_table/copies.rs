@@ -66,6 +66,13 @@ impl OwnerTable {
             .map(|entry| KeyHash(entry.key))
     }
 
+    /// The keys whose usage is remembered although they were evicted, in ascending order.
+    pub fn evicted_keys(&self) -> Vec<KeyHash> {
+        let mut keys: Vec<_> = self.evicted.keys().map(KeyHash).collect();
+        keys.sort_unstable();
+        keys
+    }
+
     /// The bucket of each key.
     pub fn buckets(&self) -> HashMap<KeyHash, BucketState> {
         let entries = self.entries.iter().filter(|entry| entry.key != 0);

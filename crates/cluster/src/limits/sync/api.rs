@@ -8,7 +8,6 @@ use tidegate_limits::{LevelSink, OwnerReply, TokenTerms, UsageReport, UsageSourc
 use super::LimitSync;
 use super::tables::OwnerTables;
 use super::transport::LimitSyncCounts;
-use crate::limits::LimitedKey;
 use crate::limits::requests::RequestId;
 use crate::wire::limits::{Levels as LevelRows, LowKeys, Reports, TokenReply, TokenRequest};
 
@@ -48,17 +47,6 @@ impl LimitSync {
     ) {
         let (holder, owner, cx) = &mut self.roles(levels);
         holder.keep_unreported_usage(cx, owner, now, usage);
-    }
-
-    /// Stops all batches of this node, and starts to return them. Returns when the last is due.
-    pub fn return_batches(&mut self, now: Instant) -> Instant {
-        self.holder.return_batches(now)
-    }
-
-    /// Returns this node's batches of a key, in its limit and all plans of that limit.
-    pub fn return_batch(&mut self, now: Instant, key: LimitedKey, levels: &dyn LevelSink) {
-        let (holder, _, cx) = &mut self.roles(levels);
-        holder.return_batch(cx, now, key);
     }
 
     /// Merges a peer's usage reports into the keys that this node owns or backs up.

@@ -21,6 +21,7 @@ impl LimitSync {
         if self.tables.catalog().is_some_and(|known| Arc::ptr_eq(known, &catalog)) {
             return;
         }
+        let basis = self.tables.lease_basis();
         let has_new_renames = self.tables.replace_catalog(Arc::clone(&catalog));
         if let Some(owners) = self.tables.refresh_families(now) {
             self.change_owners(now, owners);
@@ -38,7 +39,10 @@ impl LimitSync {
             self.tables.copy_renamed_tiers(now, levels);
         }
         self.tables.follow_reload(now, levels);
-        self.holder.follow_reload(now, &catalog);
+        self.holder.follow_reload(&catalog);
+        if self.tables.lease_basis() != basis {
+            self.owner.start_term(now);
+        }
         // Make the next `update_placement` recompute the placement from the new IDs.
         self.placed_for_legacy = None;
     }

@@ -51,6 +51,8 @@ pub(super) struct CatchUp {
 #[derive(Debug, Default)]
 struct PeerStatus {
     missing: Missing,
+    /// The peer or this node may have acted as if the other had failed.
+    was_interrupted: bool,
     /// The last status request went to a legacy peer.
     was_legacy: bool,
     /// The sequence number of the status request in flight, and whether the peer was marked out of
@@ -108,6 +110,7 @@ impl CatchUp {
 
     fn mark_stand_ins(&mut self, now: Instant) {
         for (position, status) in (0..).zip(self.peers.values_mut()) {
+            status.was_interrupted = true;
             status.mark_out_of_sync(Missing::StandInKeys, now + position * STATUS_SPACING);
         }
     }
@@ -164,6 +167,7 @@ impl CatchUp {
         };
         if in_sync && !outdated {
             status.missing = Missing::Nothing;
+            status.was_interrupted = false;
         }
         status.next_request_at =
             (status.missing != Missing::Nothing).then_some(now + STATUS_INTERVAL);
@@ -200,7 +204,7 @@ impl CatchUp {
             };
             fetch.pending.remove(&from);
             fetch.result.reserved += u32::from(row.reserved);
-            // The maximum stands for any larger number, which only batches reach. They are being recalled.
+            // The maximum stands for any larger number, which only the batches of 0.6.0 reach.
             fetch.result.contested |= row.is_owner || row.reserved == u16::MAX;
             fetch.updated_at = now;
         }
@@ -211,6 +215,11 @@ impl CatchUp {
         for key in keys {
             self.fetches.remove(&(LimitId(limit), KeyHash::from_be_bytes(*key)));
         }
+    }
+
+    /// Whether some peer has not been in sync since a stall or an outage.
+    pub(super) fn was_interrupted(&self) -> bool {
+        self.peers.values().any(|status| status.was_interrupted)
     }
 
     /// Whether this node joined so recently that it may not know all members.

@@ -38,6 +38,13 @@ impl Context<'_> {
         self.transport.responder(self.tables, now, limit, key)
     }
 
+    pub(super) fn all_members_respond(&self) -> bool {
+        let mut members = self.tables.owners().members().iter();
+        members.all(|member| {
+            *member == self.tables.local() || self.transport.links.is_responsive(*member)
+        })
+    }
+
     /// See [`CatchUp::has_caught_up`].
     pub(super) fn has_caught_up(&self) -> bool {
         self.catch_up.has_caught_up(&self.transport.links)

@@ -1,9 +1,9 @@
 //! Drives the usage protocol: dispatches its messages and timers, and packs its output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::{Actor, KeyHash, LimitId};
+use tidegate_base::common::Actor;
 use tidegate_limits::{LevelSink, UsageSource};
 
 use super::LimitSync;
@@ -29,12 +29,15 @@ impl LimitSync {
     ) {
         let changed = !self.transport.links.peers().eq(peers.keys().copied());
         for sent in self.transport.links.set_peers(peers) {
-            self.handle_failure(sent);
+            self.handle_failure(now, sent);
         }
         if !changed {
             return;
         }
         self.handover.retain_peers(|peer| peers.contains_key(&peer));
+        let nodes: BTreeSet<Actor> = peers.keys().copied().chain([self.tables.local()]).collect();
+        self.holder.retain_terms(|node| nodes.contains(&node));
+        self.owner.set_holders(now, &nodes);
         self.resets.retain_peers(|peer| peers.contains_key(&peer));
         self.catch_up.set_peers(now, peers.keys().copied());
         if peers.is_empty() {
@@ -51,6 +54,7 @@ impl LimitSync {
         now: Instant,
         sender: Actor,
         mut message: UsageMessage,
+        usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) {
         self.detect_stall(now);
@@ -77,7 +81,7 @@ impl LimitSync {
         let was_responsive = origin.is_none_or(|origin| self.transport.links.is_responsive(origin));
         match self.transport.links.receive(now, sender, message) {
             Some(Incoming::Request(from, request)) => {
-                let response = self.serve(now, (from, same_view), request, levels);
+                let response = self.serve(now, (from, same_view), request, usage, levels);
                 self.transport.links.respond(now, from, response);
             }
             Some(Incoming::Response(sent, response)) => {
@@ -107,10 +111,23 @@ impl LimitSync {
         self.refresh_catalog(now, levels);
         let (holder, owner, cx) = &mut self.roles(levels);
         holder.collect_token_outcomes(cx, owner, now, usage);
-        // Sending is too far ahead of its pace. The work waits, and is batched in a later run.
-        if self.schedule.next_send() > now {
-            return Vec::new();
-        }
+        // If sending is too far ahead of its pace, the work waits, and is batched in a later run.
+        let may_send = self.schedule.next_send() <= now;
+        let payloads =
+            if may_send { self.send_due_messages(now, usage, levels) } else { Vec::new() };
+        let (holder, owner, cx) = &mut self.roles(levels);
+        // The leases end before the peers can regard a stalled node as unresponsive.
+        holder.update_leases(cx, owner, now, now + STALL_THRESHOLD, usage);
+        holder.defer_collection(now + HEARTBEAT_INTERVAL, usage);
+        payloads
+    }
+
+    fn send_due_messages(
+        &mut self,
+        now: Instant,
+        usage: &dyn UsageSource,
+        levels: &dyn LevelSink,
+    ) -> Vec<(Actor, Vec<u8>)> {
         let failed = self.transport.links.poll(now);
         let mut last_failed = None;
         for sent in failed {
@@ -119,12 +136,12 @@ impl LimitSync {
             if is_claim && last_failed.replace(sent.to) != Some(sent.to) {
                 self.transport.totals.failovers += 1;
             }
-            self.handle_failure(sent);
+            self.handle_failure(now, sent);
         }
         self.update_placement(now);
         let (holder, owner, cx) = &mut self.roles(levels);
         holder.advance_claims(cx, owner, now);
-        owner.send_notices(cx, now);
+        self.send_recalls(now, usage, levels);
         self.catch_up.send_fetches(&mut self.transport.links, now);
         let is_active = self.is_active();
         self.catch_up.send_status_requests(&mut self.transport.links, now, is_active);
@@ -137,13 +154,13 @@ impl LimitSync {
     /// Returns when [`LimitSync::run_exchange`] next has work to do.
     pub(super) fn next_exchange_deadline(&self) -> Option<Instant> {
         let last_run = self.schedule.last_run();
-        let immediately = self.holder.has_work() || self.owner.has_local_events();
+        let immediately = self.holder.has_work() || self.owner.has_freed_keys();
         let periodic = self.is_active() && self.transport.links.peers().next().is_some();
         let deadlines = [
             immediately.then_some(last_run),
             self.transport.links.next_deadline(),
             self.holder.next_deadline(),
-            self.owner.next_deadline(last_run),
+            self.owner.next_recall_deadline(self.tables.local(), &self.transport.links),
             if periodic { self.catch_up.next_deadline() } else { None },
             periodic.then_some(last_run + HEARTBEAT_INTERVAL),
         ];
@@ -159,9 +176,9 @@ impl LimitSync {
             return;
         }
         for sent in self.transport.links.resume() {
-            self.handle_failure(sent);
+            self.handle_failure(now, sent);
         }
-        self.holder.resume(now, gap);
+        self.holder.resume(gap);
         self.owner.resume(now);
         self.catch_up.record_interruption(now, None);
     }
@@ -172,6 +189,7 @@ impl LimitSync {
         now: Instant,
         (from, same_view): (Requester, bool),
         request: Request,
+        usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) -> Response {
         match request {
@@ -197,12 +215,9 @@ impl LimitSync {
                 self.tables.merge_records(now, &records, forward.then_some(from.actor), levels);
                 Response::Stored
             }
-            Request::Notices(limit, rows) => {
-                let has_claims = rows.into_iter().map(|(key, notice)| {
-                    let key = (LimitId(limit), KeyHash::from_be_bytes(key));
-                    self.holder.apply_notice(now, from.actor, key, notice)
-                });
-                Response::Noticed(has_claims.collect())
+            Request::Notices(_, rows) => Response::Noticed(vec![false; rows.len()]),
+            Request::Recalls(recalls) => {
+                Response::Recalled(self.serve_recalls(now, (from.actor, &recalls), usage, levels))
             }
         }
     }
@@ -257,26 +272,21 @@ impl LimitSync {
                 self.catch_up.record_fetched(now, (to, seq), limit, &keys, &rows);
             }
             (Request::Store(_), Response::Stored) => self.handover.record_stored(now, to),
-            (Request::Notices(limit, rows), Response::Noticed(has_claims)) => {
-                for ((key, notice), has_claim) in rows.into_iter().zip(has_claims) {
-                    if !has_claim {
-                        let key = (LimitId(limit), KeyHash::from_be_bytes(key));
-                        self.owner.release_abandoned(now, to, key, notice);
-                    }
-                }
+            (Request::Recalls(recalls), Response::Recalled(progress)) => {
+                self.handle_recalled(now, to, &recalls, progress)
             }
-            (request, _) => self.handle_failure(SentRequest { to, seq, request }),
+            (request, _) => self.handle_failure(now, SentRequest { to, seq, request }),
         }
     }
 
     /// Reports a request that got no valid response to the component that sent it.
-    fn handle_failure(&mut self, SentRequest { to, seq, request }: SentRequest) {
+    fn handle_failure(&mut self, now: Instant, SentRequest { to, seq, request }: SentRequest) {
         match request {
             Request::Status => self.catch_up.record_status_failure(to, seq),
             Request::Claims(limit, rows) => self.holder.record_failure((to, seq), &limit, &rows),
             Request::Fetch(limit, keys) => self.catch_up.cancel_fetches(limit, &keys),
             Request::Store(records) => self.handover.requeue(to, &records),
-            // A request that still needs the tokens repeats the recall.
+            Request::Recalls(recalls) => self.owner.record_recalled(now, to, &recalls, None),
             Request::Notices(..) => {}
         }
     }

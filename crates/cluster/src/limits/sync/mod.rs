@@ -18,6 +18,7 @@
 //! | --- | --- |
 //! | `holder` | Obtains tokens for this node's workers, and reports their usage. |
 //! | `owner` | Counts the reports of all nodes, and grants tokens. |
+//! | `terms` | Carries the grants and recalls of leases between both roles of all nodes. |
 //! | `tables` | Stores the usage of the keys that this node owns or backs up. |
 //! | `handover`, `catch_up`, `resets` | Bring a node's tables up to date after a change or an outage. |
 //! | `transport` | Delivers messages, and tracks which peers respond. |
@@ -35,6 +36,7 @@ mod resets;
 mod resetting;
 mod schedule;
 mod tables;
+mod terms;
 mod transport;
 
 use std::time::{Duration, Instant};
@@ -89,8 +91,8 @@ impl LimitSync {
         interval: Duration,
     ) -> Self {
         LimitSync {
-            holder: Holder::new(now, hash_seed),
-            owner: Owner::new(now, hash_seed),
+            holder: Holder::new(hash_seed),
+            owner: Owner::new(local, now, hash_seed),
             tables: OwnerTables::new(local, (now, unix_ms), hash_seed, interval),
             handover: Handover::default(),
             catch_up: CatchUp::default(),
@@ -147,22 +149,16 @@ impl LimitSync {
         let former = self.tables.replace_owners(owners);
         self.handover.start_scan(former, self.tables.limits());
         self.catch_up.mark_all_out_of_sync(now);
-        self.owner.promote_copies();
-        self.holder.return_batches(now);
+        self.owner.start_term(now);
         self.schedule_full_report(now);
     }
 
     /// Whether all usage has been reported and the owner tables handed over, so this node may
     /// leave.
     pub fn has_sent_all(&self) -> bool {
-        // The new owners learn of the batches that this node has granted only by fetching from it.
-        if (self.tables.is_leaving() && self.owner.has_granted_batches())
-            || self.holder.has_batches()
-        {
-            return false;
-        }
         !self.tables.has_peers()
             || self.holder.has_reported_all()
+                && !self.holder.has_open_leases()
                 && !self.tables.has_forwards()
                 && self.handover.is_done()
                 && self.peers_agree()
@@ -200,9 +196,10 @@ impl LimitSync {
         cx.tables.advance(now, levels);
         let has_more = holder.report_usage(cx, owner, now, usage, budget_bytes);
         self.handover.queue_forwards(&mut self.tables);
+        // The handover and the recalls leave half of the send budget, so that reports never have to wait.
+        let spare_bytes = budget_bytes.saturating_sub(self.full_budget / 2) / 2;
+        self.advance_term(now, levels, spare_bytes);
         if budget_bytes > 0 && !has_more {
-            // Handover leaves half of the send budget, so that reports never have to wait.
-            let spare_bytes = budget_bytes.saturating_sub(self.full_budget / 2) / 2;
             let terms = (spare_bytes, self.is_active());
             self.handover.hand_over(&self.tables, &mut self.transport, now, levels, terms);
         }
@@ -211,9 +208,12 @@ impl LimitSync {
         owner.send_delayed_levels(cx, now);
         if interval_elapsed {
             cx.schedule.start_interval(now, has_more);
-            cx.tables.realign_windows(now, levels);
+            if cx.tables.realign_windows(now, levels) {
+                // Recalls last until the end of their window.
+                owner.start_term(now);
+            }
             owner.end_interval(cx, now);
-            holder.end_interval(now);
+            holder.end_interval();
             cx.tables.sweep(now, levels);
             owner.prune_tier_keys(cx, now);
         }
@@ -221,10 +221,9 @@ impl LimitSync {
         let is_busy = self.transport.awaits_levels()
             || !self.handover.is_done()
             || self.tables.has_pending_moves()
-            || self.holder.watches_batches(now);
+            || self.owner.is_scanning();
         self.schedule.finish_poll(now, is_busy);
-        // Workers do not wake this thread when they spend from a batch.
-        if self.owner.has_reservations() || self.holder.has_batches() {
+        if self.owner.has_reservations() {
             self.schedule.poll_by(now + RESERVATION_POLL_INTERVAL);
         }
         has_more
@@ -244,9 +243,12 @@ impl LimitSync {
     }
 
     /// Whether `peer` has all usage that this node knows for the peer's keys: the handover to it
-    /// has finished, and this node has no tokens reserved for those keys.
+    /// has finished, and this node has no tokens reserved for those keys. The peer must also have the
+    /// recalls that it has missed.
     fn is_synced_to(&self, peer: Actor) -> bool {
+        let can_hold_leases = self.transport.links.supports_recalls(peer) == Some(true);
         self.handover.is_done_for(peer)
+            && !(can_hold_leases && self.owner.recall_log().has_missed_recalls(peer))
             && !self.resets.has_resets_for(&self.tables, &self.transport.links, peer)
             && !self.owner.has_reservations_owned_by(&self.tables, peer)
     }

@@ -62,10 +62,10 @@ impl LimitSync {
     ) -> Duration {
         let key = (self.tables.resolve_limit_id(limit.0), key);
         let period = self.tables.reset_family(now, key, levels);
-        let (holder, _, cx) = &mut self.roles(levels);
-        holder.return_batch(cx, now, key);
+        self.holder.report_leases(&self.tables, key);
         for key in self.tables.family_keys(key) {
             self.transport.links.drop_usage(key);
+            self.owner.forget_recall(key);
         }
         period
     }

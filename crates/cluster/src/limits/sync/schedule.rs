@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 /// Interval between polls for urgent reports while there is traffic.
 pub(super) const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Interval between polls for spent batches and overdue reservations.
+/// Interval between polls for overdue reservations.
 pub(super) const RESERVATION_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// After this long without traffic, usage is polled only once per interval, or when it is urgent.
 pub(super) const IDLE_AFTER: Duration = Duration::from_secs(1);

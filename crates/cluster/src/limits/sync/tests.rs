@@ -386,6 +386,7 @@ fn urgent_usage_is_reported_immediately_within_poll_rate() {
     let mut node1 = Node::new(1, start);
     let idle_at = start + 2 * IDLE_AFTER;
     node1.poll(idle_at);
+    node1.sync.run_exchange(idle_at, &node1.limiter, &node1.limiter);
     assert_eq!(node1.sync.next_deadline(), idle_at + REPORT_INTERVAL);
     let later = idle_at + 50 * MS;
     node1.limiter.spend(key_owned_by(1, 2), 5);

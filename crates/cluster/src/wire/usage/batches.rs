@@ -1,12 +1,10 @@
 //! The parts of usage messages that concern batches and concurrent claims. Nodes before 0.6.0 lack
-//! them.
+//! them. Only nodes of 0.6.0 hold a **batch**, which is tokens that an owner has reserved in advance.
 
 use serde::{Deserialize, Serialize};
 
 /// Maximum rows in one [`Request::Claims`](super::Request::Claims) if any row has [`Holdings`].
 pub const MAX_CLAIMS_WITH_HOLDINGS: usize = 15;
-/// Maximum rows in one [`Request::Notices`](super::Request::Notices). A row takes at most 14 bytes.
-pub const MAX_NOTICES: usize = 64;
 
 /// Further fields for the rows of a message. An empty value advertises support for them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,13 +31,6 @@ pub struct Holdings {
     pub follows_grants: bool,
     /// No other limit can reject the requests that hold or want tokens.
     pub is_certain: bool,
-}
-
-impl Holdings {
-    /// Whether the sender has a batch or wants one.
-    pub fn has_batch(self) -> bool {
-        self.batch > 0 || self.batch_wanted > 0
-    }
 }
 
 /// The owner's response about a key of which any node has or wants a batch.

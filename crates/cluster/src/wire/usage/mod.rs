@@ -3,6 +3,7 @@
 //! Nodes that predate this protocol skip its record. See `docs/internals/limits.md`.
 
 mod batches;
+mod recalls;
 mod row;
 
 use std::time::Duration;
@@ -12,9 +13,8 @@ use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidegate_base::common::Actor;
 
-pub use self::batches::{
-    BatchFields, BatchGrant, Holdings, MAX_CLAIMS_WITH_HOLDINGS, MAX_NOTICES, Notice,
-};
+pub use self::batches::{BatchFields, BatchGrant, Holdings, MAX_CLAIMS_WITH_HOLDINGS, Notice};
+pub use self::recalls::{MAX_RECALLS, RecallProgress, RecallRow, Recalls};
 pub use self::row::UsageRow;
 use super::encoding::Undecodable;
 use super::limits::WireAlgorithm;
@@ -63,17 +63,23 @@ pub struct UsageMessage {
     /// A message with entries here must have entries in `recent`.
     #[serde(default)]
     pub terms: Vec<ClaimTerms>,
-    /// [`ClaimRow::holdings`] or [`GrantRow::batch`] of each row. A message with this field must have
+    /// [`ClaimRow::holdings`] of each row. A message with this field must have
     /// an `extension`. Nodes before 0.6.0 omit it, and drop it when they relay a message.
     #[serde(default)]
     pub batches: Option<BatchFields>,
+    /// [`GrantRow::renews_lease`] of each row, starting at the lowest bit. In a status message, the
+    /// field advertises support for [`Request::Recalls`]. Nodes before 0.7.0 omit it, and drop it when
+    /// they relay a message.
+    #[serde(default)]
+    pub renewals: Option<u32>,
 }
 
 impl Serialize for UsageMessage {
     /// Fields are encoded by position, so an empty field is omitted only if no other follows it.
     fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
-        let writes_terms = self.batches.is_some() || !self.terms.is_empty();
-        let mut fields = output.serialize_struct("UsageMessage", 13)?;
+        let writes_batches = self.renewals.is_some() || self.batches.is_some();
+        let writes_terms = writes_batches || !self.terms.is_empty();
+        let mut fields = output.serialize_struct("UsageMessage", 14)?;
         fields.serialize_field("relay", &self.relay)?;
         fields.serialize_field("seq", &self.seq)?;
         fields.serialize_field("sent_at", &self.sent_at)?;
@@ -92,8 +98,11 @@ impl Serialize for UsageMessage {
         if writes_terms {
             fields.serialize_field("terms", &self.terms)?;
         }
-        if self.batches.is_some() {
+        if writes_batches {
             fields.serialize_field("batches", &self.batches)?;
+        }
+        if self.renewals.is_some() {
+            fields.serialize_field("renewals", &self.renewals)?;
         }
         fields.end()
     }
@@ -121,15 +130,15 @@ impl UsageMessage {
                     self.batches = Some(BatchFields { claims, grants: Vec::new() });
                 }
             }
-            Body::Response(Response::Grants { rows, .. })
-                if rows.iter().any(|row| row.batch.is_some()) =>
-            {
-                let grants = rows.iter().map(|row| row.batch).collect();
-                self.batches = Some(BatchFields { claims: Vec::new(), grants });
+            Body::Response(Response::Grants { rows, .. }) => {
+                let bits =
+                    rows.iter().rev().fold(0, |bits, row| bits << 1 | u32::from(row.renews_lease));
+                self.renewals = (bits != 0).then_some(bits);
             }
             // All nodes exchange these messages after a membership change.
             Body::Request(Request::Status) | Body::Response(Response::Status { .. }) => {
                 self.batches = Some(BatchFields::default());
+                self.renewals = Some(0);
             }
             _ => {}
         }
@@ -145,8 +154,9 @@ impl UsageMessage {
                 rows.iter_mut().zip(holdings).for_each(|(row, holdings)| row.holdings = *holdings);
             }
             Body::Response(Response::Grants { rows, .. }) => {
-                let batches = self.batches.iter().flat_map(|fields| &fields.grants);
-                rows.iter_mut().zip(batches).for_each(|(row, batch)| row.batch = *batch);
+                for (row, bit) in rows.iter_mut().zip(0..u32::BITS) {
+                    row.renews_lease = self.renewals.is_some_and(|bits| bits >> bit & 1 == 1);
+                }
             }
             _ => {}
         }
@@ -219,9 +229,10 @@ pub enum Request {
     Fetch(u64, Vec<[u8; 8]>),
     /// Delivers usage to an owner.
     Store(UsageRecords),
-    /// Informs the holder of batches about some keys of a limit. A repeated [`Notice::Granted`] only
-    /// makes response headers more cautious.
+    /// Concerns the batches that only nodes of 0.6.0 hold. Later nodes merely relay it.
     Notices(u64, Vec<([u8; 8], Notice)>),
+    /// Recalls the leases of slow limits, or grants them.
+    Recalls(Recalls),
 }
 
 impl Request {
@@ -229,8 +240,11 @@ impl Request {
     pub fn is_report(&self) -> bool {
         match self {
             Request::Claims(_, rows) => rows.iter().all(ClaimRow::is_report),
-            Request::Notices(_, rows) => rows.iter().all(|row| matches!(row.1, Notice::Granted(_))),
-            Request::Status | Request::Fetch(..) | Request::Store(_) => false,
+            Request::Status
+            | Request::Fetch(..)
+            | Request::Store(_)
+            | Request::Notices(..)
+            | Request::Recalls(_) => false,
         }
     }
 }
@@ -259,6 +273,8 @@ pub enum Response {
     /// The response to [`Request::Notices`]. For each row: whether the responder still sends its
     /// claims on the key to the requester.
     Noticed(Vec<bool>),
+    /// The response to [`Request::Recalls`].
+    Recalled(RecallProgress),
 }
 
 /// A limit as the sender has it, for a recipient that may not have it.
@@ -355,14 +371,14 @@ impl ClaimTerms {
 pub struct GrantRow {
     /// How many of the wanted tokens are reserved.
     pub granted: u32,
-    /// Tokens used across the cluster. If tokens were granted, earlier reservations are included,
-    /// apart from batches.
+    /// Tokens used across the cluster. If tokens were granted, earlier reservations are included.
     pub used: f32,
     /// The remaining tokens are not denied. The requester should claim them again shortly.
     pub retry: bool,
-    /// The value is sent in [`UsageMessage::batches`].
+    /// The requester may use the lease of this key again. The value is sent in
+    /// [`UsageMessage::renewals`].
     #[serde(skip)]
-    pub batch: Option<BatchGrant>,
+    pub renews_lease: bool,
 }
 
 /// A node's part in a key that another node is taking over.
@@ -500,15 +516,20 @@ mod tests {
         let stores = [0, 1, RecordsBuilder::MAX_TOTALS as u64].into_iter().flat_map(|actors| {
             [1.0, 4_000_000_001.0].map(|tokens| Request::Store(full_records(actors, tokens)))
         });
-        let notices = Request::Notices(u64::MAX, vec![([0; 8], Notice::Granted(MAX)); MAX_NOTICES]);
-        let batch =
-            Some(BatchGrant { granted: Some(u16::MAX), used: 1.0, reserved_elsewhere: MAX });
-        let rows = vec![GrantRow { granted: MAX, used: 1.0, retry: true, batch }; MAX_CLAIMS];
+        let recalls = Request::Recalls(Recalls {
+            term: MAX,
+            basis: u64::MAX,
+            after: MAX,
+            rows: vec![RecallRow { limit: u64::MAX, key: [0; 8], ttl_secs: MAX }; MAX_RECALLS],
+            ..Recalls::default()
+        });
+        let grant = |n| GrantRow { granted: MAX, used: 1.0, retry: true, renews_lease: n % 3 == 1 };
+        let rows = (0..MAX_CLAIMS).map(grant).collect();
         let responses = [
             Response::Grants { window_left_ms: u64::MAX, rows },
             Response::Status { in_sync: true },
         ];
-        let requests = stores.chain(claims).chain([notices]).map(Body::Request);
+        let requests = stores.chain(claims).chain([recalls]).map(Body::Request);
         for body in requests.chain(responses.map(Body::Response)) {
             let reset = ResetRow { id: u64::MAX, limit: u64::MAX, key: [0; 8], ttl_secs: MAX };
             let resets = matches!(body, Body::Response(Response::Status { .. })).then(|| {
@@ -533,6 +554,7 @@ mod tests {
                 recent: Vec::new(),
                 terms: Vec::new(),
                 batches: None,
+                renewals: None,
             };
             message.pack_rows();
             let bytes = Record::Usage(message.clone()).to_bytes();
@@ -559,7 +581,7 @@ mod tests {
             let bytes = [&[0; 10][..], &[1, 0, 0, 0, 0], lists].concat();
             decode::<UsageMessage>(&bytes).is_ok_and(|message| message.checked().is_ok())
         };
-        assert!(decodes(&[0, 0, 0, 99]));
+        assert!(decodes(&[0, 0, 0, 0, 99]));
         assert!(!decodes(&[0, 1, 5, 5]));
     }
 }

@@ -28,7 +28,8 @@ use tidegate_cluster::wire::records::{
 };
 use tidegate_cluster::wire::usage::{
     BatchFields, BatchGrant, Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, Holdings, LimitInfo,
-    Notice, Relay, Request, Response, UsageMessage, UsageRecords, UsageRow,
+    Notice, RecallProgress, RecallRow, Recalls, Relay, Request, Response, UsageMessage,
+    UsageRecords, UsageRow,
 };
 
 /// The year 2096.
@@ -398,6 +399,15 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         ),
         ("usage-notices", usage(Body::Request(Request::Notices(9, NOTICES.into())))),
         ("usage-noticed", usage(Body::Response(Response::Noticed(vec![true, false])))),
+        (
+            "usage-renewals",
+            with_renewals(Body::Response(Response::Grants {
+                window_left_ms: 500,
+                rows: vec![GRANT],
+            })),
+        ),
+        ("usage-recalls", usage(Body::Request(Request::Recalls(recalls())))),
+        ("usage-recalled", usage(Body::Response(Response::Recalled(RECALL_PROGRESS)))),
     ]
 }
 
@@ -427,9 +437,11 @@ const CLAIM: ClaimRow = ClaimRow {
         is_certain: false,
     },
 };
-const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true, batch: None };
+const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true, renews_lease: false };
 const NOTICES: [([u8; 8], Notice); 2] =
     [(KEY, Notice::Recall { seq: 300 }), (KEY, Notice::Granted(7))];
+const RECALL_PROGRESS: RecallProgress =
+    RecallProgress { received: Some(301), confirmed: Some(300) };
 const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
 
 const ORIGIN: PurgeOrigin = PurgeOrigin { generation: 3, process: 0x0102_0304_0506_0708 };
@@ -478,6 +490,7 @@ fn usage(body: Body) -> Record {
         recent: Vec::new(),
         terms: Vec::new(),
         batches: None,
+        renewals: None,
     })
 }
 
@@ -495,6 +508,21 @@ fn with_batches(body: Body) -> Record {
     let grant = BatchGrant { granted: Some(9), used: 1.5, reserved_elsewhere: 4 };
     let batches = Some(BatchFields { claims: vec![holdings], grants: vec![Some(grant)] });
     Record::Usage(UsageMessage { extension: Some(Default::default()), batches, ..message })
+}
+
+/// Like [`usage`], with the field that renews the lease of the first row.
+fn with_renewals(body: Body) -> Record {
+    let Record::Usage(message) = usage(body) else { unreachable!() };
+    Record::Usage(UsageMessage {
+        extension: Some(Default::default()),
+        renewals: Some(1),
+        ..message
+    })
+}
+
+fn recalls() -> Recalls {
+    let rows = vec![RecallRow { limit: 9, key: KEY, ttl_secs: 600 }];
+    Recalls { term: 2, basis: 7, knows_recipient: true, grants_leases: true, after: 300, rows }
 }
 
 fn usage_records() -> UsageRecords {

@@ -16,7 +16,8 @@ pub(in crate::limiter) enum Coordination {
     Optimistic,
     /// The local table admits requests within the node's lease, and the owner decides the others.
     Leased(LeaseSizes),
-    /// The key's owner decides every request.
+    /// The key's owner counts every token. It also decides every request, except those that the
+    /// lease of a slow limit covers.
     Exact,
 }
 
@@ -68,7 +69,7 @@ impl Limiter {
     }
 
     /// Whether `consistency: auto` selects exact mode at every cluster size.
-    fn is_always_exact(&self) -> bool {
+    pub(super) fn is_always_exact(&self) -> bool {
         let meter = &self.spec.meter;
         // A large plan would report too late for a decision under a small plan.
         let needs_every_token = self.accounting.has_plans || meter.lasts_for(SLOW_REFILL);

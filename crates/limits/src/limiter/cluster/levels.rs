@@ -10,7 +10,7 @@ use tidegate_base::common::KeyHash;
 use crate::cluster_api::LevelUpdate;
 use crate::limiter::Limiter;
 use crate::limiter::counts::add;
-use crate::limiter::meter::Meter;
+use crate::limiter::meter::{BucketState, Meter};
 use crate::limiter::table::{Entry, Insertion, Location, Shard, TableKey};
 use crate::limiter::ticks::{Ticks, wrapping_tenths};
 
@@ -115,6 +115,23 @@ impl Limiter {
                 Some(entry)
             }
         }
+    }
+
+    /// Overwrites a bucket with the state that its owner has reported, which includes `cost` new
+    /// tokens of this node.
+    pub(in crate::limiter) fn replace_level(
+        &self,
+        entry: &mut Entry<'_>,
+        (meter, now): (&Meter, Ticks),
+        used: BucketState,
+        cost: u32,
+    ) {
+        let counts = self.state.counts.stripe();
+        let remote_tokens =
+            meter.level(entry.slot.used, now) - meter.level(used, now) - f64::from(cost);
+        add(&counts.levels_received, 1);
+        add(&counts.remote_tokens, remote_tokens.max(0.0).round() as u64);
+        entry.slot.used = used;
     }
 
     /// Lowers a bucket to its owner's `level`, minus the local usage that the owner has not seen.

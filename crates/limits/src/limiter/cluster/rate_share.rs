@@ -57,6 +57,11 @@ impl Limiter {
         (self.rate_share.load(Ordering::Relaxed) != 0).then_some(*table_meter)
     }
 
+    /// Whether no partition or isolation policy currently reduces the limit.
+    pub(super) fn has_full_rate(&self) -> bool {
+        self.rate_share.load(Ordering::Relaxed) == FULL_RATE
+    }
+
     /// Scales `full_meter` to the share of the rate that applies while peers are unreachable. A
     /// share of 0 leaves it unscaled, because `active_meter` then rejects all requests.
     pub(in crate::limiter) fn scale_to_share(&self, full_meter: Meter) -> Meter {

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use super::{Grant, HOLD_RETRY, LockedKey, Verdict};
 use crate::cluster_api::TokenUse;
-use crate::limiter::table::TableKey;
+use crate::limiter::table::{Entry, TableKey};
 use crate::{Limiter, OwnerReply, TokenTerms};
 use tidegate_base::common::KeyHash;
 
@@ -88,8 +88,10 @@ impl LockedKey<'_> {
     pub(crate) fn mirror(mut self) {
         let (meter, now) = (*self.shard.meter(), self.now);
         let before = self.shard.find(self.location, self.key).map(|entry| entry.slot.used);
-        let slot = self.debit().slot;
+        let Entry { slot, reports } = self.debit();
         slot.used = meter.without_new_debt(before.unwrap_or_default(), slot.used, now);
+        // The owner may lack these tokens, so a key uses the lease of only one plan at a time.
+        reports.end_lease(now);
     }
 
     /// Reports an outcome that adds no usage.

@@ -79,8 +79,10 @@ enum Source {
     /// The local table if the node's lease covers the request, and otherwise the owner.
     Lease,
     Owner,
-    /// Tokens that the owner has reserved in advance.
-    Batch,
+    /// The lease of a slow limit, whose tokens must be reported at this time.
+    SlowLease {
+        report_at: Instant,
+    },
     /// The local table of an exact limit, because no owner has responded.
     Fallback,
 }
@@ -128,6 +130,8 @@ impl Limiter {
                 table.find_or_insert(&mut shard, (location, key), used, meter.full(now))
             {
                 self.init_slot(entry.slot, evicted, &meter, now);
+                // The count of unacknowledged tokens was lost with the entry.
+                entry.reports.end_lease(now);
             }
         }
         let (source, leases) = match self.coordination(shard.meter()) {
@@ -161,7 +165,7 @@ impl LockedKey<'_> {
             let is_covered = Lease { sizes, meter: &meter, now }.covers(entry.as_ref(), self.cost);
             self.source = if is_covered { Source::LocalTable } else { Source::Owner };
         }
-        if matches!(self.source, Source::Owner | Source::Batch) {
+        if matches!(self.source, Source::Owner | Source::SlowLease { .. }) {
             return self.check_with_owner(&meter);
         }
         let used = entry.map_or_else(|| meter.full(now), |entry| entry.slot.used);
@@ -198,8 +202,8 @@ impl LockedKey<'_> {
         };
         if source == Source::Fallback {
             self.report_admission(TokenUse::Unreserved);
-        } else if source == Source::Batch {
-            self.spend_from_batch();
+        } else if let Source::SlowLease { report_at } = source {
+            self.report_admission(TokenUse::Leased { report_at });
         } else {
             entry.record_local_usage(&meter, now, limiter.rate_divisor(leases), cost);
             let lease = leases.map(|sizes| Lease { sizes, meter: &meter, now });
@@ -211,7 +215,7 @@ impl LockedKey<'_> {
     /// Makes the local table decide, whatever the limit's consistency.
     pub(crate) fn skip_owner(&mut self) -> &mut Self {
         self.source = match (self.source, self.leases) {
-            (Source::Owner | Source::Batch | Source::Fallback, None) => Source::Fallback,
+            (Source::Owner | Source::SlowLease { .. } | Source::Fallback, None) => Source::Fallback,
             _ => Source::LocalTable,
         };
         self

@@ -10,15 +10,11 @@ use tidegate_base::common::KeyHash;
 
 use super::{Decision, HOLD_RETRY, ISOLATED, LockedKey, Source, Verdict};
 use crate::cluster_api::{TokenOutcome, TokenUse, UsageReport};
-use crate::limiter::counts::add;
-use crate::limiter::meter::{BucketState, Meter};
-use crate::limiter::table::{Entry, Insertion, TableKey};
-use crate::limiter::ticks::{Ticks, duration, wrapping_millis};
-use crate::{Limiter, OwnerReply, OwnerRequest, OwnerView};
 
-/// How long an owner's rejection is repeated without another query. The cached level can be too
-/// low, for example after a partition heals, so it is not trusted for a whole window.
-const REJECTION_TTL: Duration = Duration::from_secs(1);
+use crate::limiter::meter::{BucketState, Meter};
+use crate::limiter::table::{Entry, Insertion, LastReply, REJECTION_TTL, TableKey};
+use crate::limiter::ticks::{Ticks, duration, wrapping_millis};
+use crate::{Limiter, OwnerReply, OwnerRequest};
 
 /// Tokens that the key's owner has reserved for one request.
 #[derive(Clone, Copy, Debug)]
@@ -73,41 +69,26 @@ impl Limiter {
 }
 
 impl LockedKey<'_> {
-    /// Admits a request that the key's batch covers. Otherwise, returns a query for the key's owner,
-    /// unless the owner has just rejected a request and the bucket is still empty.
+    /// Admits a request that the lease of a slow limit covers. Otherwise, returns a query for the
+    /// key's owner, unless the owner has just rejected a request and the bucket is still empty.
     #[inline(never)]
     pub(super) fn check_with_owner(&mut self, meter: &Meter) -> Verdict {
-        if self.limiter.allows_batches()
-            && self.limiter.state.batches.covers(self.key, self.cost, self.now)
+        let entry = self.shard.find(self.location, self.key);
+        if let Some(lease) = self.limiter.slow_lease(*meter, self.now)
+            && lease.covers(self.key, entry.as_ref(), self.cost)
         {
-            self.source = Source::Batch;
+            self.source =
+                Source::SlowLease { report_at: lease.report_time(entry.as_ref(), self.cost) };
             return Verdict::Admit;
         }
-        if let Some(Entry { slot, reports }) = self.shard.find(self.location, self.key)
-            && reports.rejected_at != 0
-            && timestamp(self.now).wrapping_sub(reports.rejected_at)
-                < REJECTION_TTL.as_millis() as u32
+        self.source = Source::Owner;
+        if let Some(Entry { slot, reports }) = entry
+            && reports.is_rejected(self.now)
             && let Err(wait) = meter.take_tokens(slot.used, self.now, self.cost)
         {
             return Verdict::Reject(duration(wait));
         }
         Verdict::QueryOwner(OwnerRequest::Token(self.current_report()))
-    }
-
-    #[inline(never)]
-    pub(super) fn spend_from_batch(&mut self) {
-        self.limiter.state.batches.spend(self.key, self.cost);
-        self.report_admission(TokenUse::TakenFromBatch);
-    }
-
-    /// Overwrites the local bucket with the owner's level, minus the admissions since then.
-    pub(in crate::limiter) fn cache_owner_view(&mut self, view: OwnerView) {
-        let report = self.current_report();
-        let unseen = (report.total as u32).wrapping_sub(view.acked).cast_signed().max(0);
-        let level = finite_or_zero(view.level) - f64::from(unseen).min(report.tenure.into());
-        // No request takes tokens here, so any difference is the usage of other nodes.
-        self.cost = 0;
-        self.cache_level(self.shard.meter().at_level(level, self.now));
     }
 
     /// Interprets the `level` of a grant, for a request that may wait up to `max_delay`.
@@ -128,12 +109,7 @@ impl LockedKey<'_> {
             self.release();
             return ISOLATED;
         }
-        if self.limiter.allows_batches() && self.limiter.state.batches.get(self.key).is_some() {
-            // The agent has applied the owner's level, and other requests may have lowered it since.
-            self.debit();
-        } else {
-            self.cache_grant(grant);
-        }
+        self.cache_grant(grant);
         self.reopen_queue();
         self.report_admission(TokenUse::Taken);
         // A delegate has already counted the admission.
@@ -161,14 +137,16 @@ impl LockedKey<'_> {
             if self.limiter.is_metered() { HOLD_RETRY } else { Duration::from_millis(1) };
         if max_delay.is_zero() {
             let used = meter.at_level(level, now);
-            self.cache_level(used).reports.rejected_at = timestamp(now);
+            self.cache_level(used).reports.record_reply(LastReply::Rejection, now);
             return meter.take_tokens(used, now, cost).map_or_else(duration, |_| min_wait);
         }
         // The cached bucket has its next token when a request can book one again.
         let bookable = level + meter.refill_within(max_delay, window_left);
         let stays_full = meter.refills() || window_left > max_delay + REJECTION_TTL;
         if bookable < f64::from(cost) && stays_full {
-            self.cache_level(meter.at_level(bookable, now)).reports.rejected_at = timestamp(now);
+            self.cache_level(meter.at_level(bookable, now))
+                .reports
+                .record_reply(LastReply::Rejection, now);
         } else {
             // An older owner books nothing, so the request may still sleep and try again.
             self.cache_level(meter.at_level(level, now));
@@ -184,11 +162,13 @@ impl LockedKey<'_> {
         let meter = *self.shard.meter();
         let Some(mut entry) = self.shard.find(location, key) else { return };
         // The tokens of a lease have reports and acknowledgments of their own.
-        let spent_lease = if leases.is_some() { entry.reports.unacked(entry.slot) } else { 0 };
+        let is_leased = matches!(token, TokenUse::Leased { .. });
+        let has_lease = is_leased || leases.is_some() || limiter.lease_digest().is_some();
+        let spent_lease = if has_lease { entry.reports.unacked(entry.slot) } else { 0 };
         let owes_report = leases.is_some() && entry.slot.unreported() > 0;
         entry.record_local_usage(&meter, now, limiter.rate_divisor(leases), cost);
         let Entry { slot, reports } = entry;
-        reports.ack(slot, spent_lease);
+        reports.ack(slot, spent_lease.saturating_add(if is_leased { cost } else { 0 }));
         let report = limiter.build_report(key, slot, reports, &meter, now);
         if limiter.report_outcome(token, cost, report) && !owes_report {
             let at = if spent_lease > 0 { slot.reported_at } else { wrapping_millis(now) };
@@ -219,7 +199,7 @@ impl LockedKey<'_> {
         let LockedKey { limiter, location, key, now, cost, .. } = *self;
         let meter = *self.shard.meter();
         let table = &limiter.state.table;
-        let entry =
+        let mut entry =
             match table.find_or_insert(&mut self.shard, (location, key), used, meter.full(now)) {
                 Insertion::Found(entry) => entry,
                 Insertion::New(entry, evicted) => {
@@ -227,22 +207,21 @@ impl LockedKey<'_> {
                     entry
                 }
             };
-        let counts = limiter.state.counts.stripe();
-        let remote_tokens =
-            meter.level(entry.slot.used, now) - meter.level(used, now) - f64::from(cost);
-        add(&counts.levels_received, 1);
-        add(&counts.remote_tokens, remote_tokens.max(0.0).round() as u64);
-        entry.slot.used = used;
+        limiter.replace_level(&mut entry, (&meter, now), used, cost);
         entry
     }
 
     fn cache_grant(&mut self, grant: &Grant) {
-        let mut used = self.granted_state(grant);
-        if let Some(entry) = self.shard.find(self.location, self.key)
-            && Some(entry.slot.used) != grant.cached
-        {
-            // A later reply has arrived while this request waited for another limit.
-            used = used.max(entry.slot.used);
+        let (mut used, meter) = (self.granted_state(grant), *self.shard.meter());
+        if let Some(Entry { slot, reports }) = self.shard.find(self.location, self.key) {
+            if self.limiter.lease_digest().is_some() {
+                // Other requests may have used the lease since the query.
+                used = meter.debit(used, self.now, reports.unacked(slot).into());
+            }
+            if Some(slot.used) != grant.cached {
+                // A later reply has arrived while this request waited for another limit.
+                used = used.max(slot.used);
+            }
         }
         self.cache_level(used);
     }
@@ -252,7 +231,7 @@ impl LockedKey<'_> {
         if !self.limiter.max_booking().is_zero()
             && let Some(entry) = self.shard.find(self.location, self.key)
         {
-            entry.reports.rejected_at = 0;
+            entry.reports.forget_reply();
         }
     }
 
@@ -268,11 +247,6 @@ impl LockedKey<'_> {
             level: None,
         }
     }
-}
-
-/// Converts `now` to wrapping milliseconds for `rejected_at`, avoiding 0, which means never.
-fn timestamp(now: Ticks) -> u32 {
-    (duration(now).as_millis() as u32).max(1)
 }
 
 fn finite_or_zero(level: f64) -> f64 {

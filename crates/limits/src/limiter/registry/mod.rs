@@ -1,5 +1,7 @@
 //! The registry of a node's limiters, and the cluster's only interface to them.
 
+mod catalog;
+
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,10 +11,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::cluster::batches::BatchHandle;
+use self::catalog::build_catalog;
 use super::cluster::exact::ExactChannel;
+use super::cluster::lease_gate::LeaseGrant;
 use super::cluster::lease_sizes::LeaseSizes;
 use super::cluster::owner_client::OwnerClient;
+use super::cluster::slow_leases::LeaseAck;
 use super::cluster::urgent::UrgentLimits;
 use super::limiter_set::LimiterSet;
 use super::persistence::{MIN_REFILL_TIME, SavedPlans, restore};
@@ -191,6 +195,11 @@ impl LimiterRegistry {
         let moved_keys = MovedKeys::from_iter(moved_keys);
         let node_usage = scope_change::take_after_reload(&replaced, &limiters, &initial.former);
         let catalog = Arc::new(build_catalog(&shared, &limiters, &initial.renames));
+        for (id, limiter) in &shared {
+            let digest =
+                if catalog.slow_leases.contains_key(id) { catalog.lease_digest } else { 0 };
+            limiter.lease_digest.store(digest, Ordering::Relaxed);
+        }
         // A standalone node never drains, so only this removes the IDs of former limits.
         self.urgent.ids.lock().retain(|id| shared.contains_key(id));
         self.shared.publish(shared);
@@ -346,6 +355,10 @@ impl UsageSource for LimiterRegistry {
         self.exact.take(out);
     }
 
+    fn defer_outcomes(&self, until: Instant) -> Instant {
+        self.exact.defer(until)
+    }
+
     fn admissions(&self) -> u64 {
         self.all_limiters
             .lock()
@@ -382,8 +395,26 @@ impl LevelSink for LimiterRegistry {
         limiter.lease_sizes(&limiter.scale_to_share(limiter.spec.meter))
     }
 
-    fn batch_handle(&self, limit: LimitId, key: KeyHash) -> Option<BatchHandle> {
-        self.shared.current().get(&limit)?.batch_handle(key)
+    fn open_leases(&self, grant: LeaseGrant) {
+        self.exact.gate.open(grant);
+    }
+
+    fn close_leases(&self) {
+        self.exact.gate.close();
+        self.shared.current().values().for_each(|limiter| limiter.wait_for_decisions());
+    }
+
+    fn recall_lease(&self, now: Instant, (limit, key): (LimitId, KeyHash), ttl_secs: u32) {
+        self.exact.gate.recall(now, (limit, key), ttl_secs);
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.end_lease(now, key);
+        }
+    }
+
+    fn acknowledge_lease(&self, now: Instant, (limit, key): (LimitId, KeyHash), ack: LeaseAck) {
+        if let Some(limiter) = self.shared.current().get(&limit) {
+            limiter.acknowledge_lease(now, key, ack);
+        }
     }
 
     fn apply_announcement(
@@ -563,52 +594,6 @@ fn activate(limiters: &LimiterSet, replaced: &[Arc<Limiter>], former: &mut Forme
             limiter.raise_usage(now, key, used);
         }
     }
-}
-
-/// Builds the ID mappings for peers that know a limit by another ID: its position in the list, as
-/// older nodes do, or its ID before a reload or restart. An alias never shadows a current ID.
-fn build_catalog(
-    shared: &HashMap<LimitId, Arc<Limiter>>,
-    all: &[Arc<Limiter>],
-    renames: &Renames,
-) -> LimitCatalog {
-    let mut catalog = LimitCatalog::default();
-    let node_limiters = all.iter().filter(|limiter| limiter.plan().scope == LimitScope::Node);
-    catalog.node_limits.extend(node_limiters.map(|limiter| limiter.family()));
-    catalog.renames.extend(renames.iter().filter(|(_, new)| shared.contains_key(*new)));
-    catalog.aliases.extend(&catalog.renames);
-    for (id, limiter) in shared {
-        match limiter.parent {
-            Some(parent) => _ = catalog.parents.insert(*id, parent),
-            None => _ = catalog.base_limits.insert(*id),
-        }
-        if limiter.counts_logins {
-            catalog.login_limits.insert(*id);
-        }
-        if limiter.is_metered() {
-            catalog.metered.insert(*id);
-        }
-        if let Some(index) =
-            limiter.tier_index.lock().as_ref().filter(|index| index.plans.len() > 1)
-        {
-            catalog.plans.insert(*id, Arc::clone(&index.plans));
-        }
-        let Some(alternate) = limiter.alternate_ids() else {
-            catalog.positional.insert(*id, *id);
-            continue;
-        };
-        catalog.positional.insert(*id, alternate.positional);
-        if !shared.contains_key(&alternate.positional) {
-            catalog.aliases.insert(alternate.positional, *id);
-        }
-        if let Some(previous) = alternate.previous
-            && !shared.contains_key(&previous)
-        {
-            catalog.renames.insert(previous, *id);
-            catalog.aliases.insert(previous, *id);
-        }
-    }
-    catalog
 }
 
 #[cfg(test)]

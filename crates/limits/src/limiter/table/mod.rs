@@ -29,7 +29,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::overflow::Overflow;
-pub(crate) use self::set::{Entry, KeyState, ReportState, Slot};
+pub(crate) use self::set::{Entry, KeyState, LastReply, REJECTION_TTL, ReportState, Slot};
 use self::set::{PREFETCH_BYTES, Set, WAYS};
 use super::meter::{BucketState, Meter};
 use super::ticks::{Ticks, ticks_of};

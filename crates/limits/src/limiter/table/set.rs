@@ -8,8 +8,11 @@
 //! A set is rarely in the CPU cache. A decision reads only two lines: the keys, and the key's slot.
 //! Fields that only reports need are stored separately.
 
+use std::time::Duration;
+
 use super::TableKey;
 use crate::limiter::meter::{BucketState, Meter, Ticks};
+use crate::limiter::ticks::duration;
 
 /// Slots per set: their keys fill one cache line.
 pub(super) const WAYS: usize = 8;
@@ -18,6 +21,9 @@ pub(super) const PREFETCH_BYTES: usize = 5 * 64;
 /// Differences between totals are clamped once per this many tokens, so they stay below twice this
 /// value.
 const CLAMP_INTERVAL: u64 = 1 << 31;
+/// How long an owner's rejection is repeated without another query. The cached level can be too
+/// low, for example after a partition heals, so it is not trusted for a whole window.
+pub(crate) const REJECTION_TTL: Duration = Duration::from_secs(1);
 
 /// The slots of one set, aligned to a cache line.
 #[derive(Clone, Debug, Default)]
@@ -60,8 +66,21 @@ pub(crate) struct ReportState {
     remote_rate: u16,
     /// The stage of the lease, as of [`Slot::low_level_at`].
     pub(crate) lease_stage: u8,
-    /// When the owner last rejected a request, in wrapping milliseconds. 0 means never.
-    pub(crate) rejected_at: u32,
+    last_reply: LastReply,
+    /// When `last_reply` arrived, in wrapping milliseconds.
+    replied_at: u32,
+}
+
+/// The owner's last reply that affects further requests for a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LastReply {
+    #[default]
+    None,
+    Rejection,
+    /// The lease of a slow limit is renewed.
+    Renewal,
+    /// The lease of a slow limit is recalled, or this node cannot tell how much of it is left.
+    NoRenewal,
 }
 
 /// One key in its set.
@@ -165,6 +184,33 @@ impl Slot {
 }
 
 impl ReportState {
+    /// The owner's last reply, and its age.
+    pub(crate) fn last_reply(&self, now: Ticks) -> (LastReply, Duration) {
+        // A worker's `now` can be slightly older than a reply that the agent has recorded.
+        let age = (duration(now).as_millis() as u32).wrapping_sub(self.replied_at).cast_signed();
+        (self.last_reply, Duration::from_millis(age.unsigned_abs().into()))
+    }
+
+    pub(crate) fn record_reply(&mut self, reply: LastReply, now: Ticks) {
+        (self.last_reply, self.replied_at) = (reply, duration(now).as_millis() as u32);
+    }
+
+    pub(crate) fn forget_reply(&mut self) {
+        self.last_reply = LastReply::None;
+    }
+
+    /// Makes the next requests query the owner, unless they repeat its recent rejection.
+    pub(crate) fn end_lease(&mut self, now: Ticks) {
+        if !self.is_rejected(now) {
+            self.record_reply(LastReply::NoRenewal, now);
+        }
+    }
+
+    /// Whether the owner has rejected a request so recently that no further query is needed.
+    pub(crate) fn is_rejected(&self, now: Ticks) -> bool {
+        self.last_reply == LastReply::Rejection && self.last_reply(now).1 < REJECTION_TTL
+    }
+
     pub(crate) fn remote_rate(&self) -> f32 {
         f32::from_bits(u32::from(self.remote_rate) << 16)
     }

@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
 use tidegate_limits::limiter::meter::Meter;
-use tidegate_limits::{Algorithm, OwnerReply, TokenTerms, UsageReport, UsageSource};
+use tidegate_limits::{Algorithm, LeaseAck, OwnerReply, TokenTerms, UsageReport, UsageSource};
 
 use super::Holder;
 use super::open_claims::key_of;
 use crate::limits::LimitedKey;
-use crate::limits::batch_sizes::max_tokens_at_risk;
 use crate::limits::claim::{RowContext, Targets};
 use crate::limits::links::ProtocolSupport;
 use crate::limits::message_queue::Urgency;
@@ -20,12 +19,16 @@ use crate::limits::owners::KeyOwners;
 use crate::limits::requests::RequestId;
 use crate::limits::sync::context::Context;
 use crate::limits::sync::owner::Owner;
+use crate::limits::sync::tables::OwnerTables;
 use crate::wire::usage::{ClaimRow, GrantRow, LimitInfo, Request, Response};
 
 /// Maximum wait for a token. After that, the worker decides from its local table.
 const MAX_WAIT: Duration = Duration::from_millis(2500);
 /// The same for a leased limit, to which four round trips are added. It covers one failover.
 const MAX_LEASED_WAIT: Duration = Duration::from_millis(200);
+/// A grantor reports its own admissions immediately beyond this part of a quota, because no peer has
+/// a reservation for them.
+const MAX_UNREPORTED_SHARE: f64 = 0.02;
 
 /// The facts that all claims on one limit share.
 struct ClaimedLimit {
@@ -33,11 +36,21 @@ struct ClaimedLimit {
     /// `None` if a reload has removed the limit.
     algorithm: Option<Algorithm>,
     is_leased: bool,
+    has_plans: bool,
     allows_concurrent_rows: bool,
 }
 
-/// The rows for each recipient and limit, and the highest urgency among them.
-type Outgoing = BTreeMap<(Actor, LimitId), (Vec<ClaimRow>, Urgency)>;
+/// The rows of each message, and the highest urgency among them.
+type Outgoing = BTreeMap<Destination, (Vec<ClaimRow>, Urgency)>;
+
+/// Selects and orders the messages of one pass.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Destination {
+    /// The rows want tokens of a plan, so they follow the reports of the other plans.
+    is_last: bool,
+    to: Actor,
+    limit: LimitId,
+}
 
 impl Holder {
     /// Requests tokens for a worker. The reply appears in [`LimitSync::take_replies`].
@@ -62,7 +75,6 @@ impl Holder {
         }
         report.limit = cx.tables.resolve_limit_id(report.limit.0);
         self.claims.get_or_create(now, report).enqueue_request(now, (id, terms), report);
-        self.start_batch_if_busy(cx, now, report, terms.cost);
     }
 
     /// Releases the tokens that were granted to a request which no longer waits for it.
@@ -77,8 +89,8 @@ impl Holder {
     }
 
     /// Counts usage in this node's own tables, so that a snapshot includes it: the latest admissions
-    /// of a node without peers, and the metered costs that their owners have not acknowledged. No
-    /// reservation would stand in for them after an upgrade.
+    /// of a node without peers, and the metered costs and leased tokens that their owners have not
+    /// acknowledged. No reservation would stand in for them after an upgrade.
     pub(in crate::limits::sync) fn keep_unreported_usage(
         &mut self,
         cx: &mut Context<'_>,
@@ -92,10 +104,10 @@ impl Holder {
             reports.into_iter().for_each(|report| self.route_report(cx, owner, now, report));
         }
         self.collect_token_outcomes(cx, owner, now, usage);
-        let open =
-            self.claims.open.iter().filter(|(key, (claim, _))| {
-                cx.tables.is_metered(key.0) && claim.unreplicated() > 0
-            });
+        let open = self.claims.open.iter().filter(|(key, (claim, _))| {
+            (cx.tables.is_metered(key.0) && claim.unreplicated() > 0)
+                || claim.owes_leased_tokens(None)
+        });
         let costs: Vec<_> = open
             .map(|(key, (claim, _))| (*key, (claim.report.total as u32, claim.unreplicated())))
             .collect();
@@ -123,9 +135,15 @@ impl Holder {
         let mut outcomes = Vec::new();
         usage.take_outcomes(&mut outcomes);
         let may_have_legacy_peer =
-            !outcomes.is_empty() && !cx.transport.links.all_support_batches();
+            !outcomes.is_empty() && !cx.transport.links.all_support_concurrent_claims();
         for mut outcome in outcomes {
             outcome.report.limit = cx.tables.resolve_limit_id(outcome.report.limit.0);
+            if matches!(outcome.token, TokenUse::Leased { .. })
+                && cx.tables.get(outcome.report.limit).is_none()
+            {
+                // The table describes the limit in the report, even if a reload has removed it by then.
+                cx.tables.ensure_table(now, outcome.report.limit, None, cx.levels);
+            }
             self.claims.record_outcome(now, outcome);
             if outcome.token.adds_usage() && may_have_legacy_peer {
                 let grantor =
@@ -147,7 +165,10 @@ impl Holder {
     ) {
         self.expire_legacy_requests(now);
         self.claims.fire_timers(now);
-        self.receive_local_events(owner, cx.tables.local(), now);
+        for key in owner.take_freed_keys() {
+            self.claims.retry_now(now, key);
+        }
+        self.report_other_plans(cx.tables);
         // Claims on this node's own keys are served immediately, and then need another pass.
         while !self.claims.changed.is_empty() {
             let mut keys = std::mem::take(&mut self.claims.changed);
@@ -161,7 +182,7 @@ impl Holder {
                     self.claims.reschedule(now, key);
                 }
             }
-            for ((to, limit), (rows, urgency)) in outgoing {
+            for (Destination { to, limit, .. }, (rows, urgency)) in outgoing {
                 let Some(info) = cx.tables.limit_info(now, limit, cx.levels) else { continue };
                 for rows in rows.chunks(ClaimRow::max_per_message(&rows)) {
                     self.send_claims(cx, owner, now, (to, urgency), &info, rows);
@@ -213,6 +234,7 @@ impl Holder {
             }
             // The response to a mere report shows the level without reservations.
             let corrects_level = claim.has_stale_level && row.wanted == 0 && row.held == 0;
+            let is_acknowledged = claim.must_acknowledge(&sent, grant.renews_lease);
             if corrects_level
                 && same_window
                 && !(is_metered || is_leased || is_booking || cx.is_outdated(request.0, key.1))
@@ -220,10 +242,15 @@ impl Holder {
             {
                 cx.levels.correct_level(now, key, level, row.total);
             }
-            if sent.to_grantor {
-                let is_current = same_window && !cx.is_outdated(request.0, key.1);
-                let batch = if is_current { grant.batch } else { None };
-                self.apply_batch_grant(cx, now, (key, &sent), batch, (&meter, owner_window_left));
+            if is_acknowledged {
+                // A grant or a rejection carries its level to the worker.
+                let has_level = row.wanted == 0 && same_window && !cx.is_outdated(request.0, key.1);
+                let ack = LeaseAck {
+                    total: row.total,
+                    level: has_level.then_some(level),
+                    is_renewed: grant.renews_lease,
+                };
+                cx.levels.acknowledge_lease(now, key, ack);
             }
             self.claims.replies.extend(replies.into_iter().map(|(id, reply)| match reply {
                 // The granted tokens will only be held, so they do not lower the level.
@@ -240,13 +267,27 @@ impl Holder {
         }
     }
 
+    /// Reports the leases of the other plans of each key that needs tokens, because the owner must
+    /// count them first.
+    fn report_other_plans(&mut self, tables: &OwnerTables) {
+        if tables.catalog().is_none_or(|catalog| catalog.plans.is_empty()) {
+            return;
+        }
+        for key in self.claims.changed.clone() {
+            if self.claims.open.get(&key).is_some_and(|(claim, _)| !claim.waiting.is_empty()) {
+                self.report_leases(tables, key);
+            }
+        }
+    }
+
     fn claimed_limit(&self, cx: &Context<'_>, limit: LimitId) -> Option<ClaimedLimit> {
         let spec = cx.levels.limit_spec(limit, cx.tables.started_at());
         Some(ClaimedLimit {
             meter: spec.map(|spec| spec.meter).or_else(|| cx.tables.meter(limit, cx.levels))?,
             algorithm: spec.map(|spec| spec.algorithm),
             is_leased: cx.levels.lease_sizes(limit).is_some(),
-            allows_concurrent_rows: cx.transport.links.all_support_batches(),
+            has_plans: cx.tables.plan_tiers(limit).is_some(),
+            allows_concurrent_rows: cx.transport.links.all_support_concurrent_claims(),
         })
     }
 
@@ -273,16 +314,15 @@ impl Holder {
         if is_removed {
             let waiting = claim.waiting.drain(..);
             self.claims.replies.extend(waiting.map(|waiter| (waiter.id, OwnerReply::Nobody)));
-            claim.return_batch_by(now);
         }
-        // The last report of a batch must still reach the owners, because the limit may return.
-        let is_needed = !is_removed || claim.handle.is_some();
+        // The last report of a lease must still reach the owners, because the limit may return.
+        let is_needed = !is_removed || claim.owes_leased_tokens(None);
         let (Some(limit), Some(targets), true) = (limit, targets, is_needed) else {
             timer.map(|at| self.claims.timers.remove(&(at, key)));
             self.claims.open.remove(&key);
             return;
         };
-        let ClaimedLimit { meter, algorithm, is_leased, allows_concurrent_rows } = limit;
+        let ClaimedLimit { meter, algorithm, is_leased, has_plans, allows_concurrent_rows } = limit;
         let round_trip = grantor.map_or(Duration::ZERO, |grantor| cx.transport.links.rtt(grantor));
         let max_wait = if *is_leased { MAX_LEASED_WAIT + 4 * round_trip } else { MAX_WAIT };
         self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
@@ -291,12 +331,15 @@ impl Holder {
             cached: claim.report.level.map_or(0.0, |level| meter.burst() as f32 - level),
             allows_concurrent_rows: *allows_concurrent_rows,
             round_trip,
-            max_unreported: (grantor == Some(cx.tables.local())).then(|| max_tokens_at_risk(meter)),
+            max_unreported: (grantor == Some(cx.tables.local()))
+                .then(|| (meter.burst() * MAX_UNREPORTED_SHARE) as u16),
         };
         let is_responsive =
             |node| node == cx.tables.local() || cx.transport.links.is_responsive(node);
         claim.send_rows(now, &context, is_responsive, |to, row, urgency| {
-            let (rows, highest) = outgoing.entry((to, key.0)).or_default();
+            let (rows, highest) = outgoing
+                .entry(Destination { is_last: *has_plans && row.wanted > 0, to, limit: key.0 })
+                .or_default();
             rows.push(row);
             *highest = urgency.max(*highest);
         });
@@ -346,7 +389,6 @@ impl Holder {
             && let Response::Grants { window_left_ms: window_left, rows: grants } =
                 owner.serve_claims(cx, now, (to, seq, true), info, rows)
         {
-            self.receive_local_events(owner, to, now);
             self.apply_grants(cx, now, (to, seq), (info, window_left), rows.iter().zip(grants));
         }
     }

@@ -1,7 +1,7 @@
 //! The holder's role: obtains tokens for this node's workers, and reports their usage to the owners.
 
-mod batches;
 mod claims;
+mod leases;
 mod legacy;
 mod open_claims;
 pub(super) mod reports;
@@ -13,10 +13,9 @@ use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::UsageReport;
 use tidegate_limits::cluster_api::LimitCatalog;
 
+use self::leases::HeldLeases;
 use self::legacy::LegacyRequest;
 use self::open_claims::Claims;
-use super::owner::{LocalEvent, Owner};
-use crate::limits::busy_keys::BusyKeys;
 use crate::limits::release_spare_capacity;
 use crate::limits::requests::RequestId;
 use crate::wire::usage::{ClaimRow, LimitInfo};
@@ -24,9 +23,7 @@ use crate::wire::usage::{ClaimRow, LimitInfo};
 #[derive(Debug)]
 pub(super) struct Holder {
     claims: Claims,
-    busy_keys: BusyKeys,
-    /// Until then, a batch cannot wait for the `RESERVATION_POLL_INTERVAL`.
-    watch_batches_until: Instant,
+    leases: HeldLeases,
     legacy_requests: BTreeMap<RequestId, LegacyRequest>,
     /// The last poll could not report all usage.
     has_backlog: bool,
@@ -34,11 +31,10 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    pub(super) fn new(now: Instant, hash_seed: u64) -> Self {
+    pub(super) fn new(hash_seed: u64) -> Self {
         Holder {
             claims: Claims::new(hash_seed),
-            busy_keys: BusyKeys::new(hash_seed),
-            watch_batches_until: now,
+            leases: HeldLeases::default(),
             legacy_requests: BTreeMap::new(),
             has_backlog: false,
             drained: Vec::new(),
@@ -50,22 +46,14 @@ impl Holder {
         !self.has_backlog && self.claims.are_reported()
     }
 
-    pub(super) fn has_batches(&self) -> bool {
-        self.claims.has_batches()
-    }
-
-    pub(super) fn watches_batches(&self, now: Instant) -> bool {
-        now < self.watch_batches_until
-    }
-
     /// Whether a claim has changed, or a worker's reply is ready.
     pub(super) fn has_work(&self) -> bool {
         self.claims.has_work()
     }
 
-    /// When the next claim is due.
+    /// When the next claim or the next collection of outcomes is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.claims.next_deadline()
+        self.claims.next_deadline().into_iter().chain(self.collect_at()).min()
     }
 
     /// When the oldest request to a legacy owner times out.
@@ -74,20 +62,17 @@ impl Holder {
     }
 
     /// Releases the memory that is no longer needed.
-    pub(super) fn end_interval(&mut self, now: Instant) {
-        self.busy_keys.forget_idle(now);
+    pub(super) fn end_interval(&mut self) {
         release_spare_capacity(&mut self.claims.open);
     }
 
     /// Moves the claims of limits whose ID has changed.
-    pub(super) fn follow_reload(&mut self, now: Instant, catalog: &LimitCatalog) {
+    pub(super) fn follow_reload(&mut self, catalog: &LimitCatalog) {
         self.claims.rename_limits(&catalog.aliases);
-        self.return_batches(now);
     }
 
     /// Postpones all timeouts, after this node has stalled.
-    pub(super) fn resume(&mut self, now: Instant, stall: Duration) {
-        self.return_batches(now);
+    pub(super) fn resume(&mut self, stall: Duration) {
         self.claims.postpone(stall);
     }
 
@@ -104,19 +89,5 @@ impl Holder {
         rows: &[ClaimRow],
     ) {
         self.claims.record_failure(request, limit, rows);
-    }
-
-    /// Handles the events that the owner's role has for this node.
-    fn receive_local_events(&mut self, owner: &mut Owner, local: Actor, now: Instant) {
-        for (key, event) in owner.take_local_events() {
-            match event {
-                LocalEvent::TokensFreed => self.claims.retry_now(now, key),
-                LocalEvent::Notice(notice) => {
-                    if !self.apply_notice(now, local, key, notice) {
-                        owner.release_abandoned(now, local, key, notice);
-                    }
-                }
-            }
-        }
     }
 }

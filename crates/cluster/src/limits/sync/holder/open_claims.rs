@@ -32,8 +32,38 @@ impl Claims {
         }
     }
 
-    pub(super) fn has_batches(&self) -> bool {
-        self.open.values().any(|(claim, _)| claim.has_batch())
+    /// Whether the owners may lack any token that was spent from a lease.
+    pub(super) fn owe_leased_tokens(&self) -> bool {
+        self.open.values().any(|(claim, _)| claim.owes_leased_tokens(None))
+    }
+
+    /// Whether `owner` may lack a token of `key` that was spent from its lease.
+    pub(super) fn owes_leased_tokens(&self, key: LimitedKey, owner: Actor) -> bool {
+        self.open.get(&key).is_some_and(|(claim, _)| claim.owes_leased_tokens(Some(owner)))
+    }
+
+    /// Reports the tokens that were spent from the lease of `key` without a further delay.
+    pub(super) fn hasten_report(&mut self, key: LimitedKey) {
+        if self.open.get_mut(&key).is_some_and(|(claim, _)| claim.hasten_report()) {
+            self.changed.push(key);
+        }
+    }
+
+    /// Like [`Claims::hasten_report`], for all keys.
+    pub(super) fn hasten_all_reports(&mut self) {
+        for (key, (claim, _)) in &mut self.open {
+            if claim.hasten_report() {
+                self.changed.push(*key);
+            }
+        }
+    }
+
+    /// Records that the lease of `key` is recalled. Returns whether the key has a claim.
+    pub(super) fn record_recall(&mut self, key: LimitedKey) -> bool {
+        let Some((claim, _)) = self.open.get_mut(&key) else { return false };
+        claim.record_recall();
+        self.changed.push(key);
+        true
     }
 
     /// Whether all requests are decided, and the owners have all usage.
@@ -56,19 +86,22 @@ impl Claims {
         &mut self.open.entry(key).or_insert_with(|| (Box::new(Claim::new(now, report)), None)).0
     }
 
-    /// Adds an outcome to its claim. A token from a batch only moves the claim's timer.
+    /// Adds an outcome to its claim. A token from a lease only sets the claim's timer.
     pub(super) fn record_outcome(&mut self, now: Instant, outcome: TokenOutcome) {
+        let TokenUse::Leased { report_at } = outcome.token else {
+            return self.get_or_create(now, outcome.report).record_outcome(outcome);
+        };
         let key = (outcome.report.limit, outcome.report.key);
-        if outcome.token == TokenUse::TakenFromBatch
-            && let Some((claim, timer)) = self.open.get_mut(&key)
-            && claim.has_batch()
-        {
-            claim.record_outcome(now, outcome);
-            if timer.is_none() || claim.batch_report_at() < *timer {
-                self.reschedule(now, key);
+        let (claim, timer) = self
+            .open
+            .entry(key)
+            .or_insert_with(|| (Box::new(Claim::new(now, outcome.report)), None));
+        claim.record_outcome(outcome);
+        if timer.is_none_or(|at| report_at < at) {
+            if let Some(at) = timer.replace(report_at) {
+                self.timers.remove(&(at, key));
             }
-        } else {
-            self.get_or_create(now, outcome.report).record_outcome(now, outcome);
+            self.timers.insert((report_at, key));
         }
     }
 

@@ -61,9 +61,12 @@ impl Owner {
             let claim = ClaimRow { unacked, recent, cached, force, ..*claim };
             // A delayed duplicate would undo a refund that has followed it.
             let is_new = self.reservations.granted_if_duplicate(key, from, seq).is_none();
-            if claim.forward {
-                // A stand-in for both owners can first learn of a key from a report.
-                let earlier = f64::from(claim.cached) - f64::from(claim.unacked);
+            // A stand-in for both owners can first learn of a key from a report. So can an owner that has
+            // lost the key, if the sender has used its lease.
+            let earlier = f64::from(claim.cached) - f64::from(claim.unacked);
+            if claim.forward
+                || (earlier >= 1.0 && self.may_be_lease_report(cx, (key, from), &claim))
+            {
                 self.adopt_cached_usage(cx, now, &meter, key, earlier);
             }
             let added = is_new
@@ -97,14 +100,28 @@ impl Owner {
         let granted_at = match self.reservations.get(key, node) {
             // A booking for the next window is renewed in the current one.
             Some(reservation) if reservation.is_booking && !meter.refills() => now,
-            // A batch may have been idle since its reservation. Its holder reports in time for the refill.
-            Some(reservation) if reservation.batch.is_some() && meter.refills() => {
+            _ if cx.tables.is_metered(key.0) => now,
+            Some(reservation) if !reservation.has_batch => reservation.renewed_at,
+            // A node reports its lease in time for the refill, apart from the transit.
+            _ if meter.refills() => {
                 now.checked_sub(cx.transport.links.rtt(node) / 2).unwrap_or(now)
             }
-            Some(reservation) if !cx.tables.is_metered(key.0) => reservation.renewed_at,
             _ => now,
         };
         self.debit_admissions(cx, (now, granted_at), meter, (key, node), counts)
+    }
+
+    /// Whether `claim` reports admissions to the key's owner that it has not reserved for `node`.
+    fn may_be_lease_report(
+        &self,
+        cx: &Context<'_>,
+        (key, node): (LimitedKey, Actor),
+        claim: &ClaimRow,
+    ) -> bool {
+        claim.unacked > 0
+            && cx.tables.slow_lease(key.0).is_some()
+            && self.reservations.get(key, node).is_none()
+            && cx.tables.is_primary(key)
     }
 
     fn debit_admissions(
@@ -207,7 +224,7 @@ impl Owner {
     /// Responds to a peer's request for the usage of `keys`. The response covers as many keys as
     /// fit in a datagram, in order.
     pub(in crate::limits::sync) fn serve_fetch(
-        &mut self,
+        &self,
         cx: &mut Context<'_>,
         now: Instant,
         limit: u64,
@@ -218,8 +235,6 @@ impl Owner {
         let (limit, table_time) = (cx.tables.resolve_limit_id(limit), cx.tables.table_time(now));
         for key in keys.iter().map(|key| (limit, KeyHash::from_be_bytes(*key))) {
             cx.tables.merge_siblings(now, key, cx.levels);
-            // The requester cannot recall the batches that it must set aside.
-            self.recall_batches(cx, now, key);
         }
         let table = cx.tables.get(limit).zip(cx.tables.meter(limit, cx.levels));
         let size = MAX_RECORD_BYTES - MAX_FETCH_KEYS * ROW_BYTES;
@@ -237,9 +252,8 @@ impl Owner {
                     break;
                 }
             }
-            let tiers = cx.tables.siblings((limit, key)).chain([limit]);
-            let reserved = tiers.map(|tier| self.reservations.reserved((tier, key), None));
-            let reserved = reserved.fold(0, u32::saturating_add).try_into().unwrap_or(u16::MAX);
+            let reserved =
+                self.reserved_in_family(cx.tables, (limit, key)).try_into().unwrap_or(u16::MAX);
             rows.push(FetchedRow { reserved, is_owner: cx.tables.is_primary((limit, key)) });
         }
         Response::Fetched(rows, builder.and_then(RecordsBuilder::finish))

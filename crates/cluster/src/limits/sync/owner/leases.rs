@@ -1,5 +1,5 @@
-//! The owner's side of leases. The owner never grants tokens that the nodes may be spending from
-//! their leases, so it must shrink the leases as a bucket empties.
+//! The owner's side of the leases of fast limits. The owner never grants tokens that the nodes may
+//! be spending from their leases, so it must shrink the leases as a bucket empties.
 //!
 //! ```text
 //!   owner ── announcement: the key's level ──▶ every node shrinks its lease
@@ -15,7 +15,7 @@ use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::LeaseSizes;
 use tidegate_limits::limiter::meter::Meter;
 
-use super::{LocalEvent, Owner};
+use super::Owner;
 use crate::limits::LimitedKey;
 use crate::limits::announcement::{ANNOUNCEMENT_TTL, Announcement};
 use crate::limits::owner_table::{KeySlot, ReportedRate};
@@ -98,7 +98,7 @@ impl Owner {
     /// Records that `node` has shrunk its lease. The freed tokens can serve local requests that wait.
     fn confirm_lease(&mut self, key: LimitedKey, node: Actor) {
         if self.announcements.get_mut(&key).is_some_and(|last| last.confirm(node)) {
-            self.local_events.push((key, LocalEvent::TokensFreed));
+            self.freed_keys.push(key);
         }
     }
 

@@ -85,6 +85,9 @@ impl Owner {
             .wants_response
             .then(|| table.keys.level_message_for(table_time, meter, slot, reporter));
         cx.tables.record_change();
+        if cx.tables.slow_lease(limit).is_some() || has_plans {
+            cx.tables.record_growth((limit, key));
+        }
         if fresh > 0 {
             cx.tables.mirror_to_plans(
                 now,

@@ -3,7 +3,7 @@
 mod grants;
 mod leases;
 mod levels;
-mod notices;
+mod recalls;
 mod reserving;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,14 +12,13 @@ use std::time::Instant;
 use tidegate_base::common::{Actor, LimitId};
 
 use self::levels::Audience;
-use self::notices::Notices;
+use self::recalls::SlowLeases;
 use super::context::Context;
 use super::tables::OwnerTables;
 use crate::limits::LimitedKey;
 use crate::limits::announcement::Announcement;
 use crate::limits::owner_table::KeySlot;
 use crate::limits::reservations::Reservations;
-use crate::wire::usage::Notice;
 
 #[derive(Debug)]
 pub(super) struct Owner {
@@ -27,66 +26,48 @@ pub(super) struct Owner {
     /// When to search for overdue reservations.
     next_expiry: Instant,
     announcements: BTreeMap<LimitedKey, Announcement>,
-    notices: Notices,
+    slow_leases: SlowLeases,
     /// Keys with an outdated reporter whose next level is delayed, because it just received one.
     delayed: BTreeSet<(LimitId, KeySlot)>,
     /// Low keys that kept falling after a warning.
     falling: BTreeMap<(LimitId, KeySlot), Audience>,
     /// The end of this node's last stall.
     resumed_at: Option<Instant>,
-    local_events: Vec<(LimitedKey, LocalEvent)>,
-}
-
-/// News about a key for the holder's role of the same node.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum LocalEvent {
-    /// A lease has shrunk, so waiting requests can try again.
-    TokensFreed,
-    Notice(Notice),
+    /// The keys whose leases have shrunk, so that the requests of this node can try again.
+    freed_keys: Vec<LimitedKey>,
 }
 
 impl Owner {
-    pub(super) fn new(now: Instant, hash_seed: u64) -> Self {
+    pub(super) fn new(local: Actor, now: Instant, hash_seed: u64) -> Self {
         Owner {
             reservations: Reservations::new(hash_seed),
             next_expiry: now,
             announcements: BTreeMap::new(),
-            notices: Notices::new(now),
+            slow_leases: SlowLeases::new(now, local, hash_seed),
             delayed: BTreeSet::new(),
             falling: BTreeMap::new(),
             resumed_at: None,
-            local_events: Vec::new(),
+            freed_keys: Vec::new(),
         }
     }
 
-    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        self.notices.next_deadline(now)
+    pub(super) fn has_freed_keys(&self) -> bool {
+        !self.freed_keys.is_empty()
     }
 
-    pub(super) fn has_local_events(&self) -> bool {
-        !self.local_events.is_empty()
-    }
-
-    pub(super) fn take_local_events(&mut self) -> Vec<(LimitedKey, LocalEvent)> {
-        std::mem::take(&mut self.local_events)
+    pub(super) fn take_freed_keys(&mut self) -> Vec<LimitedKey> {
+        std::mem::take(&mut self.freed_keys)
     }
 
     pub(super) fn has_reservations(&self) -> bool {
         self.reservations.key_count() > 0
     }
 
-    pub(super) fn has_granted_batches(&self) -> bool {
-        self.reservations.iter().any(|(.., held)| held.batch.is_some())
-    }
-
-    pub(super) fn promote_copies(&mut self) {
-        self.reservations.promote_copies();
-    }
-
     /// Whether this node has reserved tokens of a key that `peer` owns.
     pub(super) fn has_reservations_owned_by(&self, tables: &OwnerTables, peer: Actor) -> bool {
         self.reservations.iter().any(|(key, _, reservation)| {
-            reservation.batch.is_none_or(|batch| !batch.is_copy)
+            // The owner of a batch has the same reservation.
+            !reservation.has_batch
                 && tables
                     .owners()
                     .for_key(key.0, key.1)

@@ -7,29 +7,29 @@ use tidegate_limits::limiter::meter::Meter;
 
 use super::Owner;
 use super::leases::LeasedKey;
+use super::recalls::LeaseVerdict;
 use crate::limits::LimitedKey;
-use crate::limits::batch_sizes::BATCH_TTL;
-use crate::limits::links::MIN_TIMEOUT;
-use crate::limits::message_queue::Urgency;
 use crate::limits::owner_table::KeyCopy;
-use crate::limits::reservations::{Reservation, ReservedBatch};
+use crate::limits::reservations::Reservation;
 use crate::limits::supply::Supply;
 use crate::limits::sync::context::Context;
 use crate::limits::sync::schedule::RESERVATION_POLL_INTERVAL;
-use crate::wire::usage::{BatchGrant, ClaimRow, GrantRow};
+use crate::limits::sync::tables::OwnerTables;
+use crate::wire::usage::{ClaimRow, GrantRow};
 
 /// The holds of a metered limit end if their node has not renewed them for this long.
 const METERED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node of 0.6.0 may spend its batch for this long after its last claim.
+const BATCH_TTL: Duration = Duration::from_millis(1500);
 /// The keys with reservations for which one poll interval passes between searches for overdue ones.
 const KEYS_PER_POLL: usize = 200;
 
 /// The reservations that a claim competes with.
 #[derive(Clone, Copy, Default)]
 struct Competing {
-    for_requests: u32,
-    /// The part of `for_requests` that will be used.
+    tokens: u32,
+    /// The part of `tokens` that will be used.
     certain: u32,
-    in_batches: u32,
 }
 
 impl Owner {
@@ -47,7 +47,7 @@ impl Owner {
     ) -> GrantRow {
         let duplicate = self.reservations.granted_if_duplicate(key, node, seq);
         let previous = self.reservations.get(key, node);
-        let recalled_at = previous.and_then(|previous| previous.batch?.recalled_at);
+
         let in_flight = previous
             .map_or_else(Vec::new, |previous| previous.grants_in_flight(seq, claim.holdings));
         let must_be_remembered = previous.is_some() || must_not_repeat(claim);
@@ -58,13 +58,23 @@ impl Owner {
             .flatten();
         let mut supply = self.supply(cx, now, meter, (key, node), claim, on_peers.is_some());
         let competing = self.competing_reservations(cx, key, node);
-        let held = held_by_requests(claim, &in_flight);
-        let here = f64::from(competing.for_requests) + f64::from(held);
+        let held = held_tokens(claim, &in_flight);
+        let here = f64::from(competing.tokens) + f64::from(held);
         let elsewhere = f64::from(on_peers.unwrap_or(0));
         let is_booking = claim.terms.max_delay_ms > 0;
         // Bookings move with the key, so a former grantor reports the same ones.
         supply.reserved = if is_booking { here.max(elsewhere) } else { here + elsewhere };
-        supply.batched = f64::from(competing.in_batches) + f64::from(claim.holdings.batch);
+        let is_primary = cx.tables.is_primary(key);
+        let mut leases = LeaseVerdict::default();
+        if is_primary || on_peers.is_some() {
+            leases = self.fit_slow_leases(
+                cx,
+                now,
+                (key, meter),
+                supply.reserved + f64::from(claim.wanted),
+            );
+            supply.leased += f64::from(leases.set_aside);
+        }
         let granted = match (duplicate, on_peers) {
             (Some(granted), _) => granted,
             (None, Some(_)) => supply.grantable(claim),
@@ -76,59 +86,26 @@ impl Owner {
         }
         let mut response = supply.response(claim, granted, on_peers.is_some());
 
-        let room = supply.batch_grantable(claim, granted, cx.tables.owners().members().len());
-        let keeps_batch = claim.holdings.has_batch()
-            && same_view
-            && recalled_at.is_none()
-            && self.may_grant_batch(cx, key);
-        let added = match duplicate {
-            _ if !keeps_batch => None,
-            None => room,
-            Some(_) => self.reservations.get(key, node).and_then(|last| last.added_to_batch(seq)),
-        };
-        if claim.holdings.has_batch() || competing.in_batches > 0 {
-            response.batch = Some(BatchGrant {
-                granted: added,
-                used: (meter.burst() - supply.level) as f32,
-                reserved_elsewhere: competing.for_requests.saturating_add(competing.in_batches),
-            });
-        }
+        // After an interruption, a stand-in may have granted the free tokens.
+        response.renews_lease =
+            leases.is_available && is_primary && same_view && !cx.catch_up.was_interrupted();
         if duplicate.is_some() || !must_be_remembered {
             return response;
         }
 
-        let added = added.unwrap_or(0);
-        let for_requests = held.saturating_add(granted);
-        let in_batch = u32::from(claim.holdings.batch) + u32::from(added);
-        let batch = (in_batch > 0).then(|| ReservedBatch {
-            tokens: in_batch,
-            granted: added,
-            follows_grants: claim.holdings.follows_grants,
-            is_copy: same_view && for_requests == 0 && !cx.tables.is_primary(key),
-            recalled_at,
-        });
-        let tokens = for_requests.saturating_add(in_batch);
         let reservation = Reservation {
             seq,
             total: claim.total,
-            tokens,
+            tokens: held.saturating_add(granted),
             granted,
             in_flight,
-            batch,
+            has_batch: claim.holdings.batch > 0,
             renewed_at: now,
             is_booking,
             is_certain: claim.holdings.is_certain,
         };
         self.reservations.set(key, node, reservation);
 
-        // A recall starts as soon as the bucket is low, so that it rarely delays a request.
-        if supply.batched > 0.0 && (response.retry || (granted > 0 && room.is_none())) {
-            self.recall_batches(cx, now, key);
-        } else if competing.in_batches > 0 && (granted > 0 || added > 0) {
-            // Tokens that only refill a batch are not spent immediately.
-            let urgency = if granted > 0 { Urgency::Immediate } else { Urgency::Deferrable };
-            self.publish_grant(cx, (key, node), granted.saturating_add(added.into()), urgency);
-        }
         response
     }
 
@@ -153,8 +130,8 @@ impl Owner {
                 overdue.push((key, holder, reservation.clone()));
             }
         }
-        for (key, holder, Reservation { total, tokens, renewed_at, batch, .. }) in overdue {
-            let usable_until = if batch.is_some() { renewed_at + BATCH_TTL } else { renewed_at };
+        for (key, holder, Reservation { total, tokens, renewed_at, has_batch, .. }) in overdue {
+            let usable_until = if has_batch { renewed_at + BATCH_TTL } else { renewed_at };
             if !cx.tables.is_metered(key.0)
                 && holder != cx.tables.local()
                 && !cx.transport.links.is_responsive(holder)
@@ -183,11 +160,10 @@ impl Owner {
         reservation: &Reservation,
     ) -> bool {
         let age = now.saturating_duration_since(reservation.renewed_at);
-        match reservation.batch {
-            // Until the tokens are needed, a brief silence of the holder costs the client nothing.
-            Some(batch) if batch.recalled_at.is_none() => age >= BATCH_TTL + MIN_TIMEOUT,
-            _ if cx.tables.is_metered(limit) => age >= METERED_HOLD_TIMEOUT,
-            _ => age >= cx.transport.links.timeout(holder),
+        age >= if cx.tables.is_metered(limit) {
+            METERED_HOLD_TIMEOUT
+        } else {
+            cx.transport.links.timeout(holder)
         }
     }
 
@@ -221,7 +197,7 @@ impl Owner {
             meter,
             level: cx.tables.level(now, key.0, key.1, meter).unwrap_or(meter.burst()) + credit,
             reserved: 0.0,
-            batched: 0.0,
+
             certain: 0.0,
             leased: leased.map_or(0, |leased| self.leased_tokens(now, leased)).into(),
             window_left: meter.window_left(cx.tables.table_time(now).ticks),
@@ -236,19 +212,20 @@ impl Owner {
         let in_tiers = cx.tables.siblings(key).flat_map(|tier| self.reservations.of((tier, key.1)));
         let mut sum = Competing::default();
         for (_, reservation) in others.chain(in_tiers) {
-            let for_requests = reservation.request_tokens();
-            sum.for_requests = sum.for_requests.saturating_add(for_requests);
-            sum.in_batches = sum.in_batches.saturating_add(reservation.tokens - for_requests);
+            sum.tokens = sum.tokens.saturating_add(reservation.tokens);
             if reservation.is_certain {
-                sum.certain = sum.certain.saturating_add(for_requests);
+                sum.certain = sum.certain.saturating_add(reservation.tokens);
             }
         }
         sum
     }
 
-    /// Whether this node owns `key`, and no responsive peer has usage or resets that it lacks.
-    fn may_grant_batch(&self, cx: &Context<'_>, key: LimitedKey) -> bool {
-        cx.tables.is_primary(key) && !cx.has_unread_resets() && cx.has_caught_up()
+    /// The tokens of `key` that are reserved in its limit and in the other tiers.
+    pub(super) fn reserved_in_family(&self, tables: &OwnerTables, key: LimitedKey) -> u32 {
+        let tiers = tables.siblings(key).chain([key.0]);
+        tiers
+            .map(|tier| self.reservations.reserved((tier, key.1), None))
+            .fold(0, u32::saturating_add)
     }
 
     /// Checks that this node may grant tokens of `key`, and returns the tokens reserved on other
@@ -287,9 +264,7 @@ impl Owner {
         used: f64,
     ) {
         // The cache can include the requests in flight on other nodes, which will be reported.
-        let reservations = self.reservations.of((limit, key)).iter();
-        let used =
-            used - reservations.map(|(_, held)| f64::from(held.request_tokens())).sum::<f64>();
+        let used = used - f64::from(self.reservations.reserved((limit, key), None));
         let table_time = cx.tables.table_time(now);
         let Some(table) = cx.tables.get_mut(limit) else { return };
         if used > 0.0 && used.is_finite() && table.keys.level_of(table_time, meter, key).is_none() {
@@ -319,13 +294,13 @@ impl Owner {
 
 /// Whether a delayed duplicate of `claim` would reserve or refund tokens.
 fn must_not_repeat(claim: &ClaimRow) -> bool {
-    claim.wanted > 0 || claim.held > 0 || claim.holdings.has_batch() || claim.terms.refunded > 0
+    claim.wanted > 0 || claim.held > 0 || claim.terms.refunded > 0
 }
 
-/// The tokens of `claim` that belong to requests. Of the tokens that its earlier claims wanted, only
+/// The tokens that `claim` holds. Of the tokens that its earlier claims wanted, only
 /// the grants that are still `in_flight` count.
-fn held_by_requests(claim: &ClaimRow, in_flight: &[(u32, u32)]) -> u32 {
+fn held_tokens(claim: &ClaimRow, in_flight: &[(u32, u32)]) -> u32 {
     let granted = in_flight.iter().map(|(_, granted)| *granted).fold(0, u32::saturating_add);
     let denied = claim.holdings.in_flight.saturating_sub(granted);
-    claim.held.saturating_sub(denied).saturating_sub(claim.holdings.batch.into())
+    claim.held.saturating_sub(denied)
 }

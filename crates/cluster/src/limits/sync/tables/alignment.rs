@@ -94,15 +94,16 @@ impl OwnerTables {
 
     /// Realigns fixed windows to a changed wall clock, but only if a peer's window boundaries also
     /// differ from this node's. Then merges the peers' usage that was kept for the limits whose
-    /// windows have moved, which a reload can also cause.
+    /// windows have moved, which a reload can also cause. Returns whether the clock was applied.
     pub(in crate::limits::sync) fn realign_windows(
         &mut self,
         now: Instant,
         levels: &dyn LevelSink,
-    ) {
+    ) -> bool {
         if self.alignment.mismatches.is_empty() {
-            return;
+            return false;
         }
+        let mut is_realigned = false;
         if self.catalog.is_some()
             && let Some((changed_at, unix_ms)) = self.alignment.pending_clock.take()
         {
@@ -110,6 +111,7 @@ impl OwnerTables {
             self.unix_ms = unix_ms.saturating_sub((now - self.started_at).as_millis() as u64);
             levels.align_windows(now, unix_ms);
             self.sweep(now, levels);
+            is_realigned = true;
         }
         let (ticks, mut ready) = (self.table_time(now).ticks, Vec::new());
         self.alignment.deferred_count = 0;
@@ -133,6 +135,7 @@ impl OwnerTables {
             });
             self.merge_records(now, &records, Some(self.local), levels);
         }
+        is_realigned
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod alignment;
 mod keys;
+pub(super) mod leased_keys;
 pub(super) mod limit_tables;
 mod moves;
 mod plans;
@@ -63,6 +64,8 @@ pub struct OwnerTables {
     complete_plans: BTreeSet<LimitId>,
     /// The keys that must be copied to another owner.
     forwards: Vec<(Actor, LimitedKey)>,
+    /// The keys whose leases must be reviewed. `None` while no leases are offered.
+    grown_keys: Option<Vec<LimitedKey>>,
     change_count: u64,
 }
 
@@ -92,6 +95,7 @@ impl OwnerTables {
             plans_since: BTreeMap::new(),
             complete_plans: BTreeSet::new(),
             forwards: Vec::new(),
+            grown_keys: None,
             change_count: 0,
         }
     }

@@ -189,6 +189,7 @@ impl OwnerTables {
         if grew && let Some(level) = table.keys.level_of(table_time, meter, copy.key) {
             levels.apply_low_level(now, limit, copy.key, level as f32);
             self.change_count += 1;
+            self.record_growth((limit, copy.key));
         }
         grew
     }

@@ -33,7 +33,7 @@ fn measure(harness: &mut Harness, clients: u32) -> Cost {
     harness.waits.clear();
     let sent = datagrams(harness, |harness| {
         load(harness, 2000);
-        // The last reports and the return of the batches count too.
+        // The last reports count too.
         (0..1200).for_each(|_| harness.step());
     });
     assert_eq!(harness.totals.rejected, 0);
@@ -48,13 +48,14 @@ fn measure(harness: &mut Harness, clients: u32) -> Cost {
 
 #[test]
 #[ignore = "slow without optimization"]
-fn busy_clients_rarely_wait() {
+fn clients_within_their_limit_rarely_wait() {
     for (limit, nodes, clients, max_datagrams) in cases([
         (daily_window(1_000_000), 3, 90, 0.05),
         (bucket(1_000_000.0, DAY), 3, 90, 0.05),
         (bucket(600.0, 60.0), 3, 300, 0.06),
         (bucket(6000.0, 60.0), 3, 180, 0.35),
         (daily_window(1_000_000), 6, 90, 0.22),
+        (bucket(100.0, 60.0), 3, 8000, 0.15),
     ]) {
         let cost = measure(&mut settled(LAN, nodes, vec![limit]), clients);
         assert!(cost.waiting < 0.01 && cost.datagrams_per_request < max_datagrams, "{cost:?}");
@@ -79,9 +80,8 @@ fn busy_clients_of_a_plan_with_headers_rarely_wait() {
 #[test]
 #[ignore = "slow without optimization"]
 fn reports_share_the_datagrams_of_queries() {
-    let mut strict = daily_window(1_000_000);
-    strict.sharing.consistency = Consistency::Strict;
-    for (limit, clients) in [(strict, 90), (bucket(100.0, 60.0), 8000)] {
+    for (mut limit, clients) in [(daily_window(1_000_000), 90), (bucket(100.0, 60.0), 8000)] {
+        limit.sharing.consistency = Consistency::Strict;
         let cost = measure(&mut settled(LAN, 3, vec![limit]), clients);
         assert!(cost.waiting > 0.95 && cost.datagrams_per_request < 1.45, "{cost:?}");
     }

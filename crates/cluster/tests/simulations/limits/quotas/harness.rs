@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::LimitId;
+use tidegate_base::common::{KeyHash, LimitId};
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::limits::sync::Snapshot;
 use tidegate_cluster::limits::usage_file::{UsageFile, restore_locally};
@@ -206,7 +206,8 @@ impl Harness {
     /// Prepares `node` for [`Harness::upgrade`], as its agent does before it is suspended.
     pub(super) fn suspend(&mut self, node: usize) {
         let machine = self.fabric.hosts[node].machine.as_mut().expect("a running node");
-        let deadline = machine.return_batches(self.fabric.now) + 100 * STEP;
+        machine.suspend_leases(self.fabric.now);
+        let deadline = self.fabric.now + 100 * STEP;
         self.fabric.input(node, Input::Tick);
         while self.fabric.now < deadline && !self.fabric.machine(node).limits_synced() {
             self.step();
@@ -282,12 +283,25 @@ impl Harness {
 
     /// The highest usage of `client` in any owner table of its route's first limit.
     pub(super) fn usage(&mut self, client: Client) -> f64 {
-        let limiter = self.nodes[self.serving_nodes()[0]].limits[client.0][0].limiter();
-        let key = (limiter.plan().id, limiter.key(IpAddr::V4(client.1.into())).unwrap());
+        let key = self.first_key(client);
         let machines = self.fabric.hosts.iter_mut().filter_map(|host| host.machine.as_mut());
         machines
             .map(|machine| machine.key_usage(self.fabric.now, &[key], false)[0])
             .fold(0.0, f64::max)
+    }
+
+    /// The node that owns `client` in its route's first limit.
+    pub(super) fn owner(&self, client: Client) -> usize {
+        let ((limit, key), running) = (self.first_key(client), self.fabric.running_hosts());
+        let owners = self.fabric.machine(running[0]).limit_sync().tables().owners();
+        let owner = owners.for_key(limit, key).expect("there are members").primary;
+        let is_owner = |node: &usize| self.fabric.machine(*node).identity().actor == owner;
+        running.into_iter().find(is_owner).expect("the owner is running")
+    }
+
+    fn first_key(&self, client: Client) -> (LimitId, KeyHash) {
+        let limiter = self.nodes[self.serving_nodes()[0]].limits[client.0][0].limiter();
+        (limiter.plan().id, limiter.key(IpAddr::V4(client.1.into())).unwrap())
     }
 
     /// Makes later reloads give the first `clients` clients an override with `algorithm`.
@@ -392,6 +406,18 @@ impl Harness {
     pub(super) fn is_fully_serving(&self) -> bool {
         self.fabric.has_converged()
             && self.fabric.running_hosts().iter().all(|node| self.nodes[*node].serving)
+    }
+
+    /// Whether `node` currently uses the leases of slow limits.
+    pub(super) fn has_open_leases(&self, node: usize) -> bool {
+        let machine = self.fabric.hosts[node].machine.as_ref();
+        machine.is_some_and(|machine| machine.limit_sync().has_open_leases())
+    }
+
+    pub(super) fn wait_for_leases(&mut self) {
+        self.run_until("all nodes use leases", |harness| {
+            harness.fabric.running_hosts().into_iter().all(|node| harness.has_open_leases(node))
+        });
     }
 
     /// The indexes of the nodes that currently accept requests.

@@ -134,9 +134,10 @@ fn large_edit_is_applied_in_steps_and_stays_exact() {
     harness.run_until("all keys have moved", |harness| key_count(harness) == keys_in_tiers(2));
     harness.set_overrides(CLIENTS, daily_window(2).algorithm);
     NODES.iter().for_each(|node| harness.reload(*node, false));
-    harness.step();
+    harness.fabric.wake_if_urgent(NODES[0]);
     harness.reset(10);
-    assert!((keys_in_tiers(2) + 1..keys_in_tiers(3)).contains(&key_count(&harness)));
+    let count = key_count(&harness);
+    assert!((keys_in_tiers(2) + 1..keys_in_tiers(3)).contains(&count), "{count}");
     let requests = |clients: Range<u32>| clients.flat_map(|client| [(0, client); 3]);
     assert_eq!(request_each(&mut harness, NODES[1], requests(10..40)), 30);
     harness.run_until("all keys have moved", |harness| key_count(harness) >= keys_in_tiers(3) - 10);

@@ -1,19 +1,20 @@
 //! The two invariants of exact limits under failures: a client with quota left is not rejected, and
 //! used quota is not handed out again. `QUOTA_SEEDS=100` runs more random schedules.
 
-mod batches;
 mod changes;
 mod clocks;
 mod costs;
 mod delays;
 mod full_load;
 mod harness;
+mod leases;
 mod many_limits;
 mod messages;
 mod metered;
 mod overrides;
 mod partitions;
 mod plans;
+mod recalls;
 mod refunds;
 mod resets;
 mod resizes;

@@ -28,23 +28,18 @@ fn exhaust(harness: &mut Harness) -> Vec<i64> {
 
 /// Cuts off a random minority. Short freezes vary the order in which the nodes meet again.
 fn run_schedule(seed: u64, size: usize, limit: LimitPlan) -> Vec<i64> {
-    let uses_batches = limit.sharing.consistency == Consistency::Auto;
     let mut harness = Harness::new(seed, LAN, size, vec![vec![limit]]);
     let mut nodes: Vec<_> = (0..size).collect();
     nodes.shuffle(&mut harness.fabric.rng);
     let (minority, majority) = nodes.split_at(size / 2);
     let upgrade_at = harness.fabric.rng.random_range(CUT_AT..2 * HEAL_AT);
-    // A process that ends while it is cut off with an unspent batch loses it, as after a kill.
-    let upgrade_at = if uses_batches { upgrade_at.max(CUT_AT + 2000) } else { upgrade_at };
+
     let mut resumes_at = vec![0; size];
     for ms in 0..END {
         match ms {
             CUT_AT => harness.fabric.partition(minority, majority),
             HEAL_AT => harness.fabric.heal(),
             _ if ms == upgrade_at && ms < HEAL_AT => {
-                if uses_batches {
-                    harness.suspend(minority[0]);
-                }
                 harness.upgrade(minority[0]);
             }
             _ => {}
