@@ -250,3 +250,30 @@ fn flood_of_clients_over_their_limit_needs_no_more_datagrams_than_without_leases
     println!("{leased} datagrams with leases, and {strict} without");
     assert!(leased <= strict);
 }
+
+/// The recalls of a new term need several seconds at this traffic cap.
+#[test]
+#[ignore = "slow without optimization"]
+fn recalls_leave_room_for_queries_under_the_traffic_cap() {
+    let mut harness = settled(LAN, NODES.len(), vec![daily_window(QUOTA)]);
+    let exhausted = 20_000;
+    send(&mut harness, 0, 0..exhausted, QUOTA);
+    stop(&mut harness, &NODES);
+    harness.fabric.traffic_cap = 200_000;
+    start(&mut harness, &NODES);
+
+    let mut client = exhausted;
+    let before = harness.totals.admitted;
+    harness.run_until("all nodes use leases", |harness| {
+        for node in NODES {
+            (0..QUOTA / 2).for_each(|_| harness.request(node, (0, client)));
+            harness.request(node, (0, client % exhausted));
+        }
+        harness.finish_requests();
+        wait(harness, 40 * STEP);
+        client += 1;
+        NODES.iter().all(|node| harness.has_open_leases(*node))
+    });
+    println!("{} clients", client - exhausted);
+    assert_eq!(harness.totals.admitted - before, u64::from((client - exhausted) * QUOTA));
+}
