@@ -10,7 +10,6 @@ use tidegate_base::common::KeyHash;
 
 use super::{Decision, HOLD_RETRY, ISOLATED, LockedKey, Source, Verdict};
 use crate::cluster_api::{TokenOutcome, TokenUse, UsageReport};
-
 use crate::limiter::meter::{BucketState, Meter};
 use crate::limiter::table::{Entry, Insertion, LastReply, REJECTION_TTL, TableKey};
 use crate::limiter::ticks::{Ticks, duration, wrapping_millis};
@@ -163,8 +162,10 @@ impl LockedKey<'_> {
         let Some(mut entry) = self.shard.find(location, key) else { return };
         // The tokens of a lease have reports and acknowledgments of their own.
         let is_leased = matches!(token, TokenUse::Leased { .. });
-        let has_lease = is_leased || leases.is_some() || limiter.lease_digest().is_some();
-        let spent_lease = if has_lease { entry.reports.unacked(entry.slot) } else { 0 };
+        let spent_lease = match leases {
+            Some(_) => entry.reports.unacked(entry.slot),
+            None => limiter.spent_slow_lease(&entry),
+        };
         let owes_report = leases.is_some() && entry.slot.unreported() > 0;
         entry.record_local_usage(&meter, now, limiter.rate_divisor(leases), cost);
         let Entry { slot, reports } = entry;
@@ -213,14 +214,15 @@ impl LockedKey<'_> {
 
     fn cache_grant(&mut self, grant: &Grant) {
         let (mut used, meter) = (self.granted_state(grant), *self.shard.meter());
-        if let Some(Entry { slot, reports }) = self.shard.find(self.location, self.key) {
-            if self.limiter.lease_digest().is_some() {
+        if let Some(entry) = self.shard.find(self.location, self.key) {
+            let spent_lease = self.limiter.spent_slow_lease(&entry);
+            if spent_lease > 0 {
                 // Other requests may have used the lease since the query.
-                used = meter.debit(used, self.now, reports.unacked(slot).into());
+                used = meter.debit(used, self.now, spent_lease.into());
             }
-            if Some(slot.used) != grant.cached {
+            if Some(entry.slot.used) != grant.cached {
                 // A later reply has arrived while this request waited for another limit.
-                used = used.max(slot.used);
+                used = used.max(entry.slot.used);
             }
         }
         self.cache_level(used);

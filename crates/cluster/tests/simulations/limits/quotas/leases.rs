@@ -250,6 +250,31 @@ fn header_errors(quota: u32, requests: i64, interval: Duration) -> Vec<i64> {
     errors
 }
 
+/// A node without peers reports no quiet key, so it has many unacknowledged tokens when one joins.
+#[test]
+fn tokens_from_before_the_first_peer_are_not_a_spent_lease() {
+    let [leased, strict] = [Consistency::Auto, Consistency::Strict].map(|consistency| {
+        let mut limit = bucket(100.0, 60.0);
+        limit.sharing.consistency = consistency;
+        let mut harness = settled(LAN, 2, vec![limit]);
+        harness.advertises_quota = true;
+        harness.reload_all();
+        stop(&mut harness, &[1]);
+        for _ in 0..50 {
+            harness.request(0, (0, 0));
+            harness.fabric.run(2 * SECOND);
+        }
+        harness.start(1);
+        harness.run_until("the nodes have met", |harness| harness.is_fully_serving());
+        assert!(!harness.has_open_leases(0));
+        harness.request(0, (0, 0));
+        harness.finish_requests();
+        harness.advertised.unwrap()
+    });
+    assert_eq!(leased, strict);
+    assert!(strict >= 98);
+}
+
 /// A node's count can lack 0.7 s of the client's requests to other nodes: 0.5 s since the node's own
 /// report, and 0.2 s that the others had not yet reported then.
 #[test]
