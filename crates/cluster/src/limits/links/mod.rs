@@ -110,6 +110,14 @@ impl Links {
         self.peers.get(&peer)?.supports_recalls
     }
 
+    /// Whether `peer` can be expected to respond to a message of the recall log.
+    pub(super) fn can_send_recalls(&self, peer: Actor) -> bool {
+        self.peers.get(&peer).is_some_and(|link| {
+            let mut path = link.route.relay().into_iter().chain([peer]);
+            !link.unresponsive && path.all(|node| self.supports_recalls(node) == Some(true))
+        })
+    }
+
     pub(super) fn is_peer(&self, node: Actor) -> bool {
         self.peers.contains_key(&node)
     }
@@ -334,9 +342,14 @@ impl Links {
         via: Option<Actor>,
         urgency: Urgency,
     ) {
+        let is_older_relay = via.is_some_and(|relay| self.supports_recalls(relay) != Some(true));
         let Some(link) = self.peers.get_mut(&to) else { return };
         let Some(pending) = link.pending.get_mut(&seq) else { return };
         pending.last_sent = now;
+        // An older relay would drop the whole datagram.
+        if is_older_relay && matches!(pending.request, Request::Recalls(_)) {
+            return;
+        }
         if via.is_none() {
             link.route.record_direct_attempt(now);
         }
@@ -375,5 +388,38 @@ impl Links {
     /// Returns the microseconds since startup, wrapping. Responses echo it to measure round trips.
     fn timestamp(&self, now: Instant) -> u32 {
         now.saturating_duration_since(self.started_at).as_micros() as u32
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_base::common::{BootId, NodeId, time};
+
+    use super::*;
+    use crate::wire::usage::Recalls;
+
+    #[test]
+    fn recalls_pass_only_through_a_relay_that_supports_them() {
+        let [local, peer, relay] =
+            [1, 2, 3].map(|n| Actor { node: NodeId(n), boot: BootId::new(1) });
+        for is_supported in [true, false] {
+            let now = time::now();
+            let mut links = Links::new(local, now);
+            links.set_peers(&BTreeMap::from([(peer, true), (relay, true)]));
+            links.peers.get_mut(&peer).unwrap().supports_recalls = Some(true);
+            links.peers.get_mut(&relay).unwrap().supports_recalls = Some(is_supported);
+            assert!(links.can_send_recalls(peer));
+
+            links.send(now, peer, Request::Recalls(Recalls::default()));
+            links.take_output(now);
+            let retry_at = links.next_deadline().unwrap();
+            links.poll(retry_at);
+            let hops: Vec<_> = links.take_output(retry_at).into_iter().map(|(to, _)| to).collect();
+            assert_eq!((hops.contains(&peer), hops.contains(&relay)), (true, is_supported));
+
+            let route = &mut links.peers.get_mut(&peer).unwrap().route;
+            route.record_response(retry_at, Some(relay), Duration::ZERO);
+            assert_eq!(links.can_send_recalls(peer), is_supported);
+        }
     }
 }

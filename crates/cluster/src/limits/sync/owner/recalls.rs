@@ -360,7 +360,7 @@ impl Owner {
 
 /// Whether `node` can be expected to respond to a message of the recall log.
 fn is_reachable(local: Actor, links: &Links, node: Actor) -> bool {
-    node == local || (links.is_responsive(node) && links.supports_recalls(node) == Some(true))
+    node == local || links.can_send_recalls(node)
 }
 
 /// Whether requests wait for recalls that this node cannot deliver in time.
