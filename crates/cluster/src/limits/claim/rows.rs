@@ -120,7 +120,6 @@ impl Claim {
         }
 
         self.last_row.0 += 1;
-
         holdings.is_certain = self.is_certain && is_grantor && context.round_trip >= DISTANT;
         if wanted > 0 {
             self.waiting.iter_mut().for_each(|waiter| _ = waiter.row.get_or_insert(self.last_row));

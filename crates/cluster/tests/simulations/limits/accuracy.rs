@@ -23,7 +23,7 @@ use crate::world::{BURST, RATE, World, even_demand, plan};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// A monthly quota, and a demand per second that uses it up in 20 s. Both are large enough for
-/// nodes to reserve batches.
+/// nodes to have large leases.
 const QUOTA: f64 = 6000.0;
 const BUSY_DEMAND: f64 = 300.0;
 

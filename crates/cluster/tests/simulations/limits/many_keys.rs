@@ -137,7 +137,7 @@ pub(crate) fn run_saturated_keys(keys: u32, nodes: usize, traffic_cap: u64) -> L
 }
 
 /// Like [`run_saturated_keys`] with the default `consistency`, so `burst` selects the mode. There is
-/// no warm-up, because leases and batches are largest while the buckets are still full.
+/// no warm-up, because leases are largest while the buckets are still full.
 pub(crate) fn run_saturated_keys_with_defaults(
     keys: u32,
     nodes: usize,

@@ -53,7 +53,7 @@ struct Destination {
 }
 
 impl Holder {
-    /// Requests tokens for a worker. The reply appears in [`LimitSync::take_replies`].
+    /// Requests tokens for a worker. The reply appears in `LimitSync::take_replies`.
     pub(in crate::limits::sync) fn request_token(
         &mut self,
         cx: &mut Context<'_>,

@@ -197,7 +197,6 @@ impl Owner {
             meter,
             level: cx.tables.level(now, key.0, key.1, meter).unwrap_or(meter.burst()) + credit,
             reserved: 0.0,
-
             certain: 0.0,
             leased: leased.map_or(0, |leased| self.leased_tokens(now, leased)).into(),
             window_left: meter.window_left(cx.tables.table_time(now).ticks),

@@ -29,8 +29,8 @@ fn usage_is_neither_lost_nor_doubled_when_an_override_changes() {
             }
         }
         assert_eq!(harness.totals.rejected, 0);
-        // A kill would cost the clients the batches that the node still has.
-        (0..1100).for_each(|_| harness.step());
+        // A kill would lose the tokens that the node has not yet reported.
+        (0..250).for_each(|_| harness.step());
         harness.kill(1);
         harness.start(1);
         harness.run_until("the node is back", |harness| harness.is_fully_serving());
