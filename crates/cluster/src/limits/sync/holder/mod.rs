@@ -1,6 +1,7 @@
 //! The holder's role: obtains tokens for this node's workers, and reports their usage to the owners.
 
 mod claims;
+mod grantors;
 mod leases;
 mod legacy;
 mod open_claims;

@@ -95,7 +95,7 @@ impl Holder {
             if cx.is_outdated(from, key) {
                 continue;
             }
-            // A smaller lease rejects nobody, so any node that grants the key's tokens may demand it.
+            // A smaller lease rejects no request, so any node that grants the key's tokens may demand it.
             if is_leased {
                 if let Some(confirmation) =
                     cx.levels.apply_announcement(now, limit, key, level + offset)

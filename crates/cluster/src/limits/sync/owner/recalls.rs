@@ -27,7 +27,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(250);
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(10);
 /// This node is behind if a recall has not reached a peer within this time or four round trips.
 const MAX_LAG: Duration = Duration::from_millis(500);
-/// It is also behind with this many unconfirmed recalls.
+/// This node is also behind with this many unconfirmed recalls.
 const MAX_BACKLOG: usize = 1 << 16;
 /// Maximum number of remembered recalls. Forgetting one only causes it to be repeated.
 const MAX_RECALLED_KEYS: usize = 1 << 18;
