@@ -62,11 +62,11 @@ impl LimitKeys {
         let mut usage = KeyUsage { limits: Vec::new(), missing: self.failed_members() };
         for chunk in buckets.chunks(BUCKETS_PER_QUERY) {
             let buckets = || chunk.iter().map(|bucket| bucket.id).collect();
-            if !reset && self.cluster.is_some() {
-                // The query makes each node report the tokens that it has spent from its lease.
-                self.query_usage(buckets(), false, None).await;
-            }
-            let mut responses = self.query_usage(buckets(), reset, None).await;
+            let mut responses = if reset {
+                self.query_usage(buckets(), true, None).await
+            } else {
+                self.read_usage(buckets()).await
+            };
             if reset && self.cluster.is_some() {
                 // During the first round, a node that was not reset yet may have sent the old usage
                 // to one that was. Only the second round is logged, because a logged reset spreads by
@@ -93,8 +93,17 @@ impl LimitKeys {
         Ok(usage)
     }
 
+    /// Returns the used tokens of each bucket on each node, including the latest requests.
+    pub(super) async fn read_usage(&self, buckets: Vec<BucketId>) -> NodeResponses<Vec<f64>> {
+        if self.cluster.is_some() {
+            // The first query makes each node report the tokens that it has spent from its lease.
+            self.query_usage(buckets.clone(), false, None).await;
+        }
+        self.query_usage(buckets, false, None).await
+    }
+
     /// Runs [`LimitKeys::local_key_usage`] on this node, and then on all peers.
-    pub(super) async fn query_usage(
+    async fn query_usage(
         &self,
         buckets: Vec<BucketId>,
         reset: bool,

@@ -21,7 +21,7 @@ impl LimitKeys {
         list.missing = self.failed_members();
         for chunk in buckets.chunks(BUCKETS_PER_QUERY) {
             let ids = chunk.iter().map(|(_, bucket)| bucket.id).collect();
-            let responses = self.query_usage(ids, false, None).await;
+            let responses = self.read_usage(ids).await;
             for (index, (user, bucket)) in chunk.iter().enumerate() {
                 let nodes = responses.nodes.iter();
                 let used = nodes.filter_map(|node| Some((&*node.node, *node.answer.get(index)?)));

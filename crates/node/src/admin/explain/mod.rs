@@ -85,7 +85,7 @@ impl RequestExplainer {
         // The local table knows only the keys whose requests have reached this node.
         if self.cluster.is_some() && !keys.is_empty() {
             let buckets = keys.iter().map(|&(limit, key)| BucketId { limit, key }).collect();
-            let responses = self.limit_keys.query_usage(buckets, false, None).await;
+            let responses = self.limit_keys.read_usage(buckets).await;
             for (index, key) in keys.into_iter().enumerate() {
                 let used = responses.nodes.iter().filter_map(|node| node.answer.get(index));
                 run.cluster_usage.insert(key, used.copied().fold(0.0, f64::max));
