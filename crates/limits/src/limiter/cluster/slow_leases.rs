@@ -147,13 +147,6 @@ impl Limiter {
         (digest != 0).then_some(digest)
     }
 
-    /// The unacknowledged tokens from the lease of a slow limit. Those are reported as they are
-    /// spent, so a key with unreported tokens has them from a time without peers or leases.
-    pub(in crate::limiter) fn spent_slow_lease(&self, entry: &Entry<'_>) -> u32 {
-        let is_leased = self.lease_digest().is_some() && entry.slot.unreported() == 0;
-        if is_leased { entry.reports.unacked(entry.slot) } else { 0 }
-    }
-
     /// Applies the owner's response to a report of `key`.
     pub(in crate::limiter) fn acknowledge_lease(&self, now: Instant, key: KeyHash, ack: LeaseAck) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));

@@ -87,7 +87,22 @@ impl LockedKey<'_> {
         {
             return Verdict::Reject(duration(wait));
         }
-        Verdict::QueryOwner(OwnerRequest::Token(self.current_report()))
+        let report = self.current_report();
+        self.forget_unleased_tokens();
+        Verdict::QueryOwner(OwnerRequest::Token(report))
+    }
+
+    /// Keeps the tokens that this node has admitted without peers from counting as a spent lease.
+    /// Only such tokens stay unreported, unless the outcome queue was full. The query reports them,
+    /// and the key has no lease until the owner responds.
+    fn forget_unleased_tokens(&mut self) {
+        if self.limiter.lease_digest().is_some()
+            && let Some(Entry { slot, reports }) = self.shard.find(self.location, self.key)
+            && slot.unreported() > 0
+        {
+            reports.ack(slot, 0);
+            reports.end_lease(self.now);
+        }
     }
 
     /// Interprets the `level` of a grant, for a request that may wait up to `max_delay`.
@@ -162,10 +177,8 @@ impl LockedKey<'_> {
         let Some(mut entry) = self.shard.find(location, key) else { return };
         // The tokens of a lease have reports and acknowledgments of their own.
         let is_leased = matches!(token, TokenUse::Leased { .. });
-        let spent_lease = match leases {
-            Some(_) => entry.reports.unacked(entry.slot),
-            None => limiter.spent_slow_lease(&entry),
-        };
+        let has_lease = is_leased || leases.is_some() || limiter.lease_digest().is_some();
+        let spent_lease = if has_lease { entry.reports.unacked(entry.slot) } else { 0 };
         let owes_report = leases.is_some() && entry.slot.unreported() > 0;
         entry.record_local_usage(&meter, now, limiter.rate_divisor(leases), cost);
         let Entry { slot, reports } = entry;
@@ -214,15 +227,14 @@ impl LockedKey<'_> {
 
     fn cache_grant(&mut self, grant: &Grant) {
         let (mut used, meter) = (self.granted_state(grant), *self.shard.meter());
-        if let Some(entry) = self.shard.find(self.location, self.key) {
-            let spent_lease = self.limiter.spent_slow_lease(&entry);
-            if spent_lease > 0 {
+        if let Some(Entry { slot, reports }) = self.shard.find(self.location, self.key) {
+            if self.limiter.lease_digest().is_some() {
                 // Other requests may have used the lease since the query.
-                used = meter.debit(used, self.now, spent_lease.into());
+                used = meter.debit(used, self.now, reports.unacked(slot).into());
             }
-            if Some(entry.slot.used) != grant.cached {
+            if Some(slot.used) != grant.cached {
                 // A later reply has arrived while this request waited for another limit.
-                used = used.max(entry.slot.used);
+                used = used.max(slot.used);
             }
         }
         self.cache_level(used);

@@ -262,6 +262,7 @@ fn tokens_from_before_the_first_peer_are_not_a_spent_lease() {
         stop(&mut harness, &[1]);
         for _ in 0..50 {
             harness.request(0, (0, 0));
+            harness.finish_requests();
             harness.fabric.run(2 * SECOND);
         }
         harness.start(1);
@@ -271,8 +272,7 @@ fn tokens_from_before_the_first_peer_are_not_a_spent_lease() {
         harness.finish_requests();
         harness.advertised.unwrap()
     });
-    assert_eq!(leased, strict);
-    assert!(strict >= 98);
+    assert_eq!([leased, strict], [99, 99]);
 }
 
 /// A node's count can lack 0.7 s of the client's requests to other nodes: 0.5 s since the node's own
