@@ -274,6 +274,6 @@ fn recalls_leave_room_for_queries_under_the_traffic_cap() {
         client += 1;
         NODES.iter().all(|node| harness.has_open_leases(*node))
     });
-    println!("{} clients", client - exhausted);
+    assert!(client - exhausted > 40, "the recalls took less than 2 s");
     assert_eq!(harness.totals.admitted - before, u64::from((client - exhausted) * QUOTA));
 }
