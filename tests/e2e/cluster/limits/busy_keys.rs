@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::busy_cluster::{ALL_NODES, BusyCluster, KEY_COUNT, SETTLE_TIME};
 use super::scenarios::QUOTA;
 use super::testbed::{REQUIREMENTS, Testbed};
-
 use crate::harness::{Requirement, acquire_permit, binary, report};
 
 #[test]
@@ -36,19 +35,7 @@ fn killed_node_costs_busy_keys_no_more_than_the_failure_bounds() {
     for quota in [200, 3000] {
         let mut cluster = BusyCluster::with_quota(&[binary(), binary(), binary()], quota);
         cluster.wait_for_leases();
-        cluster.send_within_quota(&ALL_NODES, quota / 8);
-        // A crash can lose the tokens of the last few milliseconds.
-        thread::sleep(Duration::from_millis(20));
-        cluster.kill(2);
-        cluster.send_within_quota(&[0, 1], quota / 8);
-        cluster.respawn(&[2]);
-        cluster.send(&ALL_NODES, quota / 4);
-        thread::sleep(SETTLE_TIME);
-        cluster.send(&ALL_NODES, quota / 20);
-        report(&format!("a node killed: {:?} of {quota} admitted", cluster.admitted));
-        for admitted in cluster.admitted {
-            assert_within_failure_bounds(admitted, quota);
-        }
+        check_kill(&mut cluster, quota);
     }
 }
 
@@ -59,6 +46,23 @@ fn healed_partition_sums_the_usage_of_a_busy_key() {
     let admitted = Testbed::start(3, &[QUOTA]).run_quota_partition();
     report(&format!("partition: {admitted} of {} admitted", QUOTA.limit.burst));
     assert_within_failure_bounds(admitted, QUOTA.limit.burst as usize);
+}
+
+/// Kills the last node under load, restarts it, and then exhausts the `quota`.
+pub(super) fn check_kill(cluster: &mut BusyCluster, quota: usize) {
+    cluster.send_within_quota(&ALL_NODES, quota / 8);
+    // A crash can lose the tokens of the last few milliseconds.
+    thread::sleep(Duration::from_millis(20));
+    cluster.kill(2);
+    cluster.send_within_quota(&[0, 1], quota / 8);
+    cluster.respawn(&[2]);
+    cluster.send(&ALL_NODES, quota / 4);
+    thread::sleep(SETTLE_TIME);
+    cluster.send(&ALL_NODES, quota / 20);
+    report(&format!("a node killed: {:?} of {quota} admitted", cluster.admitted));
+    for admitted in cluster.admitted {
+        assert_within_failure_bounds(admitted, quota);
+    }
 }
 
 /// Spends `tokens` of each key in several rounds, and returns the lowest share of a round's requests

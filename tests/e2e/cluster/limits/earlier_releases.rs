@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::busy_cluster::{ALL_NODES, BusyCluster};
+use super::busy_keys::check_kill;
 use crate::earlier_releases::release_binary;
 use crate::harness::{Requirement, acquire_permit, binary, report};
 
@@ -59,6 +60,16 @@ fn quota_is_exact_across_a_rolling_upgrade_from_batches_and_back() {
             cluster.upgrade_under_load(node, 0);
             cluster.assert_exhausted(quota);
         }
+    }
+}
+
+/// The current node is the backup for some of the batches that the killed node holds or has granted.
+#[test]
+#[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
+fn killed_node_with_batches_costs_no_more_than_the_failure_bounds() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    for programs in mixed_clusters(RELEASE_WITH_BATCHES) {
+        check_kill(&mut BusyCluster::with_quota(&programs, 3000), 3000);
     }
 }
 
