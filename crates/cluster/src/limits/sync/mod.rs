@@ -246,9 +246,10 @@ impl LimitSync {
     /// has finished, and this node has no tokens reserved for those keys. The peer must also have the
     /// recalls that it has missed.
     fn is_synced_to(&self, peer: Actor) -> bool {
-        let can_hold_leases = self.transport.links.supports_recalls(peer) == Some(true);
+        let lacks_recalls = self.transport.links.supports_recalls(peer) == Some(true)
+            && self.owner.recall_log().has_missed_recalls(peer);
         self.handover.is_done_for(peer)
-            && !(can_hold_leases && self.owner.recall_log().has_missed_recalls(peer))
+            && !lacks_recalls
             && !self.resets.has_resets_for(&self.tables, &self.transport.links, peer)
             && !self.owner.has_reservations_owned_by(&self.tables, peer)
     }

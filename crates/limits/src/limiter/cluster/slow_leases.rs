@@ -122,12 +122,13 @@ impl Limiter {
     /// Whether this is a slow limit with leases. A metered request has no known cost, and a lease
     /// would let new requests overtake delayed ones.
     pub(in crate::limiter) fn has_slow_leases(&self) -> bool {
+        let shows_lag = self.advertises_quota && self.spec.meter.burst() < MIN_ADVERTISED_BURST;
         self.plan.sharing.consistency == Consistency::Auto
             && !self.plan.shadow
             && !self.is_metered()
             && !matches!(self.plan.action, Action::Delay { .. })
             && self.is_always_exact()
-            && !(self.advertises_quota && self.spec.meter.burst() < MIN_ADVERTISED_BURST)
+            && !shows_lag
     }
 
     /// The rules for leases, if this is a slow limit whose leases may be used now.
