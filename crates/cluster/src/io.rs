@@ -26,6 +26,7 @@ use crate::membership::quarantine::Quarantine;
 use crate::overrides::Overrides;
 use crate::plan::SyncAddress;
 use crate::plan::profile::Profile;
+use crate::service_digests::ServiceDigests;
 use crate::state::State;
 use crate::tickets::RandomSource;
 use crate::transport::keyring::Keyring;
@@ -140,6 +141,8 @@ pub struct MachineDeps {
     pub floating_ips: Arc<FloatingIps>,
     /// Selects the nodes with which this node may form a cluster.
     pub quarantine: Arc<Quarantine>,
+    /// The digests of the state that the services replicate with their own messages.
+    pub service_digests: Arc<ServiceDigests>,
     /// Receives membership events.
     pub events: EventSink,
     /// Source of new secrets.
@@ -165,6 +168,7 @@ impl MachineDeps {
             purges: Purges::empty(),
             floating_ips: Arc::default(),
             quarantine: Arc::default(),
+            service_digests: Arc::default(),
             events: EventSink::default(),
             random: Arc::new(|_| false),
             route_lookup: Arc::new(|_| None),

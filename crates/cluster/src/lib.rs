@@ -34,6 +34,7 @@ pub mod plan;
 mod protocol;
 pub mod replication;
 mod route;
+mod service_digests;
 pub mod state;
 pub mod tickets;
 pub mod transport;
@@ -50,6 +51,7 @@ pub use membership::roster::{Contact, MemberState, MemberView};
 pub use metrics::ClusterMetrics;
 pub use plan::profile::Profile;
 pub use plan::{ClusterPlan, Keys, SyncAddress};
+pub use service_digests::{ServiceDigest, ServiceDigests};
 pub use transport::public_ip::is_public;
 
 /// Maximum cluster size. Further joins are rejected and counted.

@@ -33,6 +33,7 @@ use crate::machine::{AbsentPeer, StartupSync};
 use crate::membership::roster::{Contact, MemberState, MemberView};
 use crate::metrics::ClusterMetrics;
 use crate::overrides::OverrideKey;
+use crate::service_digests::{ServiceDigest, ServiceDigests};
 use crate::state::State;
 use crate::transport::keyring::{Keyring, KeyringError};
 
@@ -44,6 +45,7 @@ pub struct Cluster {
     status: Arc<AgentStatus>,
     requests: Arc<RequestQueue>,
     clock: Arc<AgentClock>,
+    service_digests: Arc<ServiceDigests>,
     probe_all_below: usize,
     commands: Option<Sender<AgentCommand>>,
     /// Limits the number of concurrent calls to peers.
@@ -77,6 +79,11 @@ impl Cluster {
             status: Arc::clone(&self.status),
             probe_all_below: self.probe_all_below,
         })
+    }
+
+    /// Returns the digest that gossip compares for the service with the number `topic`.
+    pub fn service_digest(&self, topic: u8) -> Arc<ServiceDigest> {
+        self.service_digests.topic(topic)
     }
 
     /// Returns the client that workers use to request tokens and permits from key owners.

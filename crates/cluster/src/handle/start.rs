@@ -102,6 +102,7 @@ impl Cluster {
         let (requests, request_receiver, clock) = RequestQueue::open(queued_work.deferred_waker());
         let (ready, started) = mpsc::sync_channel(1);
         let probe_all_below = plan.probe_all_below;
+        let service_digests = Arc::clone(&deps.machine.service_digests);
         let (insecure, encrypted) = (plan.insecure, plan.keys.is_some());
         let plaintext_until = if encrypted { plan.plaintext_until } else { None };
         let urgent = subscribe_to_urgent_work(&deps);
@@ -141,6 +142,7 @@ impl Cluster {
             status,
             requests,
             clock,
+            service_digests,
             probe_all_below,
             commands,
             call_slots,

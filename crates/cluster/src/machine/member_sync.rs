@@ -1,5 +1,6 @@
 //! Anti-entropy for membership, which repairs updates that gossip missed. A node periodically sends
-//! one peer a digest of its view. If the views differ, both send theirs in full.
+//! one peer a digest of its view. If the views differ, both send theirs in full. The same
+//! datagram carries the digests of the node's services.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use super::GossipMachine;
 use crate::membership::identity::Identity;
 use crate::protocol::anti_entropy::Timing;
 use crate::transport::budget::Priority;
-use crate::wire::records::{Record, ViewDigest, ViewPart};
+use crate::wire::records::{Record, ServiceDigestRows, ViewDigest, ViewPart};
 use crate::wire::{Kind, MAX_PAYLOAD};
 
 pub(super) const TIMING: Timing = Timing {
@@ -39,8 +40,31 @@ impl GossipMachine {
         }
         let peers = || self.roster.active_peers();
         if let Some(peer) = self.member_sync.next_peer(now, &mut self.rng, peers) {
-            let digest = Record::ViewDigest(self.view_digest(false)).to_bytes();
-            self.send(now, Kind::View, peer, &digest, Priority::Views);
+            let mut payload = Record::ViewDigest(self.view_digest(false)).to_bytes();
+            let rows = self.deps.service_digests.rows();
+            if !rows.is_empty() {
+                Record::ServiceDigests(ServiceDigestRows { rows, is_reply: false })
+                    .encode_into(&mut payload);
+            }
+            self.send(now, Kind::View, peer, &payload, Priority::Views);
+        }
+    }
+
+    /// Compares the service digests among the `records` of a datagram with the local ones. A periodic
+    /// digest of the members that comes without them stands for an empty list.
+    pub(super) fn compare_services(&mut self, now: Instant, peer: Identity, records: &[Record]) {
+        let (rows, is_reply) = match records {
+            [Record::ViewDigest(_), Record::ServiceDigests(remote), ..]
+            | [Record::ServiceDigests(remote), ..] => (&remote.rows[..], remote.is_reply),
+            [Record::ViewDigest(view), ..] if !view.is_reply => (&[][..], false),
+            _ => return,
+        };
+        let differs = self.deps.service_digests.compare(peer.actor.node, rows);
+        // The peer may be the one that is behind.
+        if differs && !is_reply && !rows.is_empty() && !self.has_left {
+            let rows = self.deps.service_digests.rows();
+            let reply = Record::ServiceDigests(ServiceDigestRows { rows, is_reply: true });
+            self.send(now, Kind::View, peer, &reply.to_bytes(), Priority::Views);
         }
     }
 

@@ -88,9 +88,15 @@ impl GossipMachine {
         if kind == Kind::Permits {
             self.ownership.paths.record_direct_message(sender);
         }
+        let records = decode_records(payload).map_err(|_| Reason::Undecodable)?;
+        if kind == Kind::View
+            && let Ok(peer) = self.active_peer(sender)
+        {
+            self.compare_services(now, peer, &records);
+        }
         let mut requested = HashSet::new();
         let mut result = Ok(());
-        for record in decode_records(payload).map_err(|_| Reason::Undecodable)? {
+        for record in records {
             // Replies can be larger than requests, so one request per type limits amplification.
             if record.is_request() && !requested.insert(mem::discriminant(&record)) {
                 return Err(Reason::Undecodable);
@@ -247,6 +253,8 @@ impl GossipMachine {
                 self.limit_sync.receive_low_keys(now, peer.actor, &low_keys, &*self.deps.levels);
             }
             Record::ViewDigest(digest) => self.receive_view_digest(now, peer, digest),
+            // `compare_services` has handled it.
+            Record::ServiceDigests(_) => {}
             Record::ViewPart(part) => self.receive_view(now, peer, part),
             Record::PermitPing(ping) => {
                 self.ownership.paths.receive_ping(now, peer.actor, None, ping.is_reply);

@@ -87,6 +87,15 @@ pub struct ViewDigest {
     pub is_reply: bool,
 }
 
+/// The digests of the sender's services. It accompanies a periodic [`ViewDigest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceDigestRows {
+    /// Each topic number with its digest.
+    pub rows: Vec<(u8, u64)>,
+    /// Whether this is a reply to differing digests, which needs no further reply.
+    pub is_reply: bool,
+}
+
 /// Active members, as many as fit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewPart {

@@ -35,8 +35,8 @@ pub use health::{HealthDigest, HealthPart, HealthRow};
 pub use links::{BrokenLinks, MAX_RELAYED_PAYLOAD, Relayed};
 pub use load::LoadRows;
 pub use members::{
-    Challenge, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, Meta, StateDigest,
-    ViewDigest, ViewPart,
+    Challenge, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, Meta,
+    ServiceDigestRows, StateDigest, ViewDigest, ViewPart,
 };
 pub use sessions::{DuplicateId, SessionChallenge};
 pub use tickets::{TicketRow, TicketsDigest};
@@ -127,6 +127,8 @@ table! {
         15 = InactiveDigest(InactiveDigest);
         /// A member that failed or left.
         16 = InactiveMember(InactiveMember, checked);
+        /// Digests of the sender's services.
+        17 = ServiceDigests(ServiceDigestRows);
         /// Usage of one limit.
         20 = Reports(Reports);
         /// Token levels of one limit.
@@ -222,6 +224,7 @@ impl Record {
                 | Record::PullHealth
                 | Record::HealthDigest(_)
                 | Record::ViewDigest(_)
+                | Record::ServiceDigests(_)
                 | Record::OverridesDigest(_)
                 | Record::PullOverrides(_)
                 | Record::TicketsDigest(_)

@@ -23,8 +23,8 @@ use tidegate_cluster::wire::records::{
     HeartbeatDetails, HeartbeatRow, HookState, InactiveDigest, InactiveMember, Join, JoinRejection,
     Leaving, LoadRows, Meta, Offer, OriginRow, PoolReport, PullPurgeSummary, PullPurges,
     PurgeBatch, PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Reach, Record,
-    Relayed, ResponsePart, RetiredOrigins, SessionChallenge, StateDigest, TicketRow, TicketsDigest,
-    ViewDigest, ViewPart,
+    Relayed, ResponsePart, RetiredOrigins, ServiceDigestRows, SessionChallenge, StateDigest,
+    TicketRow, TicketsDigest, ViewDigest, ViewPart,
 };
 use tidegate_cluster::wire::usage::{
     BatchFields, BatchGrant, Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, Holdings, LimitInfo,
@@ -258,6 +258,13 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             }),
         ),
         ("broken-links", Record::BrokenLinks(BrokenLinks { peers: vec![PEER] })),
+        (
+            "service-digests",
+            Record::ServiceDigests(ServiceDigestRows {
+                rows: vec![(1, 7), (2, 1 << 60)],
+                is_reply: true,
+            }),
+        ),
         ("process-exit", Record::ProcessExit(ProcessExit { actor: PEER })),
         ("lease-ping", Record::PermitPing(PermitPing { is_reply: true })),
         (
