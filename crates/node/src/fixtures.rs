@@ -4,12 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidegate_base::common::drain::DrainSignal;
+use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{Actor, BootId, NodeId, drain_signal, time};
 use tidegate_cluster::overrides::Overrides;
 use tidegate_net::Resolver;
 use tidegate_proxy::Workers;
 
-use crate::state::{ActiveConfig, Phase};
+use crate::peers::peer_calls::PeerClient;
+use crate::state::{ActiveConfig, NodeHandles, Phase};
 
 /// A configuration whose rule `web` has two backends and the additional `keys`. Nothing is bound.
 pub(crate) fn config(keys: &str) -> Arc<ActiveConfig> {
@@ -24,6 +26,18 @@ pub(crate) fn config(keys: &str) -> Arc<ActiveConfig> {
 /// The phase of a process that is starting.
 pub(crate) fn phase() -> Arc<Phase> {
     Arc::new(Phase::new(time::now(), false))
+}
+
+/// The handles of a standalone node that is starting with `config("")`.
+pub(crate) fn node(name: &str) -> Arc<NodeHandles> {
+    Arc::new(NodeHandles {
+        name: name.into(),
+        phase: phase(),
+        config: config(""),
+        events: EventSink::default(),
+        peers: PeerClient::new(name.into(), None),
+        cluster: None,
+    })
 }
 
 pub(crate) fn overrides() -> Arc<Overrides> {

@@ -12,28 +12,26 @@ use tidegate_base::common::{Draining, time};
 use tokio::time::{sleep, sleep_until};
 
 use crate::events::{Cursor, EventRing, HOLD_BACK_DELAY, NodeEvents, merge};
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
-use crate::state::Phase;
+use crate::peers::peer_calls::PeerQuery;
+use crate::state::NodeHandles;
 
 /// Interval between queries to the nodes during a long poll.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Merges this node's events with those of its peers.
 pub(crate) struct EventFeed {
-    phase: Arc<Phase>,
-    peers: Arc<PeerClient>,
+    node: Arc<NodeHandles>,
     drain: Arc<DrainSignal>,
     event_ring: Arc<Mutex<EventRing>>,
 }
 
 impl EventFeed {
     pub(crate) fn new(
-        phase: Arc<Phase>,
-        peers: Arc<PeerClient>,
+        node: Arc<NodeHandles>,
         drain: Arc<DrainSignal>,
         event_ring: Arc<Mutex<EventRing>>,
     ) -> Self {
-        EventFeed { phase, peers, drain, event_ring }
+        EventFeed { node, drain, event_ring }
     }
 
     /// Returns this node's events after the cursor `after`, for a peer.
@@ -54,7 +52,7 @@ impl EventFeed {
         };
         let mut first_read = query.after.is_none();
         let deadline = time::now() + query.wait;
-        let mut draining = self.phase.watch_draining();
+        let mut draining = self.node.phase.watch_draining();
         let mut drain_watch = self.drain.watch();
         let mut omitted = 0;
         let mut shutting_down = false;
@@ -64,9 +62,9 @@ impl EventFeed {
             let local = self.local_events(&after);
             // During shutdown, there is no time left to wait for peers.
             let responses = if shutting_down {
-                self.peers.only_local::<NodeEvents>(local)
+                self.node.peers.only_local::<NodeEvents>(local)
             } else {
-                self.peers.query_all(&PeerQuery::Events { after }, local).await
+                self.node.peers.query_all(&PeerQuery::Events { after }, local).await
             };
             let should_wait =
                 first_read && responses.nodes.iter().any(|node| node.answer.has_held_back());

@@ -16,8 +16,8 @@ use tidegate_proxy::{ConnectionOrder, LiveConnection, MOST_ROWS, SurveyAim, Work
 use super::commands::resolve_name;
 use crate::lifecycle::upgrade::OldProcesses;
 use crate::overrides::resolved_names::backend_addresses;
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
-use crate::state::ActiveConfig;
+use crate::peers::peer_calls::PeerQuery;
+use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::connections";
 
@@ -26,20 +26,18 @@ const ENVELOPE_BYTES: usize = 1024;
 
 /// Finds open connections in the workers and in the old processes.
 pub(crate) struct LiveConnections {
-    config: Arc<ActiveConfig>,
-    peers: Arc<PeerClient>,
+    node: Arc<NodeHandles>,
     workers: Arc<Workers>,
     old_processes: Arc<OldProcesses>,
 }
 
 impl LiveConnections {
     pub(crate) fn new(
-        config: Arc<ActiveConfig>,
-        peers: Arc<PeerClient>,
+        node: Arc<NodeHandles>,
         workers: Arc<Workers>,
         old_processes: Arc<OldProcesses>,
     ) -> Self {
-        LiveConnections { config, peers, workers, old_processes }
+        LiveConnections { node, workers, old_processes }
     }
 
     /// Runs the operation on this node. Drops rows as needed to keep the JSON within `max_bytes`.
@@ -82,8 +80,11 @@ impl LiveConnections {
     ) -> Result<Box<RawValue>, CommandError> {
         let operation = self.with_backend_address(operation)?;
         let local = self.respond_to_query(&operation).await;
-        let responses =
-            self.peers.query_all::<Box<RawValue>>(&PeerQuery::Connections(operation), local).await;
+        let responses = self
+            .node
+            .peers
+            .query_all::<Box<RawValue>>(&PeerQuery::Connections(operation), local)
+            .await;
         to_raw_value(&responses).map_err(serialization_error)
     }
 
@@ -110,7 +111,7 @@ impl LiveConnections {
         let Some(backend) = filter.to_selector()?.backend else { return Ok(None) };
         let selector =
             BackendSelector { rule: filter.rule.clone(), route: None, upstream: None, backend };
-        Ok(Some(resolve_name(&selector, &self.config.plan())?.backend))
+        Ok(Some(resolve_name(&selector, &self.node.config.plan())?.backend))
     }
 
     /// Lists the connections that match `query`.
@@ -149,7 +150,7 @@ impl LiveConnections {
         for connection in &list.connections {
             unnamed.entry(&connection.rule).or_default().extend(&connection.backends);
         }
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         for rule in &snapshot.rules {
             let Some(addresses) = unnamed.get_mut(&*rule.plan.name.0) else { continue };
             for backend in rule.pools().flat_map(|pool| pool.snapshot().backends) {
@@ -196,7 +197,7 @@ impl LiveConnections {
         let ConnectionSelector { id, client, rule, .. } = filter.to_selector()?;
         let backends = self
             .selected_backend(filter)?
-            .map(|backend| backend_addresses(&self.config.snapshot(), &backend));
+            .map(|backend| backend_addresses(&self.node.config.snapshot(), &backend));
         Ok(tidegate_proxy::ConnectionFilter { id, client, backends, rule })
     }
 }

@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::peers::peer_calls::{PeerQuery, parse_envelope};
-use crate::state::ActiveConfig;
+use crate::state::NodeHandles;
 
 /// Time allowed for a peer's callback. It must be shorter than the caller's timeout.
 const CALLBACK_TIMEOUT: Duration = Duration::from_millis(1200);
@@ -41,8 +41,7 @@ const MAX_PING_AGE_S: f64 = 2.0;
 
 /// Runs both sides of a connectivity test.
 pub(crate) struct Connectivity {
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    node: Arc<NodeHandles>,
     resolver: Resolver,
 }
 
@@ -61,19 +60,15 @@ pub(crate) struct ConnectivityReport {
 }
 
 impl Connectivity {
-    pub(crate) fn new(
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
-        resolver: Resolver,
-    ) -> Self {
-        Connectivity { config, cluster, resolver }
+    pub(crate) fn new(node: Arc<NodeHandles>, resolver: Resolver) -> Self {
+        Connectivity { node, resolver }
     }
 
     /// Responds to a connectivity test from the peer with this ID and name. Pings that peer over
     /// UDP and queries its clock over TCP. The report has the age of the peer's last datagram
     /// (`heard_s`), its clock skew and any TCP error.
     pub(crate) async fn probe_caller(&self, id: &str, name: &str) -> ConnectivityReport {
-        let Some(cluster) = &self.cluster else { return ConnectivityReport::default() };
+        let Some(cluster) = &self.node.cluster else { return ConnectivityReport::default() };
         let contacts = cluster.contacts();
         let caller = contacts.iter().find(|contact| contact.node.to_string() == id);
         let heard_s = caller.and_then(|caller| caller.last_received).map(seconds_since);
@@ -112,7 +107,7 @@ impl Connectivity {
     /// active peers, then requests each peer's report of what it received. Peers that are not
     /// active members only get a TCP connect.
     pub(super) async fn probe_peers(&self) -> PeerLinks {
-        let Some(cluster) = &self.cluster else { return PeerLinks::default() };
+        let Some(cluster) = &self.node.cluster else { return PeerLinks::default() };
         let members = cluster.members();
         let Some(local) = members.iter().find(|member| member.is_local) else {
             return PeerLinks::default();
@@ -124,7 +119,7 @@ impl Connectivity {
         ping(cluster, None).await;
         tokio::time::sleep(PING_REPLY_TIMEOUT).await;
         let mut absent = cluster.absent_peers();
-        if let Some(plan) = &self.config.boot_plan.cluster {
+        if let Some(plan) = &self.node.config.boot_plan.cluster {
             for seed in absent.iter_mut().filter(|peer| !peer.failed) {
                 seed.sync_address = plan.presumed_sync_address(seed.address);
             }
@@ -188,7 +183,7 @@ impl Connectivity {
     /// Resolves each entry of `cluster.peers`, and returns the addresses of the entries whose
     /// addresses are all absent. An entry that reaches a member at any address is left out.
     async fn required_seeds(&self, cluster: &Cluster) -> HashSet<String> {
-        let Some(plan) = &self.config.boot_plan.cluster else { return HashSet::new() };
+        let Some(plan) = &self.node.config.boot_plan.cluster else { return HashSet::new() };
         let mut lookups = Vec::new();
         for entry in plan.peers.chunks(1) {
             lookups.push(resolve_seeds(&self.resolver, entry, CALLBACK_TIMEOUT));

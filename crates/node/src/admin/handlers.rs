@@ -12,7 +12,6 @@ use tidegate_admin::operations::{Done, Leaving, Operation, ReloadStarted, Reply}
 use tidegate_admin::overview::Overview;
 use tidegate_admin::overview::stream::next_overview;
 use tidegate_base::auth::api_keys::KeyHash;
-use tidegate_cluster::Cluster;
 
 use super::cache_explain::CacheExplainer;
 use super::cluster_events::EventFeed;
@@ -33,7 +32,6 @@ use crate::change::shared_config::{Replicator, SharedConfig, not_enabled};
 use crate::lifecycle::requests::RunRequests;
 use crate::lifecycle::upgrade::{CommandGate, ProcessGroup};
 use crate::metrics::NodeMetrics;
-use crate::peers::peer_calls::PeerClient;
 use crate::services::acme::AcmeService;
 use crate::services::credentials::CredentialService;
 use crate::services::floating_ips::FloatingIpService;
@@ -43,13 +41,11 @@ use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
 use crate::services::readiness::Readiness;
 use crate::services::webhooks::Notifier;
-use crate::state::ActiveConfig;
+use crate::state::NodeHandles;
 
 /// The services behind the admin API. It has no logic of its own.
 pub(crate) struct AdminApi {
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
-    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) gate: Arc<CommandGate>,
     pub(crate) auth_failures: Arc<Mutex<AuthFailures>>,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
@@ -185,7 +181,7 @@ serve! {
     };
     GetFloatingIps => |api, ()| Ok(api.floating_ips.view());
     MoveFloatingIp => |api, request| {
-        let cluster = api.cluster.as_deref();
+        let cluster = api.node.cluster.as_deref();
         let done = api.floating_ips.move_address(cluster, request.address, request.node).await?;
         Ok(Done { done })
     };

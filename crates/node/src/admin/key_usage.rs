@@ -9,14 +9,14 @@ use tidegate_admin::api::key_usage::{BucketUsage, KeyAction, KeyRequest, KeyUsag
 use tidegate_admin::api::limited_clients::is_limit_of;
 use tidegate_admin::api_types::{MissingNode, NodeResponses};
 use tidegate_base::common::{KeyHash, LimitId, time};
-use tidegate_cluster::{Cluster, MemberState};
+use tidegate_cluster::MemberState;
 use tidegate_limits::request_limits::KeyBucket;
 use tidegate_limits::{LevelSink as _, LimitScope, Limiter, LimiterRegistry};
 use tidegate_proxy::plan::WrittenRates;
 
-use crate::peers::peer_calls::{BucketId, PeerClient, PeerQuery};
+use crate::peers::peer_calls::{BucketId, PeerQuery};
 use crate::services::standalone_usage::StandaloneUsage;
-use crate::state::ActiveConfig;
+use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::key_usage";
 
@@ -25,9 +25,7 @@ pub(super) const BUCKETS_PER_QUERY: usize = 48;
 
 /// Looks up and resets single keys of rate limits.
 pub(crate) struct LimitKeys {
-    pub(super) config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
-    peers: Arc<PeerClient>,
+    pub(super) node: Arc<NodeHandles>,
     limiters: Arc<LimiterRegistry>,
     usage: Arc<StandaloneUsage>,
 }
@@ -42,13 +40,11 @@ pub(super) struct NamedBucket {
 
 impl LimitKeys {
     pub(crate) fn new(
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
-        peers: Arc<PeerClient>,
+        node: Arc<NodeHandles>,
         limiters: Arc<LimiterRegistry>,
         usage: Arc<StandaloneUsage>,
     ) -> Self {
-        LimitKeys { config, cluster, peers, limiters, usage }
+        LimitKeys { node, limiters, usage }
     }
 
     /// Reports the usage of a key in each limit that can count it, and resets it if `action` says so.
@@ -67,7 +63,7 @@ impl LimitKeys {
             } else {
                 self.read_usage(buckets()).await
             };
-            if reset && self.cluster.is_some() {
+            if reset && self.node.cluster.is_some() {
                 // During the first round, a node that was not reset yet may have sent the old usage
                 // to one that was. Only the second round is logged, because a logged reset spreads by
                 // itself, and could clear a node before it has reported its usage.
@@ -95,7 +91,7 @@ impl LimitKeys {
 
     /// Returns the used tokens of each bucket on each node, including the latest requests.
     pub(super) async fn read_usage(&self, buckets: Vec<BucketId>) -> NodeResponses<Vec<f64>> {
-        if self.cluster.is_some() {
+        if self.node.cluster.is_some() {
             // The first query makes each node report the tokens that it has spent from its lease.
             self.query_usage(buckets.clone(), false, None).await;
         }
@@ -110,7 +106,7 @@ impl LimitKeys {
         reset_id: Option<u64>,
     ) -> NodeResponses<Vec<f64>> {
         let local = self.local_key_usage(&buckets, reset, reset_id).await;
-        self.peers.query_all(&PeerQuery::KeyUsage { buckets, reset, reset_id }, local).await
+        self.node.peers.query_all(&PeerQuery::KeyUsage { buckets, reset, reset_id }, local).await
     }
 
     /// Returns the used tokens of each bucket: the higher of the values in the local limiter and in
@@ -133,7 +129,7 @@ impl LimitKeys {
                 // A reset also clears earlier overrides, in case the key returns to one of them.
                 keys.extend(all.iter().map(|limiter| (limiter.plan().id, key)));
             }
-            let owned = match &self.cluster {
+            let owned = match &self.node.cluster {
                 Some(cluster) => {
                     cluster.key_usage(keys, reset).await.ok_or("has no running gossip agent")?
                 }
@@ -155,7 +151,7 @@ impl LimitKeys {
         if reset {
             self.usage.save_now().await;
         }
-        if let Some(cluster) = &self.cluster
+        if let Some(cluster) = &self.node.cluster
             && let Some(id) = reset_id
         {
             let keys = buckets.iter().map(|bucket| (bucket.limit, bucket.key)).collect();
@@ -170,7 +166,7 @@ impl LimitKeys {
         limit: LimitId,
         key: KeyHash,
     ) -> (Option<Arc<Limiter>>, Vec<Arc<Limiter>>) {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
         match http.flat_map(|http| http.limits()).find(|other| other.plan().limit.id == limit) {
             Some(limit) => {
@@ -186,7 +182,7 @@ impl LimitKeys {
     /// Finds the buckets that count `request.key` in all connection and request rate limits, or
     /// only in those of `request.rule`. Fails with a hint if there are none.
     fn find_buckets(&self, request: &KeyRequest) -> Result<Vec<NamedBucket>, CommandError> {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let (mut found, mut has_limit) = (Vec::new(), false);
         let mut add = |rates: &WrittenRates,
                        name: &str,
@@ -235,7 +231,7 @@ impl LimitKeys {
 
     /// The members that are not queried, but may still have usage.
     pub(super) fn failed_members(&self) -> Vec<MissingNode> {
-        let members = self.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
+        let members = self.node.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
         let failed = members.filter(|member| member.state == MemberState::Failed);
         failed
             .map(|member| MissingNode {

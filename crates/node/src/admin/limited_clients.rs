@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tidegate_admin::api::limited_clients::{
     ClientFilter, LimitRejections, LimitedClient, LimitedClients, is_limit_of,
 };
-use tidegate_base::common::{NodeName, PoolKey, time};
-use tidegate_cluster::{Cluster, MemberState};
+use tidegate_base::common::{PoolKey, time};
+use tidegate_cluster::MemberState;
 use tidegate_limits::limiter::calendar::max_length;
 use tidegate_limits::refusals::RefusedClients;
 use tidegate_limits::{
@@ -16,25 +16,17 @@ use tidegate_limits::{
 };
 use tidegate_proxy::{Rule, Snapshot};
 
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
-use crate::state::ActiveConfig;
+use crate::peers::peer_calls::PeerQuery;
+use crate::state::NodeHandles;
 
 /// Lists the limited clients of this node or of all nodes.
 pub(crate) struct LimitedClientList {
-    name: NodeName,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
-    peers: Arc<PeerClient>,
+    node: Arc<NodeHandles>,
 }
 
 impl LimitedClientList {
-    pub(crate) fn new(
-        name: NodeName,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
-        peers: Arc<PeerClient>,
-    ) -> Self {
-        LimitedClientList { name, config, cluster, peers }
+    pub(crate) fn new(node: Arc<NodeHandles>) -> Self {
+        LimitedClientList { node }
     }
 
     /// The limited clients that match `filter`.
@@ -43,11 +35,11 @@ impl LimitedClientList {
         if filter.all_nodes {
             let query = PeerQuery::LimitedClients { rule: filter.rule.clone() };
             let local = self.limited_clients(filter.rule.as_deref());
-            let responses = self.peers.query_all(&query, Ok(local)).await;
+            let responses = self.node.peers.query_all(&query, Ok(local)).await;
             responses.nodes.into_iter().for_each(|node| result.merge(node.answer));
             result.missing.extend(responses.missing.into_iter().map(|node| (node.node, node.why)));
             // Failed members are not queried, but may be partitioned and still rejecting clients.
-            let members = self.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
+            let members = self.node.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
             let failed = members.filter(|member| member.state == MemberState::Failed);
             result
                 .missing
@@ -67,7 +59,7 @@ impl LimitedClientList {
     /// The names under which `client` may appear in the list of limited clients: the value itself,
     /// and its redacted form for each limit that is keyed by a header.
     fn listed_names(&self, client: &str) -> Vec<String> {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
         let limits = http.flat_map(|http| http.limits());
         let redacted = limits.filter_map(|limit| limit.name_of_value(client.as_bytes()));
@@ -76,11 +68,11 @@ impl LimitedClientList {
 
     /// The limited clients of `rule`, or of all rules. Beyond 1,000, clients are only counted.
     pub(crate) fn limited_clients(&self, rule: Option<&str>) -> LimitedClients {
-        let node = self.name.to_string();
+        let node = self.node.name.to_string();
         let mut collector =
             Collector { node, rule_filter: rule, result: LimitedClients::default() };
         let mut listed_pools = HashSet::new();
-        for rule in &self.config.snapshot().rules {
+        for rule in &self.node.config.snapshot().rules {
             collector.add_rule(rule);
             collector.add_fair_queues(rule, &mut listed_pools);
         }

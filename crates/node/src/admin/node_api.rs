@@ -50,7 +50,7 @@ impl NodeApi for AdminView {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(api) => {
-                    api.peers.query_all(&PeerQuery::View(view), self.read(view).await).await
+                    api.node.peers.query_all(&PeerQuery::View(view), self.read(view).await).await
                 }
                 None => api_types::NodeResponses { nodes: Vec::new(), missing: Vec::new() },
             }
@@ -111,19 +111,19 @@ impl NodeApi for AdminView {
     }
 
     fn admin_certificate(&self) -> Option<Arc<Certificate>> {
-        self.with_api(|api| api.config.plan().admin.tls.clone())
+        self.with_api(|api| api.node.config.plan().admin.tls.clone())
     }
 
     fn is_token_file_unusable(&self) -> bool {
         self.with_api(|api| {
             // Only a failed reload justifies reading the file for an unauthenticated client.
             let has_file_error = api.files.error().is_some();
-            has_file_error && api.config.plan().admin.is_token_file_unusable()
+            has_file_error && api.node.config.plan().admin.is_token_file_unusable()
         })
     }
 
     fn read_token(&self) -> Option<String> {
-        self.with_api(|api| api.config.plan().admin.read_token.clone())
+        self.with_api(|api| api.node.config.plan().admin.read_token.clone())
     }
 
     fn stored_token(&self, hash: KeyHash) -> Option<Token> {
@@ -142,8 +142,8 @@ impl NodeApi for AdminView {
     fn admin_token(&self) -> Option<String> {
         // Whether a token is required can only change with a restart.
         self.with_api(|api| {
-            let is_required = api.config.boot_plan.admin.token.is_some();
-            if is_required { api.config.plan().admin.token.clone() } else { None }
+            let is_required = api.node.config.boot_plan.admin.token.is_some();
+            if is_required { api.node.config.plan().admin.token.clone() } else { None }
         })
     }
 }

@@ -123,7 +123,7 @@ impl QueryServer {
                 to_json(&self.limit_keys.local_key_usage(&buckets, reset, reset_id).await?)
             }
             PeerQuery::UsagePage(start) => {
-                to_json(&page_for_peer(self.api.cluster.as_deref(), start).await?)
+                to_json(&page_for_peer(self.api.node.cluster.as_deref(), start).await?)
             }
             PeerQuery::Purged(range) => to_json(&self.purge_service.confirm_purge(range).await?),
             PeerQuery::OverridesArrived(receipts) => {

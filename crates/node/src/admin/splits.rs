@@ -6,10 +6,10 @@ use std::time::Duration;
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::splits::{SplitGroup, SplitRequest, Splits};
 use tidegate_admin::api_types::MissingNode;
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{RuleName, time};
+use tidegate_cluster::CallError;
 use tidegate_cluster::overrides::{MAX_SPLIT_GROUPS, Overrides, Split};
-use tidegate_cluster::{CallError, Cluster};
 
 use super::commands::{OverrideDelivery, persistence_warning};
 use crate::change::route_table::RouteTable;
@@ -17,8 +17,8 @@ use crate::change::snapshots::SnapshotPublisher;
 use crate::lifecycle::upgrade::OldProcesses;
 use crate::overrides::pools::PoolOverrides;
 use crate::overrides::split_overrides::SplitRoute;
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
-use crate::state::ActiveConfig;
+use crate::peers::peer_calls::PeerQuery;
+use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::splits";
 
@@ -28,13 +28,10 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves `tidegate split`.
 pub(crate) struct SplitCommands {
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
-    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) delivery: Arc<OverrideDelivery>,
-    pub(crate) events: EventSink,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
 }
@@ -56,7 +53,7 @@ impl SplitCommands {
         if tokio::time::timeout(CONFIRM_TIMEOUT, applied).await.is_err() {
             return Err("has not applied the split yet".to_owned());
         }
-        let table = RouteTable::of_split_routes(&self.config.plan());
+        let table = RouteTable::of_split_routes(&self.node.config.plan());
         let Some(split) = current() else { return Ok(()) };
         let route = SplitRoute::all(&table)
             .into_iter()
@@ -75,7 +72,7 @@ impl SplitCommands {
 
     pub(super) fn list_splits(&self, name: Option<&str>) -> Result<Splits, CommandError> {
         let (table, splits) =
-            (RouteTable::of_split_routes(&self.config.plan()), self.pool_overrides.splits());
+            (RouteTable::of_split_routes(&self.node.config.plan()), self.pool_overrides.splits());
         let routes = match name {
             Some(name) => select_routes(&table, name)?,
             None => SplitRoute::all(&table),
@@ -111,10 +108,13 @@ impl SplitCommands {
             })?;
         self.snapshots.apply_backends_now();
         tracing::info!(target: LOG_TARGET, "command accepted: {message}");
-        self.events.tell(EventKind::BackendChanged, split.route.to_string(), &message);
+        self.node.events.tell(EventKind::BackendChanged, split.route.to_string(), &message);
         self.old_processes.update_overrides().await;
         if !split.weights.is_empty() {
-            message.extend(persistence_warning(&self.config.boot_plan, self.cluster.as_deref()));
+            message.extend(persistence_warning(
+                &self.node.config.boot_plan,
+                self.node.cluster.as_deref(),
+            ));
         }
         let (disk, missing) = tokio::join!(self.delivery.save(keys), self.unconfirmed_nodes(split));
         message.extend(disk);
@@ -125,13 +125,13 @@ impl SplitCommands {
     async fn unconfirmed_nodes(&self, split: Split) -> Vec<MissingNode> {
         let local = self.confirm_split(&split.route.0, &split.weights).await.map(|()| true);
         let query = PeerQuery::Split { route: split.route.to_string(), weights: split.weights };
-        self.peers.query_all::<bool>(&query, local).await.missing
+        self.node.peers.query_all::<bool>(&query, local).await.missing
     }
 
     /// Validates `request`, and returns its split and a description of the effect.
     fn plan_split(&self, request: &SplitRequest) -> Result<(Split, String), CommandError> {
         let (table, name) = (
-            RouteTable::of_split_routes(&self.config.plan()),
+            RouteTable::of_split_routes(&self.node.config.plan()),
             RuleName::from(request.route.as_str()),
         );
         let routes = match select_routes(&table, &request.route) {
@@ -176,7 +176,7 @@ impl SplitCommands {
         route: &SplitRoute<'_>,
         split: &Split,
     ) -> (Vec<String>, Vec<String>) {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let rules = snapshot.rules.iter().filter(|rule| *rule.plan.name.0 == *route.rule_name());
         let running = rules.flat_map(|rule| &rule.http).flat_map(|http| http.routes());
         let pools = running

@@ -9,7 +9,7 @@ use crate::services::credentials::{StoreLimit, limits_of_store};
 impl LimitKeys {
     /// Queries all nodes for the usage of the users in `list`, which is a page of `store`.
     pub(super) async fn add_usage(&self, store: &str, list: &mut ApiKeyList) {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let limits = limits_of_store(&snapshot, store);
         let mut buckets = Vec::new();
         for key in &list.keys {

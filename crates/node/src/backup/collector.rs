@@ -14,7 +14,7 @@ use tidegate_base::common::{Actor, NodeId, NodeName, time, version};
 use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::state::{SavedState, State};
 use tidegate_cluster::transport::keyring::Keyring;
-use tidegate_cluster::{Cluster, MemberState, MemberView};
+use tidegate_cluster::{MemberState, MemberView};
 use tidegate_credentials::Export;
 use tidegate_limits::LimiterRegistry;
 use tokio::task::spawn_blocking;
@@ -23,11 +23,10 @@ use super::archive::Writer;
 use super::manifest::{CREDENTIALS_DIR, Manifest, OVERRIDES, SECRETS_DIR, Secret, USAGE_DIR};
 use super::{local_files, usage};
 use crate::change::shared_config::{SharedConfig, revision_store};
-use crate::peers::peer_calls::PeerClient;
 use crate::services::Services;
 use crate::services::attendance::Attendance;
 use crate::services::credentials::CredentialService;
-use crate::state::ActiveConfig;
+use crate::state::NodeHandles;
 use crate::storage::registry::{self, Item};
 use crate::storage::state_file::create_dir;
 
@@ -37,10 +36,7 @@ const PLACEHOLDER_NODE: NodeId = NodeId(1);
 
 /// The sources of a backup.
 pub(crate) struct Collector {
-    pub(crate) name: NodeName,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
-    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) limiters: Arc<LimiterRegistry>,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
@@ -79,25 +75,25 @@ impl Collector {
     }
 
     fn members(&self) -> Arc<Vec<MemberView>> {
-        self.cluster.as_ref().map(|cluster| cluster.members()).unwrap_or_default()
+        self.node.cluster.as_ref().map(|cluster| cluster.members()).unwrap_or_default()
     }
 
     fn keyring(&self) -> Option<Arc<Keyring>> {
-        self.cluster.as_ref()?.keyring()
+        self.node.cluster.as_ref()?.keyring()
     }
 
     fn baseline(&self) -> Baseline {
         let members = self.members();
         let active = members.iter().filter(|member| member.state.is_active());
         Baseline {
-            settings_digest: self.config.plan().settings_digest.clone(),
+            settings_digest: self.node.config.plan().settings_digest.clone(),
             keyring: self.keyring(),
             members: active.map(|peer| Actor { node: peer.node_id, boot: peer.boot_id }).collect(),
         }
     }
 
     fn manifest(&self, id: &str) -> Manifest {
-        let plan = self.config.plan();
+        let plan = self.node.config.plan();
         let mut members: BTreeSet<_> =
             self.members().iter().map(|member| member.sync_address.to_string()).collect();
         members.extend(self.attendance.absent_members().into_iter().map(|absent| absent.address));
@@ -110,8 +106,8 @@ impl Collector {
             id: id.to_owned(),
             created_ms: time::unix_ms(),
             version: version::version().to_string(),
-            node: self.name.to_string(),
-            address: self.cluster.as_ref().map(|cluster| cluster.address().0),
+            node: self.node.name.to_string(),
+            address: self.node.cluster.as_ref().map(|cluster| cluster.address().0),
             members,
             listen_ips,
             ..Manifest::default()
@@ -130,7 +126,7 @@ impl Collector {
         if let Some(reason) = self.revision_gap(state_dir).await? {
             output.report_missing(&registry::REVISIONS, &reason);
         }
-        let (plan, state_dir) = (self.config.plan(), state_dir.to_owned());
+        let (plan, state_dir) = (self.node.config.plan(), state_dir.to_owned());
         output.write(move |archive| local_files::add_settings(archive, &plan)).await?;
         let recovered = self.credentials.is_refilled().then_some(&registry::CREDENTIALS);
         output.write(move |archive| local_files::add_state(archive, &state_dir, recovered)).await
@@ -143,12 +139,12 @@ impl Collector {
         Ok(match spawn_blocking(move || store.load()).await? {
             Err(error) => Some(error.to_string()),
             Ok(None) if has_revision => Some("the revision is not stored".to_owned()),
-            Ok(_) => shared.not_ready_reason(&self.config.plan()),
+            Ok(_) => shared.not_ready_reason(&self.node.config.plan()),
         })
     }
 
     async fn add_secrets_and_overrides(&self, output: &Output) -> io::Result<()> {
-        let plan = self.config.plan();
+        let plan = self.node.config.plan();
         for secret in Secret::ALL {
             let text = match secret {
                 Secret::Keys => self.keyring().map(|keyring| keyring.to_text()),
@@ -160,7 +156,7 @@ impl Collector {
             output.write(move |archive| archive.add(&name, text.as_bytes())).await?;
         }
         let overrides = self.overrides.rows(time::now());
-        if self.cluster.is_some() {
+        if self.node.cluster.is_some() {
             let saved = SavedState { node: PLACEHOLDER_NODE, state: State::default(), overrides };
             output.write(move |archive| archive.add(OVERRIDES, &saved.encode()?)).await?;
         } else if !overrides.is_empty() {
@@ -184,10 +180,10 @@ impl Collector {
     }
 
     async fn add_usage(&self, output: &Output) -> io::Result<()> {
-        let (limiters, is_clustered) = (Arc::clone(&self.limiters), self.cluster.is_some());
+        let (limiters, is_clustered) = (Arc::clone(&self.limiters), self.node.cluster.is_some());
         let buckets = spawn_blocking(move || usage::local_buckets(&limiters, is_clustered)).await?;
         output.add_numbered(USAGE_DIR, buckets).await?;
-        let Some(cluster) = &self.cluster else { return Ok(()) };
+        let Some(cluster) = &self.node.cluster else { return Ok(()) };
         let mut start = None;
         loop {
             let stalled = || io::Error::other(format!("this node {}", usage::AGENT_STALLED));
@@ -241,7 +237,7 @@ impl Collector {
     ) -> io::Result<Option<String>> {
         let mut cursor = Some(Default::default());
         while let Some(start) = cursor {
-            let (page, next) = match usage::fetch_page(&self.peers, peer, start).await {
+            let (page, next) = match usage::fetch_page(&self.node.peers, peer, start).await {
                 Ok(fetched) => fetched,
                 Err(error) => return Ok(Some(error)),
             };

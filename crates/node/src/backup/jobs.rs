@@ -56,7 +56,7 @@ impl BackupJobs {
     }
 
     fn state_dir(&self) -> Result<PathBuf, String> {
-        let dir = self.collector.config.boot_plan.acme.state_dir.as_ref();
+        let dir = self.collector.node.config.boot_plan.acme.state_dir.as_ref();
         let dir = dir.ok_or("a backup requires `state_dir`; set it, and restart the node")?;
         std::path::absolute(dir).map_err(|error| error.to_string())
     }

@@ -33,7 +33,7 @@ use crate::peers::peer_channels;
 use crate::services::cache::{self, PeerListener};
 use crate::services::gossip_keys::KeyStore;
 use crate::services::memory::{MemoryMonitor, MemorySource};
-use crate::state::{ActiveConfig, Phase};
+use crate::state::{ActiveConfig, NodeHandles, Phase};
 use crate::storage::state_owner::{Predecessor, StateOwner};
 
 /// The sockets and channels that no task reads yet.
@@ -116,12 +116,15 @@ pub(super) async fn assemble(
     let core = Core {
         admin_address: control_listeners.0.address().unwrap_or(plan.admin.listen),
         reload_status: Arc::new(ReloadStatus::new(&config.plan().digest)),
-        peers: Arc::new(PeerClient::new(name.clone(), cluster.clone())),
         gate: Arc::new(CommandGate::new(Arc::clone(&phase))),
-        name,
-        phase,
-        config,
-        cluster,
+        node: Arc::new(NodeHandles {
+            peers: PeerClient::new(name.clone(), cluster.clone()),
+            events: rule_deps.events.clone(),
+            name,
+            phase,
+            config,
+            cluster,
+        }),
         overrides,
         sockets,
         event_ring,

@@ -91,14 +91,14 @@ impl Node {
         self.changes.files.record_startup_errors();
         let mut control_listeners = Some(inputs.control_listeners);
         // A successor leaves probes to the running process until it is ready itself.
-        if !self.core.phase.is_successor
+        if !self.core.node.phase.is_successor
             && let Some(listeners) = control_listeners.take()
         {
             self.serve_control_listeners(listeners);
         }
         services.start(tasks, Startup::Created).await;
 
-        if let Some(cluster) = &self.core.cluster {
+        if let Some(cluster) = &self.core.node.cluster {
             let inviter = Arc::downgrade(&self.features.invitations);
             self.stores.channels.accept(inputs.tls_streams, cluster.node_id(), inviter, tasks);
         }
@@ -112,7 +112,7 @@ impl Node {
             "cuts",
             close_connections_on_notify(Arc::downgrade(&self.core.workers), close_notify),
         );
-        if self.core.cluster.is_none() {
+        if self.core.node.cluster.is_none() {
             tasks.spawn("tickets", rotate_tickets(&self.core.rule_deps.tickets));
         }
 
@@ -123,10 +123,10 @@ impl Node {
             return Err(error);
         }
         let mut cache_listener = inputs.cache_listener;
-        if self.core.phase.is_successor
+        if self.core.node.phase.is_successor
             && let Some(listener) = &mut cache_listener
         {
-            listener.reconfigure(&self.core.config.boot_plan);
+            listener.reconfigure(&self.core.node.config.boot_plan);
         }
         self.core.listeners.lock().await.cache_peers = cache_listener
             .map(|listener| listener.open(&self.core.workers, &self.core.rule_deps.caches));
@@ -134,7 +134,7 @@ impl Node {
             self.lifecycle.requests.set_config_from_pipe(config_from_pipe);
             self.lifecycle.requests.accept_run_loop_commands();
         }
-        self.core.phase.start_serving();
+        self.core.node.phase.start_serving();
         services.start(tasks, Startup::Serving).await;
 
         if let Some(listeners) = control_listeners {
@@ -153,8 +153,8 @@ impl Node {
     /// Releases all addresses, because the caller may try another plan.
     async fn abort_startup(&self) {
         // Peers may already know this node, and should see it leave rather than fail.
-        if !self.core.phase.is_successor
-            && let Some(cluster) = &self.core.cluster
+        if !self.core.node.phase.is_successor
+            && let Some(cluster) = &self.core.node.cluster
         {
             cluster.leave().await;
         }
@@ -194,8 +194,8 @@ impl Node {
             Box::pin(self.upgrades.successor.take_over(takeover, &mut pending, &self.tasks))
                 .await
                 .map_err(BootError::Takeover)?;
-            pending.reconfigure(&self.core.config.boot_plan.tcp);
-        } else if let Some(cluster) = &self.core.cluster {
+            pending.reconfigure(&self.core.node.config.boot_plan.tcp);
+        } else if let Some(cluster) = &self.core.node.cluster {
             wait_for_peers(|| cluster.startup_sync()).await;
             self.serving.bans.publish_bans();
             self.services.start(&self.tasks, Startup::Joined).await;
@@ -210,7 +210,7 @@ impl Node {
 
     fn serve_control_listeners(&self, listeners: ControlListeners) {
         let api = Arc::new(AdminView(Arc::downgrade(&self.admin.api)));
-        self.core.admin_servers.serve(listeners, &self.core.config.boot_plan.admin, api);
+        self.core.admin_servers.serve(listeners, &self.core.node.config.boot_plan.admin, api);
     }
 
     fn log_started(&self) {
@@ -221,16 +221,16 @@ impl Node {
             tracing::info!(target: LOG_TARGET, rule = %rule.name, listen = ?rule.listen_ranges, protocol, http3, "listening");
         }
         tracing::info!(
-            target: LOG_TARGET, node = %self.core.name,
+            target: LOG_TARGET, node = %self.core.node.name,
             version,
-            workers = self.core.config.boot_plan.workers,
+            workers = self.core.node.config.boot_plan.workers,
             admin = %self.core.admin_address,
             "started"
         );
         // The new process of an upgrade emits `NodeUpgraded` instead.
-        if !self.core.phase.is_successor {
-            let text = format!("{} started, version {version}", self.core.name);
-            self.core.rule_deps.events.tell(EventKind::NodeStarted, &self.core.name, text);
+        if !self.core.node.phase.is_successor {
+            let text = format!("{} started, version {version}", self.core.node.name);
+            self.core.rule_deps.events.tell(EventKind::NodeStarted, &self.core.node.name, text);
         }
         self.features.expiry.emit_expiry_events();
     }

@@ -116,7 +116,7 @@ impl Node {
 
     /// The current plan.
     pub fn plan(&self) -> Arc<Plan> {
-        self.core.config.plan()
+        self.core.node.config.plan()
     }
 
     /// Resolves when the node is to leave its cluster and stop (`tidegate leave`).

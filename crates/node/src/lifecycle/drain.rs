@@ -9,9 +9,8 @@ use parking_lot::Mutex;
 use tidegate_admin::api::connections::{ConnectionFilter, ConnectionQuery};
 use tidegate_admin::caller;
 use tidegate_base::common::drain::DrainSignal;
-use tidegate_base::common::events::{EventKind, EventSink};
-use tidegate_base::common::{Draining, NodeName, time};
-use tidegate_cluster::Cluster;
+use tidegate_base::common::events::EventKind;
+use tidegate_base::common::{Draining, time};
 use tidegate_proxy::{ConnectionOrder, Workers};
 use tokio::time::{sleep, timeout};
 
@@ -22,7 +21,7 @@ use crate::admin::servers::AdminServers;
 use crate::events::EventRing;
 use crate::listeners::Listeners;
 use crate::services::{Drain, Services};
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::drain";
 
@@ -44,17 +43,13 @@ pub enum DrainOutcome {
 
 /// Runs the steps of a graceful shutdown in order.
 pub(crate) struct Shutdown {
-    pub(crate) name: NodeName,
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) listeners: Arc<tokio::sync::Mutex<Listeners>>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) drain: Arc<DrainSignal>,
     pub(crate) admin_servers: Arc<AdminServers>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) event_ring: Arc<Mutex<EventRing>>,
-    pub(crate) events: EventSink,
     pub(crate) connections: Arc<LiveConnections>,
     pub(crate) processes: Arc<ProcessGroup>,
     pub(crate) services: Arc<Services>,
@@ -63,15 +58,17 @@ pub(crate) struct Shutdown {
 
 impl Shutdown {
     pub(crate) async fn run_drain(&self) -> DrainOutcome {
-        let plan = self.config.plan();
+        let plan = self.node.config.plan();
         let live = self.processes.open_connections();
-        let text = format!("{} is shutting down and draining {live} connections", self.name);
+        let text = format!("{} is shutting down and draining {live} connections", self.node.name);
         let client = self.requests.leave_caller();
-        caller::sync_scope(client, || self.events.tell(EventKind::NodeStopping, &self.name, text));
+        caller::sync_scope(client, || {
+            self.node.events.tell(EventKind::NodeStopping, &self.node.name, text)
+        });
         self.event_ring.lock().stop_holding_back();
-        let has_event_followers = self.phase.has_drain_watchers();
-        self.phase.start_draining();
-        if let Some(cluster) = &self.cluster {
+        let has_event_followers = self.node.phase.has_drain_watchers();
+        self.node.phase.start_draining();
+        if let Some(cluster) = &self.node.cluster {
             cluster.announce_leaving();
         }
         tracing::info!(
@@ -97,7 +94,7 @@ impl Shutdown {
         let remaining_timeout = plan.shutdown_timeout.saturating_sub(time::now() - closed_at);
         self.services.drain(Drain::Idle { remaining_timeout }).await;
 
-        if let Some(cluster) = &self.cluster {
+        if let Some(cluster) = &self.node.cluster {
             cluster.leave().await;
         }
         self.drain.advance(Draining::Over);

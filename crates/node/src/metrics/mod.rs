@@ -22,14 +22,12 @@ use crate::overrides::pools::PoolOverrides;
 use crate::services::Services;
 use crate::services::memory::MemoryMonitor;
 use crate::services::readiness::Readiness;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 use crate::storage::disk_writes::DiskWriteStats;
 
 /// Collects the metrics from the services that count them.
 pub(crate) struct NodeMetrics {
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) memory: Arc<MemoryMonitor>,
     pub(crate) old_processes: Arc<OldProcesses>,
@@ -51,7 +49,7 @@ impl NodeMetrics {
     pub(crate) fn collect_metrics(&self, out: &mut dyn Sink) {
         let help = "Version of the binary. The value is always 1.";
         out.gauge("tidegate_build_info", help, &[("version", version())], 1.0);
-        let uptime = (time::now() - self.phase.started).as_secs_f64();
+        let uptime = (time::now() - self.node.phase.started).as_secs_f64();
         out.gauge("tidegate_uptime_seconds", "Time since the node started.", &[], uptime);
         out.flag(
             "tidegate_ready",
@@ -68,11 +66,12 @@ impl NodeMetrics {
         let help = "Processes that were replaced by an upgrade and are still draining.";
         out.gauge("tidegate_old_processes", help, &[], self.old_processes.count() as f64);
         self.processes.collect_traffic_metrics(out);
-        match &self.cluster {
+        match &self.node.cluster {
             Some(cluster) => {
                 cluster.collect(out);
                 self.permits.collect(out);
                 if self
+                    .node
                     .config
                     .boot_plan
                     .cluster
@@ -101,7 +100,7 @@ impl NodeMetrics {
                     failed.";
         let mut files = vec![self.last_good_writes.counts()];
         files.extend(self.services.state_files().iter().map(|file| file.write_counts()));
-        if let Some(cluster) = &self.cluster {
+        if let Some(cluster) = &self.node.cluster {
             files.push(cluster.metrics().state_writes);
             files.extend(cluster.usage_writes().map(|writes| (writes.written(), writes.errors())));
         }
@@ -127,7 +126,12 @@ impl NodeMetrics {
                     0 while an older version of any of them stays in use.";
         let is_current = self.files.error().is_none();
         out.flag("tidegate_certificates_ok", help, &[], is_current);
-        self.config.plan().expiring().iter().for_each(|item| certificates::collect_file(item, out));
+        self.node
+            .config
+            .plan()
+            .expiring()
+            .iter()
+            .for_each(|item| certificates::collect_file(item, out));
 
         let tickets = self.tickets.current();
         let help = "Session ticket secrets that this node holds.";

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tidegate_admin::api::commands::CommandError::{self, Conflict};
 use tidegate_admin::api::invitations::Invitation;
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::replication::join::{
     Admission, ConnectionIps, INVITATION_LIFETIME, Invitations, Inviter, JoinRequest, JoinResponse,
@@ -18,7 +18,7 @@ use tidegate_cluster::{Cluster, ClusterPlan, MemberView};
 use tidegate_config::node_template::{NodeTemplate, export_settings};
 
 use super::{Hook, InheritedState, Service, Upgrade, done};
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 /// How long a key rotation waits for an admitted node to start.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -26,10 +26,7 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Serves `tidegate invite` and `tidegate join`. Tokens never reach the disk, so restoring a backup
 /// cannot make a used token valid again.
 pub(crate) struct InvitationService {
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
-    pub(crate) events: EventSink,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) invitations: Mutex<Invitations>,
     /// The names of the nodes that have received the keys, and the deadlines for their start.
     pub(crate) admissions: Mutex<Vec<(String, Instant)>>,
@@ -65,7 +62,7 @@ impl InvitationService {
     /// The cluster, its settings and the keys in use, if a new node can get its rules from it.
     fn shared_cluster(&self) -> Result<(&Cluster, &ClusterPlan, Arc<Keyring>), String> {
         if let (Some(cluster), Some(plan)) =
-            (self.cluster.as_deref(), &self.config.boot_plan.cluster)
+            (self.node.cluster.as_deref(), &self.node.config.boot_plan.cluster)
             && plan.shared_config
             && let Some(keyring) = cluster.keyring()
         {
@@ -79,7 +76,7 @@ impl InvitationService {
 
     fn requirements(&self) -> Result<JoinResponse, String> {
         let (_, cluster_plan, _) = self.shared_cluster()?;
-        let template = NodeTemplate::parse(&export_settings(&self.config.plan())?)?;
+        let template = NodeTemplate::parse(&export_settings(&self.node.config.plan())?)?;
         Ok(JoinResponse::Requirements { bind: cluster_plan.bind, paths: template.required_paths() })
     }
 
@@ -92,14 +89,14 @@ impl InvitationService {
         ips: ConnectionIps,
     ) -> Result<JoinResponse, String> {
         // The new process of an upgrade has a copy of the invitation, and would accept it again.
-        if self.phase.is_superseded() {
+        if self.node.phase.is_superseded() {
             return Err("it is being upgraded; try again".to_owned());
         }
         let (cluster, cluster_plan, keyring) = self.shared_cluster()?;
         let members = cluster.members();
         let running = || members.iter().filter(|member| member.state.is_active());
         running().try_for_each(|member| check_conflict(member, name, address))?;
-        let plan = self.config.plan();
+        let plan = self.node.config.plan();
         let mut member = cluster.address().0;
         // A node without peers has only guessed which of its addresses other hosts can reach.
         let is_guess = cluster_plan.advertise.is_none() && !cluster.has_active_peer();
@@ -126,7 +123,7 @@ impl InvitationService {
 
     fn record_event(&self, token: &JoinToken, change: &str) {
         let subject = format!("invitation {}", token.id());
-        self.events.tell(EventKind::TokenChanged, &subject, format!("{subject} {change}"));
+        self.node.events.tell(EventKind::TokenChanged, &subject, format!("{subject} {change}"));
     }
 }
 

@@ -5,15 +5,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use std::{fs, io};
 
-use tidegate_base::common::NodeName;
 use tidegate_base::common::whole_file::{self, Access};
-use tidegate_cluster::{Cluster, MemberState, MemberView};
+use tidegate_cluster::{MemberState, MemberView};
 use tidegate_net::tls::{TicketKeys, TicketSecret};
 use tidegate_proxy::{QuicRouter, ResetPolicy};
 
 use super::{Hook, Service, Startup, done};
 use crate::listeners::quic_addresses;
-use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::state::{NodeHandles, Tasks};
 use crate::storage::registry::{Item, QUIC_SECRET};
 use crate::storage::state_file::{self, SaveOutcome, SavePolicy, StateFile, StateSource};
 
@@ -30,10 +29,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the reset policy of the QUIC router current.
 pub(crate) struct QuicResets {
-    name: NodeName,
-    phase: Arc<Phase>,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    node: Arc<NodeHandles>,
     quic_router: Arc<QuicRouter>,
     tickets: Arc<TicketKeys>,
     file: Arc<StateFile<StoredSecret>>,
@@ -55,27 +51,25 @@ async fn maintain_quic(resets: Weak<QuicResets>) {
 
 impl QuicResets {
     pub(crate) fn new(
-        name: NodeName,
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         quic_router: Arc<QuicRouter>,
         tickets: Arc<TicketKeys>,
     ) -> Self {
-        let dir = config.boot_plan.acme.state_dir.clone();
+        let dir = node.config.boot_plan.acme.state_dir.clone();
         let file = StateFile::new(dir, POLICY, StoredSecret::default());
-        QuicResets { name, phase, config, cluster, quic_router, tickets, file }
+        QuicResets { node, quic_router, tickets, file }
     }
 
     /// Publishes the current reset policy. Call this before a QUIC listener opens.
     pub(crate) fn update_reset_policy(&self) {
-        let plan = self.config.plan();
+        let plan = self.node.config.plan();
         if quic_addresses(&plan).next().is_none() {
             return;
         }
-        let mut policy = ResetPolicy::new(&self.name.to_string(), &self.reset_secrets());
+        let mut policy = ResetPolicy::new(&self.node.name.to_string(), &self.reset_secrets());
         plan.floating_ips.iter().for_each(|ip| policy.add_floating_ip(ip.address));
-        let members = self.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
+        let members =
+            self.node.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         let (dead, live): (Vec<&MemberView>, Vec<&MemberView>) = members
             .iter()
             .partition(|member| matches!(member.state, MemberState::Failed | MemberState::Left));
@@ -99,7 +93,7 @@ impl QuicResets {
         let stored = cell.get_or_init(|| {
             let dir = self.file.dir()?;
             // After an upgrade, the directory belongs to the new process.
-            if self.phase.is_superseded() {
+            if self.node.phase.is_superseded() {
                 return None;
             }
             load_or_create(dir)

@@ -14,33 +14,23 @@ use tidegate_admin::api_types::{
 };
 use tidegate_admin::humanize;
 use tidegate_base::common::text::printable;
-use tidegate_base::common::{NodeName, time};
-use tidegate_cluster::Cluster;
+use tidegate_base::common::time;
 use tidegate_http::cache::{Caches, resource_url};
 use tidegate_proxy::http::HttpRule;
 use tidegate_proxy::{Route, Rule, Snapshot};
 
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
-use crate::state::ActiveConfig;
+use crate::peers::peer_calls::PeerQuery;
+use crate::state::NodeHandles;
 
 /// Serves `tidegate cache explain`.
 pub(crate) struct CacheExplainer {
-    name: NodeName,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
-    peers: Arc<PeerClient>,
+    node: Arc<NodeHandles>,
     caches: Arc<Caches>,
 }
 
 impl CacheExplainer {
-    pub(crate) fn new(
-        name: NodeName,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
-        peers: Arc<PeerClient>,
-        caches: Arc<Caches>,
-    ) -> Self {
-        CacheExplainer { name, config, cluster, peers, caches }
+    pub(crate) fn new(node: Arc<NodeHandles>, caches: Arc<Caches>) -> Self {
+        CacheExplainer { node, caches }
     }
 
     /// Builds the response to `GET /api/v1/cache/explain`.
@@ -55,6 +45,7 @@ impl CacheExplainer {
         let json = if all_nodes {
             let peer_query = PeerQuery::ExplainCache(query.clone());
             let responses = self
+                .node
                 .peers
                 .query_all::<Box<RawValue>>(&peer_query, self.respond_to_query(&query))
                 .await;
@@ -84,14 +75,14 @@ impl CacheExplainer {
     /// # Errors
     /// The query is invalid, or this node has no HTTP rule with the name in it.
     fn explain_local_cache(&self, query: &ExplainQuery) -> Result<CacheExplanation, CommandError> {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         query.with_request(|request| {
             let rules = select_rules(&snapshot, query.rule.as_deref(), request.port)?;
             let explain = |(rule, http): (&Rule, &HttpRule)| {
                 self.explain_rule(rule, http, http.route_for(&request.head), &request)
             };
             Ok(CacheExplanation {
-                node: self.name.to_string(),
+                node: self.node.name.to_string(),
                 url: request.display_url(),
                 rules: rules.into_iter().map(explain).collect(),
             })
@@ -155,7 +146,7 @@ impl CacheExplainer {
     /// The node that owns the resource URL, if any member advertises a `cache_addr`.
     fn url_owner(&self, url: &str) -> Option<UrlOwner> {
         let owner = *self.caches.peers.owners.load().owner_of(url)?;
-        let members = self.cluster.as_deref()?.members();
+        let members = self.node.cluster.as_deref()?.members();
         // A failed process may have had the same node ID under another name.
         let member =
             members.iter().find(|member| member.node_id == owner.id && member.state.is_active());

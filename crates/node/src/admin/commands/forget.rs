@@ -16,7 +16,7 @@ impl Commands {
         node: &str,
         event: EventKind,
     ) -> Result<String, CommandError> {
-        let Some(cluster) = &self.cluster else {
+        let Some(cluster) = &self.node.cluster else {
             let error = "this node is not in a cluster, so it has no members to forget";
             return Err(CommandError::Conflict(error.to_owned()));
         };
@@ -46,7 +46,7 @@ impl Commands {
             let message =
                 format!("{name} ({address}) is forgotten; the cluster no longer expects it");
             tracing::info!(target: LOG_TARGET, "command accepted: {message}");
-            self.events.tell(event, name, &message);
+            self.node.events.tell(event, name, &message);
             messages.push(message);
         }
         Ok(messages.join("\n"))

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tidegate_admin::api::commands::{BackendId, BackendSelector, Command, CommandError};
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
 use tidegate_cluster::Cluster;
 use tidegate_cluster::overrides::{OverrideKey, OverrideValue, Overrides, format_client};
@@ -34,7 +34,7 @@ use crate::lifecycle::upgrade::OldProcesses;
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
 use crate::services::attendance::Attendance;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 /// The log target of this file, which operators may use in `log.level`.
 const LOG_TARGET: &str = "tidegate::node::orders";
@@ -44,12 +44,9 @@ type PlannedCommand = (Vec<(OverrideKey, OverrideValue)>, Option<Duration>, Stri
 
 /// Issues an operator's commands to the cluster.
 pub(crate) struct Commands {
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) old_processes: Arc<OldProcesses>,
-    pub(crate) events: EventSink,
     pub(crate) attendance: Arc<Attendance>,
     pub(crate) bans: Arc<BanEnforcer>,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
@@ -86,7 +83,7 @@ impl Commands {
     /// # Errors
     /// The command is invalid or conflicts with the running configuration.
     pub(super) async fn run_command(&self, command: Command) -> Result<String, CommandError> {
-        let file_plan = self.config.plan();
+        let file_plan = self.node.config.plan();
         let (kind, subject) = command_event(&command, &file_plan)?;
         let resolve = |selector: BackendSelector<BackendId>| resolve_name(&selector, &file_plan);
         let (overrides, duration, message) = match command {
@@ -146,13 +143,13 @@ impl Commands {
         }
         tracing::info!(target: LOG_TARGET, "command accepted: {message}");
         // Only the issuing node emits the event, although every node applies the override.
-        self.events.tell(kind, subject, &message);
+        self.node.events.tell(kind, subject, &message);
         self.old_processes.update_overrides().await;
         let only_lifts = overrides.iter().all(|(_, value)| *value == OverrideValue::Lifted);
         let loss_warning = if only_lifts {
             None
         } else {
-            persistence_warning(&self.config.boot_plan, self.cluster.as_deref())
+            persistence_warning(&self.node.config.boot_plan, self.node.cluster.as_deref())
         };
         let keys = overrides.into_iter().map(|(key, _)| key).collect();
         let warnings = Box::pin(self.deliver(keys, is_ban_command)).await;
@@ -181,10 +178,12 @@ impl Commands {
     fn check_joined(&self) -> Result<(), CommandError> {
         let is_cut_off = |cluster: &Cluster| {
             // The list of absent peers is empty until the agent has resolved the seeds.
-            let is_joining = !self.phase.is_serving() && !cluster.has_peer_responded();
+            let is_joining = !self.node.phase.is_serving() && !cluster.has_peer_responded();
             !cluster.has_active_peer() && (is_joining || !cluster.absent_peers().is_empty())
         };
-        if self.config.plan().rules.is_empty() && self.cluster.as_deref().is_some_and(is_cut_off) {
+        if self.node.config.plan().rules.is_empty()
+            && self.node.cluster.as_deref().is_some_and(is_cut_off)
+        {
             let problem =
                 "this node has not joined its cluster yet; send the command to another node";
             return Err(CommandError::Conflict(problem.to_owned()));

@@ -11,9 +11,7 @@ use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::explain::{ExplainRequest, RequestExplanation, UrlScheme};
 use tidegate_admin::api::explain_query::ExplainQuery;
 use tidegate_admin::api_types::RuleExplanation;
-use tidegate_base::common::NodeName;
 use tidegate_base::common::redact::{MASK, Mask};
-use tidegate_cluster::Cluster;
 use tidegate_config::effective::SecretMask;
 use tidegate_config::{OfflinePlan, Plan};
 use tidegate_proxy::Snapshot;
@@ -24,13 +22,11 @@ use super::key_usage::LimitKeys;
 use crate::change::build::offline;
 use crate::peers::peer_calls::BucketId;
 use crate::services::acme::Acme;
-use crate::state::ActiveConfig;
+use crate::state::NodeHandles;
 
 /// Serves `tidegate explain` with the running rules.
 pub(crate) struct RequestExplainer {
-    name: NodeName,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    node: Arc<NodeHandles>,
     limit_keys: Arc<LimitKeys>,
     cache_explainer: Arc<CacheExplainer>,
     acme: Arc<Acme>,
@@ -62,14 +58,12 @@ pub fn explain_offline(
 
 impl RequestExplainer {
     pub(crate) fn new(
-        name: NodeName,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         limit_keys: Arc<LimitKeys>,
         cache_explainer: Arc<CacheExplainer>,
         acme: Arc<Acme>,
     ) -> Self {
-        RequestExplainer { name, config, cluster, limit_keys, cache_explainer, acme }
+        RequestExplainer { node, limit_keys, cache_explainer, acme }
     }
 
     /// Builds the response to `POST /api/v1/explain`.
@@ -83,7 +77,7 @@ impl RequestExplainer {
             self.evaluate(request.rule.clone(), scheme, run.clone()).await?;
         let keys: Vec<_> = explanation.limits.iter().filter_map(|row| row.cluster_key).collect();
         // The local table knows only the keys whose requests have reached this node.
-        if self.cluster.is_some() && !keys.is_empty() {
+        if self.node.cluster.is_some() && !keys.is_empty() {
             let buckets = keys.iter().map(|&(limit, key)| BucketId { limit, key }).collect();
             let responses = self.limit_keys.read_usage(buckets).await;
             for (index, key) in keys.into_iter().enumerate() {
@@ -100,20 +94,20 @@ impl RequestExplainer {
         if let Some(name) = &run.server_name {
             certificate::add_acme_state(
                 &self.acme,
-                &self.config.snapshot(),
+                &self.node.config.snapshot(),
                 name,
                 &mut explanation,
             )
             .await;
         }
         let cache = self.cache_state(&explanation, &run.head);
-        let node = Some(self.name.to_string());
+        let node = Some(self.node.name.to_string());
         mask_response(RequestExplanation { node, explanation, cache }, &mask)
     }
 
     /// Builds the response to `POST /api/v1/certificates/show`.
     pub(crate) async fn show_certificate(&self, name: &str) -> NameReport {
-        self.acme.diagnose(name, &self.config.snapshot().rules).await
+        self.acme.diagnose(name, &self.node.config.snapshot().rules).await
     }
 
     /// Evaluates on another thread, because comparing thousands of routes would delay health checks.
@@ -123,7 +117,7 @@ impl RequestExplainer {
         scheme: UrlScheme,
         run: DryRun,
     ) -> Result<(Explanation, SecretMask), CommandError> {
-        let (plan, snapshot) = (self.config.plan(), self.config.snapshot());
+        let (plan, snapshot) = (self.node.config.plan(), self.node.config.snapshot());
         let task = move || evaluate((&plan, &snapshot), rule.as_deref(), scheme, run);
         let result = tokio::task::spawn_blocking(task).await;
         result.map_err(|error| CommandError::Unavailable(error.to_string()))?
@@ -131,7 +125,7 @@ impl RequestExplainer {
 
     /// The result of `tidegate cache explain`, if the request with this `head` reaches a cache.
     fn cache_state(&self, explanation: &Explanation, head: &str) -> Option<RuleExplanation> {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let rule = snapshot.rule(&explanation.rule.as_str().into())?;
         let (http, name) = (rule.http.as_deref()?, explanation.route.as_deref()?);
         let route = http.routes().find(|route| *route.name == *name && route.cache().is_some())?;

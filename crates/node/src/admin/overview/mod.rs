@@ -20,7 +20,7 @@ use tidegate_admin::overview::summary::Listing;
 use tidegate_admin::overview::{
     DownBackend, EjectedBackend, NodeProblem, NodeReport, Overview, SeriesByName,
 };
-use tidegate_base::common::{NodeName, time};
+use tidegate_base::common::time;
 use tidegate_base::health::Verdict;
 use tidegate_cluster::calls::MAX_RESPONSE_SIZE;
 use tidegate_proxy::upstream::{BackendState, Pool};
@@ -32,9 +32,9 @@ use super::limited_clients::LimitedClientList;
 use super::listed_pools::listed_pools;
 use super::problems::ProblemTimes;
 use super::view::{MemberList, ProblemList, RuleViews, StatusView, cache_stats};
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::peers::peer_calls::PeerQuery;
 use crate::services::floating_ips::FloatingIpService;
-use crate::state::ActiveConfig;
+use crate::state::NodeHandles;
 
 /// Interval between overviews, and between peer queries.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,9 +48,7 @@ const MAX_BACKEND_BYTES: usize = MAX_RESPONSE_SIZE / 2;
 
 /// Records this node's traffic, and publishes the overview of the cluster.
 pub(crate) struct OverviewService {
-    pub(crate) name: NodeName,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) problem_times: Arc<Mutex<ProblemTimes>>,
     pub(crate) traffic: Arc<Mutex<TrafficHistory>>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
@@ -71,7 +69,7 @@ pub(crate) async fn record_traffic(service: Weak<OverviewService>) {
         let Some(service) = service.upgrade() else { return };
         let totals = service.traffic_totals();
         service.traffic.lock().record(time::unix_ms() / STEP_MS, totals);
-        let snapshot = service.config.snapshot();
+        let snapshot = service.node.config.snapshot();
         let pools = listed_pools(&snapshot).into_iter().map(backends::pool_counters);
         service.traffic.lock().backends.record(pools);
         // These two calls record start times, even while no client is requesting the status.
@@ -92,7 +90,7 @@ impl OverviewService {
     /// the number of admissions, `errors` the number of rejections, and `up` the charged tokens.
     fn traffic_totals(&self) -> Vec<(SeriesKey, TrafficCounters)> {
         let mut counters = Vec::new();
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         for rule in &snapshot.rules {
             counters.extend(rule_counters(rule));
         }
@@ -114,13 +112,13 @@ impl OverviewService {
     /// The time in Unix seconds at which the running configuration was first seen.
     fn config_since(&self) -> f64 {
         let now = (time::unix_ms() / 1000) as f64;
-        self.problem_times.lock().config_since(&self.config.plan().digest, now)
+        self.problem_times.lock().config_since(&self.node.config.plan().digest, now)
     }
 
     /// This node's report, optionally with the time series and the per-backend traffic.
     pub(crate) fn overview_report(&self, with_series: bool, with_backends: bool) -> NodeReport {
         let status = self.status.node_status();
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let active = snapshot.rules.iter();
         let active = active.map(|rule| (rule.plan.name.to_string(), rule.stats.counts().active));
         let mut limited = self.limited.limited_clients(None);
@@ -185,8 +183,11 @@ impl OverviewService {
     /// The recent time series, summed across all nodes.
     pub(super) async fn overview_series(&self) -> SeriesByName {
         let query = PeerQuery::Overview { points: true, backends: false };
-        let responses =
-            self.peers.query_all::<NodeReport>(&query, Ok(self.overview_report(true, false))).await;
+        let responses = self
+            .node
+            .peers
+            .query_all::<NodeReport>(&query, Ok(self.overview_report(true, false)))
+            .await;
         merge_time_series(responses.nodes.iter().map(|response| &response.answer))
     }
 
@@ -249,7 +250,7 @@ async fn publish_overviews(service: Weak<OverviewService>, sender: watch::Sender
                     return;
                 }
                 if responses.is_empty() {
-                    let local = ReportResponse { node: service.name.to_string(), report: Ok(service.overview_report(false, true)) };
+                    let local = ReportResponse { node: service.node.name.to_string(), report: Ok(service.overview_report(false, true)) };
                     sender.send_replace(Arc::new(service.compute_overview(&[local], Listing::Condensed)));
                 } else {
                     sender.send_replace(Arc::new(service.compute_overview(&responses, Listing::Condensed)));
@@ -268,8 +269,11 @@ async fn query_nodes(
     sleep(delay).await;
     let Some(service) = service.upgrade() else { return Vec::new() };
     let query = PeerQuery::Overview { points: false, backends: with_backends };
-    let NodeResponses { nodes, missing } =
-        service.peers.query_all(&query, Ok(service.overview_report(false, with_backends))).await;
+    let NodeResponses { nodes, missing } = service
+        .node
+        .peers
+        .query_all(&query, Ok(service.overview_report(false, with_backends)))
+        .await;
     let response = nodes
         .into_iter()
         .map(|response| ReportResponse { node: response.node, report: Ok(response.answer) });

@@ -20,9 +20,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::tail::{Cursor, TailBatch, TailFilter, TailRequest};
-use tidegate_base::common::NodeName;
 use tidegate_base::common::metrics::Sink;
-use tidegate_cluster::Cluster;
 use tidegate_proxy::Workers;
 
 use self::lookup::ClientLookup;
@@ -32,16 +30,14 @@ use self::sources::Followers;
 use crate::lifecycle::upgrade::OldProcesses;
 use crate::overrides::resolved_names::backend_addresses;
 use crate::services::{Drain, Hook, Service, Startup, Upgrade, done};
-use crate::state::{ActiveConfig, Tasks};
+use crate::state::{NodeHandles, Tasks};
 
 /// Maximum number of concurrent tails in one process, including the tails of other nodes.
 const MAX_SESSIONS: usize = 32;
 
 /// Opens tail sessions, and connects them to their sources.
 pub(crate) struct TailService {
-    name: NodeName,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    node: Arc<NodeHandles>,
     workers: Arc<Workers>,
     old_processes: Arc<OldProcesses>,
     tails: Arc<Tails>,
@@ -49,14 +45,12 @@ pub(crate) struct TailService {
 
 impl TailService {
     pub(crate) fn new(
-        name: NodeName,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         workers: Arc<Workers>,
         old_processes: Arc<OldProcesses>,
         tails: Arc<Tails>,
     ) -> Self {
-        TailService { name, config, cluster, workers, old_processes, tails }
+        TailService { node, workers, old_processes, tails }
     }
 
     /// Returns the next batch of a tail. An unknown cursor starts a new session, whose first batch
@@ -74,7 +68,7 @@ impl TailService {
             return Ok(TailBatch::default());
         }
         let lookup = lookup
-            .map(|lookup| ClientLookup::new(lookup, &self.config.plan().geoip))
+            .map(|lookup| ClientLookup::new(lookup, &self.node.config.plan().geoip))
             .transpose()?;
         let known = after.and_then(|cursor| tails.sessions.lock().get(&cursor.session).cloned());
         let known = known.filter(|session| session.filter == filter && session.scope == scope);
@@ -106,9 +100,9 @@ impl TailService {
         if scope == TailScope::Cluster {
             filter_check::check_reason(&filter)?;
         }
-        let resolved = filter_check::split_full_route_name(&filter, &self.config.snapshot());
+        let resolved = filter_check::split_full_route_name(&filter, &self.node.config.snapshot());
         let parsed = resolved
-            .to_tap_filter(|backend| backend_addresses(&self.config.snapshot(), backend))?;
+            .to_tap_filter(|backend| backend_addresses(&self.node.config.snapshot(), backend))?;
         let tails = &self.tails;
         let mut sessions = tails.sessions.lock();
         if sessions.len() >= MAX_SESSIONS {
@@ -117,7 +111,7 @@ impl TailService {
             )));
         }
         let session =
-            Arc::new(Session::new(self.name.to_string(), &tails.tap, filter, parsed, scope));
+            Arc::new(Session::new(self.node.name.to_string(), &tails.tap, filter, parsed, scope));
         sessions.insert(session.id, Arc::clone(&session));
         Followers::start(self, Arc::clone(&session));
         Ok(session)

@@ -73,8 +73,9 @@ impl Followers {
     fn update(&mut self, service: &Arc<TailService>) {
         if time::now() >= self.next_filter_check {
             let result =
-                filter_check::check_rules(&self.session.filter, &service.config.snapshot());
-            self.filter_warning = result.err().map(|problem| format!("{} {problem}", service.name));
+                filter_check::check_rules(&self.session.filter, &service.node.config.snapshot());
+            self.filter_warning =
+                result.err().map(|problem| format!("{} {problem}", service.node.name));
             self.next_filter_check = time::now() + FILTER_CHECK_INTERVAL;
         }
         let mut sources = list_sources(service, &self.session, self.filter_warning.clone());
@@ -105,7 +106,7 @@ fn list_sources(
     session: &Session,
     filter_warning: Option<String>,
 ) -> BTreeMap<Source, SourceState> {
-    let local = |location| Source { node: service.name.to_string().into(), location };
+    let local = |location| Source { node: service.node.name.to_string().into(), location };
     let state = SourceState::Following { missing: Vec::new(), filter_warning };
     let mut sources = BTreeMap::from([(local(Location::Local), state)]);
     if session.scope != TailScope::Process {
@@ -129,7 +130,7 @@ fn list_sources(
 /// Lists the other nodes as tail sources. Active members are `Connecting`, so that they get polled.
 /// Failed and absent peers are `Missing`, with the reason.
 fn list_peers(service: &TailService) -> BTreeMap<Source, SourceState> {
-    let Some(cluster) = &service.cluster else { return BTreeMap::new() };
+    let Some(cluster) = &service.node.cluster else { return BTreeMap::new() };
     // An active member replaces an absent peer with the same address.
     let mut peers = BTreeMap::new();
     for peer in cluster.absent_peers() {
@@ -160,9 +161,10 @@ fn refresh_filter(service: &TailService, session: &Session) {
     if session.filter.backend.is_none() && session.filter.route.is_none() {
         return;
     }
-    let resolved = filter_check::split_full_route_name(&session.filter, &service.config.snapshot());
+    let resolved =
+        filter_check::split_full_route_name(&session.filter, &service.node.config.snapshot());
     if let Ok(filter) =
-        resolved.to_tap_filter(|name| backend_addresses(&service.config.snapshot(), name))
+        resolved.to_tap_filter(|name| backend_addresses(&service.node.config.snapshot(), name))
     {
         subscription.set_filter(filter);
     }
@@ -244,5 +246,5 @@ async fn poll_peer(
 
 fn accepts_plaintext(service: &Weak<TailService>) -> bool {
     let Some(service) = service.upgrade() else { return false };
-    service.cluster.as_deref().is_some_and(|cluster| !cluster.metrics().authenticated)
+    service.node.cluster.as_deref().is_some_and(|cluster| !cluster.metrics().authenticated)
 }

@@ -4,19 +4,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidegate_admin::api_types;
-use tidegate_base::common::{NodeName, time};
+use tidegate_base::common::time;
 use tidegate_cluster::{Cluster, MemberView};
 
 use crate::services::attendance::Attendance;
 use crate::services::gossip_keys::KeyComparison;
 use crate::services::maintenance::Maintenance;
-use crate::state::ActiveConfig;
+use crate::state::NodeHandles;
 
 /// Combines the member list with the planned and unplanned absences.
 pub(crate) struct MemberList {
-    name: NodeName,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    node: Arc<NodeHandles>,
     maintenance: Arc<Maintenance>,
     attendance: Arc<Attendance>,
     keys: Arc<KeyComparison>,
@@ -24,20 +22,18 @@ pub(crate) struct MemberList {
 
 impl MemberList {
     pub(crate) fn new(
-        name: NodeName,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         maintenance: Arc<Maintenance>,
         attendance: Arc<Attendance>,
         keys: Arc<KeyComparison>,
     ) -> Self {
-        MemberList { name, config, cluster, maintenance, attendance, keys }
+        MemberList { node, maintenance, attendance, keys }
     }
 
     /// Builds the response to `GET /api/v1/members`. The list is empty on a standalone node.
     pub(crate) fn member_list(&self) -> api_types::Members {
-        let local_name = self.name.to_string();
-        let Some(cluster) = &self.cluster else {
+        let local_name = self.node.name.to_string();
+        let Some(cluster) = &self.node.cluster else {
             return api_types::Members { own: local_name, ..api_types::Members::default() };
         };
         let now = time::now();
@@ -64,7 +60,7 @@ impl MemberList {
             state: member.state.label().to_owned(),
             own: member.is_local,
             config_digest: if member.is_local {
-                self.config.plan().digest.clone()
+                self.node.config.plan().digest.clone()
             } else {
                 member.config_digest.clone()
             },

@@ -19,13 +19,12 @@ use crate::change::reload_status::ReloadStatus;
 use crate::services::Services;
 use crate::services::attendance::Attendance;
 use crate::services::gossip_keys::GossipKeys;
-use crate::state::ActiveConfig;
+use crate::state::NodeHandles;
 use crate::storage::disk_writes::DiskWriteStats;
 
 /// Polls every source of problems.
 pub(crate) struct ProblemList {
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) reload_status: Arc<ReloadStatus>,
     pub(crate) last_good_writes: Arc<DiskWriteStats>,
     pub(crate) problem_times: Arc<Mutex<ProblemTimes>>,
@@ -42,9 +41,9 @@ impl ProblemList {
         let certificates = self.files.error();
         let keys = self.gossip_keys.error();
         let (tables, last_good) =
-            (full_limit_tables(&self.config.snapshot()), self.last_good_writes.last_error());
+            (full_limit_tables(&self.node.config.snapshot()), self.last_good_writes.last_error());
         let cluster =
-            |error: fn(&Cluster) -> Option<String>| self.cluster.as_deref().and_then(error);
+            |error: fn(&Cluster) -> Option<String>| self.node.cluster.as_deref().and_then(error);
         let (join, isolation) = (cluster(Cluster::join_error), cluster(Cluster::isolation_reason));
         let isolation = if self.attendance.is_absence_planned() { None } else { isolation };
         let (id, state) =
@@ -72,7 +71,7 @@ impl ProblemList {
             (
                 Other,
                 "DNS lookup failed",
-                dns_failure(&self.config.snapshot()),
+                dns_failure(&self.node.config.snapshot()),
                 "TidegateBackendDown",
             ),
             (Other, "cannot save rate limit usage", usage, "TidegateStateNotWritten"),
@@ -81,7 +80,7 @@ impl ProblemList {
         causes.extend(self.services.problems());
         causes.extend(self.services.state_files().iter().map(|file| file.problem()));
         causes.sort_by_key(|(kind, ..)| *kind);
-        let overloads = overloads(&self.config.snapshot(), time::now());
+        let overloads = overloads(&self.node.config.snapshot(), time::now());
         let (mut times, now) = (self.problem_times.lock(), time::unix_ms() / 1000);
         let mut problems = times.update(causes, now as f64);
         problems.extend(times.update_overloads(overloads, now));

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tidegate_admin::api::certificates::acme_status;
 use tidegate_admin::api_types;
 use tidegate_admin::overview::history::TrafficHistory;
-use tidegate_base::common::{NodeName, time};
+use tidegate_base::common::time;
 use tidegate_cluster::overrides::OverrideValue;
 use tidegate_cluster::{Cluster, MemberState};
 use tidegate_net::tls::{Expiring, TicketKeys};
@@ -36,7 +36,7 @@ use crate::services::floating_ips::FloatingIpService;
 use crate::services::gossip_keys::GossipKeys;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 use crate::storage::disk_writes::DiskWriteStats;
 use crate::storage::state_owner::StateOwner;
 
@@ -49,10 +49,7 @@ const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file clus
 
 /// Collects the status from the services that own its parts.
 pub(crate) struct StatusView {
-    pub(crate) name: NodeName,
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) reload_status: Arc<ReloadStatus>,
     pub(crate) last_good_writes: Arc<DiskWriteStats>,
@@ -105,7 +102,7 @@ impl StatusView {
         let ready = self.readiness.check_ready();
         let members = self.members.member_list();
         let mut acme =
-            acme_status(&super::certificates::acme_view(&self.config.plan(), &self.acme));
+            acme_status(&super::certificates::acme_view(&self.node.config.plan(), &self.acme));
         if let Some(acme) = &mut acme {
             acme.on_demand = self.acme.on_demand_status();
         }
@@ -119,9 +116,9 @@ impl StatusView {
         differs_from.dedup();
         let (active_backends, active_unavailable) = self.active_backends();
         api_types::Status {
-            node: self.name.to_string(),
+            node: self.node.name.to_string(),
             version: tidegate_base::common::version::version().to_owned(),
-            uptime_s: (time::now() - self.phase.started).as_secs_f64(),
+            uptime_s: (time::now() - self.node.phase.started).as_secs_f64(),
             ready: ready.is_ok(),
             not_ready: ready.err().unwrap_or_default(),
             maintenance: self.maintenance.is_enabled(),
@@ -130,8 +127,8 @@ impl StatusView {
             config: api_types::ConfigStatus {
                 not_kept: self.last_good_writes.last_error(),
                 waits_for_restart: keys_requiring_restart(
-                    &self.config.boot_plan,
-                    &self.config.plan(),
+                    &self.node.config.boot_plan,
+                    &self.node.config.plan(),
                 ),
                 differs_from,
                 ..self.reload_status.status()
@@ -150,28 +147,28 @@ impl StatusView {
                 .map(api_backend_override)
                 .chain(self.pool_overrides.split_overrides())
                 .collect(),
-            workers: self.config.boot_plan.workers,
+            workers: self.node.config.boot_plan.workers,
             pid: std::process::id(),
             tickets: self.ticket_status(),
             unserved: self.unserved_rules(),
             failing: self.failing_rules(),
             shedding_low_priority: rules_shedding_low_priority(
-                &self.config.snapshot(),
+                &self.node.config.snapshot(),
                 time::now(),
             ),
-            full_limit_tables: full_limit_tables(&self.config.snapshot()),
+            full_limit_tables: full_limit_tables(&self.node.config.snapshot()),
             floating_ip_problems: self.floating_ips.errors(),
             udp_ports: self.listen_ports(|rule| rule.udp.is_some()),
             http3_ports: self.listen_ports(RuleSpec::has_http3),
             old_processes: self.old_processes.status(),
-            gossip: self.cluster.as_deref().map(|cluster| self.gossip_status(cluster)),
+            gossip: self.node.cluster.as_deref().map(|cluster| self.gossip_status(cluster)),
         }
     }
 
     /// The active backend of each `active_standby` pool, and the pools in which it is not up.
     fn active_backends(&self) -> (BTreeMap<String, String>, Vec<String>) {
         let (mut addresses, mut unavailable) = (BTreeMap::new(), BTreeSet::new());
-        for pool in active_standby_pools(&self.config.snapshot()) {
+        for pool in active_standby_pools(&self.node.config.snapshot()) {
             let Some(address) = pool.active_address() else { continue };
             let name = pool.plan().rule.to_string();
             // Every other backend is a standby, so only the active one can be usable.
@@ -184,7 +181,7 @@ impl StatusView {
     }
 
     fn listen_ports(&self, is_selected: fn(&RuleSpec) -> bool) -> Vec<u16> {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let rules = snapshot.rules.iter().filter(|rule| is_selected(&rule.plan));
         let mut ports: Vec<_> =
             rules.flat_map(|rule| &rule.plan.listen).map(|address| address.port()).collect();
@@ -215,7 +212,7 @@ impl StatusView {
 
     /// Rules and routes that need a backend and have none available.
     fn unserved_rules(&self) -> Vec<api_types::UnservedRule> {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         let mut usable = PoolMemo::default();
         let mut states = PoolMemo::default();
         let removed = self.pool_overrides.removed_backends();
@@ -253,7 +250,7 @@ impl StatusView {
             name: expiring.name,
             serial: expiring.serial,
         };
-        self.config.plan().expiring().into_iter().map(to_api).collect()
+        self.node.config.plan().expiring().into_iter().map(to_api).collect()
     }
 
     /// The state of the TLS session ticket secrets. `sealing_s` is the number of seconds for which the
@@ -272,7 +269,7 @@ impl StatusView {
     fn gossip_status(&self, cluster: &Cluster) -> api_types::GossipStatus {
         let (metrics, members) = (cluster.metrics(), cluster.members());
         let members = members.iter();
-        let plan = self.config.boot_plan.cluster.as_ref();
+        let plan = self.node.config.boot_plan.cluster.as_ref();
         let is_loopback = plan.is_some_and(|plan| plan.bind.ip().is_loopback());
         let plaintext_until = plan.and_then(|plan| plan.plaintext_until);
         let plaintext_until = plaintext_until
@@ -312,7 +309,7 @@ impl StatusView {
 
     /// The state directory from startup, because a reload does not change it.
     fn state_dir(&self) -> Option<String> {
-        let dir = self.config.boot_plan.cluster.as_ref()?.state_dir.as_ref()?;
+        let dir = self.node.config.boot_plan.cluster.as_ref()?.state_dir.as_ref()?;
         Some(std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string())
     }
 }

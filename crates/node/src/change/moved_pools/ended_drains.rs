@@ -15,14 +15,15 @@ use crate::overrides::backend_overrides::{drained_backends, find_backend, find_p
 impl MovedPools {
     /// One warning for each drained backend that `next` removes, but may reach under a new name.
     pub(crate) fn drain_warnings(&self, next: &Plan) -> BTreeSet<String> {
-        let (plan, mut warnings) = (self.config.plan(), BTreeSet::new());
+        let (plan, mut warnings) = (self.node.config.plan(), BTreeSet::new());
         let mut drained =
             self.overrides.with_store(|store| drained_backends(&plan, store, time::now()));
         drained.retain(|_, backends| !backends.is_empty());
         if drained.is_empty() {
             return warnings;
         }
-        let (old, new) = (RouteTable::of(&self.config.plan()), RouteTable::new(next.rules.iter()));
+        let (old, new) =
+            (RouteTable::of(&self.node.config.plan()), RouteTable::new(next.rules.iter()));
         let matches = match_routes(&old.routes, &new.routes);
         for (pool, backends) in drained {
             let Some(from) = find_pool(&plan, pool) else { continue };

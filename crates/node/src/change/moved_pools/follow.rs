@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidegate_base::common::{RuleName, time};
-use tidegate_cluster::Cluster;
 use tidegate_cluster::overrides::Overrides;
 use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
@@ -23,7 +22,7 @@ use crate::change::snapshots::SnapshotPublisher;
 use crate::overrides::pools::PoolOverrides;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use crate::services::{Hook, Service, Startup, done};
-use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
 
 const LOG_TARGET: &str = "tidegate::node::moved_pools::follow";
@@ -40,9 +39,7 @@ const SAVE_DELAY: Duration = Duration::from_secs(2);
 /// For example, `a:80` is drained in the pool `web`, and an edit moves it to the upstream `app`.
 /// The drain is copied to `upstream:app`. The original stays for peers with the previous file.
 pub(crate) struct MovedPools {
-    phase: Arc<Phase>,
-    pub(super) config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    pub(super) node: Arc<NodeHandles>,
     pub(super) overrides: Arc<Overrides>,
     layout_store: LayoutStore,
     pool_overrides: Arc<PoolOverrides>,
@@ -55,13 +52,14 @@ async fn follow_peers(moves: Weak<MovedPools>) {
     let mut synced = None;
     while let Some(moves) = moves.upgrade() {
         let mut delay = CHECK_INTERVAL;
-        if !moves.phase.is_superseded() && moves.has_differing_peer() {
+        if !moves.node.phase.is_superseded() && moves.has_differing_peer() {
             // The sum changes whenever an override does, so that an unchanged state is synchronized
             // only once.
             let versions = moves.overrides.with_store(|store| {
                 store.backends().fold(0, |sum: u64, (_, row)| sum.wrapping_add(row.version))
             });
-            let inputs = Some((versions, moves.config.plan().digest.clone(), moves.peer_digests()));
+            let inputs =
+                Some((versions, moves.node.config.plan().digest.clone(), moves.peer_digests()));
             if inputs != synced && moves.may_have_moved_overrides() {
                 match moves.sync_moves_with_peers().await.is_complete {
                     true => synced = inputs,
@@ -81,7 +79,7 @@ async fn save_layouts(moves: Weak<MovedPools>) {
         if moves.layout_path().is_none() {
             return;
         }
-        let (store, plan) = (moves.layout_store.clone(), moves.config.plan());
+        let (store, plan) = (moves.layout_store.clone(), moves.node.config.plan());
         let has_overrides = moves.pool_overrides.has_backend_overrides();
         drop(moves);
         if last_digest.as_ref() != Some(&plan.digest) && !plan.rules.is_empty() {
@@ -106,15 +104,13 @@ struct PeerSync {
 
 impl MovedPools {
     pub(crate) fn new(
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         overrides: Arc<Overrides>,
         layout_store: LayoutStore,
         pool_overrides: Arc<PoolOverrides>,
         snapshots: Arc<SnapshotPublisher>,
     ) -> Self {
-        MovedPools { phase, config, cluster, overrides, layout_store, pool_overrides, snapshots }
+        MovedPools { node, overrides, layout_store, pool_overrides, snapshots }
     }
 
     /// Checks that the overrides can follow the backends that move between `old` and `new`.
@@ -151,7 +147,7 @@ impl MovedPools {
     /// Copies the overrides of the backends that an upgrade moves.
     pub(crate) fn inherit_overrides_at_upgrade(&self, previous: &RouteTable) {
         if self.may_have_moved_overrides() {
-            self.issue_copies(self.copies(previous, &RouteTable::of(&self.config.plan())));
+            self.issue_copies(self.copies(previous, &RouteTable::of(&self.node.config.plan())));
         }
     }
 
@@ -163,7 +159,7 @@ impl MovedPools {
             return layout.into_table();
         }
         let pools = self.overridden_pools();
-        inlined(&RouteTable::of(&self.config.plan()), |key| pools.contains(key))
+        inlined(&RouteTable::of(&self.node.config.plan()), |key| pools.contains(key))
     }
 
     /// Copies and applies the overrides of the backends that moved while this node was stopped.
@@ -178,13 +174,14 @@ impl MovedPools {
         // The exception is a cluster whose nodes all start from the state of an older version.
         let may_be_upgraded = self.layout_path().is_some() && !self.has_upstream_overrides();
         if saved.is_some() || self.peer_digests().is_empty() || may_be_upgraded {
-            let copies =
-                self.copies(&self.previous_routes(saved), &RouteTable::of(&self.config.plan()));
+            let copies = self
+                .copies(&self.previous_routes(saved), &RouteTable::of(&self.node.config.plan()));
             log_conflicts(&copies);
             self.issue_copies(copies);
         }
         self.sync_moves_with_peers().await;
-        self.pool_overrides.sync_pool_overrides(&self.config.plan(), &self.config.snapshot());
+        self.pool_overrides
+            .sync_pool_overrides(&self.node.config.plan(), &self.node.config.snapshot());
         self.snapshots.rebuild_pools();
     }
 
@@ -204,14 +201,14 @@ impl MovedPools {
         if !self.has_differing_peer() {
             return sync;
         }
-        let query = PeerQuery::PoolLayout { unless_digest: self.config.plan().digest.clone() };
-        let (Some(cluster), Ok(query)) = (&self.cluster, serde_json::to_vec(&query)) else {
+        let query = PeerQuery::PoolLayout { unless_digest: self.node.config.plan().digest.clone() };
+        let (Some(cluster), Ok(query)) = (&self.node.cluster, serde_json::to_vec(&query)) else {
             return sync;
         };
         let responses = cluster.call_peers(None, query).await;
         let (local, has_upstream) = (
-            RouteTable::of(&self.config.plan()),
-            self.config.plan().rules.iter().any(uses_upstream),
+            RouteTable::of(&self.node.config.plan()),
+            self.node.config.plan().rules.iter().any(uses_upstream),
         );
         for response in responses {
             let table = match &response.result {
@@ -260,7 +257,7 @@ impl MovedPools {
         if !self.pool_overrides.has_backend_overrides() {
             return Copies::default();
         }
-        let (old, new) = (RouteTable::of(&self.config.plan()), RouteTable::of(next));
+        let (old, new) = (RouteTable::of(&self.node.config.plan()), RouteTable::of(next));
         let mut copies = self.copies(&old, &new);
         copies
             .overrides
@@ -280,7 +277,8 @@ impl MovedPools {
     /// an upstream, either in the running plan or in a stored override.
     fn may_have_moved_overrides(&self) -> bool {
         self.pool_overrides.has_backend_overrides()
-            && (self.config.plan().rules.iter().any(uses_upstream) || self.has_upstream_overrides())
+            && (self.node.config.plan().rules.iter().any(uses_upstream)
+                || self.has_upstream_overrides())
     }
 
     fn has_upstream_overrides(&self) -> bool {
@@ -294,12 +292,13 @@ impl MovedPools {
     }
 
     fn has_differing_peer(&self) -> bool {
-        self.peer_digests().iter().any(|digest| *digest != self.config.plan().digest)
+        self.peer_digests().iter().any(|digest| *digest != self.node.config.plan().digest)
     }
 
     /// The configuration digests of the active peers.
     fn peer_digests(&self) -> BTreeSet<String> {
-        let members = self.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
+        let members =
+            self.node.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
         peers.map(|peer| peer.config_digest.clone()).collect()
     }

@@ -21,7 +21,7 @@ impl ObsoleteOverrides {
         if before.is_empty() {
             return Vec::new();
         }
-        let (old, new) = (RouteTable::of(&self.config.plan()), RouteTable::of(next));
+        let (old, new) = (RouteTable::of(&self.node.config.plan()), RouteTable::of(next));
         let after = next_overrides.with_store(|store| evaluate(&new, store));
         override_warnings(&old, &before, &new, &after)
     }
@@ -50,7 +50,7 @@ impl ObsoleteOverrides {
                 let (rule, backend) = (&entry.target.rule, &entry.target.backend);
                 tracing::info!(target: LOG_TARGET, %rule, %backend, "override ended by a configuration change");
                 let text = format!("{entry} has ended: the backend's configuration changed");
-                self.events.tell(EventKind::BackendChanged, backend.to_string(), text);
+                self.node.events.tell(EventKind::BackendChanged, backend.to_string(), text);
             }
         }
     }
@@ -82,7 +82,7 @@ impl ObsoleteOverrides {
         if pools.is_empty() {
             return Vec::new();
         }
-        let table = RouteTable::of_pools(&self.config.plan(), &pools);
+        let table = RouteTable::of_pools(&self.node.config.plan(), &pools);
         let entries = self.overrides.with_store(|store| evaluate(&table, store));
         let mut applied = self.applied_here.lock();
         let earlier = std::mem::take(&mut *applied);
@@ -97,14 +97,14 @@ impl ObsoleteOverrides {
 
     /// Whether a node is away, and will return with its own rules.
     fn may_miss_a_configuration(&self) -> bool {
-        let Some(cluster) = &self.cluster else { return false };
+        let Some(cluster) = &self.node.cluster else { return false };
         let has_inactive = cluster.members().iter().any(|member| !member.state.is_active());
         self.shared_config.is_none() && (has_inactive || !cluster.absent_peers().is_empty())
     }
 
     fn has_same_configuration(&self, peer: &NodeName) -> bool {
-        let Some(cluster) = &self.cluster else { return false };
-        let plan = self.config.plan();
+        let Some(cluster) = &self.node.cluster else { return false };
+        let plan = self.node.config.plan();
         cluster.members().iter().any(|member| {
             member.name == *peer && !member.is_local && member.config_digest == plan.digest
         })

@@ -13,15 +13,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidegate_base::common::events::EventSink;
+use tidegate_cluster::PeerResponse;
 use tidegate_cluster::overrides::Overrides;
-use tidegate_cluster::{Cluster, PeerResponse};
 
 use super::shared_config::SharedConfig;
 use crate::overrides::pools::PoolOverrides;
 use crate::peers::peer_calls::PeerQuery;
 use crate::services::{Hook, Service, Startup, done};
-use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::state::{NodeHandles, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::obsolete_splits";
 
@@ -29,11 +28,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Compares the active overrides with the configurations of all nodes.
 pub(crate) struct ObsoleteOverrides {
-    phase: Arc<Phase>,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    node: Arc<NodeHandles>,
     overrides: Arc<Overrides>,
-    events: EventSink,
     shared_config: Option<Arc<SharedConfig>>,
     pool_overrides: Arc<PoolOverrides>,
     /// The IDs of the active backend overrides that this process has applied at some time.
@@ -58,20 +54,14 @@ async fn maintain_overrides(service: Weak<ObsoleteOverrides>) {
 
 impl ObsoleteOverrides {
     pub(crate) fn new(
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         overrides: Arc<Overrides>,
-        events: EventSink,
         shared_config: Option<Arc<SharedConfig>>,
         pool_overrides: Arc<PoolOverrides>,
     ) -> Self {
         ObsoleteOverrides {
-            phase,
-            config,
-            cluster,
+            node,
             overrides,
-            events,
             shared_config,
             pool_overrides,
             applied_here: Mutex::default(),
@@ -85,20 +75,20 @@ impl ObsoleteOverrides {
 
     /// Whether the running rules are neither on probation nor about to be replaced at startup.
     fn has_final_rules(&self) -> bool {
-        self.phase.is_serving()
-            && !self.phase.is_superseded()
-            && !self.phase.is_taking_over()
+        self.node.phase.is_serving()
+            && !self.node.phase.is_superseded()
+            && !self.node.phase.is_taking_over()
             && self
                 .shared_config
                 .as_deref()
-                .is_none_or(|shared| shared.has_final_rules(&self.config.plan()))
+                .is_none_or(|shared| shared.has_final_rules(&self.node.config.plan()))
     }
 
     /// Queries the active peers. Returns `None` if this node may be in the minority of a partition.
     async fn survey(&self, query: &PeerQuery) -> Option<Vec<PeerResponse>> {
-        let Some(cluster) = self.cluster.as_deref() else { return Some(Vec::new()) };
+        let Some(cluster) = self.node.cluster.as_deref() else { return Some(Vec::new()) };
         let responses = cluster.call_peers(None, serde_json::to_vec(query).ok()?).await;
-        let may_be_minority = self.phase.is_waiting_for_peers(Some(cluster))
+        let may_be_minority = self.node.phase.is_waiting_for_peers(Some(cluster))
             || cluster.absent_peers().len() > responses.len();
         (!may_be_minority).then_some(responses)
     }

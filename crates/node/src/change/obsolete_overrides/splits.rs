@@ -20,8 +20,10 @@ impl ObsoleteOverrides {
         if splits.is_empty() {
             return Vec::new();
         }
-        let (old_table, new_table) =
-            (RouteTable::of_split_routes(&self.config.plan()), RouteTable::of_split_routes(next));
+        let (old_table, new_table) = (
+            RouteTable::of_split_routes(&self.node.config.plan()),
+            RouteTable::of_split_routes(next),
+        );
         let (old, new) = (SplitRoute::all(&old_table), SplitRoute::all(&new_table));
         let matches = match_routes(&old, &new);
         let mut warnings = Vec::new();
@@ -57,7 +59,7 @@ impl ObsoleteOverrides {
             {
                 tracing::warn!(target: LOG_TARGET, %route, "split ended by a configuration change");
                 let text = format!("the split of {route} has ended: its configured groups changed");
-                self.events.tell(EventKind::BackendChanged, route.to_string(), text);
+                self.node.events.tell(EventKind::BackendChanged, route.to_string(), text);
             }
         }
     }
@@ -65,7 +67,7 @@ impl ObsoleteOverrides {
     /// Identifies the routes that can be split. Returns `None` while the rules are provisional.
     pub(crate) fn split_route_ids(&self) -> Option<HashSet<u64>> {
         self.has_final_rules()
-            .then(|| self.route_ids(&RouteTable::of_split_routes(&self.config.plan())))
+            .then(|| self.route_ids(&RouteTable::of_split_routes(&self.node.config.plan())))
     }
 
     /// The route and weights of each active split whose inline groups changed after it was issued.
@@ -74,7 +76,7 @@ impl ObsoleteOverrides {
         if splits.is_empty() {
             return HashSet::new();
         }
-        let table = RouteTable::of_split_routes(&self.config.plan());
+        let table = RouteTable::of_split_routes(&self.node.config.plan());
         let mut edited = HashSet::new();
         for route in SplitRoute::all(&table) {
             let Some(issued) = splits.get(&route.name) else { continue };

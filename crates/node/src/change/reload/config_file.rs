@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_admin::caller;
-use tidegate_base::common::NodeName;
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::first_fault;
 use tidegate_config::FileFingerprints;
 use tidegate_net::release_free_memory;
@@ -28,7 +27,7 @@ use crate::lifecycle::logging::log_warnings;
 use crate::services::discovery::Preflight;
 use crate::services::expiry::ExpiryMonitor;
 use crate::services::gossip_keys::GossipKeys;
-use crate::state::{ActiveConfig, ReloadLock};
+use crate::state::{NodeHandles, ReloadLock};
 
 /// Maximum number of changed rules that are logged individually.
 const MAX_LOGGED_RULES: usize = 20;
@@ -38,11 +37,9 @@ const MAX_EVENT_RULES: usize = 3;
 
 /// Reads the node's configuration file again.
 pub(crate) struct Reloader {
-    pub(crate) name: NodeName,
-    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) reload_lock: Arc<ReloadLock>,
     pub(crate) reload_status: Arc<ReloadStatus>,
-    pub(crate) events: EventSink,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) expiry: Arc<ExpiryMonitor>,
@@ -65,7 +62,7 @@ impl Reloader {
         let outcome = caller::scope(client, Box::pin(self.read_and_apply(path))).await;
         // An error elsewhere in the configuration must not block certificate rotation. A successful
         // reload can have kept a GeoIP database, and the refresh then reports its broken file.
-        if outcome == ReloadOutcome::Rejected || self.config.plan().has_broken_geoip_file() {
+        if outcome == ReloadOutcome::Rejected || self.node.config.plan().has_broken_geoip_file() {
             self.files.refresh_plan().await;
         } else {
             self.files.clear_errors();
@@ -130,18 +127,18 @@ impl Reloader {
         warnings: &[tidegate_config::ConfigError],
         path: &Path,
     ) -> ReloadOutcome {
-        if plan == *self.config.plan() {
+        if plan == *self.node.config.plan() {
             // An invalid file may have been reverted.
             if !self.reload_status.status().ok {
                 let text = format!(
                     "{} has a valid configuration file again, identical to the running \
                          configuration",
-                    self.name
+                    self.node.name
                 );
-                self.events.tell(EventKind::ConfigReloaded, &self.name, text);
+                self.node.events.tell(EventKind::ConfigReloaded, &self.node.name, text);
             }
             // A referenced file may have changed and already have been applied by its watcher.
-            let changes = Some(ConfigChanges::between(&self.config.plan(), &plan))
+            let changes = Some(ConfigChanges::between(&self.node.config.plan(), &plan))
                 .filter(|diff| !diff.is_empty());
             match &changes {
                 Some(changes) => log_changes(changes),
@@ -149,8 +146,8 @@ impl Reloader {
             }
             self.reload_status.record_applied(&plan.digest, changes);
             // The plan is equivalent, but its source text may differ.
-            plan.share_unchanged_rules(&self.config.plan());
-            self.config.set_plan(Arc::new(plan));
+            plan.share_unchanged_rules(&self.node.config.plan());
+            self.node.config.set_plan(Arc::new(plan));
             return ReloadOutcome::Unchanged;
         }
         let checked = self.check.check_change(Change::Reload(&plan)).await;
@@ -159,21 +156,21 @@ impl Reloader {
             Err(error) => return self.reject_reload(&error),
         };
         log_warnings(warnings, path);
-        let restart_keys = keys_requiring_restart(&self.config.boot_plan, &plan);
+        let restart_keys = keys_requiring_restart(&self.node.config.boot_plan, &plan);
         if !restart_keys.is_empty() {
             tracing::warn!(target: LOG_TARGET, keys = restart_keys.join(", "), "changed settings require a restart");
         }
         let previous_restart_keys =
-            keys_requiring_restart(&self.config.boot_plan, &self.config.plan());
+            keys_requiring_restart(&self.node.config.boot_plan, &self.node.config.plan());
         let mut changes =
-            ConfigChanges::applied(&self.config.boot_plan, &self.config.plan(), &plan);
+            ConfigChanges::applied(&self.node.config.boot_plan, &self.node.config.plan(), &plan);
         changes.warnings = routing;
         let digest = plan.digest.clone();
         match self.activator.apply_plan(plan).await {
             Ok(()) => {
                 changes
                     .warnings
-                    .extend(unresolved_names.or_else(|| dns_failure(&self.config.snapshot())));
+                    .extend(unresolved_names.or_else(|| dns_failure(&self.node.config.snapshot())));
                 log_changes(&changes);
                 // These follow `log_changes`, because they have been logged already.
                 changes
@@ -196,8 +193,8 @@ impl Reloader {
                     }
                     more => format!("{more} rules added, changed or removed"),
                 };
-                let text = format!("{} reloaded its configuration: {summary}", self.name);
-                self.events.tell(EventKind::ConfigReloaded, &self.name, text);
+                let text = format!("{} reloaded its configuration: {summary}", self.node.name);
+                self.node.events.tell(EventKind::ConfigReloaded, &self.node.name, text);
                 self.expiry.emit_expiry_events();
                 self.reload_status.record_applied(&digest, Some(changes));
                 tracing::info!(target: LOG_TARGET, digest = &digest[..12.min(digest.len())], "reloaded");
@@ -231,8 +228,8 @@ impl Reloader {
             .is_none_or(|previous| previous.lines().next().unwrap_or_default() != first_error)
         {
             let reason = first_fault(reason, LIST_ERRORS_HINT);
-            let text = format!("{} rejected its configuration: {reason}", self.name);
-            self.events.tell(EventKind::ConfigRefused, &self.name, text);
+            let text = format!("{} rejected its configuration: {reason}", self.node.name);
+            self.node.events.tell(EventKind::ConfigRefused, &self.node.name, text);
         }
     }
 

@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidegate_base::common::NodeName;
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_config::{FileError, FileKind, Refresh};
 use tokio::task::spawn_blocking;
 
@@ -15,15 +14,13 @@ use crate::change::reload_status::ReloadStatus;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
 use crate::services::expiry::ExpiryMonitor;
 use crate::services::gossip_keys::GossipKeys;
-use crate::state::{ActiveConfig, ReloadLock};
+use crate::state::{NodeHandles, ReloadLock};
 
 /// The one path by which certificates, credentials, tokens, keys and lists are refreshed.
 pub(crate) struct FileRefresher {
-    pub(crate) name: NodeName,
-    pub(crate) config: Arc<ActiveConfig>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) reload_lock: Arc<ReloadLock>,
     pub(crate) reload_status: Arc<ReloadStatus>,
-    pub(crate) events: EventSink,
     pub(crate) expiry: Arc<ExpiryMonitor>,
     pub(crate) fallbacks: Arc<CertificateFallbacks>,
     pub(crate) activator: Arc<PlanActivator>,
@@ -50,7 +47,7 @@ impl FileRefresher {
     /// Records the errors of the files that saved copies stand in for. Call this before the admin API
     /// is served, which would otherwise reject a new token without a cause until startup has ended.
     pub(crate) fn record_startup_errors(&self) {
-        let plan = self.config.plan();
+        let plan = self.node.config.plan();
         if plan.written.uses_copies() {
             let errors = plan.refresh_files().errors;
             *self.rejections.lock() = errors.into_iter().map(Rejection::from).collect();
@@ -78,7 +75,7 @@ impl FileRefresher {
 
     /// Refreshes the files other than the key file. The caller must hold `reload_lock`.
     pub(super) async fn refresh_plan(&self) -> ReloadOutcome {
-        let running = self.config.plan();
+        let running = self.node.config.plan();
         // Indexing a GeoIP database takes seconds, in which the control thread must serve probes.
         let Ok(Refresh { plan, changed, errors }) =
             spawn_blocking(move || running.refresh_files()).await
@@ -116,15 +113,15 @@ impl FileRefresher {
 
     fn report_change(&self, kind: FileKind) {
         tracing::info!(target: LOG_TARGET, "{} reloaded", label(kind));
-        let text = format!("{} reloaded its {}", self.name, label(kind));
+        let text = format!("{} reloaded its {}", self.node.name, label(kind));
         match kind {
             FileKind::Credentials => {
-                self.events.tell(EventKind::CertificatesRenewed, &self.name, text);
+                self.node.events.tell(EventKind::CertificatesRenewed, &self.node.name, text);
                 self.expiry.warn_about_expiry();
             }
             FileKind::Overrides | FileKind::Networks | FileKind::GeoIp => {
-                self.reload_status.record_activation(&self.config.plan().digest);
-                self.events.tell(EventKind::ConfigReloaded, &self.name, text);
+                self.reload_status.record_activation(&self.node.config.plan().digest);
+                self.node.events.tell(EventKind::ConfigReloaded, &self.node.name, text);
             }
         }
     }

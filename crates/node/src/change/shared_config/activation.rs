@@ -5,10 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use tidegate_base::common::NodeName;
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::first_fault;
-use tidegate_cluster::Cluster;
 use tidegate_cluster::replication::quorum::Decision;
 use tidegate_cluster::replication::{History, Objection, Revision, Store};
 use tidegate_config::Plan;
@@ -30,7 +28,7 @@ use crate::services::expiry::ExpiryMonitor;
 use crate::services::jwt_keys::JwtKeys;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
-use crate::state::{ActiveConfig, Phase, ReloadLock};
+use crate::state::{NodeHandles, ReloadLock};
 use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::activation";
@@ -43,16 +41,12 @@ pub(super) type ChangeGuard<'a> = MutexGuard<'a, ()>;
 
 /// Drives the replication protocol, and activates the revision that it selects.
 pub(crate) struct Replicator {
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) shared: Arc<SharedConfig>,
-    pub(crate) name: NodeName,
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) reload_lock: Arc<ReloadLock>,
     pub(crate) reload_status: Arc<ReloadStatus>,
-    pub(crate) events: EventSink,
     pub(crate) state_owner: Option<Arc<StateOwner>>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) jwt_keys: Arc<JwtKeys>,
@@ -69,10 +63,10 @@ impl Replicator {
     /// anything.
     pub(super) async fn lock(&self) -> Result<ChangeGuard<'_>, Objection> {
         let guard = self.reload_lock.lock().await;
-        if self.phase.is_superseded() || self.phase.is_taking_over() {
+        if self.node.phase.is_superseded() || self.node.phase.is_taking_over() {
             return Err(Objection::Unavailable("is being upgraded".to_owned()));
         }
-        if self.phase.is_draining() {
+        if self.node.phase.is_draining() {
             return Err(Objection::Unavailable("is shutting down".to_owned()));
         }
         Ok(guard)
@@ -81,7 +75,7 @@ impl Replicator {
     /// Extracts a bundle and validates it against this node's settings. Once the node is serving,
     /// the caller must hold the lock.
     pub(super) async fn stage(&self, payload: Bytes, mode: Extraction) -> Result<Staged, String> {
-        let (files, base) = (self.shared.files.clone(), self.config.plan());
+        let (files, base) = (self.shared.files.clone(), self.node.config.plan());
         self.shared.needs_cleanup.store(true, Relaxed);
         let proposed = self.shared.proposed.lock().upgrade();
         let staged = run_blocking(move || {
@@ -146,7 +140,7 @@ impl Replicator {
                 loser.coordinator_name, head.coordinator_name
             );
             tracing::warn!(target: LOG_TARGET, discarded = %loser.id, kept = %head.id, "revision lost a race");
-            self.events.tell(EventKind::ConfigConflict, &loser, text);
+            self.node.events.tell(EventKind::ConfigConflict, &loser, text);
         }
         self.end_probation_if_decided().await;
         Ok(())
@@ -186,8 +180,9 @@ impl Replicator {
                 |error| tracing::error!(target: LOG_TARGET, error, "cannot activate the revision"),
             );
             let reason = first_fault(&error, LIST_ERRORS_HINT);
-            let text = format!("{} cannot activate the shared configuration: {reason}", self.name);
-            self.events.tell(EventKind::ConfigRefused, &self.name, text);
+            let text =
+                format!("{} cannot activate the shared configuration: {reason}", self.node.name);
+            self.node.events.tell(EventKind::ConfigRefused, &self.node.name, text);
         }
     }
 
@@ -212,7 +207,7 @@ impl Replicator {
                 let staged = match staged {
                     // The validated plan can be reused only if it was built on the plan that is
                     // still running.
-                    Some(staged) if Arc::ptr_eq(&staged.base, &self.config.plan()) => staged,
+                    Some(staged) if Arc::ptr_eq(&staged.base, &self.node.config.plan()) => staged,
                     Some(staged) => self.stage(staged.payload, mode).await?,
                     None => self.stage(self.stored_payload(&revision).await?, mode).await?,
                 };
@@ -256,18 +251,18 @@ impl Replicator {
         next: Option<&Revision>,
         is_committed: bool,
     ) {
-        let name = &self.name;
+        let name = &self.node.name;
         tracing::info!(target: LOG_TARGET, revision = next.map(|next| next.number), is_committed, "rules activated");
         if let Some(previous) = previous
             && next.is_none_or(|next| next.number < previous.number)
         {
             self.shared.counters.rollbacks.fetch_add(1, Relaxed);
             let text = format!("{previous} was not committed, so the previous rules were restored");
-            self.events.tell(EventKind::ConfigRolledBack, previous, text);
+            self.node.events.tell(EventKind::ConfigRolledBack, previous, text);
         } else if is_committed && let Some(next) = next {
-            self.events.tell(
+            self.node.events.tell(
                 EventKind::ConfigReloaded,
-                &self.name,
+                &self.node.name,
                 format!("{name} caught up with {next}"),
             );
         }

@@ -50,7 +50,7 @@ impl Replicator {
         let _coordinating = self.shared.apply_lock.try_lock().map_err(|_| {
             conflict("this node is already applying a change; retry when it has finished")
         })?;
-        if !self.phase.is_serving() {
+        if !self.node.phase.is_serving() {
             return Err(conflict("this node is still starting; retry when it is ready"));
         }
         let local = self.local_status().map_err(unavailable)?.node;
@@ -109,7 +109,7 @@ impl Replicator {
             parent: None,
             digest,
             coordinator: local,
-            coordinator_name: self.name.to_string(),
+            coordinator_name: self.node.name.to_string(),
             created_ms: time::unix_ms(),
             has_majority,
             restores,
@@ -156,8 +156,8 @@ impl Replicator {
             Ok(()) => {
                 report.outcome = ApplyOutcome::Applied;
                 report.revision = Some(revision.number);
-                let text = format!("{} applied {revision}: {}", self.name, revision.summary);
-                self.events.tell(EventKind::ConfigApplied, &revision, text);
+                let text = format!("{} applied {revision}: {}", self.node.name, revision.summary);
+                self.node.events.tell(EventKind::ConfigApplied, &revision, text);
                 Box::pin(self.obsolete_overrides.end_obsolete_overrides()).await;
             }
         }

@@ -46,7 +46,7 @@ pub(super) async fn respond(
 impl Replicator {
     /// This node's ID, once the gossip agent has published it.
     pub(super) fn local_id(&self) -> Option<NodeId> {
-        Some(self.cluster.as_deref()?.members().first()?.node_id)
+        Some(self.node.cluster.as_deref()?.members().first()?.node_id)
     }
 
     /// The status that this node reports to its peers.
@@ -85,7 +85,7 @@ impl Replicator {
             }
             // The requests above are served during startup. The remaining ones take part in a
             // change, which requires a running node.
-            _ if !self.phase.is_serving() => return Err(starting()),
+            _ if !self.node.phase.is_serving() => return Err(starting()),
             Request::Reserve(proposal) => {
                 self.shared.replica.lock().reserve(time::now(), &proposal)?
             }
@@ -141,7 +141,7 @@ impl Replicator {
         let was_ready = self.readiness.check_ready().is_ok();
         let services = self.running_services();
         let unusable_keys = self.unusable_keys().into_iter().map(|keys| keys.location).collect();
-        let backends = export_backends(&self.config.snapshot());
+        let backends = export_backends(&self.node.config.snapshot());
         self.shared.replica.lock().start_probation(time::now(), id)?;
         self.workers.set_probation(true);
         if let Err(error) = self.converge(&guard).await {
@@ -190,11 +190,11 @@ impl Replicator {
     }
 
     fn running_services(&self) -> Vec<Service> {
-        services(&self.config.snapshot(), self.check.pool_overrides.removed_backends())
+        services(&self.node.config.snapshot(), self.check.pool_overrides.removed_backends())
     }
 
     fn unusable_keys(&self) -> Vec<UnusableKeySource> {
-        self.jwt_keys.unusable_sources(&self.config.plan())
+        self.jwt_keys.unusable_sources(&self.node.config.plan())
     }
 
     /// Why the node is less healthy than before the activation, if it is.

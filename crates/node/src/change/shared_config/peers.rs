@@ -22,7 +22,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 impl Replicator {
     /// All members that have not left, this node first.
     pub(super) fn known_members(&self) -> Vec<MemberView> {
-        let Some(cluster) = &self.cluster else { return Vec::new() };
+        let Some(cluster) = &self.node.cluster else { return Vec::new() };
         let mut members = Vec::clone(&cluster.members());
         // A failed process that shares its ID with a running one has been replaced by it.
         let active = members.iter().filter(|member| member.state.is_active());
@@ -113,7 +113,7 @@ impl Replicator {
     /// `member` lacks shared configuration. The result is kept until the member restarts.
     async fn query_support(&self, member: &MemberView) -> Option<Objection> {
         let query = serde_json::to_vec(&PeerQuery::SharedConfig).ok()?;
-        let responses = self.cluster.as_deref()?.call_peers(Some(&member.name), query).await;
+        let responses = self.node.cluster.as_deref()?.call_peers(Some(&member.name), query).await;
         // Calls are addressed by name, so a duplicate name makes the response ambiguous.
         let [response] = &responses[..] else { return None };
         let reason = if is_unsupported(response) {

@@ -273,12 +273,13 @@ impl Replicator {
     /// Estimates the size of the cluster: the members in any state, plus the seeds that have not
     /// joined.
     fn expected_nodes(&self) -> usize {
-        let Some(cluster) = &self.cluster else { return 1 };
+        let Some(cluster) = &self.node.cluster else { return 1 };
         let members: BTreeSet<_> = cluster.members().iter().map(|member| member.node_id).collect();
         let absent_seeds = cluster.absent_peers().iter().filter(|peer| !peer.failed).count();
         // One entry of `cluster.peers` can resolve to several addresses of the same node, so absent
         // seeds raise the estimate only up to the number of entries plus this node.
-        let entries = self.config.boot_plan.cluster.as_ref().map_or(0, |plan| plan.peers.len());
+        let entries =
+            self.node.config.boot_plan.cluster.as_ref().map_or(0, |plan| plan.peers.len());
         members.len().max((members.len() + absent_seeds).min(entries + 1))
     }
 }

@@ -44,7 +44,7 @@ impl Replicator {
     pub(super) async fn repair(&self) {
         // Unlike a change, a repair is also useful while the node is draining.
         let _guard = self.reload_lock.lock().await;
-        if self.phase.is_superseded() || self.phase.is_taking_over() {
+        if self.node.phase.is_superseded() || self.node.phase.is_taking_over() {
             return;
         }
         self.restore_votes().await;

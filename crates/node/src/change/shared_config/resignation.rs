@@ -28,7 +28,7 @@ impl Replicator {
             self.leave_voters().await;
             self.repair().await;
         });
-        let limit = self.config.plan().shutdown_timeout.max(MIN_TIMEOUT);
+        let limit = self.node.config.plan().shutdown_timeout.max(MIN_TIMEOUT);
         if timeout(limit, resigning).await.is_err() {
             tracing::warn!(target: LOG_TARGET, "timed out while leaving the voting members");
         }

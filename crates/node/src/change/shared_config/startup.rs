@@ -24,7 +24,7 @@ impl Replicator {
     fn suspend_rules(&self, error: String) -> Plan {
         *self.shared.active.lock() = ActiveRules::Nothing;
         self.record_activation(&Err(error));
-        self.config.boot_plan.clone()
+        self.node.config.boot_plan.clone()
     }
 
     /// Fetches the cluster's newest revision, or gives up after `PEER_TIMEOUT`.
@@ -61,7 +61,7 @@ impl Replicator {
         self.serve_replication(tasks);
         // During an upgrade, the previous process still owns `state_dir` and the cluster sockets.
         let mode =
-            if self.phase.is_taking_over() { Extraction::ReadOnly } else { Extraction::Write };
+            if self.node.phase.is_taking_over() { Extraction::ReadOnly } else { Extraction::Write };
         if mode == Extraction::Write {
             Box::pin(self.wait_for_confirmation()).await;
             Box::pin(self.commit_decided()).await;
@@ -93,7 +93,7 @@ impl Replicator {
     /// plan without rules, so that the node can still start and receive a correction.
     pub(crate) fn plan_without_revision(&self, error: &str) -> Option<Plan> {
         // An upgrade must fail instead, because the running process is still serving the rules.
-        if self.phase.is_successor {
+        if self.node.phase.is_successor {
             return None;
         }
         let has_revision = self.shared.active.lock().revision().is_some();

@@ -38,7 +38,7 @@ const SEED_NAME_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) async fn run(replicator: Weak<Replicator>) {
     loop {
         let Some(replicator) = replicator.upgrade() else { return };
-        if !replicator.phase.is_taking_over() && !replicator.phase.is_superseded() {
+        if !replicator.node.phase.is_taking_over() && !replicator.node.phase.is_superseded() {
             Box::pin(replicator.maintain()).await;
         }
         let is_busy = {
@@ -80,11 +80,11 @@ impl Replicator {
     /// Queries some peers, and stores the newest revision among them. `deadline` applies to the
     /// statuses, but not to the transfer of a revision. Returns a peer that responded.
     pub(super) async fn compare_with_peers(&self, mut deadline: Instant) -> Option<MemberView> {
-        let startup_sync = self.cluster.as_deref()?.startup_sync();
+        let startup_sync = self.node.cluster.as_deref()?.startup_sync();
         let members = self.replicating_members();
         // A starting node waits for its peers even if it is the only voter.
-        let is_only_voter =
-            self.phase.is_serving() && self.is_majority_of_voters(&BTreeSet::new()) == Some(true);
+        let is_only_voter = self.node.phase.is_serving()
+            && self.is_majority_of_voters(&BTreeSet::new()) == Some(true);
         let is_alone =
             members.len() == 1 && (startup_sync == StartupSync::Complete || self.is_only_seed());
         if is_alone || is_only_voter {
@@ -131,7 +131,8 @@ impl Replicator {
         known_members: usize,
     ) {
         // Nodes that restart behind a partition do not list the peers on the other side.
-        let remembered = self.cluster.as_deref().map_or(0, |cluster| cluster.remembered_peers());
+        let remembered =
+            self.node.cluster.as_deref().map_or(0, |cluster| cluster.remembered_peers());
         let known_members = known_members.max(remembered + 1);
         self.learn_from(member, status).await;
         let is_majority = |peers: &BTreeSet<NodeId>| match self.is_majority_of_voters(peers) {
@@ -159,13 +160,14 @@ impl Replicator {
     /// Whether `cluster.peers` lists only this node, and it knows of no other. Any nodes that use it as
     /// their seed have had the time of its startup to contact it.
     fn is_only_seed(&self) -> bool {
-        let (Some(cluster), Some(plan)) = (&self.cluster, &self.config.boot_plan.cluster) else {
+        let (Some(cluster), Some(plan)) = (&self.node.cluster, &self.node.config.boot_plan.cluster)
+        else {
             return false;
         };
         let is_resolved = plan.peers.iter().all(|peer| peer.literal() == Some(cluster.address().0))
-            || time::now() >= self.phase.started + SEED_NAME_TIMEOUT;
+            || time::now() >= self.node.phase.started + SEED_NAME_TIMEOUT;
         is_resolved
-            && self.phase.is_serving()
+            && self.node.phase.is_serving()
             && self.shared.acceptor.current().decision.is_none()
             && cluster.remembered_peers() == 0
             && cluster.absent_peers().is_empty()

@@ -47,7 +47,7 @@ impl Replicator {
     /// voter, all voters are members and no round is unfinished. Otherwise, returns a hash of the
     /// decision and the members, by which the caller recognizes a repeated attempt.
     fn unsettled_situation(&self) -> Option<u64> {
-        if !self.owns_votes() || self.phase.is_draining() {
+        if !self.owns_votes() || self.node.phase.is_draining() {
             return None;
         }
         let (acceptor, members) = (self.shared.acceptor.current(), self.replicating_members());

@@ -16,9 +16,9 @@ impl Replicator {
     /// The summary of this node's acceptor that its status contains.
     pub(super) fn voter_status(&self) -> VoterStatus {
         let acceptor = self.shared.acceptor.current();
-        let lifecycle = if self.phase.is_draining() {
+        let lifecycle = if self.node.phase.is_draining() {
             Lifecycle::Stopping
-        } else if self.phase.is_serving() {
+        } else if self.node.phase.is_serving() {
             Lifecycle::Running
         } else {
             Lifecycle::Starting
@@ -30,8 +30,10 @@ impl Replicator {
     /// Whether this process may change its votes. A successor reads them once, when it starts, and
     /// its predecessor resumes with its own copy if the upgrade fails.
     pub(super) fn owns_votes(&self) -> bool {
-        let is_successor_starting = self.phase.is_successor && !self.phase.is_serving();
-        !is_successor_starting && !self.phase.is_upgrading() && !self.phase.is_superseded()
+        let is_successor_starting = self.node.phase.is_successor && !self.node.phase.is_serving();
+        !is_successor_starting
+            && !self.node.phase.is_upgrading()
+            && !self.node.phase.is_superseded()
     }
 
     /// Applies `request` to this node's acceptor. It does not wait for reloads or activations, unless

@@ -46,16 +46,13 @@ impl Admin {
         lifecycle: &Lifecycle,
     ) -> Self {
         let members = Arc::new(MemberList::new(
-            core.name.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
+            core.node.clone(),
             stores.maintenance.clone(),
             features.attendance.clone(),
             changes.key_comparison.clone(),
         ));
         let problems = Arc::new(ProblemList {
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
+            node: core.node.clone(),
             reload_status: core.reload_status.clone(),
             last_good_writes: core.last_good_writes.clone(),
             problem_times: core.problem_times.clone(),
@@ -65,11 +62,8 @@ impl Admin {
             services: services.clone(),
         });
         let status = Arc::new(StatusView {
+            node: core.node.clone(),
             credential_files: features.credential_files.clone(),
-            name: core.name.clone(),
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
             old_processes: core.old_processes.clone(),
             reload_status: core.reload_status.clone(),
             last_good_writes: core.last_good_writes.clone(),
@@ -92,17 +86,15 @@ impl Admin {
             problems: problems.clone(),
         });
         let views = Arc::new(RuleViews::new(
-            core.name.clone(),
-            core.config.clone(),
+            core.node.name.clone(),
+            core.node.config.clone(),
             stores.acme.clone(),
             stores.discovery.clone(),
             serving.bans.clone(),
             changes.files.clone(),
         ));
         let metrics = Arc::new(NodeMetrics {
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
+            node: core.node.clone(),
             overrides: core.overrides.clone(),
             memory: core.memory.clone(),
             old_processes: core.old_processes.clone(),
@@ -118,16 +110,9 @@ impl Admin {
             files: changes.files.clone(),
             services: services.clone(),
         });
-        let limited = Arc::new(LimitedClientList::new(
-            core.name.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
-            core.peers.clone(),
-        ));
+        let limited = Arc::new(LimitedClientList::new(core.node.clone()));
         let overview = Arc::new(OverviewService {
-            name: core.name.clone(),
-            config: core.config.clone(),
-            peers: core.peers.clone(),
+            node: core.node.clone(),
             problem_times: core.problem_times.clone(),
             traffic: core.traffic.clone(),
             floating_ips: stores.floating_ips.clone(),
@@ -139,84 +124,65 @@ impl Admin {
             overviews: Mutex::default(),
         });
         let event_feed = Arc::new(EventFeed::new(
-            core.phase.clone(),
-            core.peers.clone(),
+            core.node.clone(),
             core.drain.clone(),
             core.event_ring.clone(),
         ));
-        let connectivity = Arc::new(Connectivity::new(
-            core.config.clone(),
-            core.cluster.clone(),
-            core.rule_deps.resolver.clone(),
-        ));
+        let connectivity =
+            Arc::new(Connectivity::new(core.node.clone(), core.rule_deps.resolver.clone()));
         let limit_keys = Arc::new(LimitKeys::new(
-            core.config.clone(),
-            core.cluster.clone(),
-            core.peers.clone(),
+            core.node.clone(),
             core.rule_deps.limiters.clone(),
             stores.usage.clone(),
         ));
-        let cache_explainer = Arc::new(CacheExplainer::new(
-            core.name.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
-            core.peers.clone(),
-            core.rule_deps.caches.clone(),
-        ));
+        let cache_explainer =
+            Arc::new(CacheExplainer::new(core.node.clone(), core.rule_deps.caches.clone()));
         let explainer = Arc::new(RequestExplainer::new(
-            core.name.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
+            core.node.clone(),
             limit_keys.clone(),
             cache_explainer.clone(),
             stores.acme.clone(),
         ));
         let config_printer = Arc::new(ConfigPrinter::new(
-            core.name.clone(),
-            core.config.clone(),
+            core.node.name.clone(),
+            core.node.config.clone(),
             core.memory.clone(),
             core.reload_lock.clone(),
             core.reload_status.clone(),
             serving.pool_overrides.clone(),
         ));
         let delivery = Arc::new(OverrideDelivery {
-            cluster: core.cluster.clone(),
-            confirmations: core.cluster.clone().map(Confirmations::new),
+            cluster: core.node.cluster.clone(),
+            confirmations: core.node.cluster.clone().map(Confirmations::new),
             overrides: core.overrides.clone(),
             attendance: features.attendance.clone(),
             bans: serving.bans.clone(),
             snapshots: serving.snapshots.clone(),
         });
         let split_commands = Arc::new(SplitCommands {
+            node: core.node.clone(),
             delivery: delivery.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
-            peers: core.peers.clone(),
             overrides: core.overrides.clone(),
             old_processes: core.old_processes.clone(),
-            events: core.rule_deps.events.clone(),
             pool_overrides: serving.pool_overrides.clone(),
             snapshots: serving.snapshots.clone(),
         });
         let planner = Arc::new(BackendPlanner::new(
-            core.config.clone(),
+            core.node.config.clone(),
             core.rule_deps.resolver.clone(),
             serving.pool_overrides.clone(),
         ));
         let renewals = Arc::new(CertificateCommands::new(
-            core.name.clone(),
+            core.node.name.clone(),
             core.rule_deps.events.clone(),
             stores.shared_config.clone(),
             stores.acme.clone(),
         ));
         let commands = Arc::new(Commands {
+            node: core.node.clone(),
             attendance: features.attendance.clone(),
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
             overrides: core.overrides.clone(),
             old_processes: core.old_processes.clone(),
-            events: core.rule_deps.events.clone(),
             bans: serving.bans.clone(),
             pool_overrides: serving.pool_overrides.clone(),
             snapshots: serving.snapshots.clone(),
@@ -226,16 +192,11 @@ impl Admin {
             renewals: renewals.clone(),
         });
         let key_rotation = Arc::new(KeyRotation {
-            name: core.name.clone(),
+            node: core.node.clone(),
             local: changes.rotation_participant.clone(),
-            peers: core.peers.clone(),
-            events: core.rule_deps.events.clone(),
         });
         let collector = Collector {
-            name: core.name.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
-            peers: core.peers.clone(),
+            node: core.node.clone(),
             overrides: core.overrides.clone(),
             limiters: core.rule_deps.limiters.clone(),
             shared_config: stores.shared_config.clone(),
@@ -244,11 +205,9 @@ impl Admin {
             services: services.clone(),
         };
         let api = Arc::new(AdminApi {
-            backups: BackupJobs::new(core.phase.clone(), collector),
+            node: core.node.clone(),
+            backups: BackupJobs::new(core.node.phase.clone(), collector),
             key_rotation,
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
-            peers: core.peers.clone(),
             gate: core.gate.clone(),
             auth_failures: core.auth_failures.clone(),
             shared_config: stores.shared_config.clone(),
@@ -286,7 +245,7 @@ impl Admin {
             attendance: features.attendance.clone(),
             key_comparison: changes.key_comparison.clone(),
             credential_files: features.credential_files.clone(),
-            config: core.config.clone(),
+            config: core.node.config.clone(),
             shared_config: stores.shared_config.clone(),
             maintenance: stores.maintenance.clone(),
             floating_ips: stores.floating_ips.clone(),

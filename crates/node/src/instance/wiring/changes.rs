@@ -39,25 +39,20 @@ impl Changes {
         features: &Features,
     ) -> Self {
         let moved_pools = Arc::new(MovedPools::new(
-            core.phase.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
+            core.node.clone(),
             core.overrides.clone(),
             stores.layout_store.clone(),
             serving.pool_overrides.clone(),
             serving.snapshots.clone(),
         ));
         let obsolete_overrides = Arc::new(ObsoleteOverrides::new(
-            core.phase.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
+            core.node.clone(),
             core.overrides.clone(),
-            core.rule_deps.events.clone(),
             stores.shared_config.clone(),
             serving.pool_overrides.clone(),
         ));
         let check = Arc::new(ChangeCheck {
-            config: core.config.clone(),
+            config: core.node.config.clone(),
             resolver: core.rule_deps.resolver.clone(),
             pool_overrides: serving.pool_overrides.clone(),
             preflight: features.preflight.clone(),
@@ -68,7 +63,7 @@ impl Changes {
         });
         let activator = Arc::new(PlanActivator {
             reloadables: reloadables(stores, features),
-            config: core.config.clone(),
+            config: core.node.config.clone(),
             sockets: core.sockets.clone(),
             listeners: core.listeners.clone(),
             workers: core.workers.clone(),
@@ -83,33 +78,25 @@ impl Changes {
             moved_pools: moved_pools.clone(),
         });
         let gossip_keys = Arc::new(GossipKeys {
+            node: core.node.clone(),
             store: stores.keys.clone(),
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
             caches: core.rule_deps.caches.clone(),
             cookie_keys: core.rule_deps.cookie_keys.clone(),
             channels: stores.channels.clone(),
-            saved: SavedKeys::file(stores.keys.clone(), &core.config.boot_plan),
+            saved: SavedKeys::file(stores.keys.clone(), &core.node.config.boot_plan),
             change_lock: Mutex::default(),
             file_error: Mutex::default(),
         });
-        let key_comparison = Arc::new(KeyComparison::new(
-            stores.keys.clone(),
-            core.cluster.clone(),
-            core.peers.clone(),
-        ));
+        let key_comparison = Arc::new(KeyComparison::new(core.node.clone(), stores.keys.clone()));
         let rotation_participant = Arc::new(RotationParticipant {
             invitations: features.invitations.clone(),
             keys: gossip_keys.clone(),
             attendance: features.attendance.clone(),
         });
         let files = Arc::new(FileRefresher {
-            name: core.name.clone(),
-            config: core.config.clone(),
+            node: core.node.clone(),
             reload_lock: core.reload_lock.clone(),
             reload_status: core.reload_status.clone(),
-            events: core.rule_deps.events.clone(),
             expiry: features.expiry.clone(),
             fallbacks: serving.fallbacks.clone(),
             activator: activator.clone(),
@@ -117,11 +104,9 @@ impl Changes {
             rejections: Mutex::default(),
         });
         let reloader = Arc::new(Reloader {
-            name: core.name.clone(),
-            config: core.config.clone(),
+            node: core.node.clone(),
             reload_lock: core.reload_lock.clone(),
             reload_status: core.reload_status.clone(),
-            events: core.rule_deps.events.clone(),
             shared_config: stores.shared_config.clone(),
             preflight: features.preflight.clone(),
             expiry: features.expiry.clone(),
@@ -134,16 +119,12 @@ impl Changes {
         });
         let replicator = stores.shared_config.clone().map(|shared| {
             Arc::new(Replicator {
+                node: core.node.clone(),
                 shared,
-                name: core.name.clone(),
-                phase: core.phase.clone(),
-                config: core.config.clone(),
-                cluster: core.cluster.clone(),
                 workers: core.workers.clone(),
                 old_processes: core.old_processes.clone(),
                 reload_lock: core.reload_lock.clone(),
                 reload_status: core.reload_status.clone(),
-                events: core.rule_deps.events.clone(),
                 state_owner: stores.state_owner.clone(),
                 maintenance: stores.maintenance.clone(),
                 jwt_keys: stores.jwt_keys.clone(),
@@ -156,7 +137,7 @@ impl Changes {
             })
         });
         let shared_config_service = Arc::new(SharedConfigService::new(
-            core.config.clone(),
+            core.node.config.clone(),
             stores.shared_config.clone(),
             replicator.clone(),
         ));

@@ -43,47 +43,33 @@ pub(crate) struct Features {
 impl Features {
     pub(crate) fn connect(core: &Core, stores: &Stores, serving: &Serving) -> Self {
         let purge_service = Arc::new(PurgeService::new(
-            core.cluster.clone(),
-            core.peers.clone(),
+            core.node.clone(),
             core.rule_deps.caches.clone(),
             stores.purges.clone(),
             stores.purge_store.clone(),
         ));
         let maintenance_control = Arc::new(MaintenanceControl {
-            name: core.name.clone(),
-            cluster: core.cluster.clone(),
-            peers: core.peers.clone(),
+            node: core.node.clone(),
             gate: core.gate.clone(),
-            events: core.rule_deps.events.clone(),
             maintenance: stores.maintenance.clone(),
             floating_ips: stores.floating_ips.clone(),
             readiness: serving.readiness.clone(),
         });
         let attendance = Arc::new(Attendance::new(AttendanceDeps {
-            name: core.name.clone(),
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
-            peers: core.peers.clone(),
+            node: core.node.clone(),
             resolver: core.rule_deps.resolver.clone(),
-            events: core.rule_deps.events.clone(),
             maintenance: stores.maintenance.clone(),
             acceptor: stores.shared_config.as_ref().map(|shared| shared.acceptor.clone()),
         }));
         let active_backends = Arc::new(ActiveBackends::new(ActiveBackendDeps {
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
-            peers: core.peers.clone(),
+            node: core.node.clone(),
             overrides: core.overrides.clone(),
             pool_overrides: serving.pool_overrides.clone(),
             attendance: attendance.clone(),
             readiness: serving.readiness.clone(),
         }));
         let floating_ip_monitor = Arc::new(FloatingIpMonitor {
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
+            node: core.node.clone(),
             workers: core.workers.clone(),
             old_processes: core.old_processes.clone(),
             maintenance: stores.maintenance.clone(),
@@ -91,45 +77,31 @@ impl Features {
             readiness: serving.readiness.clone(),
         });
         let acme_service = Arc::new(AcmeService::new(
-            core.phase.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
+            core.node.clone(),
             stores.shared_config.clone(),
             stores.acme.clone(),
         ));
         let credentials = Arc::new(CredentialService::new(
-            core.name.clone(),
-            core.phase.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
-            core.rule_deps.events.clone(),
+            core.node.clone(),
             attendance.clone(),
             stores.credentials.clone(),
         ));
-        let credential_files = Arc::new(CredentialSync::new(
-            core.phase.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
-            core.peers.clone(),
-            stores.revocations.clone(),
-        ));
+        let credential_files =
+            Arc::new(CredentialSync::new(core.node.clone(), stores.revocations.clone()));
         let preflight = Arc::new(Preflight::new(
-            core.config.clone(),
+            core.node.config.clone(),
             stores.discovery.clone(),
             serving.pool_overrides.clone(),
         ));
         let obsolete_drains = Arc::new(ObsoleteDrains::new(
-            core.name.clone(),
-            core.phase.clone(),
-            core.config.clone(),
+            core.node.clone(),
             core.overrides.clone(),
-            core.rule_deps.events.clone(),
             stores.discovery.clone(),
             serving.pool_overrides.clone(),
         ));
         let discovery_service = Arc::new(DiscoveryService::new(
-            core.phase.clone(),
-            core.config.clone(),
+            core.node.phase.clone(),
+            core.node.config.clone(),
             stores.discovery.clone(),
             stores.discovery_file.clone(),
             serving.readiness.clone(),
@@ -137,46 +109,34 @@ impl Features {
             obsolete_drains.clone(),
         ));
         let invitations = Arc::new(InvitationService {
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
-            events: core.rule_deps.events.clone(),
+            node: core.node.clone(),
             invitations: Default::default(),
             admissions: Default::default(),
         });
         let tail_service = Arc::new(TailService::new(
-            core.name.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
+            core.node.clone(),
             core.workers.clone(),
             core.old_processes.clone(),
             stores.tails.clone(),
         ));
         let quic_resets = Arc::new(QuicResets::new(
-            core.name.clone(),
-            core.phase.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
+            core.node.clone(),
             core.quic_router.clone(),
             core.rule_deps.tickets.clone(),
         ));
         let notifier = Arc::new(Notifier::new(
-            core.name.clone(),
-            core.phase.clone(),
-            core.config.clone(),
-            core.peers.clone(),
+            core.node.clone(),
+            core.node.name.clone(),
             core.rule_deps.resolver.clone(),
         ));
         let expiry = Arc::new(ExpiryMonitor::new(
-            core.config.clone(),
+            core.node.config.clone(),
             core.problem_times.clone(),
             core.rule_deps.events.clone(),
             stores.acme.clone(),
         ));
         let owner_service = Arc::new(OwnerService::new(
-            core.phase.clone(),
-            core.config.clone(),
-            core.cluster.clone(),
+            core.node.clone(),
             core.rule_deps.resolver.clone(),
             stores.state_owner.clone(),
             stores.shared_config.clone(),

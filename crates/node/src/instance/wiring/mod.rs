@@ -19,9 +19,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tidegate_admin::guard::AuthFailures;
 use tidegate_admin::overview::history::TrafficHistory;
-use tidegate_base::common::NodeName;
 use tidegate_base::common::drain::DrainSignal;
-use tidegate_cluster::Cluster;
 use tidegate_cluster::overrides::Overrides;
 use tidegate_net::socket_registry::SocketRegistry;
 use tidegate_proxy::{QuicRouter, Workers};
@@ -40,21 +38,17 @@ use crate::change::reload_status::ReloadStatus;
 use crate::events::EventRing;
 use crate::lifecycle::upgrade::{CommandGate, OldProcesses, TokenDelegate};
 use crate::listeners::Listeners;
-use crate::peers::peer_calls::PeerClient;
 use crate::services::Services;
 use crate::services::memory::MemoryMonitor;
-use crate::state::{ActiveConfig, Phase, ReloadLock};
+use crate::state::{NodeHandles, ReloadLock};
 use crate::storage::disk_writes::DiskWriteStats;
 use crate::storage::monitor::StateMonitor;
 
 /// The threads, sockets and tables that the services share. Fields are dropped in this order, so
 /// the workers stop before gossip does.
 pub(crate) struct Core {
-    pub(super) name: NodeName,
     /// The address that the admin listener is bound to.
     pub(super) admin_address: SocketAddr,
-    pub(super) phase: Arc<Phase>,
-    pub(super) config: Arc<ActiveConfig>,
     pub(super) rule_deps: Arc<RuleDeps>,
     pub(super) sockets: SocketRegistry,
     /// The rule listeners. This lock also serializes snapshot changes.
@@ -62,8 +56,7 @@ pub(crate) struct Core {
     pub(super) workers: Arc<Workers>,
     pub(super) quic_router: Arc<QuicRouter>,
     pub(super) memory: Arc<MemoryMonitor>,
-    pub(super) peers: Arc<PeerClient>,
-    pub(super) cluster: Option<Arc<Cluster>>,
+    pub(super) node: Arc<NodeHandles>,
     pub(super) overrides: Arc<Overrides>,
     pub(super) drain: Arc<DrainSignal>,
     pub(super) admin_servers: Arc<AdminServers>,
@@ -121,8 +114,8 @@ pub(super) fn services(
         Box::new(features.quic_resets.clone()),
         Box::new(stores.lockouts.clone()),
     ]);
-    if let Some(dir) = &core.config.boot_plan.acme.state_dir {
-        let monitor = StateMonitor::new(core.phase.clone(), dir, services.state_files());
+    if let Some(dir) = &core.node.config.boot_plan.acme.state_dir {
+        let monitor = StateMonitor::new(core.node.phase.clone(), dir, services.state_files());
         services.0.push(Box::new(Arc::new(monitor)));
     }
     services

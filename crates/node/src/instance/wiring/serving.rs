@@ -29,9 +29,7 @@ pub(crate) struct Serving {
 impl Serving {
     pub(crate) fn connect(core: &Core, stores: &Stores) -> Self {
         let readiness = Arc::new(Readiness {
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
+            node: core.node.clone(),
             state_owner: stores.state_owner.clone(),
             shared_config: stores.shared_config.clone(),
             maintenance: stores.maintenance.clone(),
@@ -40,19 +38,18 @@ impl Serving {
             active_backend_error: Default::default(),
             has_replacement: Default::default(),
             key_check: Arc::new(KeyCheck::new(
-                core.config.clone(),
-                core.cluster.clone(),
+                core.node.clone(),
                 stores.keys.channel.clone(),
                 stores.state_owner.as_deref(),
                 core.rule_deps.resolver.clone(),
-                core.phase.is_successor,
+                core.node.phase.is_successor,
             )),
         });
         let bans = Arc::new(BanEnforcer::new(core.overrides.clone(), core.workers.clone()));
         let pool_overrides =
-            Arc::new(PoolOverrides::new(core.config.clone(), core.overrides.clone()));
+            Arc::new(PoolOverrides::new(core.node.config.clone(), core.overrides.clone()));
         let auto_bans = Arc::new(AutoBans::new(
-            core.cluster.is_some(),
+            core.node.cluster.is_some(),
             core.overrides.clone(),
             core.rule_deps.events.clone(),
             core.rule_deps.salt,
@@ -60,10 +57,10 @@ impl Serving {
             bans.clone(),
         ));
         core.workers.report_offenses_to(&auto_bans.queue);
-        let fallbacks = Arc::new(CertificateFallbacks::new(core.config.clone()));
+        let fallbacks = Arc::new(CertificateFallbacks::new(core.node.config.clone()));
         let snapshots = Arc::new(SnapshotPublisher {
-            phase: core.phase.clone(),
-            config: core.config.clone(),
+            phase: core.node.phase.clone(),
+            config: core.node.config.clone(),
             listeners: core.listeners.clone(),
             workers: core.workers.clone(),
             memory: core.memory.clone(),
@@ -75,23 +72,22 @@ impl Serving {
             auto_bans: auto_bans.clone(),
         });
         let override_updates = Arc::new(OverrideUpdates::new(
-            core.config.clone(),
+            core.node.config.clone(),
             core.overrides.clone(),
             bans.clone(),
             pool_overrides.clone(),
             snapshots.clone(),
         ));
         let processes = Arc::new(ProcessGroup::new(
-            core.phase.clone(),
-            core.config.clone(),
+            core.node.phase.clone(),
+            core.node.config.clone(),
             core.workers.clone(),
             core.old_processes.clone(),
             core.rule_deps.permits.clone(),
             stores.spans.clone(),
         ));
         let connections = Arc::new(LiveConnections::new(
-            core.config.clone(),
-            core.peers.clone(),
+            core.node.clone(),
             core.workers.clone(),
             core.old_processes.clone(),
         ));

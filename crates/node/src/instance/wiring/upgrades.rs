@@ -30,23 +30,25 @@ impl Upgrades {
         lifecycle: &Lifecycle,
     ) -> Self {
         let permit_broker = Arc::new(PermitBroker::new(
-            core.phase.clone(),
-            core.cluster.clone(),
+            core.node.phase.clone(),
+            core.node.cluster.clone(),
             core.old_processes.clone(),
             core.delegate.clone(),
             core.rule_deps.permits.clone(),
             serving.processes.clone(),
         ));
-        let delegated =
-            Arc::new(DelegatedLimits::new(core.config.clone(), core.rule_deps.limiters.clone()));
+        let delegated = Arc::new(DelegatedLimits::new(
+            core.node.config.clone(),
+            core.rule_deps.limiters.clone(),
+        ));
         let flows = Arc::new(FlowTransfer::new(
             core.listeners.clone(),
             core.workers.clone(),
             serving.processes.clone(),
         ));
         let monitor = Arc::new(ProcessMonitor {
-            phase: core.phase.clone(),
-            config: core.config.clone(),
+            phase: core.node.phase.clone(),
+            config: core.node.config.clone(),
             overrides: core.overrides.clone(),
             old_processes: core.old_processes.clone(),
             jwt_keys: stores.jwt_keys.clone(),
@@ -59,7 +61,7 @@ impl Upgrades {
             flows: flows.clone(),
         });
         let retired_deps = Arc::new(RetiredDeps {
-            config: core.config.clone(),
+            config: core.node.config.clone(),
             overrides: core.overrides.clone(),
             workers: core.workers.clone(),
             quic_router: core.quic_router.clone(),
@@ -78,14 +80,10 @@ impl Upgrades {
             connections: serving.connections.clone(),
         });
         let successor = Arc::new(Successor {
-            name: core.name.clone(),
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
+            node: core.node.clone(),
             overrides: core.overrides.clone(),
             sockets: core.sockets.clone(),
             quic_router: core.quic_router.clone(),
-            events: core.rule_deps.events.clone(),
             limiters: core.rule_deps.limiters.clone(),
             carryover: core.rule_deps.carryover.clone(),
             shared_config: stores.shared_config.clone(),
@@ -100,10 +98,7 @@ impl Upgrades {
             monitor: monitor.clone(),
         });
         let upgrader = Arc::new(Upgrader {
-            name: core.name.clone(),
-            phase: core.phase.clone(),
-            config: core.config.clone(),
-            cluster: core.cluster.clone(),
+            node: core.node.clone(),
             overrides: core.overrides.clone(),
             sockets: core.sockets.clone(),
             listeners: core.listeners.clone(),
@@ -115,7 +110,6 @@ impl Upgrades {
             delegate: core.delegate.clone(),
             reload_lock: core.reload_lock.clone(),
             reload_status: core.reload_status.clone(),
-            events: core.rule_deps.events.clone(),
             limiters: core.rule_deps.limiters.clone(),
             tickets: core.rule_deps.tickets.clone(),
             state_owner: stores.state_owner.clone(),

@@ -15,7 +15,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidegate_admin::access_file;
 use tidegate_base::common::text::{first_fault, steers};
-use tidegate_cluster::Cluster;
 use tidegate_net::monotonic_clock;
 use tidegate_proxy::Workers;
 use tokio::time::{sleep, timeout};
@@ -25,7 +24,7 @@ use self::notifier::Notifier;
 use super::upgrade::ProcessGroup;
 use crate::change::reload_status::ReloadStatus;
 use crate::services::readiness::Readiness;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::service_manager";
 
@@ -55,10 +54,8 @@ static IS_MAIN_PROCESS: Mutex<bool> = Mutex::new(true);
 
 /// Describes the node to the service manager.
 pub(crate) struct StatusReporter {
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) admin_address: SocketAddr,
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) reload_status: Arc<ReloadStatus>,
     pub(crate) readiness: Arc<Readiness>,
@@ -86,7 +83,8 @@ impl StatusReporter {
     /// Writes the admin address and token in use to the file that the service's commands read.
     pub(crate) fn publish_admin_access(&self) {
         let Some(path) = access_file::path() else { return };
-        let (admin, token) = (&self.config.boot_plan.admin, self.config.plan().admin.token.clone());
+        let (admin, token) =
+            (&self.node.config.boot_plan.admin, self.node.config.plan().admin.token.clone());
         // Adding or removing the token requires a restart, so the existing file is still correct.
         if token.is_some() != admin.token.is_some() && path.exists() {
             return;
@@ -102,7 +100,7 @@ impl StatusReporter {
     fn status_line(&self) -> String {
         let state = match self.readiness.check_ready() {
             Ok(()) => "ready".to_owned(),
-            Err(_) if self.phase.is_draining() => "draining".to_owned(),
+            Err(_) if self.node.phase.is_draining() => "draining".to_owned(),
             Err(reasons) => format!("not ready: {}", reasons.join("; ")),
         };
         self.status_line_with(state)
@@ -111,14 +109,14 @@ impl StatusReporter {
     /// Appends the node's counts and its last configuration error to `line`.
     fn status_line_with(&self, mut line: String) -> String {
         let (rules, connections) =
-            (self.config.plan().rules.len(), self.processes.open_connections());
+            (self.node.config.plan().rules.len(), self.processes.open_connections());
         let _ = write!(
             line,
             ", {}, {}",
             pluralize(rules as u64, "rule"),
             pluralize(connections, "connection")
         );
-        if let Some(cluster) = &self.cluster {
+        if let Some(cluster) = &self.node.cluster {
             let _ = write!(line, ", {} alive", pluralize(cluster.metrics().alive, "node"));
         }
         if let Some(error) = self.reload_status.status().error {
@@ -137,8 +135,8 @@ impl StatusReporter {
         if !timeout(limit, self.workers.answer()).await.unwrap_or(false) {
             return Some("workers");
         }
-        let is_gossip_running = self.phase.is_superseded()
-            || self.cluster.as_deref().is_none_or(|cluster| cluster.is_running());
+        let is_gossip_running = self.node.phase.is_superseded()
+            || self.node.cluster.as_deref().is_none_or(|cluster| cluster.is_running());
         (!is_gossip_running).then_some("gossip")
     }
 }

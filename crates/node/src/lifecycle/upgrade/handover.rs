@@ -12,10 +12,10 @@ use humantime::format_duration;
 use rustix::process::Signal;
 use tidegate_admin::api_types::{NodeProcess, Upgraded};
 use tidegate_admin::caller::{self, Caller};
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::text::first_fault;
+use tidegate_base::common::time;
 use tidegate_base::common::version::version as local_version;
-use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::{Cluster, SuspendedState};
 use tidegate_limits::LimiterRegistry;
@@ -49,7 +49,7 @@ use crate::lifecycle::requests::UpgradeRequest;
 use crate::lifecycle::service_manager;
 use crate::listeners::{Listeners, listen_addresses};
 use crate::services::{Services, Upgrade, UpgradeCheck, cache};
-use crate::state::{ActiveConfig, Phase, ReloadLock};
+use crate::state::{NodeHandles, ReloadLock};
 use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::handover";
@@ -60,10 +60,7 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts a new process, and exports the state of the services to it.
 pub(crate) struct Upgrader {
-    pub(crate) name: NodeName,
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) sockets: SocketRegistry,
     pub(crate) listeners: Arc<tokio::sync::Mutex<Listeners>>,
@@ -75,7 +72,6 @@ pub(crate) struct Upgrader {
     pub(crate) delegate: Arc<TokenDelegate>,
     pub(crate) reload_lock: Arc<ReloadLock>,
     pub(crate) reload_status: Arc<ReloadStatus>,
-    pub(crate) events: EventSink,
     pub(crate) limiters: Arc<LimiterRegistry>,
     pub(crate) tickets: Arc<TicketKeys>,
     pub(crate) state_owner: Option<Arc<StateOwner>>,
@@ -136,12 +132,12 @@ impl Upgrader {
                     .lines()
                     .for_each(|line| tracing::error!(target: LOG_TARGET, "upgrade failed: {line}"));
                 let summary = first_fault(&reason, "see the log");
-                let text = format!("{} was not upgraded: {summary}", self.name);
+                let text = format!("{} was not upgraded: {summary}", self.node.name);
                 caller::sync_scope(request.client, || {
-                    self.events.tell(EventKind::UpgradeFailed, &self.name, text)
+                    self.node.events.tell(EventKind::UpgradeFailed, &self.node.name, text)
                 });
                 self.services.upgrade(Upgrade::Resume).await;
-                self.phase.cancel_upgrade();
+                self.node.phase.cancel_upgrade();
                 let _ = request.result.send(Err(reason));
                 None
             }
@@ -234,8 +230,8 @@ impl Attempt<'_> {
         let quic_listeners = upgrader.listeners.lock().await.quic.bound_addresses();
         let groups = upgrader.sockets.export_groups();
         let groups = groups.map_err(|error| format!("cannot duplicate the sockets: {error}"))?;
-        let identity = upgrader.cluster.as_deref().map(Cluster::identity_for_successor);
-        let backends = export_backends(&upgrader.config.snapshot());
+        let identity = upgrader.node.cluster.as_deref().map(Cluster::identity_for_successor);
+        let backends = export_backends(&upgrader.node.config.snapshot());
         let offer = Offer {
             binary: self.binary.to_owned(),
             sockets: groups.iter().map(|group| (group.description, group.sockets.len())).collect(),
@@ -246,10 +242,10 @@ impl Attempt<'_> {
             owner: upgrader.state_owner.as_deref().map(|owner| owner.record()),
             lookups: Some(backends.lookups),
             health: Some(backends.health),
-            adaptive_limits: export_adaptive_limits(&upgrader.config.snapshot()),
-            udp_listeners: listen_addresses(&upgrader.config.plan(), Transport::Udp).collect(),
+            adaptive_limits: export_adaptive_limits(&upgrader.node.config.snapshot()),
+            udp_listeners: listen_addresses(&upgrader.node.config.plan(), Transport::Udp).collect(),
             quic_listeners,
-            limits: Some(running_limits(&upgrader.config)),
+            limits: Some(running_limits(&upgrader.node.config)),
             client: client.as_ref().map(|client| client.address),
             client_token: client.and_then(|client| client.token),
         };
@@ -267,21 +263,21 @@ impl Attempt<'_> {
         let upgrader = self.upgrader;
         self.closed_gate = Some(upgrader.gate.block_commands().await?);
         upgrader.services.check_upgrade(UpgradeCheck::Successor(prepared)).await?;
-        check_stale_names(&upgrader.config.snapshot(), prepared)?;
+        check_stale_names(&upgrader.node.config.snapshot(), prepared)?;
         upgrader.services.check_upgrade(UpgradeCheck::Handover).await?;
         upgrader.services.upgrade(Upgrade::Suspend).await;
         let keeps_membership = prepared.membership
-            == membership(&upgrader.config.boot_plan, upgrader.cluster.as_deref());
+            == membership(&upgrader.node.config.boot_plan, upgrader.node.cluster.as_deref());
         // Peers will not regard the new process as the same member, so this one leaves rather than
         // appear to fail.
-        if !keeps_membership && let Some(cluster) = &upgrader.cluster {
+        if !keeps_membership && let Some(cluster) = &upgrader.node.cluster {
             cluster.leave().await;
         }
-        upgrader.phase.set_superseded(true);
+        upgrader.node.phase.set_superseded(true);
         // Limited requests now wait for the new process, so the exported usage is final.
         upgrader.delegate.set_link(Some(Arc::clone(&self.link)));
         upgrader.limiters.set_delegate(Some(upgrader.delegate.clone()));
-        if let Some(cluster) = &upgrader.cluster {
+        if let Some(cluster) = &upgrader.node.cluster {
             // Set first, so that a rollback resumes gossip even if `suspend` fails.
             self.suspended = Some(SuspendedState::default());
             self.suspended =
@@ -322,19 +318,19 @@ impl Attempt<'_> {
             pid: std::process::id(),
             version: local_version().to_owned(),
             replaced_at_ms: time::unix_ms(),
-            remaining_ms: upgrader.config.plan().upgrade_timeout.as_millis() as u64,
+            remaining_ms: upgrader.node.config.plan().upgrade_timeout.as_millis() as u64,
             counts: upgrader.processes.connection_counts().0,
             metrics: upgrader.processes.metric_totals(),
         };
         let cluster_state = self.suspended.as_ref().map(|suspended| suspended.state.clone());
         let state = state::export_state(cluster_state.unwrap_or_default(), &upgrader.overrides);
         let mut services = upgrader.services.export();
-        for pool in upgrader.config.snapshot().pools() {
+        for pool in upgrader.node.config.snapshot().pools() {
             services
                 .zone_rates
                 .extend(pool.zone_rate().map(|rate| (pool.plan().rule.to_string(), rate)));
         }
-        let pools = Some(PoolLayout::for_upgrade(RouteTable::of(&upgrader.config.plan())));
+        let pools = Some(PoolLayout::for_upgrade(RouteTable::of(&upgrader.node.config.plan())));
         let handover = Handover { state, buckets_length, sender, earlier, quic, pools, services };
         Ok((handover, Attachments { data, descriptors }))
     }
@@ -363,18 +359,18 @@ impl Attempt<'_> {
         upgrader.admin_servers.stop();
         upgrader.listeners.lock().await.hand_over(&prepared.listeners, &upgrader.workers).await;
         upgrader.processes.forget_old_processes();
-        if let Some(cluster) = &upgrader.cluster {
+        if let Some(cluster) = &upgrader.node.cluster {
             cluster.release();
         }
         // Purges no longer reach this process.
-        cache::empty_stores(&upgrader.config.snapshot());
+        cache::empty_stores(&upgrader.node.config.snapshot());
     }
 
     /// Kills the new process, and makes this process run the node again.
     async fn roll_back(self) {
         let Attempt { upgrader, process, suspended, closed_gate: _gate, .. } = self;
         process.kill().await;
-        if let (Some(cluster), Some(suspended)) = (&upgrader.cluster, suspended) {
+        if let (Some(cluster), Some(suspended)) = (&upgrader.node.cluster, suspended) {
             match cluster.resume(suspended).await {
                 true => wait_for_first_peer(cluster).await,
                 false => tracing::error!(target: LOG_TARGET, "cannot resume the gossip agent"),
@@ -382,7 +378,7 @@ impl Attempt<'_> {
         }
         upgrader.limiters.set_delegate(None);
         upgrader.delegate.set_link(None);
-        upgrader.phase.set_superseded(false);
+        upgrader.node.phase.set_superseded(false);
     }
 
     async fn describe(&mut self, error: CallError) -> String {

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_admin::caller::{self, Caller};
-use tidegate_base::common::NodeName;
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::version::version;
 use tidegate_cluster::overrides::Overrides;
 use tidegate_cluster::{Cluster, StartupSync, SuspendedState};
@@ -36,7 +35,7 @@ use crate::listeners::{PendingListeners, listen_addresses};
 use crate::overrides::bans::BanEnforcer;
 use crate::overrides::pools::PoolOverrides;
 use crate::services::{Services, Upgrade};
-use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::state::{NodeHandles, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::upgrade::successor";
 
@@ -45,14 +44,10 @@ const REJOIN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Imports the state of the running process into the services of this one.
 pub(crate) struct Successor {
-    pub(crate) name: NodeName,
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) sockets: SocketRegistry,
     pub(crate) quic_router: Arc<QuicRouter>,
-    pub(crate) events: EventSink,
     pub(crate) limiters: Arc<LimiterRegistry>,
     pub(crate) carryover: SharedCarryover,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
@@ -82,17 +77,17 @@ impl Successor {
         self.sockets.close_unused_inherited();
         let channels = (takeover.pending.lock().take(), takeover.requests.lock().take());
         let (Some(responder), Some(mut requests)) = channels else { return Ok(()) };
-        let listeners = listen_addresses(&self.config.plan(), Transport::Tcp).collect();
-        let udp_listeners = listen_addresses(&self.config.plan(), Transport::Udp).collect();
+        let listeners = listen_addresses(&self.node.config.plan(), Transport::Tcp).collect();
+        let udp_listeners = listen_addresses(&self.node.config.plan(), Transport::Udp).collect();
         let services = self.services.loaded_state();
         let warnings = match &takeover.offer.limits {
             Some(previous) => {
-                limit_warnings(previous, &running_limits(&self.config), Activation::Upgrade)
+                limit_warnings(previous, &running_limits(&self.node.config), Activation::Upgrade)
             }
             None => Vec::new(),
         };
         let prepared = Prepared {
-            membership: membership(&self.config.boot_plan, self.cluster.as_deref()),
+            membership: membership(&self.node.config.boot_plan, self.node.cluster.as_deref()),
             listeners,
             udp_listeners,
             quic_listeners: bound.quic.bound_addresses(),
@@ -117,7 +112,7 @@ impl Successor {
         if takeover.offer.lookups.is_none() {
             // That version does not restore the files that this process has just read.
             let needs_files =
-                self.shared_config.is_some() || !self.config.plan().acme.names.is_empty();
+                self.shared_config.is_some() || !self.node.config.plan().acme.names.is_empty();
             if needs_files && takeover.is_state_deleted {
                 return Err(
                     "`state_dir` was deleted while the node was running, so shared rules or \
@@ -125,7 +120,7 @@ impl Successor {
                         .to_owned(),
                 );
             }
-            check_resolved_names(&self.config.snapshot(), &sender.metrics)?;
+            check_resolved_names(&self.node.config.snapshot(), &sender.metrics)?;
         }
         let state = state::import_state(&state, &self.overrides)?;
         // Splits and the pool layout appeared in the same version.
@@ -137,7 +132,8 @@ impl Successor {
         state::import_buckets(&data, &self.limiters)?;
         self.bans.publish_bans();
         self.snapshots.rebuild_pools();
-        self.pool_overrides.sync_pool_overrides(&self.config.plan(), &self.config.snapshot());
+        self.pool_overrides
+            .sync_pool_overrides(&self.node.config.plan(), &self.node.config.snapshot());
         *self.carryover.lock() = Carryover::default();
 
         let mut processes = Vec::new();
@@ -150,7 +146,7 @@ impl Successor {
         takeover.previous_version.lock().clone_from(&sender.version);
         let previous = self.processes.add_old_process(sender, Arc::clone(&takeover.link));
         self.processes.apply_inherited_counts();
-        for pool in self.config.snapshot().pools() {
+        for pool in self.node.config.snapshot().pools() {
             if let Some(rate) = services.zone_rates.get(&pool.plan().rule.to_string()) {
                 pool.inherit_zone_rate(*rate);
             }
@@ -158,13 +154,13 @@ impl Successor {
         self.services.upgrade(Upgrade::Import(&services)).await;
         let activated = self.sockets.activate_replacements();
         activated.map_err(|error| format!("cannot listen on a changed address: {error}"))?;
-        if let Some(cluster) = &self.cluster {
+        if let Some(cluster) = &self.node.cluster {
             if !cluster.resume(SuspendedState { state, usage }).await {
                 return Err("the gossip agent did not start".to_owned());
             }
             wait_for_first_peer(cluster).await;
         }
-        self.phase.finish_takeover();
+        self.node.phase.finish_takeover();
         // The inherited leases must be renewed even if the commit is delayed.
         self.services.upgrade(Upgrade::Resume).await;
 
@@ -174,7 +170,7 @@ impl Successor {
         let committed = Arc::new(Notify::new());
         self.monitor.supervise(previous, (early_requests, requests), Arc::clone(&committed), tasks);
         if takeover.offer.node.is_none()
-            && let Some(cluster) = &self.cluster
+            && let Some(cluster) = &self.node.cluster
         {
             // A standalone node has none of the cluster's state to hand over.
             wait_for_peers(|| cluster.startup_sync()).await;
@@ -195,10 +191,10 @@ impl Successor {
         self.processes.reopen_access_log();
         let (from, to) = (takeover.previous_version.lock().clone(), version());
         tracing::info!(target: LOG_TARGET, from, to, "upgraded");
-        let text = format!("{} was upgraded from version {from} to {to}", self.name);
+        let text = format!("{} was upgraded from version {from} to {to}", self.node.name);
         let token = takeover.offer.client_token.clone();
         caller::sync_scope(takeover.offer.client.map(|address| Caller { address, token }), || {
-            self.events.tell(EventKind::NodeUpgraded, &self.name, text)
+            self.node.events.tell(EventKind::NodeUpgraded, &self.node.name, text)
         });
     }
 }

@@ -9,12 +9,12 @@ use tidegate_acme::Contact;
 use tidegate_acme::message::{Request, Response};
 use tidegate_base::common::{Actor, NodeId, time};
 use tidegate_cluster::replication::channel;
-use tidegate_cluster::{Cluster, MemberView, StartupSync};
+use tidegate_cluster::{MemberView, StartupSync};
 use tokio::time::sleep;
 
 use super::state::Acme;
 use crate::change::shared_config::SharedConfig;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::acme::context";
 
@@ -30,22 +30,18 @@ const RESEND_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs the ACME tasks whenever the state of the node allows it.
 pub(crate) struct AcmeService {
-    pub(super) phase: Arc<Phase>,
-    pub(super) config: Arc<ActiveConfig>,
-    pub(super) cluster: Option<Arc<Cluster>>,
+    pub(super) node: Arc<NodeHandles>,
     shared_config: Option<Arc<SharedConfig>>,
     pub(super) acme: Arc<Acme>,
 }
 
 impl AcmeService {
     pub(crate) fn new(
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         shared_config: Option<Arc<SharedConfig>>,
         acme: Arc<Acme>,
     ) -> Self {
-        AcmeService { phase, config, cluster, shared_config, acme }
+        AcmeService { node, shared_config, acme }
     }
 }
 
@@ -92,7 +88,7 @@ impl Context {
 
     pub(super) fn role(&self) -> Role {
         let Some(service) = self.service.upgrade() else { return Role::Detached };
-        if service.phase.is_taking_over() || service.phase.is_superseded() {
+        if service.node.phase.is_taking_over() || service.node.phase.is_superseded() {
             return Role::Detached;
         }
         let has_waited = self.has_waited_for_peers(&service);
@@ -100,9 +96,9 @@ impl Context {
         // listeners. The revision may also be rolled back.
         let is_on_probation =
             service.shared_config.as_deref().is_some_and(SharedConfig::is_on_probation);
-        if service.phase.is_draining() {
+        if service.node.phase.is_draining() {
             Role::Stopping
-        } else if has_waited && !is_on_probation && service.phase.is_serving() {
+        } else if has_waited && !is_on_probation && service.node.phase.is_serving() {
             Role::Active
         } else {
             Role::Waiting
@@ -111,18 +107,18 @@ impl Context {
 
     /// Whether a new process has taken over in an upgrade.
     pub(super) fn is_superseded(&self) -> bool {
-        self.service.upgrade().is_some_and(|service| service.phase.is_superseded())
+        self.service.upgrade().is_some_and(|service| service.node.phase.is_superseded())
     }
 
     /// Whether the peers have had enough time to send their records since the node started.
     fn has_waited_for_peers(&self, service: &AcmeService) -> bool {
-        let Some(cluster) = &service.cluster else { return true };
+        let Some(cluster) = &service.node.cluster else { return true };
         // A node without `peers` and without an account may have lost its disk. Its former peers
         // need some time to find it.
         let is_synced = cluster.startup_sync() == StartupSync::Complete
             && (cluster.members().len() > 1 || self.has_account());
         let delay = if is_synced { START_DELAY } else { ISOLATED_START_DELAY };
-        time::now() >= service.phase.started + delay
+        time::now() >= service.node.phase.started + delay
     }
 
     /// Whether this node has an account or a certificate for its configured names.
@@ -133,8 +129,10 @@ impl Context {
 
     /// This node's ID and its live peers.
     pub(super) fn members(&self) -> (NodeId, Vec<MemberView>) {
-        let members =
-            self.service.upgrade().and_then(|service| Some(service.cluster.as_deref()?.members()));
+        let members = self
+            .service
+            .upgrade()
+            .and_then(|service| Some(service.node.cluster.as_deref()?.members()));
         let members = members.unwrap_or_default();
         let local = members.iter().find(|member| member.is_local);
         let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());

@@ -41,7 +41,7 @@ impl Service for Arc<AcmeService> {
             (Startup::Serving, _) => {
                 tasks.spawn("ACME on demand", context.clone().admit_names());
                 tasks.spawn("ACME takeovers", context.clone().take_over_names());
-                tasks.spawn("ACME", context.maintain(self.phase.is_successor));
+                tasks.spawn("ACME", context.maintain(self.node.phase.is_successor));
             }
             _ => {}
         }
@@ -64,14 +64,14 @@ impl Service for Arc<AcmeService> {
                     self.acme.save_for_successor().await
                 }
                 UpgradeCheck::Successor(next) => {
-                    self.acme.check_successor(&self.config.boot_plan, &next.services)
+                    self.acme.check_successor(&self.node.config.boot_plan, &next.services)
                 }
             }
         })
     }
 
     fn report_loaded(&self, state: &mut LoadedState) {
-        state.state_dir.clone_from(&self.config.boot_plan.acme.state_dir);
+        state.state_dir.clone_from(&self.node.config.boot_plan.acme.state_dir);
         state.missing_certificates = self.acme.names(false);
     }
 
@@ -83,7 +83,7 @@ impl Service for Arc<AcmeService> {
 
 impl Reloadable for Arc<AcmeService> {
     fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
-        let lacks_keys = self.cluster.is_some() && self.acme.deps.channel.is_none();
+        let lacks_keys = self.node.cluster.is_some() && self.acme.deps.channel.is_none();
         if step == Prepare::Validate && lacks_keys && !plan.acme.names.is_empty() {
             return Err(BootError::AcmeWithoutKeys);
         }

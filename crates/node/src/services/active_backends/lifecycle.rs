@@ -41,7 +41,7 @@ impl Service for Arc<ActiveBackends> {
     }
 
     fn state_file(&self) -> Option<Arc<StateFile>> {
-        if self.deps.cluster.is_none() { Some(self.file.clone()) } else { None }
+        if self.deps.node.cluster.is_none() { Some(self.file.clone()) } else { None }
     }
 
     fn problems(&self) -> Vec<ProblemCause> {
@@ -52,7 +52,7 @@ impl Service for Arc<ActiveBackends> {
 
 /// Adopts the peers' choices before the node accepts its first client.
 async fn catch_up(service: &Arc<ActiveBackends>) {
-    if active_standby_pools(&service.deps.config.snapshot()).next().is_none() {
+    if active_standby_pools(&service.deps.node.config.snapshot()).next().is_none() {
         return;
     }
     let queries = service.connected_peers().into_iter().map(|peer| Arc::clone(service).query(peer));
@@ -74,7 +74,7 @@ async fn run(service: Weak<ActiveBackends>) {
     while let Some(service) = service.upgrade() {
         let changed = Arc::clone(&service.deps.pool_overrides.choice_inputs_changed);
         // An old process only follows the choices. It keeps polling, because its upgrade can fail.
-        let keeps_polling = service.deps.phase.is_superseded() || service.run_round();
+        let keeps_polling = service.deps.node.phase.is_superseded() || service.run_round();
         drop(service);
         if keeps_polling {
             let _ = timeout(ROUND_INTERVAL, changed.notified()).await;

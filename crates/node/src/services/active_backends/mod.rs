@@ -18,7 +18,6 @@ mod store;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tidegate_cluster::Cluster;
 use tidegate_cluster::overrides::Overrides;
 
 use self::conditions::Conditions;
@@ -27,15 +26,11 @@ use self::store::ChoiceFile;
 use super::attendance::Attendance;
 use super::readiness::Readiness;
 use crate::overrides::pools::PoolOverrides;
-use crate::peers::peer_calls::PeerClient;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 /// The handles that [`ActiveBackends`] uses.
 pub(crate) struct ActiveBackendDeps {
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
-    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) overrides: Arc<Overrides>,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) attendance: Arc<Attendance>,
@@ -55,7 +50,7 @@ pub(crate) struct ActiveBackends {
 
 impl ActiveBackends {
     pub(crate) fn new(deps: ActiveBackendDeps) -> Self {
-        let file = store::create(&deps.config.boot_plan, deps.overrides.clone());
+        let file = store::create(&deps.node.config.boot_plan, deps.overrides.clone());
         let (reports, blocked, cut_off) = Default::default();
         ActiveBackends { deps, file, reports, blocked, cut_off }
     }

@@ -22,7 +22,7 @@ const YIELD_MARGIN: Duration = Duration::from_secs(1);
 impl ActiveBackends {
     /// Responds to a peer's query.
     pub(crate) fn report(&self) -> Result<Report, String> {
-        let snapshot = self.deps.config.snapshot();
+        let snapshot = self.deps.node.config.snapshot();
         // An empty report would exclude this node from the voters.
         if snapshot.rules.is_empty() {
             return Err("has no rules yet".to_owned());
@@ -37,7 +37,7 @@ impl ActiveBackends {
 
     /// Runs a round, and returns whether the node has any `active_standby` pool.
     pub(super) fn run_round(self: &Arc<Self>) -> bool {
-        let (now, snapshot) = (time::now(), self.deps.config.snapshot());
+        let (now, snapshot) = (time::now(), self.deps.node.config.snapshot());
         let (views, members) = (views(&snapshot), self.connected_peers());
         let mut reports = self.reports.lock();
         // A new pool can have an inherited choice, which no round has issued.
@@ -57,7 +57,7 @@ impl ActiveBackends {
     }
 
     pub(super) fn connected_peers(&self) -> Vec<NodeName> {
-        let Some(cluster) = &self.deps.cluster else { return Vec::new() };
+        let Some(cluster) = &self.deps.node.cluster else { return Vec::new() };
         let members = cluster.members();
         let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
         peers.map(|member| member.name.clone()).collect()
@@ -66,7 +66,7 @@ impl ActiveBackends {
     /// Fetches the report of `peer`, and requests another round.
     pub(super) async fn query(self: Arc<Self>, peer: NodeName) {
         let mut responses =
-            self.deps.peers.call_peers(Some(&peer), &PeerQuery::ActiveBackends).await;
+            self.deps.node.peers.call_peers(Some(&peer), &PeerQuery::ActiveBackends).await;
         let report = match responses.pop() {
             // An older version cannot have such pools.
             Some(response) if is_unsupported(&response) => Some(Report::default()),
@@ -78,7 +78,7 @@ impl ActiveBackends {
     }
 
     pub(super) fn apply_choices(&self) {
-        let config = &self.deps.config;
+        let config = &self.deps.node.config;
         self.deps.pool_overrides.sync_pool_overrides(&config.plan(), &config.snapshot());
     }
 

@@ -21,11 +21,10 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 use tidegate_admin::api_types::AbsentMember;
-use tidegate_base::common::events::EventSink;
 use tidegate_base::common::metrics::Sink;
-use tidegate_base::common::{NodeName, time};
+use tidegate_base::common::time;
+use tidegate_cluster::MemberState;
 use tidegate_cluster::replication::StoredAcceptor;
-use tidegate_cluster::{Cluster, MemberState};
 use tidegate_net::Resolver;
 
 use self::register::{NodeRecord, Register, Standing};
@@ -34,19 +33,13 @@ use self::sync::Exchanges;
 use self::turnover::Turnover;
 use super::maintenance::Maintenance;
 use super::{Drain, Hook, Service, Startup, done};
-use crate::peers::peer_calls::PeerClient;
-use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
 
 /// The handles that [`Attendance`] uses.
 pub(crate) struct AttendanceDeps {
-    pub(crate) name: NodeName,
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
-    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) resolver: Resolver,
-    pub(crate) events: EventSink,
     pub(crate) maintenance: Arc<Maintenance>,
     /// Provides the voters, if the node uses shared configuration.
     pub(crate) acceptor: Option<Arc<StoredAcceptor>>,
@@ -80,7 +73,7 @@ struct StateCounts {
 
 impl Attendance {
     pub(crate) fn new(deps: AttendanceDeps) -> Self {
-        let file = store::create(&deps.config.boot_plan);
+        let file = store::create(&deps.node.config.boot_plan);
         let (exchanges, absent, counts) = Default::default();
         Attendance { deps, file, exchanges, absent, counts, roll_calls: AtomicU64::new(0) }
     }
@@ -107,7 +100,7 @@ impl Attendance {
 
     /// Describes each node setting in which a running peer differs from this node.
     pub(crate) fn setting_differences(&self) -> Vec<String> {
-        let local = settings::describe(&self.deps.config.plan());
+        let local = settings::describe(&self.deps.node.config.plan());
         settings::differences(&local, &self.exchanges.lock().settings)
     }
 
@@ -142,7 +135,7 @@ impl Attendance {
             return;
         }
         self.file.mark_changed();
-        if let Some(cluster) = &self.deps.cluster {
+        if let Some(cluster) = &self.deps.node.cluster {
             let forgotten = register.iter().filter(|record| record.is_forgotten());
             cluster.set_forgotten_seeds(forgotten.map(|record| record.address).collect());
         }
@@ -162,7 +155,7 @@ impl Attendance {
             counts.group(self.deps.maintenance.covers(name)).absent += 1;
         }
         let members =
-            self.deps.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
+            self.deps.node.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         for member in members.iter().filter(|member| !member.is_local) {
             let group = counts.group(self.deps.maintenance.covers(&member.name.0));
             group.running += u32::from(member.state.is_active());
@@ -181,12 +174,13 @@ impl Counts {
 
 impl Service for Arc<Attendance> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
-        let Some(cluster) = &self.deps.cluster else { return done() };
+        let Some(cluster) = &self.deps.node.cluster else { return done() };
         if step == Startup::Created {
             self.edit(|register| *register = store::load(&self.file));
         }
         if step == Startup::Complete {
-            let is_first_start = !self.deps.phase.is_successor && cluster.remembered_peers() == 0;
+            let is_first_start =
+                !self.deps.node.phase.is_successor && cluster.remembered_peers() == 0;
             let turnover = Turnover::new(is_first_start);
             tasks.spawn("absent peers", monitor::run(Arc::downgrade(self)));
             tasks.spawn("register exchange", sync::run(Arc::downgrade(self)));
@@ -203,7 +197,7 @@ impl Service for Arc<Attendance> {
     }
 
     fn state_file(&self) -> Option<Arc<StateFile>> {
-        if self.deps.cluster.is_some() { Some(self.file.clone()) } else { None }
+        if self.deps.node.cluster.is_some() { Some(self.file.clone()) } else { None }
     }
 
     fn metrics(&self, out: &mut dyn Sink) {

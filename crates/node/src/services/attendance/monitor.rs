@@ -26,7 +26,7 @@ pub(super) async fn run(attendance: Weak<Attendance>) {
         let Some(attendance) = attendance.upgrade() else { return };
         // Unlike gossip, this list follows reloads, so that removing a peer clears its alert.
         let configured =
-            attendance.deps.config.plan().cluster.as_ref().map(|plan| plan.peers.clone());
+            attendance.deps.node.config.plan().cluster.as_ref().map(|plan| plan.peers.clone());
         let configured = configured.unwrap_or_default();
         if configured != peers || time::now() >= next_lookup {
             let resolver = attendance.deps.resolver.clone();
@@ -38,7 +38,7 @@ pub(super) async fn run(attendance: Weak<Attendance>) {
             next_lookup = time::now() + RESOLVE_INTERVAL;
             continue;
         }
-        if let Some(cluster) = &attendance.deps.cluster {
+        if let Some(cluster) = &attendance.deps.node.cluster {
             compare(&attendance, cluster, &entries, &mut roll);
         }
         drop(attendance);

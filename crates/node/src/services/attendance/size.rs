@@ -15,13 +15,13 @@ const MIN_ROLL_CALLS: u64 = 2;
 impl Attendance {
     /// The number of nodes that are running or may return, including this node.
     pub(crate) fn cluster_size(&self) -> usize {
-        let Some(cluster) = &self.deps.cluster else { return 1 };
+        let Some(cluster) = &self.deps.node.cluster else { return 1 };
         self.count_nodes(cluster, &BTreeSet::new())
     }
 
     /// Like [`Attendance::cluster_size`], without the nodes that have left gracefully.
     pub(crate) fn voter_count(&self) -> usize {
-        let Some(cluster) = &self.deps.cluster else { return 1 };
+        let Some(cluster) = &self.deps.node.cluster else { return 1 };
         let mut departed = BTreeSet::new();
         for record in self.register().iter().filter(|record| record.standing != Standing::Member) {
             departed.insert(record.address.to_string());

@@ -44,8 +44,8 @@ pub(super) async fn run(attendance: Weak<Attendance>) {
     loop {
         sleep(INTERVAL).await;
         let Some(attendance) = attendance.upgrade() else { return };
-        let Some(cluster) = &attendance.deps.cluster else { return };
-        if attendance.deps.phase.is_superseded() {
+        let Some(cluster) = &attendance.deps.node.cluster else { return };
+        if attendance.deps.node.phase.is_superseded() {
             continue;
         }
         for peer in attendance.due_peers(cluster) {
@@ -78,7 +78,8 @@ impl Attendance {
         to: Option<&NodeName>,
     ) -> HashSet<NodeName> {
         let mut reachable = HashSet::new();
-        for response in self.deps.peers.call_peers(to, &PeerQuery::Attendance(self.summary())).await
+        for response in
+            self.deps.node.peers.call_peers(to, &PeerQuery::Attendance(self.summary())).await
         {
             if let Ok(body) = &response.result
                 && let Ok(report) = parse_envelope::<AttendanceReport>(body)
@@ -131,9 +132,9 @@ impl Attendance {
     fn summary(&self) -> AttendanceSummary {
         let records = serde_json::to_vec(&self.register().shared_records()).unwrap_or_default();
         AttendanceSummary {
-            node: self.deps.name.to_string(),
+            node: self.deps.node.name.to_string(),
             digest: Digest::of(&records).as_str().to_owned(),
-            settings: settings::describe(&self.deps.config.plan()),
+            settings: settings::describe(&self.deps.node.config.plan()),
         }
     }
 }

@@ -186,18 +186,13 @@ fn register_is_bounded_and_keeps_forgotten_seeds() {
 
 #[tokio::test]
 async fn absence_is_planned_only_if_all_absent_peers_are_in_maintenance() {
-    let config = fixtures::config("");
-    let maintenance = Arc::new(Maintenance::new(&config.plan(), &"a".into()));
+    let node = fixtures::node("a");
+    let maintenance = Arc::new(Maintenance::new(&node.config.plan(), &node.name));
     maintenance
         .merge(serde_json::from_str(r#"[{"node":"b","enabled":true,"version":1}]"#).unwrap());
     let attendance = Attendance::new(AttendanceDeps {
-        name: "a".into(),
-        phase: fixtures::phase(),
-        config,
-        cluster: None,
-        peers: Arc::new(PeerClient::new("a".into(), None)),
+        node,
         resolver: fixtures::resolver(),
-        events: EventSink::default(),
         maintenance,
         acceptor: None,
     });

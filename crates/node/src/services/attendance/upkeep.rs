@@ -23,8 +23,9 @@ pub(super) async fn run(attendance: Weak<Attendance>, mut turnover: Turnover) {
     loop {
         sleep(INTERVAL).await;
         let Some(attendance) = attendance.upgrade() else { return };
-        let Some(cluster) = &attendance.deps.cluster else { return };
-        if !attendance.deps.phase.is_draining() && !attendance.deps.phase.is_superseded() {
+        let Some(cluster) = &attendance.deps.node.cluster else { return };
+        if !attendance.deps.node.phase.is_draining() && !attendance.deps.node.phase.is_superseded()
+        {
             attendance.update_register(cluster, &mut turnover).await;
             attendance.drop_forgotten_members(cluster).await;
         }
@@ -82,10 +83,11 @@ impl Attendance {
             now: time::now(),
             unix_ms: time::unix_ms(),
             local: cluster.address().0,
-            name: self.deps.name.to_string(),
+            name: self.deps.node.name.to_string(),
             vacancies: self.vacancies(&cluster.members()),
             forget_after: self
                 .deps
+                .node
                 .config
                 .plan()
                 .cluster
@@ -131,13 +133,15 @@ impl Attendance {
     fn report(&self, action: Action, census: &Census) {
         let (address, cause) = match action {
             Action::Enroll => return,
-            Action::Replace(address) => (address, format!("{} has replaced it", self.deps.name)),
+            Action::Replace(address) => {
+                (address, format!("{} has replaced it", self.deps.node.name))
+            }
             Action::Expire(address) => (address, "`cluster.forget_after` has passed".to_owned()),
         };
         let name = &census.vacancies[&address].name;
         tracing::info!(target: LOG_TARGET, peer = %name, %address, %cause, "node forgotten");
         let text = format!("{name} ({address}) is forgotten, because {cause}");
-        self.deps.events.tell(EventKind::NodeLeft, name, text);
+        self.deps.node.events.tell(EventKind::NodeLeft, name, text);
     }
 
     /// Removes the forgotten nodes from the member list. The voters then remove them too.

@@ -21,11 +21,11 @@ const LOG_TARGET: &str = "tidegate::node::reload";
 impl Reloadable for Arc<CredentialSync> {
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
         // The first plan is loaded before the node has peers or owns its state directory.
-        let is_running = self.phase.is_serving();
+        let is_running = self.node.phase.is_serving();
         match step {
             Reload::Switch => self.record_marks(plan),
             _ if !is_running || !has_api_keys(plan) => {}
-            Reload::Load if has_api_keys(&self.config.plan()) => {}
+            Reload::Load if has_api_keys(&self.node.config.plan()) => {}
             // The node may not have polled its peers while it had no API keys.
             Reload::Load => return Box::pin(self.catch_up()),
             Reload::Release => return Box::pin(self.log.file.flush()),
@@ -38,10 +38,10 @@ impl Service for Arc<CredentialSync> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         match step {
             Startup::Created => self.log.load(),
-            Startup::Joined if has_api_keys(&self.config.plan()) => {
+            Startup::Joined if has_api_keys(&self.node.config.plan()) => {
                 return Box::pin(self.catch_up());
             }
-            Startup::Complete if self.cluster.is_some() => {
+            Startup::Complete if self.node.cluster.is_some() => {
                 tasks.spawn("credential files", CredentialSync::run(Arc::downgrade(self)));
             }
             _ => {}
@@ -72,7 +72,7 @@ impl Service for Arc<CredentialSync> {
     }
 
     fn metrics(&self, out: &mut dyn Sink) {
-        if self.cluster.is_some() {
+        if self.node.cluster.is_some() {
             // The scrape adds this sample to the number of members with another digest.
             let help = "Live members whose configuration differs from this node's.";
             out.gauge("tidegate_config_drift", help, &[], self.drifting_peers().len() as f64);

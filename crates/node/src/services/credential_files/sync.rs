@@ -9,15 +9,15 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::Mark;
 use tidegate_base::common::NodeName;
-use tidegate_cluster::{Cluster, MemberView, PeerResponse};
+use tidegate_cluster::{MemberView, PeerResponse};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::drift::{DriftTable, FileChecksums};
 use super::revocation_log::RevocationLog;
-use crate::peers::peer_calls::{PeerClient, PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use crate::services::credentials::uses_store;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Peers are polled in turns, so that a node's traffic does not grow with the cluster.
@@ -25,12 +25,9 @@ const PEERS_PER_ROUND: usize = 2;
 
 /// Connects the revocation log and the drift table to the plan and to the peers.
 pub(crate) struct CredentialSync {
+    pub(super) node: Arc<NodeHandles>,
     pub(crate) log: Arc<RevocationLog>,
-    pub(super) phase: Arc<Phase>,
-    pub(super) config: Arc<ActiveConfig>,
-    pub(super) cluster: Option<Arc<Cluster>>,
     pub(super) drift: Mutex<DriftTable>,
-    peers: Arc<PeerClient>,
     /// The peers that do not know the query. They are not polled until they restart or upgrade.
     older_peers: Mutex<HashMap<NodeName, MemberView>>,
 }
@@ -44,15 +41,9 @@ pub(crate) struct CredentialReport {
 }
 
 impl CredentialSync {
-    pub(crate) fn new(
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
-        peers: Arc<PeerClient>,
-        log: Arc<RevocationLog>,
-    ) -> Self {
+    pub(crate) fn new(node: Arc<NodeHandles>, log: Arc<RevocationLog>) -> Self {
         let (drift, older_peers) = Default::default();
-        CredentialSync { log, phase, config, cluster, drift, peers, older_peers }
+        CredentialSync { node, log, drift, older_peers }
     }
 
     pub(crate) fn report(&self) -> CredentialReport {
@@ -84,7 +75,7 @@ impl CredentialSync {
     /// Fetches the revocations of all peers that respond.
     pub(super) async fn catch_up(&self) {
         if self.shares_marks() {
-            for response in self.peers.call_peers(None, &PeerQuery::CredentialFiles).await {
+            for response in self.node.peers.call_peers(None, &PeerQuery::CredentialFiles).await {
                 self.handle_report(&response).await;
             }
         }
@@ -96,7 +87,7 @@ impl CredentialSync {
         for round in 0.. {
             sleep(INTERVAL).await;
             let Some(sync) = sync.upgrade() else { return };
-            let plan = sync.config.plan();
+            let plan = sync.node.config.plan();
             if !inspected.ptr_eq(&Arc::downgrade(&plan)) {
                 inspected = Arc::downgrade(&plan);
                 let has_files = !plan.credential_files().is_empty();
@@ -109,7 +100,7 @@ impl CredentialSync {
             }
             // A node with outdated marks must catch up, or its peers would fetch them in every round.
             let has_marks = !sync.log.current().as_slice().is_empty();
-            if (has_credentials || has_marks) && !sync.phase.is_superseded() {
+            if (has_credentials || has_marks) && !sync.node.phase.is_superseded() {
                 sync.poll(round).await;
             }
         }
@@ -120,7 +111,7 @@ impl CredentialSync {
         for turn in 0..PEERS_PER_ROUND.min(peers.len()) {
             let peer = &peers[(round * PEERS_PER_ROUND + turn) % peers.len()];
             for response in
-                self.peers.call_peers(Some(&peer.name), &PeerQuery::CredentialFiles).await
+                self.node.peers.call_peers(Some(&peer.name), &PeerQuery::CredentialFiles).await
             {
                 if is_unsupported(&response) {
                     self.older_peers.lock().insert(peer.name.clone(), peer.clone());
@@ -132,7 +123,7 @@ impl CredentialSync {
 
     /// Forgets the peers that have left or were replaced, and returns the peers to poll.
     fn update_peers(&self) -> Vec<MemberView> {
-        let members = self.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
+        let members = self.node.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
         let mut peers = Vec::from_iter(members.filter(|m| !m.is_local && m.state.is_active()));
         let mut older = self.older_peers.lock();
         older.retain(|_, old| {
@@ -158,7 +149,7 @@ impl CredentialSync {
         let mut marks = Vec::new();
         loop {
             let query = PeerQuery::KeyMarks { start: marks.len() };
-            match self.peers.query_peer::<Vec<Mark>>(peer, &query).await {
+            match self.node.peers.query_peer::<Vec<Mark>>(peer, &query).await {
                 Ok(page) if !page.is_empty() => marks.extend(page),
                 _ => return self.log.merge(&marks),
             }
@@ -167,6 +158,6 @@ impl CredentialSync {
 
     /// Marks contain key hashes and decide who is admitted, so they require encrypted gossip.
     fn shares_marks(&self) -> bool {
-        self.config.boot_plan.cluster.as_ref().is_some_and(|cluster| cluster.keys.is_some())
+        self.node.config.boot_plan.cluster.as_ref().is_some_and(|cluster| cluster.keys.is_some())
     }
 }

@@ -45,7 +45,7 @@ pub(super) async fn follow_file(weak: Weak<CredentialService>) {
     for tick in 1_u64.. {
         sleep(TICK).await;
         let Some(service) = weak.upgrade() else { return };
-        let (store, is_old) = (service.store.clone(), service.phase.is_superseded());
+        let (store, is_old) = (service.store.clone(), service.node.phase.is_superseded());
         let is_due = service.is_active() && tick.is_multiple_of(TICKS_PER_ROUND);
         drop(service);
         // The next tick tries again, and a failure to save appears in the status.
@@ -92,7 +92,7 @@ async fn pull_from(peer: Arc<Peer>) -> Result<(), Arc<Peer>> {
 
 impl CredentialService {
     fn due_peers(&self, tick: u64, search: &Search) -> Vec<Arc<Peer>> {
-        if !self.is_active() || self.phase.is_superseded() {
+        if !self.is_active() || self.node.phase.is_superseded() {
             return Vec::new();
         }
         let mut peers = self.live_peers();

@@ -66,7 +66,7 @@ impl CredentialService {
         }
 
         let accepts_single_copy = min_copies <= 1 && !command.is_revocation();
-        let mut warnings = warnings(&command, &self.config.snapshot());
+        let mut warnings = warnings(&command, &self.node.config.snapshot());
         let outcome = match self.execute(command).await {
             // An unreachable node may have the credential, so the caller must try again.
             Err(CommandError::NotFound(_)) if has_too_few => {
@@ -82,7 +82,7 @@ impl CredentialService {
         let mut copies = succeeded(&responding, pushes, &mut missing).len();
         match saved {
             Ok(()) => copies += 1,
-            Err(why) => missing.push(MissingNode { node: self.name.to_string(), why }),
+            Err(why) => missing.push(MissingNode { node: self.node.name.to_string(), why }),
         }
         missing.sort_by(|a, b| a.node.cmp(&b.node));
         if copies >= min_copies {
@@ -115,7 +115,7 @@ impl CredentialService {
         let result =
             self.store.with_replica(|replica| Ok(replica.execute(command, time::unix_ms())));
         let outcome = result.await.map_err(unavailable)?.map_err(rejected)?;
-        self.events.tell(kind, subject, text);
+        self.node.events.tell(kind, subject, text);
         Ok(outcome)
     }
 

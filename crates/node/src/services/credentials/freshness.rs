@@ -37,8 +37,11 @@ impl Search {
     pub(super) fn update(&mut self, service: &CredentialService, now: Instant) {
         let (store, is_active) = (&service.store, service.is_active());
         let is_alone = !service.expects_peers();
-        let has_joined =
-            service.cluster.iter().all(|cluster| cluster.startup_sync() == StartupSync::Complete);
+        let has_joined = service
+            .node
+            .cluster
+            .iter()
+            .all(|cluster| cluster.startup_sync() == StartupSync::Complete);
         let is_settled = has_joined || self.is_over(now);
         if !is_active {
             self.ends_at = now + SEARCH_TIMEOUT;

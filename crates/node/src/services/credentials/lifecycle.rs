@@ -47,7 +47,7 @@ impl Service for Arc<CredentialService> {
                 return Box::pin(self.delay_listeners());
             }
             // The new process of an upgrade skips `Joined`.
-            (Startup::Accepting, Some(_)) if self.phase.is_successor => {
+            (Startup::Accepting, Some(_)) if self.node.phase.is_successor => {
                 tasks.spawn("credential catch-up", follow_peers(weak));
             }
             (Startup::Serving, _) => tasks.spawn("credential file", follow_file(weak)),
@@ -133,7 +133,7 @@ impl Reloadable for Arc<CredentialService> {
 impl CredentialService {
     /// Keeps the listeners closed during the catch-up, because not all clients follow `/readyz`.
     async fn delay_listeners(&self) {
-        if uses_store(&self.config.plan()) {
+        if uses_store(&self.node.config.plan()) {
             let mut freshness = self.store.freshness.subscribe();
             let caught_up = freshness.wait_for(|freshness| *freshness != Freshness::CatchingUp);
             let _ = timeout(LISTENER_DELAY, caught_up).await;
@@ -142,8 +142,10 @@ impl CredentialService {
 
     /// Rejects an upgrade that switches to a `state_dir` without the current entries.
     fn check_successor(&self, next: &LoadedState) -> Result<(), String> {
-        let is_moved =
-            path_differs(self.config.boot_plan.acme.state_dir.as_ref(), next.state_dir.as_ref());
+        let is_moved = path_differs(
+            self.node.config.boot_plan.acme.state_dir.as_ref(),
+            next.state_dir.as_ref(),
+        );
         if is_moved && next.credential_entries < Some(self.store.entry_count()) {
             let error = "the new `state_dir` lacks API keys or tokens; copy the directory first";
             return Err(error.to_owned());

@@ -7,24 +7,19 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use tidegate_admin::api_types::MissingNode;
-use tidegate_base::common::events::EventSink;
-use tidegate_base::common::{Actor, NodeId, NodeName};
-use tidegate_cluster::{Cluster, MemberState};
+use tidegate_base::common::{Actor, NodeId};
+use tidegate_cluster::MemberState;
 use tidegate_credentials::{Confirmation, Request, Response};
 
 use super::peers::{BEING_UPGRADED, Peer};
 use super::store::CredentialStore;
 use crate::services::attendance::Attendance;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 /// Runs the commands of the credential store, and replicates their results.
 pub(crate) struct CredentialService {
+    pub(super) node: Arc<NodeHandles>,
     pub(crate) store: Arc<CredentialStore>,
-    pub(super) name: NodeName,
-    pub(super) phase: Arc<Phase>,
-    pub(super) config: Arc<ActiveConfig>,
-    pub(super) cluster: Option<Arc<Cluster>>,
-    pub(super) events: EventSink,
     /// Set once a rule uses a store or a peer has entries. Until then, an empty replica is silent.
     pub(super) is_needed: AtomicBool,
     /// See [`Confirmation::confirmed`].
@@ -37,24 +32,16 @@ pub(crate) struct CredentialService {
 
 impl CredentialService {
     pub(crate) fn new(
-        name: NodeName,
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
-        events: EventSink,
+        node: Arc<NodeHandles>,
         attendance: Arc<Attendance>,
         store: Arc<CredentialStore>,
     ) -> Self {
         let (is_needed, peers) = Default::default();
         CredentialService {
+            node,
             is_confirmed: AtomicBool::new(false),
             has_copy: AtomicBool::new(store.entry_count() > 0),
             store,
-            name,
-            phase,
-            config,
-            cluster,
-            events,
             is_needed,
             attendance,
             peers,
@@ -67,7 +54,7 @@ impl CredentialService {
 
     /// The live peers. A peer that has been away starts with a new state.
     pub(super) fn live_peers(&self) -> Vec<Arc<Peer>> {
-        let Some(cluster) = &self.cluster else { return Vec::new() };
+        let Some(cluster) = &self.node.cluster else { return Vec::new() };
         let mut peers = self.peers.lock();
         let mut previous = std::mem::take(&mut *peers);
         for member in cluster.members().iter() {
@@ -87,7 +74,7 @@ impl CredentialService {
 
     /// The nodes that belong to the cluster, other than this node and the `live` peers.
     pub(super) fn absent_nodes(&self, live: &[Arc<Peer>]) -> Vec<MissingNode> {
-        let Some(cluster) = &self.cluster else { return Vec::new() };
+        let Some(cluster) = &self.node.cluster else { return Vec::new() };
         let mut absent = BTreeMap::new();
         for configured in self.attendance.absent_members() {
             // The list of absent members is up to a second old.
@@ -103,7 +90,7 @@ impl CredentialService {
             };
             absent.insert(member.name.to_string(), why);
         }
-        for name in live.iter().map(|peer| &peer.member.name).chain([&self.name]) {
+        for name in live.iter().map(|peer| &peer.member.name).chain([&self.node.name]) {
             absent.remove(&name.to_string());
         }
         absent.into_iter().map(|(node, why)| MissingNode { node, why: why.to_owned() }).collect()
@@ -111,7 +98,7 @@ impl CredentialService {
 
     /// Whether the node knows of another node, running or not.
     pub(super) fn expects_peers(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| {
+        self.node.cluster.as_ref().is_some_and(|cluster| {
             cluster.has_active_peer()
                 || !cluster.absent_peers().is_empty()
                 || self.attendance.cluster_size() > 1
@@ -151,7 +138,7 @@ impl CredentialService {
             response.disk_error = self.store.save_pushed().await.err();
         }
         // The new process may have read the file before this write.
-        if self.phase.is_superseded() {
+        if self.node.phase.is_superseded() {
             return Err(BEING_UPGRADED.to_owned());
         }
         Ok(response)

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::events::{EventKind, EventSink};
-use tidegate_base::common::{NodeName, time};
+use tidegate_base::common::events::EventKind;
+use tidegate_base::common::time;
 use tidegate_cluster::overrides::{BackendRef, OverrideKey, OverrideValue, Overrides};
 use tidegate_discovery::{PoolSources, Presence, Watches};
 use tokio::sync::Notify;
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::change::moved_pools::with_originals;
 use crate::overrides::pools::PoolOverrides;
-use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::state::{NodeHandles, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::discovery::drains";
 
@@ -25,11 +25,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Lifts the drains of addresses that discovery no longer lists.
 pub(crate) struct ObsoleteDrains {
-    name: NodeName,
-    phase: Arc<Phase>,
-    config: Arc<ActiveConfig>,
+    node: Arc<NodeHandles>,
     overrides: Arc<Overrides>,
-    events: EventSink,
     discovery: Arc<Watches>,
     pool_overrides: Arc<PoolOverrides>,
 }
@@ -41,7 +38,7 @@ async fn end_obsolete_drains(service: Weak<ObsoleteDrains>, overrides_changed: A
     while let Some(service) = service.upgrade() {
         let drains = service.address_drains();
         let is_idle = drains.is_empty();
-        if !is_idle && !service.phase.is_superseded() {
+        if !is_idle && !service.node.phase.is_superseded() {
             timers = service.check_drains(drains, &timers);
         }
         drop(service);
@@ -86,15 +83,12 @@ impl DrainTimer {
 
 impl ObsoleteDrains {
     pub(crate) fn new(
-        name: NodeName,
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
+        node: Arc<NodeHandles>,
         overrides: Arc<Overrides>,
-        events: EventSink,
         discovery: Arc<Watches>,
         pool_overrides: Arc<PoolOverrides>,
     ) -> Self {
-        ObsoleteDrains { name, phase, config, overrides, events, discovery, pool_overrides }
+        ObsoleteDrains { node, overrides, discovery, pool_overrides }
     }
 
     /// The active drains of IP addresses that are not in the configuration, which is what a fingerprint
@@ -112,7 +106,7 @@ impl ObsoleteDrains {
                         target: target.clone(),
                         address,
                         version: register.version,
-                        is_issued_here: register.value.issued_by == self.name,
+                        is_issued_here: register.value.issued_by == self.node.name,
                     });
                 }
             }
@@ -126,7 +120,8 @@ impl ObsoleteDrains {
         drains: Vec<AddressDrain>,
         previous: &HashMap<AddressDrain, DrainTimer>,
     ) -> HashMap<AddressDrain, DrainTimer> {
-        let (snapshot, grace) = (self.config.snapshot(), self.config.plan().discovery.empty_grace);
+        let (snapshot, grace) =
+            (self.node.config.snapshot(), self.node.config.plan().discovery.empty_grace);
         let names: HashSet<_> = drains.iter().map(|drain| drain.target.rule.clone()).collect();
         let pools: HashMap<_, _> = snapshot
             .pools()
@@ -165,7 +160,7 @@ impl ObsoleteDrains {
             tracing::info!(target: LOG_TARGET, %rule, %backend, "drain of an unlisted instance ended");
             let text =
                 format!("the drain of {backend} in {rule} has ended: it is no longer listed");
-            self.events.tell(EventKind::BackendUndrained, backend.to_string(), text);
+            self.node.events.tell(EventKind::BackendUndrained, backend.to_string(), text);
         }
     }
 

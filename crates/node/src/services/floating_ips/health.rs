@@ -4,7 +4,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidegate_base::common::time;
-use tidegate_cluster::Cluster;
 use tidegate_cluster::floating_ips::Fitness;
 use tidegate_proxy::Workers;
 use tokio::time::{sleep, timeout};
@@ -16,7 +15,7 @@ use crate::lifecycle::upgrade::OldProcesses;
 use crate::overrides::choices::active_standby_pools;
 use crate::services::maintenance::Maintenance;
 use crate::services::readiness::Readiness;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const BACKEND_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,9 +24,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects the floating IPs to the node's health and lifecycle.
 pub(crate) struct FloatingIpMonitor {
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) old_processes: Arc<OldProcesses>,
     pub(crate) maintenance: Arc<Maintenance>,
@@ -41,7 +38,7 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
     let (mut backends, mut next_count) = (BackendMonitor::default(), time::now());
     loop {
         let Some(monitor) = monitor.upgrade() else { return };
-        if monitor.config.plan().floating_ips.is_empty() {
+        if monitor.node.config.plan().floating_ips.is_empty() {
             let configured = Arc::clone(&monitor.floating_ips.configured);
             drop(monitor);
             configured.notified().await;
@@ -53,7 +50,7 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
             Fitness::Ineligible
         } else if monitor.maintenance.is_enabled() {
             Fitness::Leaving
-        } else if monitor.phase.is_waiting_for_peers(monitor.cluster.as_deref()) {
+        } else if monitor.node.phase.is_waiting_for_peers(monitor.node.cluster.as_deref()) {
             // A new node stays ineligible, because it may not have reached the holder yet. A node
             // that rejoins after a failed upgrade keeps its addresses.
             previous
@@ -67,8 +64,8 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
         // A node that has become ready must report its backends before it is offered an address.
         if health != previous || time::now() >= next_count {
             let addresses: Vec<_> =
-                monitor.config.plan().floating_ips.iter().map(|ip| ip.address).collect();
-            let snapshot = monitor.config.snapshot();
+                monitor.node.config.plan().floating_ips.iter().map(|ip| ip.address).collect();
+            let snapshot = monitor.node.config.snapshot();
             let mut pools = backends.update(time::now(), &snapshot, &addresses);
             let lacks_active_backend =
                 active_standby_pools(&snapshot).any(|pool| !pool.has_available_backend());

@@ -18,15 +18,13 @@ use super::{CONCURRENT_CHANGE, LOG_TARGET, RUNBOOK_HEADING};
 use crate::admin::problems::ProblemCause;
 use crate::peers::peer_channels::PeerChannels;
 use crate::services::{Drain, Hook, LoadedState, Service, Startup, UpgradeCheck, done};
-use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
 
 /// The only path by which the keys of a running node change.
 pub(crate) struct GossipKeys {
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) store: Arc<KeyStore>,
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
     pub(crate) caches: Arc<Caches>,
     pub(crate) cookie_keys: Arc<CookieKeys>,
     pub(crate) channels: PeerChannels,
@@ -72,10 +70,10 @@ impl GossipKeys {
         let active = self.store.current().ok_or("has no `cluster.keys_file`")?;
         let state_dir = self.state_dir().ok_or("has no `state_dir` to store the new key")?;
         // The new process of an upgrade reads the keys only when it starts.
-        if self.phase.is_upgrading() || self.phase.is_taking_over() {
+        if self.node.phase.is_upgrading() || self.node.phase.is_taking_over() {
             return Err("is being upgraded");
         }
-        if !self.phase.is_serving() {
+        if !self.node.phase.is_serving() {
             return Err("is still starting");
         }
         Ok((active, state_dir))
@@ -135,11 +133,12 @@ impl GossipKeys {
     /// Passes the keys to the cluster. If they changed, also updates the keys of sticky cookies, of
     /// cache peers and of replication, which are derived from them.
     fn activate(&self, next: ActiveKeys) -> Result<(), KeyringError> {
-        let Some(cluster) = &self.cluster else { return Ok(()) };
+        let Some(cluster) = &self.node.cluster else { return Ok(()) };
         let ring = &next.keyring;
         if cluster.rekey(ring)? {
             self.cookie_keys.publish_with_retired(ring.roots(), ring.retired());
-            let label = self.config.boot_plan.cluster.as_ref().map_or("", |cluster| &cluster.label);
+            let label =
+                self.node.config.boot_plan.cluster.as_ref().map_or("", |cluster| &cluster.label);
             crate::services::cache::install_keys(&self.caches, ring, label);
             self.channels.rekey(ring);
             *self.store.damage.lock() = None;
@@ -181,11 +180,11 @@ impl GossipKeys {
     }
 
     fn keys_file(&self) -> Option<&Path> {
-        Some(&self.config.boot_plan.cluster.as_ref()?.keys.as_ref()?.file)
+        Some(&self.node.config.boot_plan.cluster.as_ref()?.keys.as_ref()?.file)
     }
 
     fn state_dir(&self) -> Option<&Path> {
-        self.config.boot_plan.cluster.as_ref()?.state_dir.as_deref()
+        self.node.config.boot_plan.cluster.as_ref()?.state_dir.as_deref()
     }
 }
 
@@ -227,7 +226,7 @@ impl Service for Arc<GossipKeys> {
 
     fn problems(&self) -> Vec<ProblemCause> {
         // An active peer proves that the key file is sufficient.
-        let has_peer = self.cluster.as_deref().is_some_and(Cluster::has_active_peer);
+        let has_peer = self.node.cluster.as_deref().is_some_and(Cluster::has_active_peer);
         let damage = if has_peer { None } else { self.store.damage.lock().clone() };
         let reverted = self.reverted_file_error();
         vec![

@@ -17,9 +17,9 @@ use tokio::time::sleep;
 use super::RUNBOOK_HEADING;
 use super::store::KeyStore;
 use crate::admin::problems::ProblemCause;
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::peers::peer_calls::PeerQuery;
 use crate::services::{Hook, Service, Startup, done};
-use crate::state::Tasks;
+use crate::state::{NodeHandles, Tasks};
 
 /// One peer is polled per interval, so that a node's traffic does not grow with the cluster.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -29,19 +29,14 @@ type Fingerprints = BTreeMap<u8, String>;
 
 /// The fingerprints of the members' keys.
 pub(crate) struct KeyComparison {
+    node: Arc<NodeHandles>,
     store: Arc<KeyStore>,
-    cluster: Option<Arc<Cluster>>,
-    peers: Arc<PeerClient>,
     polled: Mutex<HashMap<NodeId, Fingerprints>>,
 }
 
 impl KeyComparison {
-    pub(crate) fn new(
-        store: Arc<KeyStore>,
-        cluster: Option<Arc<Cluster>>,
-        peers: Arc<PeerClient>,
-    ) -> Self {
-        KeyComparison { store, cluster, peers, polled: Mutex::default() }
+    pub(crate) fn new(node: Arc<NodeHandles>, store: Arc<KeyStore>) -> Self {
+        KeyComparison { node, store, polled: Mutex::default() }
     }
 
     /// The response to [`PeerQuery::GossipKeys`].
@@ -64,7 +59,7 @@ impl KeyComparison {
     }
 
     fn peers_with_several_keys(&self) -> Vec<MemberView> {
-        let members = self.cluster.as_deref().map(Cluster::members).unwrap_or_default();
+        let members = self.node.cluster.as_deref().map(Cluster::members).unwrap_or_default();
         let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
         peers.filter(|peer| peer.keys.len() > 1).cloned().collect()
     }
@@ -77,7 +72,7 @@ impl KeyComparison {
         }
         let peer = &peers[round % peers.len()];
         let response =
-            self.peers.query_peer::<Fingerprints>(&peer.name, &PeerQuery::GossipKeys).await;
+            self.node.peers.query_peer::<Fingerprints>(&peer.name, &PeerQuery::GossipKeys).await;
         self.polled.lock().insert(peer.node_id, response.unwrap_or_default());
     }
 

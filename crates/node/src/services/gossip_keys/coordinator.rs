@@ -13,8 +13,7 @@ use futures_util::future::join_all;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use tidegate_admin::{caller, humanize};
-use tidegate_base::common::NodeName;
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::channel;
 use tidegate_cluster::transport::keyring::{Key, KeyId, Keyring};
@@ -23,7 +22,8 @@ use tokio::time::sleep;
 use super::participant::{KeyReport, Request, Response, RotationParticipant};
 use super::steps::{self, Step};
 use super::{CONCURRENT_CHANGE, LOG_TARGET};
-use crate::peers::peer_calls::{PeerClient, PeerQuery, is_unsupported};
+use crate::peers::peer_calls::{PeerQuery, is_unsupported};
+use crate::state::NodeHandles;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the datagrams and handshakes in flight to arrive before the next step.
@@ -31,10 +31,8 @@ const STEP_DELAY: Duration = Duration::from_millis(500);
 
 /// Takes all members through the steps of a rotation.
 pub(crate) struct KeyRotation {
-    pub(crate) name: NodeName,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) local: Arc<RotationParticipant>,
-    pub(crate) peers: Arc<PeerClient>,
-    pub(crate) events: EventSink,
 }
 
 impl KeyRotation {
@@ -46,7 +44,7 @@ impl KeyRotation {
             match &result {
                 Ok(message) => {
                     tracing::info!(target: LOG_TARGET, "gossip key rotated");
-                    self.events.tell(EventKind::ConfigReloaded, &self.name, message);
+                    self.node.events.tell(EventKind::ConfigReloaded, &self.node.name, message);
                 }
                 Err(error) => tracing::warn!(target: LOG_TARGET, error, "key rotation failed"),
             }
@@ -58,7 +56,7 @@ impl KeyRotation {
 
     async fn run(&self) -> Result<String, String> {
         let keys = &self.local.keys;
-        let (Some(cluster), Some(active)) = (&keys.cluster, keys.store.current()) else {
+        let (Some(cluster), Some(active)) = (&keys.node.cluster, keys.store.current()) else {
             return Err("this node has no `cluster.keys_file`, so it has no key to rotate".into());
         };
         let mut members = cluster.members().to_vec();
@@ -171,7 +169,8 @@ impl KeyRotation {
         };
         // An older version fails the handshake, but so can a busy node.
         if matches!(error, channel::Error::Handshake(_)) {
-            let responses = self.peers.call_peers(Some(&member.name), &PeerQuery::GossipKeys).await;
+            let responses =
+                self.node.peers.call_peers(Some(&member.name), &PeerQuery::GossipKeys).await;
             if responses.iter().any(is_unsupported) {
                 return Err("runs an older version without `keys rotate`; upgrade it".to_owned());
             }

@@ -61,7 +61,7 @@ pub(crate) struct RotationParticipant {
 
 impl RotationParticipant {
     pub(super) async fn handle(&self, request: Request) -> Response {
-        let cluster = self.keys.cluster.as_deref().ok_or("is not in a cluster")?;
+        let cluster = self.keys.node.cluster.as_deref().ok_or("is not in a cluster")?;
         if let Request::Replace { expected, keyring } = request {
             let keyring = Keyring::parse(&keyring).map_err(|_| "received invalid keys")?;
             let replaced = timeout(REPLACE_TIMEOUT, self.replace(cluster, expected, keyring)).await;

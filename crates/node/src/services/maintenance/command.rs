@@ -11,17 +11,18 @@ use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api_types::Status;
 use tidegate_admin::node_api::ChangeKind;
 use tidegate_admin::operations::MaintenanceRequest;
-use tidegate_base::common::events::{EventKind, EventSink};
+use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{NodeName, time};
-use tidegate_cluster::{Cluster, MemberView};
+use tidegate_cluster::MemberView;
 use tokio::time::timeout;
 
 use super::records::MaintenanceRecord;
 use super::state::Maintenance;
 use crate::lifecycle::upgrade::CommandGate;
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
+use crate::peers::peer_calls::PeerQuery;
 use crate::services::floating_ips::FloatingIpService;
 use crate::services::readiness::Readiness;
+use crate::state::NodeHandles;
 
 const LOG_TARGET: &str = "tidegate::node::maintenance";
 
@@ -33,11 +34,8 @@ const SWITCH_TIMEOUT: Duration = Duration::from_millis(1700);
 
 /// Runs the maintenance commands, and keeps the peers informed.
 pub(crate) struct MaintenanceControl {
-    pub(crate) name: NodeName,
-    pub(crate) cluster: Option<Arc<Cluster>>,
-    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) gate: Arc<CommandGate>,
-    pub(crate) events: EventSink,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) floating_ips: Arc<FloatingIpService>,
     pub(crate) readiness: Arc<Readiness>,
@@ -73,13 +71,13 @@ impl MaintenanceControl {
     ) -> Result<String, CommandError> {
         let MaintenanceRequest { enabled, force, .. } = request;
         let target = match &request.node {
-            Some(name) if *name != *self.name.0 => self.find_member(name)?,
-            _ => self.name.clone(),
+            Some(name) if *name != *self.node.name.0 => self.find_member(name)?,
+            _ => self.node.name.clone(),
         };
-        let result = if target == self.name {
+        let result = if target == self.node.name {
             self.switch(enabled, force).await
         } else {
-            self.peers.query_peer(&target, &PeerQuery::SetMaintenance { enabled, force }).await
+            self.node.peers.query_peer(&target, &PeerQuery::SetMaintenance { enabled, force }).await
         };
         let Switched { records, mut warnings } =
             result.map_err(|error| CommandError::Conflict(format!("{target} {error}")))?;
@@ -92,7 +90,7 @@ impl MaintenanceControl {
         } else {
             (EventKind::NodeStarted, format!("{target} is out of maintenance"))
         };
-        self.events.tell(kind, &target, &message);
+        self.node.events.tell(kind, &target, &message);
         if enabled {
             for address in self.floating_ips.wait_for_moves_from(&target.0).await {
                 warnings.push(format!("{target} keeps {address} until another node can take it"));
@@ -106,7 +104,8 @@ impl MaintenanceControl {
 
     /// Returns the full name of the running member that `text` identifies.
     fn find_member(&self, text: &str) -> Result<NodeName, CommandError> {
-        let members = self.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
+        let members =
+            self.node.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         let mut running =
             members.iter().filter(|member| member.state.is_active() && is_called(member, text));
         let text = text.escape_debug();
@@ -144,8 +143,8 @@ impl MaintenanceControl {
             }
         }
         maintenance.set(
-            &self.name,
-            self.cluster.as_deref().map(|cluster| cluster.address().0),
+            &self.node.name,
+            self.node.cluster.as_deref().map(|cluster| cluster.address().0),
             enabled,
         );
         tracing::info!(target: LOG_TARGET, enabled, "maintenance state changed");
@@ -154,7 +153,7 @@ impl MaintenanceControl {
 
         let mut warnings = Vec::new();
         if enabled && maintenance.file.dir().is_none() {
-            let name = &self.name;
+            let name = &self.node.name;
             warnings.push(format!(
                 "{name} has no `state_dir`, so maintenance will not survive a restart"
             ));
@@ -164,17 +163,17 @@ impl MaintenanceControl {
         } else if !is_flushed {
             warnings.push(format!(
                 "{} is still saving the maintenance state, so a restart may undo this command",
-                self.name
+                self.node.name
             ));
         }
         let mut records = maintenance.records();
-        records.retain(|record| record.node == *self.name.0);
+        records.retain(|record| record.node == *self.node.name.0);
         Ok(Switched { records, warnings })
     }
 
     /// Returns true as soon as one peer confirms that it stays ready.
     async fn find_ready_peer(&self) -> bool {
-        let Some(cluster) = &self.cluster else { return false };
+        let Some(cluster) = &self.node.cluster else { return false };
         let members = cluster.members();
         let mut queries = FuturesUnordered::new();
         for member in members.iter() {
@@ -191,11 +190,13 @@ impl MaintenanceControl {
     }
 
     async fn stays_ready(&self, peer: &NodeName) -> bool {
-        if let Ok(is_ready) = self.peers.query_peer::<bool>(peer, &PeerQuery::StaysReady).await {
+        if let Ok(is_ready) = self.node.peers.query_peer::<bool>(peer, &PeerQuery::StaysReady).await
+        {
             return is_ready;
         }
         // An older version does not know that query, and cannot be entering maintenance.
-        let status = self.peers.query_peer::<Status>(peer, &PeerQuery::View(View::Status)).await;
+        let status =
+            self.node.peers.query_peer::<Status>(peer, &PeerQuery::View(View::Status)).await;
         status.is_ok_and(|status| status.ready)
     }
 }

@@ -18,7 +18,7 @@ impl Service for Arc<MaintenanceControl> {
         {
             self.maintenance.restore(json::load(dir, &MAINTENANCE));
         }
-        if step == Startup::Complete && self.cluster.is_some() {
+        if step == Startup::Complete && self.node.cluster.is_some() {
             tasks.spawn("maintenance", keep_peers_informed(Arc::downgrade(self)));
         }
         done()

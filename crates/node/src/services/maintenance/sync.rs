@@ -25,7 +25,7 @@ pub(super) async fn keep_peers_informed(control: Weak<MaintenanceControl>) {
     loop {
         sleep(INTERVAL).await;
         let Some(control) = control.upgrade() else { return };
-        let Some(cluster) = &control.cluster else { return };
+        let Some(cluster) = &control.node.cluster else { return };
         let mut previously_informed = std::mem::take(&mut informed);
         let current = control.maintenance.records();
         if current != records {
@@ -61,7 +61,7 @@ impl MaintenanceControl {
         let mut is_delivered = true;
         for chunk in records.chunks(RECORDS_PER_QUERY) {
             for response in
-                self.peers.call_peers(to, &PeerQuery::MaintenanceRecords(chunk.to_vec())).await
+                self.node.peers.call_peers(to, &PeerQuery::MaintenanceRecords(chunk.to_vec())).await
             {
                 if !is_unsupported(&response) {
                     is_delivered &= response.result.is_ok();

@@ -14,13 +14,13 @@ use tidegate_admin::api_types::{MissingNode, NodeResponses};
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 use tidegate_cluster::cache::purges::{PurgeRange, Purges};
-use tidegate_cluster::{CallError, Cluster, MemberState, MemberView};
+use tidegate_cluster::{CallError, MemberState, MemberView};
 use tidegate_http::cache::{Caches, Purge};
 
 pub(crate) use self::store::PurgeStore;
 use super::{Hook, Service, Startup, done};
-use crate::peers::peer_calls::{PeerClient, PeerQuery};
-use crate::state::Tasks;
+use crate::peers::peer_calls::PeerQuery;
+use crate::state::{NodeHandles, Tasks};
 
 /// How long a node waits for a purge before it reports that it cannot confirm it. This is shorter
 /// than the timeout of a peer call.
@@ -28,8 +28,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(1800);
 
 /// Issues purges, and applies the cluster's purges to the local caches.
 pub(crate) struct PurgeService {
-    cluster: Option<Arc<Cluster>>,
-    peers: Arc<PeerClient>,
+    node: Arc<NodeHandles>,
     caches: Arc<Caches>,
     purges: Arc<Purges>,
     purge_store: Arc<PurgeStore>,
@@ -55,21 +54,20 @@ impl Service for Arc<PurgeService> {
 
 impl PurgeService {
     pub(crate) fn new(
-        cluster: Option<Arc<Cluster>>,
-        peers: Arc<PeerClient>,
+        node: Arc<NodeHandles>,
         caches: Arc<Caches>,
         purges: Arc<Purges>,
         purge_store: Arc<PurgeStore>,
     ) -> Self {
-        PurgeService { cluster, peers, caches, purges, purge_store }
+        PurgeService { node, caches, purges, purge_store }
     }
 
     /// Issues `purges`, and waits until every reachable node has applied them.
     pub(crate) async fn purge(&self, purges: Vec<Purge>) -> NodeResponses<PurgeResult> {
         let range = self.purges.issue(time::now(), purges);
         let local = self.confirm_purge(range).await;
-        let mut responses = self.peers.query_all(&PeerQuery::Purged(range), local).await;
-        if let Some(cluster) = &self.cluster {
+        let mut responses = self.node.peers.query_all(&PeerQuery::Purged(range), local).await;
+        if let Some(cluster) = &self.node.cluster {
             let members = cluster.members();
             explain_missing_nodes(&mut responses, &members);
             if members.iter().all(|member| member.is_local) {

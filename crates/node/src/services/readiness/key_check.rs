@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::key_evidence::{DATAGRAM_TTL, KeyEvidence, KeyStatus};
 use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
-use crate::state::{ActiveConfig, Tasks};
+use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_owner::StateOwner;
 
 const LOG_TARGET: &str = "tidegate::node::readiness";
@@ -33,8 +33,7 @@ const MAX_TESTED_PEERS: usize = 16;
 
 /// Collects the evidence. It does nothing on a node without gossip keys.
 pub(crate) struct KeyCheck {
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    node: Arc<NodeHandles>,
     channel: Option<Arc<Channel>>,
     resolver: Resolver,
     is_successor: bool,
@@ -45,26 +44,24 @@ pub(crate) struct KeyCheck {
 
 impl KeyCheck {
     pub(crate) fn new(
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         channel: Option<Arc<Channel>>,
         state_owner: Option<&StateOwner>,
         resolver: Resolver,
         is_successor: bool,
     ) -> Self {
-        let has_seeds = config.boot_plan.cluster.iter().any(|plan| !plan.peers.is_empty());
+        let has_seeds = node.config.boot_plan.cluster.iter().any(|plan| !plan.peers.is_empty());
         let has_saved_peers =
-            cluster.iter().any(|cluster| !cluster.initial_state().known_peers(&[]).is_empty());
+            node.cluster.iter().any(|cluster| !cluster.initial_state().known_peers(&[]).is_empty());
         // The first node to restart with a newly generated key file is ahead of its peers.
         let has_new_keys = state_owner.is_some_and(StateOwner::has_new_key_file);
         // The new process of an upgrade inherits the result.
         let needs_test =
             channel.is_some() && !is_successor && !has_new_keys && (has_seeds || has_saved_peers);
         let evidence = Mutex::new(KeyEvidence::new(needs_test));
-        let initial_keys = cluster.as_ref().and_then(|cluster| cluster.keyring());
+        let initial_keys = node.cluster.as_ref().and_then(|cluster| cluster.keyring());
         KeyCheck {
-            config,
-            cluster,
+            node,
             channel,
             resolver,
             is_successor,
@@ -76,13 +73,13 @@ impl KeyCheck {
 
     /// Why the node must neither be ready nor hold a floating IP.
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
-        let plan = self.config.plan();
+        let plan = self.node.config.plan();
         if plan.cluster.as_ref()?.ready_when_locked_out {
             return None;
         }
         let cause = match self.status(time::now()) {
             KeyStatus::Usable => return None,
-            _ if self.is_confirmed_by_peer(self.cluster.as_ref()?) => return None,
+            _ if self.is_confirmed_by_peer(self.node.cluster.as_ref()?) => return None,
             KeyStatus::Untested => return Some("starting: testing the gossip keys".to_owned()),
             KeyStatus::Rejected if self.awaits_rules() => {
                 "this node has no rules, and a peer rejects its gossip key or label"
@@ -97,13 +94,13 @@ impl KeyCheck {
     }
 
     fn status(&self, now: Instant) -> KeyStatus {
-        let has_rules = !self.config.plan().rules.is_empty();
+        let has_rules = !self.node.config.plan().rules.is_empty();
         self.evidence.lock().status(has_rules, now)
     }
 
     /// Whether the node has no rules, and expects them from the shared configuration.
     fn awaits_rules(&self) -> bool {
-        let plan = self.config.plan();
+        let plan = self.node.config.plan();
         plan.rules.is_empty() && plan.cluster.as_ref().is_some_and(|cluster| cluster.shared_config)
     }
 
@@ -133,13 +130,14 @@ impl KeyCheck {
     /// Updates the evidence from gossip, and returns the peers to test now. Returns `None` when the
     /// check has ended.
     async fn poll(&self, channel: &Channel) -> Option<Vec<SocketAddr>> {
-        let (cluster, plan) = (self.cluster.as_ref()?, self.config.boot_plan.cluster.as_ref()?);
+        let (cluster, plan) =
+            (self.node.cluster.as_ref()?, self.node.config.boot_plan.cluster.as_ref()?);
         let now = time::now();
         let is_confirmed = self.is_confirmed_by_peer(cluster);
         if self.status(now) == KeyStatus::Untested && !is_confirmed {
             return Some(self.known_peers(cluster, plan).await);
         }
-        let has_rules = !self.config.plan().rules.is_empty();
+        let has_rules = !self.node.config.plan().rules.is_empty();
         let mut evidence = self.evidence.lock();
         // The members of an existing cluster would have contacted this node by now.
         let is_new_cluster =

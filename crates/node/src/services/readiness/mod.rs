@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use tidegate_admin::overview::summary::DRAINING_REASON;
-use tidegate_cluster::Cluster;
 use tidegate_discovery::Watches;
 
 pub(crate) use self::key_check::KeyCheck;
@@ -17,14 +16,12 @@ use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
 use crate::change::shared_config::SharedConfig;
 use crate::overrides::choices::active_standby_pools;
-use crate::state::{ActiveConfig, Phase};
+use crate::state::NodeHandles;
 use crate::storage::state_owner::StateOwner;
 
 /// Combines the conditions behind `/readyz`.
 pub(crate) struct Readiness {
-    pub(crate) phase: Arc<Phase>,
-    pub(crate) config: Arc<ActiveConfig>,
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) node: Arc<NodeHandles>,
     pub(crate) state_owner: Option<Arc<StateOwner>>,
     pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) maintenance: Arc<Maintenance>,
@@ -41,19 +38,19 @@ impl Readiness {
     /// Returns every reason why this node should not get new traffic.
     pub(crate) fn check_ready(&self) -> Result<(), Vec<String>> {
         let mut reasons = Vec::new();
-        if self.phase.is_draining() {
+        if self.node.phase.is_draining() {
             reasons.push(DRAINING_REASON.to_owned());
         }
         if self.maintenance.is_enabled() {
             reasons.push("in maintenance until `tidegate maintenance off`".to_owned());
         }
-        if !self.phase.is_serving() {
+        if !self.node.phase.is_serving() {
             reasons.push(
                 "starting: initial health checks are pending and listeners are not open".to_owned(),
             );
         }
-        if let Some(cluster) = &self.cluster
-            && self.phase.is_waiting_for_peers(Some(cluster))
+        if let Some(cluster) = &self.node.cluster
+            && self.node.phase.is_waiting_for_peers(Some(cluster))
         {
             reasons.push("no cluster peer has responded yet".to_owned());
         }
@@ -66,22 +63,22 @@ impl Readiness {
         reasons.extend(self.active_backend_error.lock().clone());
         reasons.extend(self.key_check.not_ready_reason());
         reasons.extend(self.discovery.not_ready_reason());
-        reasons.extend(self.credentials.not_ready_reason(&self.config.plan()));
+        reasons.extend(self.credentials.not_ready_reason(&self.node.config.plan()));
         let shared = self.shared_config.as_deref();
-        reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.config.plan())));
+        reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.node.config.plan())));
         reasons.extend(self.state_owner.as_deref().and_then(StateOwner::not_ready_reason));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 
     /// Whether most backends are down only from this node.
     pub(crate) fn is_impaired(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.is_impaired())
+        self.node.cluster.as_ref().is_some_and(|cluster| cluster.is_impaired())
     }
 
     /// Whether unreachable backends may cost this node its readiness and its floating IPs. A node
     /// with an `active_standby` pool yields only if no working pool is lost by that.
     pub(crate) fn may_yield(&self) -> bool {
-        let snapshot = self.config.snapshot();
+        let snapshot = self.node.config.snapshot();
         active_standby_pools(&snapshot).next().is_none()
             || self.has_replacement.load(Relaxed)
             || !snapshot.pools().any(|pool| pool.has_available_backend())
@@ -95,24 +92,21 @@ mod tests {
 
     #[tokio::test]
     async fn node_is_ready_only_between_startup_and_shutdown() {
-        let phase = fixtures::phase();
-        let config = fixtures::config("");
+        let node = fixtures::node("local");
+        let NodeHandles { phase, config, .. } = &*node;
         let maintenance = Arc::new(Maintenance::new(&config.plan(), &"local".into()));
         let watches = Arc::new(Watches::new(&config.plan(), fixtures::resolver(), || {}));
         let credentials =
             CredentialStore::open(&config.plan(), &Arc::default(), Arc::default(), false).unwrap();
         let readiness = Readiness {
-            phase: phase.clone(),
+            node: node.clone(),
             key_check: Arc::new(KeyCheck::new(
-                config.clone(),
-                None,
+                node.clone(),
                 None,
                 None,
                 fixtures::resolver(),
                 false,
             )),
-            config,
-            cluster: None,
             state_owner: None,
             shared_config: None,
             maintenance,

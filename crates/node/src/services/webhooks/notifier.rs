@@ -18,8 +18,8 @@ use super::delivery::{probe, send};
 use super::message::{EventType, Message, message_id};
 use super::observation::Observation;
 use super::store::{Channels, POLICY};
-use crate::peers::peer_calls::{PeerClient, PeerQuery, is_unsupported, parse_envelope};
-use crate::state::{ActiveConfig, Phase};
+use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::state::NodeHandles;
 use crate::storage::state_file::StateFile;
 
 const LOG_TARGET: &str = "tidegate::node::webhooks";
@@ -28,10 +28,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the notifications of `notify:`.
 pub(crate) struct Notifier {
+    node: Arc<NodeHandles>,
     name: String,
-    phase: Arc<Phase>,
-    config: Arc<ActiveConfig>,
-    peers: Arc<PeerClient>,
     resolver: Resolver,
     pub(super) file: Arc<StateFile<Channels>>,
     pub(super) delivered: AtomicU64,
@@ -85,20 +83,12 @@ pub(crate) async fn report_problems<F: Future<Output = Option<Overview>>>(
 }
 
 impl Notifier {
-    pub(crate) fn new(
-        name: NodeName,
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        peers: Arc<PeerClient>,
-        resolver: Resolver,
-    ) -> Self {
+    pub(crate) fn new(node: Arc<NodeHandles>, name: NodeName, resolver: Resolver) -> Self {
         let file =
-            StateFile::new(config.plan().acme.state_dir.clone(), POLICY, Channels::default());
+            StateFile::new(node.config.plan().acme.state_dir.clone(), POLICY, Channels::default());
         Notifier {
+            node,
             name: name.to_string(),
-            phase,
-            config,
-            peers,
             resolver,
             file,
             delivered: AtomicU64::new(0),
@@ -109,11 +99,13 @@ impl Notifier {
 
     /// Responds to a peer whose ledger of the webhook `id` has `checksum`.
     pub(crate) fn report(&self, id: &str, checksum: &str) -> ChannelReport {
-        let is_configured = self.config.plan().webhooks().any(|webhook| webhook.id() == id);
+        let is_configured = self.node.config.plan().webhooks().any(|webhook| webhook.id() == id);
         let channels = self.file.source().lock();
         let ledger = channels.get(id).map(|channel| &channel.ledger);
         ChannelReport {
-            can_send: is_configured && self.phase.is_serving() && !self.phase.is_draining(),
+            can_send: is_configured
+                && self.node.phase.is_serving()
+                && !self.node.phase.is_draining(),
             ledger: ledger.filter(|ledger| ledger.checksum() != checksum).cloned(),
         }
     }
@@ -148,11 +140,11 @@ impl Notifier {
     /// The configured webhooks. If the node's file repeats a shared URL, the shared settings apply.
     pub(super) fn webhooks(&self) -> Vec<Webhook> {
         let mut webhooks: Vec<Webhook> = Vec::new();
-        for (index, plan) in self.config.plan().webhooks().enumerate() {
+        for (index, plan) in self.node.config.plan().webhooks().enumerate() {
             let id = plan.id();
             if webhooks.iter().all(|webhook| webhook.id != id) {
                 let mut plan = plan.clone();
-                if let Some(cluster) = &self.config.boot_plan.cluster {
+                if let Some(cluster) = &self.node.config.boot_plan.cluster {
                     plan.cluster_name.get_or_insert_with(|| cluster.label.clone());
                 }
                 webhooks.push(Webhook { id, label: format!("notify[{index}]"), plan });
@@ -162,12 +154,14 @@ impl Notifier {
     }
 
     fn is_active(&self) -> bool {
-        !self.phase.is_draining() && !self.phase.is_superseded() && !self.phase.is_taking_over()
+        !self.node.phase.is_draining()
+            && !self.node.phase.is_superseded()
+            && !self.node.phase.is_taking_over()
     }
 
     fn remove_obsolete_channels(&self, webhooks: &[Webhook]) {
         // A node without rules is still waiting for the shared webhooks.
-        if self.config.plan().rules.is_empty() {
+        if self.node.config.plan().rules.is_empty() {
             return;
         }
         let mut channels = self.file.source().lock();
@@ -224,7 +218,7 @@ impl Notifier {
 
     async fn query_peers(&self, to: Option<&NodeName>, query: &PeerQuery) -> PeerReports {
         let mut reports = PeerReports::new();
-        for response in self.peers.call_peers(to, query).await {
+        for response in self.node.peers.call_peers(to, query).await {
             if !is_unsupported(&response) {
                 let report = response.result.ok().and_then(|body| parse_envelope(&body).ok());
                 reports.push((response.node.to_string(), report));

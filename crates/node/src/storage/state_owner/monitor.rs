@@ -15,7 +15,7 @@ use super::evidence::{Doubt, Evidence, Outcome};
 use super::{RESOLVE_TIMEOUT, StateOwner, query};
 use crate::change::shared_config::SharedConfig;
 use crate::services::{Hook, Service, Startup, done};
-use crate::state::{ActiveConfig, Phase, Tasks};
+use crate::state::{NodeHandles, Tasks};
 
 const LOG_TARGET: &str = "tidegate::node::state_owner::monitor";
 
@@ -29,9 +29,7 @@ const MIN_UPTIME: Duration = Duration::from_secs(5);
 
 /// Checks that peers have the state of the same cluster. It does nothing on a standalone node.
 pub(crate) struct OwnerService {
-    phase: Arc<Phase>,
-    config: Arc<ActiveConfig>,
-    cluster: Option<Arc<Cluster>>,
+    node: Arc<NodeHandles>,
     resolver: Resolver,
     state_owner: Option<Arc<StateOwner>>,
     shared_config: Option<Arc<SharedConfig>>,
@@ -47,14 +45,12 @@ struct Monitor<'a> {
 
 impl OwnerService {
     pub(crate) fn new(
-        phase: Arc<Phase>,
-        config: Arc<ActiveConfig>,
-        cluster: Option<Arc<Cluster>>,
+        node: Arc<NodeHandles>,
         resolver: Resolver,
         state_owner: Option<Arc<StateOwner>>,
         shared_config: Option<Arc<SharedConfig>>,
     ) -> Self {
-        OwnerService { phase, config, cluster, resolver, state_owner, shared_config }
+        OwnerService { node, resolver, state_owner, shared_config }
     }
 
     /// Starts responding to queries and checking unknown nodes, which a join may depend on.
@@ -96,7 +92,8 @@ async fn maintain(service: Weak<OwnerService>) {
         let Some(monitor) = Monitor::of(&service) else { return };
         monitor.update_record().await;
         // After an upgrade, the directory belongs to the new process.
-        let dir = if service.phase.is_superseded() { None } else { monitor.plan.state_dir.clone() };
+        let dir =
+            if service.node.phase.is_superseded() { None } else { monitor.plan.state_dir.clone() };
         let record = monitor.owner.record();
         drop(service);
         if let Some(dir) = dir {
@@ -129,8 +126,13 @@ async fn check_peers(service: Weak<OwnerService>, quarantine: Arc<Quarantine>) {
 
 impl<'a> Monitor<'a> {
     fn of(service: &'a OwnerService) -> Option<Monitor<'a>> {
-        let (owner, cluster) = (service.state_owner.as_deref()?, service.cluster.as_deref()?);
-        Some(Monitor { service, owner, cluster, plan: service.config.boot_plan.cluster.as_ref()? })
+        let (owner, cluster) = (service.state_owner.as_deref()?, service.node.cluster.as_deref()?);
+        Some(Monitor {
+            service,
+            owner,
+            cluster,
+            plan: service.node.config.boot_plan.cluster.as_ref()?,
+        })
     }
 
     fn doubt(self) -> Option<Doubt> {
@@ -153,7 +155,7 @@ impl<'a> Monitor<'a> {
             address: Some(self.cluster.address().0),
             awaits_seed: has_seeds && (record.nodes.len() <= 1 || self.has_absent_seed()),
             revisions: revisions.unwrap_or_default(),
-            has_rules: !self.service.config.plan().rules.is_empty(),
+            has_rules: !self.service.node.config.plan().rules.is_empty(),
             ..record.evidence(time::unix_ms())
         };
         if let Some(source) = self.owner.source.lock().as_ref() {
@@ -169,7 +171,7 @@ impl<'a> Monitor<'a> {
             return;
         }
         self.owner.record.lock().is_foreign = false;
-        let is_early = time::now() < self.service.phase.started + MIN_UPTIME;
+        let is_early = time::now() < self.service.node.phase.started + MIN_UPTIME;
         if self.has_absent_seed() || is_early || self.owner.conflict().is_some() {
             return;
         }
