@@ -43,6 +43,6 @@ export const fileColumns = [
   { name: "Name", title: "The subject or issuer. Hover over a name to see its file", cell: text((c) => c.name, (c) => c.file) },
   { name: "Type", title: "Certificate, CA, revocation list or OCSP response", cell: text((c) => (c.kind === "authority" ? "CA" : c.kind.replaceAll("_", " "))) },
   { name: "Expires in", number: true, title: "Remaining validity", cell: text(remaining, (c) => c.expires) },
-  { name: "Nodes", title: "The nodes that use the file", cell: text((c) => c.nodes.join(", ")) },
+  { name: "Nodes", title: "The nodes that use the file", cell: text((c) => (c.nodes.length > 3 ? `${c.nodes.length} nodes` : c.nodes.join(", ")), (c) => c.nodes.join(", ")) },
   { name: "Problem", wide: true, title: "A warning about the file, if there is one", cell: text((c) => c.trouble ?? "") },
 ];

@@ -98,8 +98,8 @@ pub fn render_kill_result(view: &NodeResponses<KillResult>) -> String {
     };
     // Name the nodes, so that a partial result is not mistaken for a complete one.
     if !view.missing.is_empty() && !view.nodes.is_empty() {
-        let nodes: Vec<&str> = view.nodes.iter().map(|node| &*node.node).collect();
-        text += &truncate(&format!(" on {}", nodes.join(", ")), usize::MAX);
+        let nodes = Vec::from_iter(view.nodes.iter().map(|node| node.node.clone()));
+        text += &truncate(&format!(" on {}", humanize::list(&nodes)), usize::MAX);
     }
     text.push('\n');
     let uninspected = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));

@@ -97,7 +97,7 @@ fn format_nodes(client: &LimitedClient) -> String {
         0 => (*node).clone(),
         rejections => format!("{node} {}", humanize::count(**rejections)),
     };
-    nodes.iter().map(name).collect::<Vec<_>>().join(", ")
+    humanize::list(&Vec::from_iter(nodes.iter().map(name)))
 }
 
 #[cfg(test)]

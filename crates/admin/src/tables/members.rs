@@ -25,7 +25,10 @@ pub fn render_members(view: &Members, width: Width) -> String {
         header.push("KEYS");
     }
     let mut table = Table::new(&header);
-    for member in &view.members {
+    let mut members = Vec::from_iter(&view.members);
+    members
+        .sort_by(|a, b| b.own.cmp(&a.own).then_with(|| humanize::natural_order(&a.name, &b.name)));
+    for member in members {
         let differs = member.drifts_from(local_digest);
         let config = short_digest(&member.config_digest);
         let mut row = vec![
@@ -124,6 +127,17 @@ mod tests {
             .map(|line| line.rsplit("  ").next().unwrap_or_default().to_owned())
             .collect();
         assert_eq!(last_column, ["KEYS", "2 1", "1", "none"]);
+    }
+
+    #[test]
+    fn local_node_is_followed_by_its_peers_in_natural_order() {
+        let member =
+            |name: &str| Member { name: name.into(), own: name == "n5", ..Member::default() };
+        let view =
+            Members { members: ["n10", "n5", "n2"].map(member).into(), ..Members::default() };
+        let text = render_members(&view, None);
+        let names = text.split_whitespace().filter(|word| word.starts_with('n'));
+        assert_eq!(Vec::from_iter(names), ["n5", "n2", "n10"]);
     }
 
     #[test]

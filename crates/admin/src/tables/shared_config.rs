@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::layout::{Table, Width, short_digest, truncate};
 use crate::api::shared_config::{ApplyOutcome, ApplyReport, ConfigHistory, Difference, NodeResult};
+use crate::humanize;
 
 /// Maximum number of differences to list. The JSON output has all of them.
 const MAX_DIFFERENCES: usize = 100;
@@ -75,7 +76,7 @@ pub fn render_config_history(history: &ConfigHistory, width: Width) -> String {
         if table.rows.is_empty() { "no revisions\n".to_owned() } else { table.render(width) };
     let voters = match &history.status.voters[..] {
         [] => String::new(),
-        names => truncate(&format!("voting members: {}", names.join(", ")), usize::MAX) + "\n",
+        names => truncate(&format!("voting members: {}", humanize::list(names)), usize::MAX) + "\n",
     };
     format!("{table}running rules: {}\n{voters}", history.status)
 }

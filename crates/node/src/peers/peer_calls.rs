@@ -15,6 +15,7 @@ use tidegate_admin::View;
 use tidegate_admin::api::connections::ConnectionOperation;
 use tidegate_admin::api::explain_query::ExplainQuery;
 use tidegate_admin::api_types::{MissingNode, NodeResponse, NodeResponses};
+use tidegate_admin::humanize::natural_order;
 use tidegate_base::common::{KeyHash, LimitId, NodeName};
 use tidegate_cluster::cache::purges::PurgeRange;
 use tidegate_cluster::limits::sync::UsageCursor;
@@ -178,7 +179,8 @@ impl PeerClient {
         local: Result<impl Serialize, String>,
     ) -> NodeResponses<T> {
         let mut responses = self.only_local(local);
-        let peers = self.call_peers(None, query).await;
+        let mut peers = self.call_peers(None, query).await;
+        peers.sort_by(|a, b| natural_order(&a.node.0, &b.node.0));
         for PeerResponse { node, result: response } in peers {
             let response = response
                 .map_err(|error| error.to_string())

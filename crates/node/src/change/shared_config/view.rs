@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tidegate_admin::api::shared_config::{
     ConfigHistory, RevisionInfo, RulesSource, SharedConfigStatus,
 };
+use tidegate_admin::humanize::natural_order;
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 use tidegate_cluster::replication::{History, Revision};
@@ -18,7 +19,7 @@ impl SharedConfig {
         let acceptor = self.acceptor.current();
         let voters = acceptor.decision.iter().flat_map(|decision| &decision.voters);
         let mut voters: Vec<_> = voters.map(|voter| voter.name.clone()).collect();
-        voters.sort();
+        voters.sort_by(|a, b| natural_order(a, b));
         let replica = self.replica.lock();
         let pending = replica.pending().map(|(revision, _)| revision);
         SharedConfigStatus {

@@ -80,10 +80,10 @@ impl Recorder {
             Some(NodeVerdict { node: member.name.to_string(), result, message, warnings })
         });
         let mut nodes: Vec<_> = verdicts.collect();
-        nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        nodes.sort_by(|a, b| humanize::natural_order(&a.node, &b.node));
         let activated = members.iter().filter(|m| coordinator.activated().contains(&m.node_id));
         let mut activated: Vec<_> = activated.map(|member| member.name.to_string()).collect();
-        activated.sort();
+        activated.sort_by(|a, b| humanize::natural_order(a, b));
         // A node that dropped out may not have executed the request to activate.
         let has_dropped_out = |name: &String| {
             members.iter().filter(|member| *name == member.name.to_string()).any(|member| {
