@@ -1,17 +1,19 @@
 //! The dependencies with which unit tests construct a service without a node.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use tidegate_base::common::drain::DrainSignal;
 use tidegate_base::common::events::EventSink;
-use tidegate_base::common::{Actor, BootId, NodeId, drain_signal, time};
+use tidegate_base::common::{Actor, BootId, GossipAddr, NodeId, drain_signal, time};
 use tidegate_cluster::overrides::Overrides;
+use tidegate_cluster::{MemberState, MemberView};
 use tidegate_net::Resolver;
 use tidegate_proxy::Workers;
 
 use crate::peers::peer_calls::PeerClient;
-use crate::state::{ActiveConfig, NodeHandles, Phase};
+use crate::state::{ActiveConfig, NodeHandles, Phase, Ticks};
 
 /// A configuration whose rule `web` has two backends and the additional `keys`. Nothing is bound.
 pub(crate) fn config(keys: &str) -> Arc<ActiveConfig> {
@@ -35,9 +37,29 @@ pub(crate) fn node(name: &str) -> Arc<NodeHandles> {
         phase: phase(),
         config: config(""),
         events: EventSink::default(),
+        ticks: Ticks::new(time::now()),
+        state_changes: Default::default(),
         peers: PeerClient::new(name.into(), None),
         cluster: None,
     })
+}
+
+/// A running peer with the ID `number` and the name `n{number}`.
+pub(crate) fn member(number: u8) -> MemberView {
+    let address = SocketAddr::from(([10, 0, 0, number], 9090));
+    MemberView {
+        name: format!("n{number}").as_str().into(),
+        address: GossipAddr(address),
+        sync_address: address,
+        state: MemberState::Alive,
+        is_local: false,
+        config_digest: String::new(),
+        node_id: NodeId(number.into()),
+        boot_id: BootId::new(0),
+        version: String::new(),
+        keys: Vec::new(),
+        since: time::now(),
+    }
 }
 
 pub(crate) fn overrides() -> Arc<Overrides> {

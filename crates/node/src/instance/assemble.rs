@@ -33,7 +33,7 @@ use crate::peers::peer_channels;
 use crate::services::cache::{self, PeerListener};
 use crate::services::gossip_keys::KeyStore;
 use crate::services::memory::{MemoryMonitor, MemorySource};
-use crate::state::{ActiveConfig, NodeHandles, Phase};
+use crate::state::{ActiveConfig, NodeHandles, Phase, Ticks};
 use crate::storage::state_owner::{Predecessor, StateOwner};
 
 /// The sockets and channels that no task reads yet.
@@ -120,6 +120,8 @@ pub(super) async fn assemble(
         node: Arc::new(NodeHandles {
             peers: PeerClient::new(name.clone(), cluster.clone()),
             events: rule_deps.events.clone(),
+            ticks: Ticks::new(phase.started),
+            state_changes: Default::default(),
             name,
             phase,
             config,

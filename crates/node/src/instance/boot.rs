@@ -145,7 +145,8 @@ impl Node {
         tasks.spawn("traffic", record_traffic(Arc::downgrade(&self.admin.overview)));
         let overview = Arc::downgrade(&self.admin.overview);
         let observe = move || itemized_overview(overview.clone());
-        tasks.spawn("webhooks", report_problems(Arc::downgrade(&self.features.notifier), observe));
+        let notifier = Arc::downgrade(&self.features.notifier);
+        tasks.spawn("webhooks", report_problems(notifier, self.core.node.ticks, observe));
         self.log_started();
         Ok(())
     }

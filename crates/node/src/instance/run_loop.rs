@@ -17,6 +17,7 @@ use crate::lifecycle::requests::UpgradeRequest;
 use crate::lifecycle::service_manager;
 use crate::lifecycle::signals::{ReloadSignals, StopSignals};
 use crate::lifecycle::upgrade::Takeover;
+use crate::state::Ticks;
 
 const LOG_TARGET: &str = "tidegate::node::run";
 
@@ -52,7 +53,7 @@ impl Node {
         let (mut reload_signals, rotation_signals) = signals;
         let Lifecycle { requests, reporter, last_good, .. } = &self.lifecycle;
         let Upgrades { successor, upgrader, .. } = &self.upgrades;
-        let preflight = &self.features.preflight;
+        let (preflight, ticks) = (&self.features.preflight, self.core.node.ticks);
         if let Some(takeover) = takeover {
             successor.report_upgrade(&takeover);
         }
@@ -77,11 +78,11 @@ impl Node {
             let event = tokio::select! {
                 name = reload_signals.recv() => RunEvent::Reload(name),
                 () = requests.reload_requested() => RunEvent::Reload("`tidegate reload`"),
-                () = wait_for_change(&mut config.watcher) => RunEvent::Reload("the file changed"),
+                () = wait_for_change(&mut config.watcher, ticks) => RunEvent::Reload("the file changed"),
                 () = preflight.awaited_services_ready() => {
                     RunEvent::Reload("a service has instances now")
                 }
-                changed = files.changed() => self.event_for(&changed),
+                changed = files.changed_with(|interval| ticks.sleep(interval)) => self.event_for(&changed),
                 name = stop_signals.recv() => RunEvent::Stop(name),
                 () = self.leave_requested() => RunEvent::Stop("`tidegate leave`"),
                 request = requests.upgrade_requested() => RunEvent::Upgrade(request),
@@ -172,9 +173,9 @@ impl Node {
 }
 
 /// Waits for the watched file to change, or forever if there is no watcher.
-async fn wait_for_change(watcher: &mut Option<FileWatcher>) {
+async fn wait_for_change(watcher: &mut Option<FileWatcher>, ticks: Ticks) {
     match watcher {
-        Some(watcher) => _ = watcher.changed().await,
+        Some(watcher) => _ = watcher.changed_with(|interval| ticks.sleep(interval)).await,
         None => std::future::pending().await,
     }
 }

@@ -1,4 +1,6 @@
 //! Requests and TLS channels between nodes.
 
+pub(crate) mod exchange;
+pub(crate) mod fanout;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_channels;

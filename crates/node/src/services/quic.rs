@@ -12,7 +12,7 @@ use tidegate_proxy::{QuicRouter, ResetPolicy};
 
 use super::{Hook, Service, Startup, done};
 use crate::listeners::quic_addresses;
-use crate::state::{NodeHandles, Tasks};
+use crate::state::{NodeHandles, Tasks, Ticks};
 use crate::storage::registry::{Item, QUIC_SECRET};
 use crate::storage::state_file::{self, SaveOutcome, SavePolicy, StateFile, StateSource};
 
@@ -40,9 +40,9 @@ pub(crate) struct QuicResets {
 struct StoredSecret(OnceLock<Option<TicketSecret>>);
 
 /// Keeps the reset policy up to date, and releases the inboxes of old processes.
-async fn maintain_quic(resets: Weak<QuicResets>) {
+async fn maintain_quic(resets: Weak<QuicResets>, ticks: Ticks) {
     loop {
-        tokio::time::sleep(UPDATE_INTERVAL).await;
+        ticks.sleep(UPDATE_INTERVAL).await;
         let Some(resets) = resets.upgrade() else { return };
         resets.quic_router.prune();
         resets.update_reset_policy();
@@ -114,7 +114,7 @@ impl QuicResets {
 impl Service for Arc<QuicResets> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Complete {
-            tasks.spawn("QUIC", maintain_quic(Arc::downgrade(self)));
+            tasks.spawn("QUIC", maintain_quic(Arc::downgrade(self), self.node.ticks));
         }
         done()
     }

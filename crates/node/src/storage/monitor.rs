@@ -11,21 +11,26 @@ use std::{fs, thread};
 
 use parking_lot::Mutex;
 use tidegate_admin::api_types::ProblemKind;
+use tidegate_base::common::time;
 
-use super::registry::{Damage, Entry, ITEMS, classify};
+use super::changes::{ChangeCursor, SCAN_INTERVAL, StateChanges};
+use super::registry::{Damage, Entry, ITEMS, ROTATED_KEYS, classify};
 use super::state_file::StateFile;
 use crate::admin::problems::ProblemCause;
 use crate::services::{Hook, Service, Startup, done};
-use crate::state::{Phase, Tasks};
+use crate::state::{NodeHandles, Phase, Tasks, Ticks};
 
 const LOG_TARGET: &str = "tidegate::node::state_file";
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a scan precedes the tick at which the stores read its result.
+const SCAN_LEAD: Duration = Duration::from_millis(100);
 const RUNBOOK_HEADING: &str = "Damaged-state";
 
 /// Checks `state_dir` periodically.
 pub(crate) struct StateMonitor {
     phase: Arc<Phase>,
+    ticks: Ticks,
+    changes: Arc<StateChanges>,
     dir: PathBuf,
     files: Vec<Arc<StateFile>>,
     /// The latest damaged file of each item, by the name of the item.
@@ -33,10 +38,17 @@ pub(crate) struct StateMonitor {
 }
 
 impl StateMonitor {
-    pub(crate) fn new(phase: Arc<Phase>, dir: &Path, files: Vec<Arc<StateFile>>) -> Self {
+    pub(crate) fn new(node: &NodeHandles, dir: &Path, files: Vec<Arc<StateFile>>) -> Self {
         // The reported paths must be usable from any working directory.
         let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        StateMonitor { phase, dir, files, damaged: Mutex::default() }
+        StateMonitor {
+            phase: node.phase.clone(),
+            ticks: node.ticks,
+            changes: node.state_changes.clone(),
+            dir,
+            files,
+            damaged: Mutex::default(),
+        }
     }
 
     fn find_damaged_files(&self) {
@@ -60,9 +72,9 @@ impl Service for Arc<StateMonitor> {
             self.find_damaged_files();
         }
         if step == Startup::Complete {
-            let monitor = Arc::downgrade(self);
+            let (monitor, ticks) = (Arc::downgrade(self), self.ticks);
             let builder = thread::Builder::new().name("state monitor".to_owned());
-            if let Err(error) = builder.spawn(move || run(&monitor)) {
+            if let Err(error) = builder.spawn(move || run(&monitor, ticks)) {
                 tracing::error!(target: LOG_TARGET, %error, "cannot monitor `state_dir`");
             }
         }
@@ -83,15 +95,25 @@ impl Service for Arc<StateMonitor> {
 }
 
 /// Runs on a separate thread, so that a stuck disk blocks nothing else.
-fn run(monitor: &Weak<StateMonitor>) {
+fn run(monitor: &Weak<StateMonitor>, ticks: Ticks) {
+    let mut rotated_keys = ChangeCursor::default();
     loop {
-        thread::sleep(CHECK_INTERVAL);
+        let now = time::now() + SCAN_LEAD;
+        thread::sleep(ticks.next_multiple(now, SCAN_INTERVAL) - now);
         let Some(monitor) = monitor.upgrade() else { return };
         // The next process may start, and write its own files, before this one exits.
         if monitor.phase.is_draining() {
-            return;
+            return monitor.changes.clear();
         }
-        monitor.files.iter().for_each(|file| file.repair_if_lost());
+        monitor.changes.scan(&monitor.dir, time::now() - monitor.phase.started);
+        let have_keys_changed = rotated_keys.take_change(&monitor.changes, &[ROTATED_KEYS]);
+        for file in &monitor.files {
+            // The source of the keys decides itself whether its file needs a repair.
+            if have_keys_changed && file.source().items().contains(&ROTATED_KEYS) {
+                file.mark_changed();
+            }
+            file.repair_if_lost();
+        }
         monitor.find_damaged_files();
     }
 }

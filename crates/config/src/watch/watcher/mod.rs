@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tokio::time::Sleep;
+
 use super::fingerprints::{FileFingerprints, Fingerprint, fingerprint};
 
 /// The polling interval.
@@ -111,11 +113,17 @@ impl FileWatcher {
     ///
     /// Cancel safe. Requires a tokio runtime with the time driver.
     pub async fn changed(&mut self) -> Vec<PathBuf> {
+        self.changed_with(tokio::time::sleep).await
+    }
+
+    /// Like [`FileWatcher::changed`], but waits between polls with `sleep`. This lets the caller
+    /// combine the wakeups with those of other tasks.
+    pub async fn changed_with(&mut self, sleep: impl Fn(Duration) -> Sleep) -> Vec<PathBuf> {
         if self.files.is_empty() {
             return std::future::pending().await;
         }
         loop {
-            tokio::time::sleep(self.poll_interval).await;
+            sleep(self.poll_interval).await;
             let changed = self.poll(fingerprint);
             if !changed.is_empty() {
                 return changed;

@@ -67,8 +67,9 @@ async fn follow_peers(moves: Weak<MovedPools>) {
                 }
             }
         }
+        let ticks = moves.node.ticks;
         drop(moves);
-        sleep(delay).await;
+        ticks.sleep(delay).await;
     }
 }
 
@@ -81,6 +82,7 @@ async fn save_layouts(moves: Weak<MovedPools>) {
         }
         let (store, plan) = (moves.layout_store.clone(), moves.node.config.plan());
         let has_overrides = moves.pool_overrides.has_backend_overrides();
+        let ticks = moves.node.ticks;
         drop(moves);
         if last_digest.as_ref() != Some(&plan.digest) && !plan.rules.is_empty() {
             last_digest = Some(plan.digest.clone());
@@ -91,7 +93,7 @@ async fn save_layouts(moves: Weak<MovedPools>) {
         } else {
             drop(plan);
         }
-        sleep(CHECK_INTERVAL).await;
+        ticks.sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -292,7 +294,11 @@ impl MovedPools {
     }
 
     fn has_differing_peer(&self) -> bool {
-        self.peer_digests().iter().any(|digest| *digest != self.node.config.plan().digest)
+        let Some(cluster) = &self.node.cluster else { return false };
+        let (members, plan) = (cluster.members(), self.node.config.plan());
+        let mut peers =
+            members.iter().filter(|member| !member.is_local && member.state.is_active());
+        peers.any(|peer| peer.config_digest != plan.digest)
     }
 
     /// The configuration digests of the active peers.

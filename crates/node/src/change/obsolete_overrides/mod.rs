@@ -47,8 +47,9 @@ async fn maintain_overrides(service: Weak<ObsoleteOverrides>) {
         }
         logged = edited;
         service.end_obsolete_overrides().await;
+        let ticks = service.node.ticks;
         drop(service);
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        ticks.sleep(CHECK_INTERVAL).await;
     }
 }
 

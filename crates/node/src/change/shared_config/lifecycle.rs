@@ -11,6 +11,7 @@ use super::state::SharedConfig;
 use super::{sync, voters};
 use crate::admin::problems::ProblemCause;
 use crate::lifecycle::upgrade::{CHANGE_IN_PROGRESS, Prepared};
+use crate::peers::exchange;
 use crate::services::{Drain, Hook, LoadedState, Service, Startup, Upgrade, UpgradeCheck, done};
 use crate::state::{ActiveConfig, Tasks};
 
@@ -37,6 +38,7 @@ impl Service for Arc<SharedConfigService> {
             && step == Startup::Serving
         {
             tasks.spawn("shared configuration", sync::run(Arc::downgrade(replicator)));
+            exchange::spawn(tasks, &replicator.node, replicator);
             tasks.spawn("voters", voters::run(Arc::downgrade(replicator)));
         }
         done()

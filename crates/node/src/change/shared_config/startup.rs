@@ -18,6 +18,8 @@ const LOG_TARGET: &str = "tidegate::node::shared_config::startup";
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between attempts during that time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+/// The interval doubles up to this limit while the peers are unconfirmed too.
+const MAX_RETRY_INTERVAL: Duration = Duration::from_millis(400);
 
 impl Replicator {
     /// Returns a plan without rules. The node stays unready, and the synchronization task retries.
@@ -33,8 +35,9 @@ impl Replicator {
             tracing::error!(target: LOG_TARGET, error, "cannot use the stored revision");
         }
         let deadline = time::now() + PEER_TIMEOUT;
+        let mut interval = RETRY_INTERVAL;
         loop {
-            self.compare_with_peers(deadline).await;
+            let has_peer = self.compare_with_peers(deadline).await;
             if self.shared.replica.lock().is_confirmed() {
                 return;
             }
@@ -43,7 +46,12 @@ impl Replicator {
                 tracing::warn!(target: LOG_TARGET, revision, "no peer confirmed the stored revision");
                 return;
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            // The last attempt needs some time for its responses.
+            let remaining = deadline.saturating_duration_since(time::now());
+            tokio::time::sleep(interval.min(remaining / 2).max(RETRY_INTERVAL)).await;
+            if has_peer {
+                interval = (2 * interval).min(MAX_RETRY_INTERVAL);
+            }
         }
     }
 

@@ -10,6 +10,8 @@ use tokio::time::sleep;
 
 use super::activation::Replicator;
 use super::proposer::voter;
+use crate::peers::fanout;
+use crate::state::ByAddress;
 
 /// Interval between comparisons of the voters with the member list, which send nothing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,10 +24,31 @@ const DELAY_PER_MEMBER: Duration = Duration::from_millis(20);
 /// node is dropped. Retries back off exponentially while the situation stays the same.
 pub(super) async fn run(replicator: Weak<Replicator>) {
     let (mut attempted, mut interval, mut retry_at) = (None, CHECK_INTERVAL, time::now());
+    let (mut settled_inputs, mut waiting_since) = (None, time::now());
+    let mut known_decision = None;
     loop {
         let Some(replicator) = replicator.upgrade() else { return };
-        let situation = replicator.unsettled_situation();
-        if situation.is_some() && (situation != attempted || time::now() >= retry_at) {
+        let Some(cluster) = &replicator.node.cluster else { return };
+        let acceptor = replicator.shared.acceptor.current();
+        let decision = acceptor.rank();
+        let unsupported_count = replicator.shared.unsupported.lock().len();
+        let inputs = Some((
+            replicator.may_propose(),
+            ByAddress(cluster.members()),
+            ByAddress(acceptor),
+            unsupported_count,
+        ));
+        let situation =
+            if inputs == settled_inputs { None } else { replicator.unsettled_situation() };
+        settled_inputs = if situation.is_none() { inputs } else { None };
+        // A new decision shows that another node is making progress.
+        if situation.is_none() || decision != known_decision {
+            (waiting_since, known_decision) = (time::now(), decision);
+        }
+        if situation.is_some()
+            && (situation != attempted || time::now() >= retry_at)
+            && time::now() >= waiting_since + replicator.turn_delay()
+        {
             let max_delay = DELAY_PER_MEMBER * replicator.known_members().len() as u32;
             sleep(max_delay.mul_f64(rand::random())).await;
             // Another node may have done the work during the random delay.
@@ -35,19 +58,43 @@ pub(super) async fn run(replicator: Weak<Replicator>) {
             interval = if situation == attempted { 2 * interval } else { CHECK_INTERVAL };
             interval = interval.min(MAX_RETRY_INTERVAL);
             (attempted, retry_at) = (situation, time::now() + interval);
+            waiting_since = time::now();
         }
+        let ticks = replicator.node.ticks;
         // The task must not keep the node alive while it is idle.
         drop(replicator);
-        sleep(CHECK_INTERVAL).await;
+        ticks.sleep(CHECK_INTERVAL).await;
     }
 }
 
 impl Replicator {
+    fn may_propose(&self) -> bool {
+        self.owns_votes() && !self.node.phase.is_draining()
+    }
+
+    /// How long this node leaves an attempt to other nodes. An attempt sends several requests to
+    /// every member, so concurrent attempts would overload a large cluster and defeat each other.
+    fn turn_delay(&self) -> Duration {
+        let (acceptor, mut members) = (self.shared.acceptor.current(), self.replicating_members());
+        members.retain(|member| member.is_local || member.state.is_active());
+        let Some((local, peers)) = members.split_first() else { return Duration::ZERO };
+        if !fanout::is_large(peers.len()) {
+            return Duration::ZERO;
+        }
+        let voters = acceptor.decision.as_ref().map_or(&[][..], |decision| &decision.voters);
+        let is_voter = voters.contains(&voter(local, acceptor.disk));
+        let voting_nodes: HashSet<_> = voters.iter().map(|voter| voter.id.node).collect();
+        // A voter does not notice that another node wants to vote, so it is no candidate for that.
+        let candidates =
+            peers.iter().filter(|peer| is_voter || !voting_nodes.contains(&peer.node_id));
+        fanout::turn_delay(candidates.filter(|peer| peer.node_id < local.node_id).count())
+    }
+
     /// Returns `None` if this node has no change of voters to propose: it may not vote, or it is a
     /// voter, all voters are members and no round is unfinished. Otherwise, returns a hash of the
     /// decision and the members, by which the caller recognizes a repeated attempt.
     fn unsettled_situation(&self) -> Option<u64> {
-        if !self.owns_votes() || self.node.phase.is_draining() {
+        if !self.may_propose() {
             return None;
         }
         let (acceptor, members) = (self.shared.acceptor.current(), self.replicating_members());

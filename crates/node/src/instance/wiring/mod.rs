@@ -115,7 +115,7 @@ pub(super) fn services(
         Box::new(stores.lockouts.clone()),
     ]);
     if let Some(dir) = &core.node.config.boot_plan.acme.state_dir {
-        let monitor = StateMonitor::new(core.node.phase.clone(), dir, services.state_files());
+        let monitor = StateMonitor::new(&core.node, dir, services.state_files());
         services.0.push(Box::new(Arc::new(monitor)));
     }
     services

@@ -1,6 +1,7 @@
 //! Tracks the nodes that the cluster expects: reports the absent nodes, forgets the replaced nodes,
 //! and compares the settings of the running nodes.
 
+mod enrollment;
 mod monitor;
 mod register;
 mod roll;
@@ -33,6 +34,7 @@ use self::sync::Exchanges;
 use self::turnover::Turnover;
 use super::maintenance::Maintenance;
 use super::{Drain, Hook, Service, Startup, done};
+use crate::peers::exchange;
 use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
 
@@ -49,6 +51,10 @@ pub(crate) struct AttendanceDeps {
 pub(crate) struct Attendance {
     deps: AttendanceDeps,
     file: RegisterFile,
+    /// How often the register has changed.
+    edits: AtomicU64,
+    /// Caches the digest of the register. It is locked after the register.
+    register_digest: Mutex<Option<String>>,
     exchanges: Mutex<Exchanges>,
     /// The name of each absent peer and the start of its absence, by address.
     absent: Mutex<BTreeMap<String, (String, Instant)>>,
@@ -74,8 +80,8 @@ struct StateCounts {
 impl Attendance {
     pub(crate) fn new(deps: AttendanceDeps) -> Self {
         let file = store::create(&deps.node.config.boot_plan);
-        let (exchanges, absent, counts) = Default::default();
-        Attendance { deps, file, exchanges, absent, counts, roll_calls: AtomicU64::new(0) }
+        let (edits, register_digest, exchanges, absent, counts, roll_calls) = Default::default();
+        Attendance { deps, file, edits, register_digest, exchanges, absent, counts, roll_calls }
     }
 
     /// The expected nodes that are away, except for the members that are listed as failed.
@@ -134,6 +140,8 @@ impl Attendance {
         if *register == previous {
             return;
         }
+        self.edits.fetch_add(1, Ordering::Relaxed);
+        *self.register_digest.lock() = None;
         self.file.mark_changed();
         if let Some(cluster) = &self.deps.node.cluster {
             let forgotten = register.iter().filter(|record| record.is_forgotten());
@@ -183,8 +191,9 @@ impl Service for Arc<Attendance> {
                 !self.deps.node.phase.is_successor && cluster.remembered_peers() == 0;
             let turnover = Turnover::new(is_first_start);
             tasks.spawn("absent peers", monitor::run(Arc::downgrade(self)));
-            tasks.spawn("register exchange", sync::run(Arc::downgrade(self)));
-            tasks.spawn("register upkeep", upkeep::run(Arc::downgrade(self), turnover));
+            exchange::spawn(tasks, &self.deps.node, self);
+            let upkeep = upkeep::run(Arc::downgrade(self), self.deps.node.ticks, turnover);
+            tasks.spawn("register upkeep", upkeep);
         }
         done()
     }

@@ -2,16 +2,18 @@
 
 use std::collections::HashSet;
 use std::sync::Weak;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidegate_base::common::{Endpoint, time};
 use tidegate_cluster::{Cluster, MemberState, resolve_seeds};
 use tidegate_net::Resolver;
-use tokio::time::sleep;
 
 use super::Attendance;
 use super::roll::{Entry, Roll, individual_addresses};
+use super::size::MIN_ROLL_CALLS;
+use crate::state::ByAddress;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -22,6 +24,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn run(attendance: Weak<Attendance>) {
     let (mut peers, mut entries) = (Vec::<Endpoint>::new(), Vec::<Entry>::new());
     let (mut roll, mut next_lookup) = (Roll::default(), time::now());
+    let mut compared_inputs = None;
     loop {
         let Some(attendance) = attendance.upgrade() else { return };
         // Unlike gossip, this list follows reloads, so that removing a peer clears its alert.
@@ -36,13 +39,24 @@ pub(super) async fn run(attendance: Weak<Attendance>) {
                 peers.iter().map(|peer| resolve(&resolver, peer, &entries)).collect();
             entries = join_all(lookups).await;
             next_lookup = time::now() + RESOLVE_INTERVAL;
+            compared_inputs = None;
             continue;
         }
         if let Some(cluster) = &attendance.deps.node.cluster {
-            compare(&attendance, cluster, &entries, &mut roll);
+            let inputs = Some((
+                ByAddress(cluster.members()),
+                attendance.edits.load(Relaxed),
+                attendance.deps.maintenance.digest(),
+                Vec::from_iter(cluster.absent_peers().iter().map(|peer| peer.address)),
+            ));
+            if inputs != compared_inputs || attendance.roll_calls.load(Relaxed) < MIN_ROLL_CALLS {
+                compare(&attendance, cluster, &entries, &mut roll);
+                compared_inputs = inputs;
+            }
         }
+        let ticks = attendance.deps.node.ticks;
         drop(attendance);
-        sleep(INTERVAL).await;
+        ticks.sleep(INTERVAL).await;
     }
 }
 

@@ -10,7 +10,7 @@ use super::Attendance;
 use super::register::Standing;
 
 /// The first roll call can precede gossip's own lookup of the seeds, and then misses absent peers.
-const MIN_ROLL_CALLS: u64 = 2;
+pub(super) const MIN_ROLL_CALLS: u64 = 2;
 
 impl Attendance {
     /// The number of nodes that are running or may return, including this node.

@@ -1,25 +1,19 @@
-//! Exchanges the register and the node settings with the peers. A node queries each peer once after
-//! every change, so a stable cluster sends nothing.
+//! Exchanges the register and the node settings with the peers.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Weak;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
-use tidegate_base::common::{BootId, NodeName, time};
+use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::replication::Digest;
-use tidegate_cluster::{CallError, Cluster, MemberView};
-use tokio::time::sleep;
+use tidegate_cluster::{CallError, MemberView};
 
 use super::Attendance;
 use super::register::NodeRecord;
 use super::settings::{self, Settings};
+use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
 use crate::peers::peer_calls::{AttendanceSummary, PeerQuery, is_unsupported, parse_envelope};
-
-const INTERVAL: Duration = Duration::from_secs(1);
-/// Bounds the traffic of a node in a large cluster.
-const PEERS_PER_ROUND: usize = 8;
 
 /// The response to [`PeerQuery::Attendance`]. The field names are a wire format.
 #[derive(Serialize, Deserialize)]
@@ -29,32 +23,41 @@ pub(crate) struct AttendanceReport {
     records: Vec<NodeRecord>,
 }
 
-/// The state of the exchanges with the active peers.
+/// The results of the exchanges with the active peers.
 #[derive(Default)]
 pub(super) struct Exchanges {
-    /// The last summary that this node has published.
-    summary: Option<AttendanceSummary>,
-    /// The peer processes that have received `summary`, and have not reported a change since.
-    informed: HashMap<BootId, NodeName>,
+    /// The peers whose queries have shown another register.
+    announcing: HashSet<NodeName>,
+    /// The settings of the peers that differed from this node.
     pub(super) settings: BTreeMap<NodeName, Settings>,
 }
 
-/// Queries the peers that may be out of date, until the node is dropped.
-pub(super) async fn run(attendance: Weak<Attendance>) {
-    loop {
-        sleep(INTERVAL).await;
-        let Some(attendance) = attendance.upgrade() else { return };
-        let Some(cluster) = &attendance.deps.node.cluster else { return };
-        if attendance.deps.node.phase.is_superseded() {
-            continue;
-        }
-        for peer in attendance.due_peers(cluster) {
-            // The mark comes first, so that a change that the peer reports meanwhile clears it.
-            attendance.exchanges.lock().informed.insert(peer.boot_id, peer.name.clone());
-            if attendance.exchange(cluster, Some(&peer.name)).await.is_empty() {
-                attendance.exchanges.lock().informed.remove(&peer.boot_id);
-            }
-        }
+impl Exchange for Attendance {
+    const TOPIC: Topic = Topic::Attendance;
+    const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+    async fn digest(&self) -> Option<u64> {
+        let summary = self.summary();
+        Some(digest_of(&(summary.digest, summary.settings)))
+    }
+
+    async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
+        // An older version counts as reachable, because each change can affect its record.
+        let reachable = self.fetch_registers(Some(&peer.name)).await;
+        if reachable.is_empty() { Outcome::Failed } else { Outcome::Done }
+    }
+
+    fn retain_peers(&self, peers: &[MemberView]) {
+        let is_active = |name: &NodeName| peers.iter().any(|peer| peer.name == *name);
+        self.exchanges.lock().settings.retain(|name, _| is_active(name));
+    }
+
+    fn take_announcing_peers(&self) -> Vec<NodeName> {
+        self.exchanges.lock().announcing.drain().collect()
+    }
+
+    fn unsettled_peers(&self) -> Vec<NodeName> {
+        self.exchanges.lock().settings.keys().cloned().collect()
     }
 }
 
@@ -65,29 +68,23 @@ impl Attendance {
         let mut records = Vec::new();
         if peer.digest != local.digest {
             records = self.register().shared_records();
-            self.exchanges.lock().informed.retain(|_, informed| *informed != name);
+            self.exchanges.lock().announcing.insert(name.clone());
         }
-        self.exchanges.lock().settings.insert(name, peer.settings);
+        self.record_settings(name, peer.settings);
         AttendanceReport { settings: local.settings, records }
     }
 
     /// Fetches the register of one peer or of all peers. Returns the peers that are reachable.
-    pub(super) async fn exchange(
-        &self,
-        cluster: &Cluster,
-        to: Option<&NodeName>,
-    ) -> HashSet<NodeName> {
-        let mut reachable = HashSet::new();
-        for response in
-            self.deps.node.peers.call_peers(to, &PeerQuery::Attendance(self.summary())).await
-        {
+    pub(super) async fn fetch_registers(&self, to: Option<&NodeName>) -> HashSet<NodeName> {
+        let (query, mut reachable) = (PeerQuery::Attendance(self.summary()), HashSet::new());
+        for response in self.deps.node.peers.call_peers(to, &query).await {
             if let Ok(body) = &response.result
                 && let Ok(report) = parse_envelope::<AttendanceReport>(body)
             {
                 self.edit(|register| register.merge(report.records));
-                self.exchanges.lock().settings.insert(response.node.clone(), report.settings);
+                self.record_settings(response.node.clone(), report.settings);
             } else if is_unsupported(&response) {
-                self.record_older_peer(cluster, &response.node);
+                self.record_older_peer(&response.node);
             } else if response.result != Err(CallError::NotQueried) {
                 // Only the peers beyond the size limit of a call count without a response.
                 continue;
@@ -97,8 +94,19 @@ impl Attendance {
         reachable
     }
 
+    fn record_settings(&self, peer: NodeName, reported: Settings) {
+        let is_equal = reported == settings::describe(&self.deps.node.config.plan());
+        let differing = &mut self.exchanges.lock().settings;
+        if is_equal {
+            differing.remove(&peer);
+        } else {
+            differing.insert(peer, reported);
+        }
+    }
+
     /// An older version cannot register again when it returns, so its peers do that.
-    fn record_older_peer(&self, cluster: &Cluster, name: &NodeName) {
+    fn record_older_peer(&self, name: &NodeName) {
+        let Some(cluster) = &self.deps.node.cluster else { return };
         self.exchanges.lock().settings.remove(name);
         for member in cluster.members().iter() {
             let address = member.address.0;
@@ -109,31 +117,16 @@ impl Attendance {
         }
     }
 
-    /// Drops the state of the peers that are gone, and selects the peers to query.
-    fn due_peers(&self, cluster: &Cluster) -> Vec<MemberView> {
-        let mut peers = cluster.members().to_vec();
-        peers.retain(|member| !member.is_local && member.state.is_active());
-        let summary = Some(self.summary());
-        let mut exchanges = self.exchanges.lock();
-        if exchanges.summary != summary {
-            exchanges.summary = summary;
-            exchanges.informed.clear();
-        }
-        let (boots, names): (HashSet<_>, HashSet<_>) =
-            peers.iter().map(|peer| (peer.boot_id, peer.name.clone())).unzip();
-        exchanges.informed.retain(|boot, _| boots.contains(boot));
-        exchanges.settings.retain(|name, _| names.contains(name));
-        peers.retain(|peer| !exchanges.informed.contains_key(&peer.boot_id));
-        peers.shuffle(&mut rand::rng());
-        peers.truncate(PEERS_PER_ROUND);
-        peers
-    }
-
     fn summary(&self) -> AttendanceSummary {
-        let records = serde_json::to_vec(&self.register().shared_records()).unwrap_or_default();
+        let register = self.register();
+        let compute = || {
+            let records = serde_json::to_vec(&register.shared_records()).unwrap_or_default();
+            Digest::of(&records).as_str().to_owned()
+        };
+        let digest = self.register_digest.lock().get_or_insert_with(compute).clone();
         AttendanceSummary {
             node: self.deps.node.name.to_string(),
-            digest: Digest::of(&records).as_str().to_owned(),
+            digest,
             settings: settings::describe(&self.deps.node.config.plan()),
         }
     }

@@ -67,6 +67,11 @@ impl Turnover {
         Turnover { is_first_start, ..Turnover::default() }
     }
 
+    /// Whether no action can become due until the members or the register change.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_enrolled && self.away_since.is_empty() && self.predecessors.is_empty()
+    }
+
     /// Records that the nodes at `addresses` have run at the same time as this node.
     pub(super) fn record_contacts(&mut self, addresses: &HashSet<SocketAddr>) {
         self.predecessors.retain(|address| !addresses.contains(address));

@@ -3,45 +3,67 @@
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Weak;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::time;
 use tidegate_cluster::{Cluster, MemberState, MemberView};
-use tokio::time::sleep;
 
 use super::Attendance;
+use super::enrollment::Enrollment;
 use super::register::NodeRecord;
 use super::turnover::{Action, Cause, Census, Turnover, Vacancy};
+use crate::peers::fanout;
+use crate::state::{ByAddress, Ticks};
 
 const LOG_TARGET: &str = "tidegate::node::attendance";
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps the register up to date until the node is dropped.
-pub(super) async fn run(attendance: Weak<Attendance>, mut turnover: Turnover) {
+pub(super) async fn run(attendance: Weak<Attendance>, ticks: Ticks, mut turnover: Turnover) {
+    let mut enrollment = Enrollment::default();
+    // The inputs of the last round, if that round left nothing to do.
+    let mut idle_inputs = None;
     loop {
-        sleep(INTERVAL).await;
+        ticks.sleep(INTERVAL).await;
         let Some(attendance) = attendance.upgrade() else { return };
-        let Some(cluster) = &attendance.deps.node.cluster else { return };
-        if !attendance.deps.node.phase.is_draining() && !attendance.deps.node.phase.is_superseded()
-        {
-            attendance.update_register(cluster, &mut turnover).await;
-            attendance.drop_forgotten_members(cluster).await;
+        let node = &attendance.deps.node;
+        let Some(cluster) = &node.cluster else { return };
+        let inputs = Some((
+            ByAddress(cluster.members()),
+            attendance.edits.load(Relaxed),
+            attendance.roll_calls.load(Relaxed),
+        ));
+        if inputs != idle_inputs && !node.phase.is_draining() && !node.phase.is_superseded() {
+            attendance.update_register(cluster, &mut turnover, &mut enrollment).await;
+            let has_dropped = attendance.drop_forgotten_members(cluster).await;
+            idle_inputs = if turnover.is_idle() && !has_dropped { inputs } else { None };
         }
     }
 }
 
 impl Attendance {
-    async fn update_register(&self, cluster: &Cluster, turnover: &mut Turnover) {
+    async fn update_register(
+        &self,
+        cluster: &Cluster,
+        turnover: &mut Turnover,
+        enrollment: &mut Enrollment,
+    ) {
         let mut running = cluster.members().to_vec();
         running.retain(|member| member.state.is_active());
         let (_, actions) = self.evaluate(cluster, turnover, &running);
+        if actions == [Action::Enroll] && fanout::is_large(running.len().saturating_sub(1)) {
+            return self.enroll_gradually(cluster, turnover, enrollment, running).await;
+        }
+        *enrollment = Enrollment::default();
         if actions.is_empty() || actions == [Action::Enroll] && running.len() == 1 {
             return;
         }
         // The member list lags behind a partition, so the majority must actually respond.
-        let responders = self.exchange(cluster, None).await;
+        let responders = self.fetch_registers(None).await;
         running.retain(|member| member.is_local || responders.contains(&member.name));
         let (census, actions) = self.evaluate(cluster, turnover, &running);
         for action in actions {
@@ -52,6 +74,36 @@ impl Attendance {
             }
         }
         turnover.record_contacts(&addresses(&running));
+    }
+
+    /// Queries a few of the `running` members, and enrolls this node once it has reached a majority.
+    async fn enroll_gradually(
+        &self,
+        cluster: &Cluster,
+        turnover: &mut Turnover,
+        enrollment: &mut Enrollment,
+        mut running: Vec<MemberView>,
+    ) {
+        enrollment.record_datagrams(time::now(), &cluster.contacts());
+        let peers = enrollment.select_peers(&running, &mut rand::rng());
+        let queries =
+            Vec::from_iter(peers.iter().map(|peer| self.fetch_registers(Some(&peer.name))));
+        let results = join_all(queries).await;
+        let mut has_response = false;
+        for (peer, responders) in peers.iter().zip(results) {
+            if !responders.is_empty() {
+                enrollment.record_response(peer.node_id);
+                has_response = true;
+            }
+        }
+        let listed = addresses(&running);
+        running.retain(|member| member.is_local || enrollment.has_reached(member.node_id));
+        let (census, actions) = self.evaluate(cluster, turnover, &running);
+        if has_response && actions == [Action::Enroll] {
+            self.edit(|register| turnover.apply(Action::Enroll, &census, register));
+        }
+        // This node must not replace a running peer just because it has not queried that peer.
+        turnover.record_contacts(&listed);
     }
 
     /// Takes a census, and returns the due actions if the `running` members are a majority.
@@ -144,14 +196,17 @@ impl Attendance {
         self.deps.node.events.tell(EventKind::NodeLeft, name, text);
     }
 
-    /// Removes the forgotten nodes from the member list. The voters then remove them too.
-    async fn drop_forgotten_members(&self, cluster: &Cluster) {
-        let members = cluster.members();
+    /// Removes the forgotten nodes from the member list. The voters then remove them too. Returns
+    /// whether the list had any.
+    async fn drop_forgotten_members(&self, cluster: &Cluster) -> bool {
+        let (members, mut has_dropped) = (cluster.members(), false);
         for member in members.iter() {
             if !member.state.is_active() && self.is_forgotten(member.address.0) {
                 cluster.forget(member.node_id).await;
+                has_dropped = true;
             }
         }
+        has_dropped
     }
 }
 

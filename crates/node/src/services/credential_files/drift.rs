@@ -72,6 +72,11 @@ impl DriftTable {
         self.peers.retain(|name, _| is_kept(name));
     }
 
+    /// The peers whose last report differed, even if only once.
+    pub(super) fn mismatched_peers(&self) -> impl Iterator<Item = &str> {
+        self.peers.keys().map(String::as_str)
+    }
+
     /// The name of each drifting peer, and the local path of a file that differs there.
     pub(super) fn drifting(&self) -> impl Iterator<Item = (&str, &str)> {
         let peers = self.peers.iter().filter(|(_, peer)| peer.is_repeated);

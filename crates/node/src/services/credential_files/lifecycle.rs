@@ -9,6 +9,7 @@ use tidegate_config::Plan;
 
 use super::sync::CredentialSync;
 use crate::admin::problems::ProblemCause;
+use crate::peers::exchange;
 use crate::services::credentials::uses_store;
 use crate::services::{
     Drain, Hook, InheritedState, Reload, Reloadable, Service, Startup, Upgrade, done,
@@ -41,9 +42,7 @@ impl Service for Arc<CredentialSync> {
             Startup::Joined if has_api_keys(&self.node.config.plan()) => {
                 return Box::pin(self.catch_up());
             }
-            Startup::Complete if self.node.cluster.is_some() => {
-                tasks.spawn("credential files", CredentialSync::run(Arc::downgrade(self)));
-            }
+            Startup::Complete => exchange::spawn(tasks, &self.node, self),
             _ => {}
         }
         done()

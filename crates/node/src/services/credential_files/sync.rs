@@ -1,34 +1,39 @@
-//! Polls the peers for their revocations and for the checksums of their credential files. A node
-//! that has never had such files sends nothing.
+//! Fetches the revocations of the peers, and the checksums of their credential files. A node that
+//! has never had such files sends nothing.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
+use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::Mark;
 use tidegate_base::common::NodeName;
 use tidegate_cluster::{MemberView, PeerResponse};
+use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use super::drift::{DriftTable, FileChecksums};
 use super::revocation_log::RevocationLog;
+use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
+use crate::peers::fanout;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use crate::services::credentials::uses_store;
 use crate::state::NodeHandles;
 
-const INTERVAL: Duration = Duration::from_secs(2);
-/// Peers are polled in turns, so that a node's traffic does not grow with the cluster.
-const PEERS_PER_ROUND: usize = 2;
+/// The number of peers from which a starting node of a large cluster fetches the revocations.
+const CATCH_UP_PEERS: usize = 4;
 
 /// Connects the revocation log and the drift table to the plan and to the peers.
 pub(crate) struct CredentialSync {
     pub(super) node: Arc<NodeHandles>,
     pub(crate) log: Arc<RevocationLog>,
     pub(super) drift: Mutex<DriftTable>,
-    /// The peers that do not know the query. They are not polled until they restart or upgrade.
+    /// The plan whose checksums `drift` has, and whether that plan has credentials.
+    inspected: Mutex<(Weak<Plan>, bool)>,
+    /// The peer processes that do not know the query.
     older_peers: Mutex<HashMap<NodeName, MemberView>>,
 }
 
@@ -42,8 +47,8 @@ pub(crate) struct CredentialReport {
 
 impl CredentialSync {
     pub(crate) fn new(node: Arc<NodeHandles>, log: Arc<RevocationLog>) -> Self {
-        let (drift, older_peers) = Default::default();
-        CredentialSync { node, log, drift, older_peers }
+        let (drift, inspected, older_peers) = Default::default();
+        CredentialSync { node, log, drift, inspected, older_peers }
     }
 
     pub(crate) fn report(&self) -> CredentialReport {
@@ -72,76 +77,58 @@ impl CredentialSync {
         names
     }
 
-    /// Fetches the revocations of all peers that respond.
+    /// Fetches the revocations of all peers that respond, or of a few peers in a large cluster.
     pub(super) async fn catch_up(&self) {
-        if self.shares_marks() {
-            for response in self.node.peers.call_peers(None, &PeerQuery::CredentialFiles).await {
-                self.handle_report(&response).await;
-            }
+        let Some(cluster) = &self.node.cluster else { return };
+        if !self.shares_marks() {
+            return;
+        }
+        let members = cluster.members();
+        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        let mut targets = Vec::from_iter(peers.map(|peer| Some(&peer.name)));
+        if fanout::is_large(targets.len()) {
+            targets.shuffle(&mut rand::rng());
+            targets.truncate(CATCH_UP_PEERS);
+        } else {
+            targets = vec![None];
+        }
+        let query = PeerQuery::CredentialFiles;
+        let calls =
+            Vec::from_iter(targets.iter().map(|to| self.node.peers.call_peers(*to, &query)));
+        for response in join_all(calls).await.concat() {
+            self.handle_report(&response).await;
         }
     }
 
-    /// Polls the peers until the node is dropped.
-    pub(super) async fn run(sync: Weak<Self>) {
-        let (mut inspected, mut has_credentials) = (Weak::new(), false);
-        for round in 0.. {
-            sleep(INTERVAL).await;
-            let Some(sync) = sync.upgrade() else { return };
-            let plan = sync.node.config.plan();
-            if !inspected.ptr_eq(&Arc::downgrade(&plan)) {
-                inspected = Arc::downgrade(&plan);
-                let has_files = !plan.credential_files().is_empty();
-                has_credentials = has_files || uses_store(&plan);
-                let mut files = FileChecksums::default();
-                if has_files {
-                    files = spawn_blocking(move || FileChecksums::of(&plan)).await.unwrap_or(files);
-                }
-                sync.drift.lock().local = files;
-            }
-            // A node with outdated marks must catch up, or its peers would fetch them in every round.
-            let has_marks = !sync.log.current().as_slice().is_empty();
-            if (has_credentials || has_marks) && !sync.node.phase.is_superseded() {
-                sync.poll(round).await;
-            }
+    /// Updates the local checksums after a change of the plan. Returns whether it has credentials.
+    async fn inspect_plan(&self) -> bool {
+        let plan = self.node.config.plan();
+        let (current, (inspected, had_credentials)) =
+            (Arc::downgrade(&plan), self.inspected.lock().clone());
+        if inspected.ptr_eq(&current) {
+            return had_credentials;
         }
-    }
-
-    async fn poll(&self, round: usize) {
-        let peers = self.update_peers();
-        for turn in 0..PEERS_PER_ROUND.min(peers.len()) {
-            let peer = &peers[(round * PEERS_PER_ROUND + turn) % peers.len()];
-            for response in
-                self.node.peers.call_peers(Some(&peer.name), &PeerQuery::CredentialFiles).await
-            {
-                if is_unsupported(&response) {
-                    self.older_peers.lock().insert(peer.name.clone(), peer.clone());
-                }
-                self.handle_report(&response).await;
-            }
+        let has_files = !plan.credential_files().is_empty();
+        let has_credentials = has_files || uses_store(&plan);
+        let mut files = FileChecksums::default();
+        if has_files {
+            files = spawn_blocking(move || FileChecksums::of(&plan)).await.unwrap_or(files);
         }
+        self.drift.lock().local = files;
+        *self.inspected.lock() = (current, has_credentials);
+        has_credentials
     }
 
-    /// Forgets the peers that have left or were replaced, and returns the peers to poll.
-    fn update_peers(&self) -> Vec<MemberView> {
-        let members = self.node.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
-        let mut peers = Vec::from_iter(members.filter(|m| !m.is_local && m.state.is_active()));
-        let mut older = self.older_peers.lock();
-        older.retain(|_, old| {
-            peers.iter().any(|peer| peer.boot_id == old.boot_id && peer.version == old.version)
-        });
-        peers.retain(|peer| !older.contains_key(&peer.name));
-        self.drift.lock().retain_peers(|name| peers.iter().any(|peer| *peer.name.0 == *name));
-        peers
-    }
-
-    async fn handle_report(&self, response: &PeerResponse) {
-        let Ok(body) = &response.result else { return };
-        let Ok(report) = parse_envelope::<CredentialReport>(body) else { return };
+    /// Returns whether `response` contains a report.
+    async fn handle_report(&self, response: &PeerResponse) -> bool {
+        let Ok(body) = &response.result else { return false };
+        let Ok(report) = parse_envelope::<CredentialReport>(body) else { return false };
         self.drift.lock().record(&response.node.0, report.files);
         let local = self.log.current().checksum();
         if self.shares_marks() && report.marks.is_some_and(|checksum| checksum != local) {
             self.fetch_marks(&response.node).await;
         }
+        true
     }
 
     /// Merges the marks of `peer`. After a failure, the checksums still differ in the next round.
@@ -159,5 +146,42 @@ impl CredentialSync {
     /// Marks contain key hashes and decide who is admitted, so they require encrypted gossip.
     fn shares_marks(&self) -> bool {
         self.node.config.boot_plan.cluster.as_ref().is_some_and(|cluster| cluster.keys.is_some())
+    }
+}
+
+impl Exchange for CredentialSync {
+    const TOPIC: Topic = Topic::CredentialFiles;
+    const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+    async fn digest(&self) -> Option<u64> {
+        // A node with outdated marks must catch up, or its peers would keep fetching them.
+        let is_in_use = self.inspect_plan().await || !self.log.current().as_slice().is_empty();
+        is_in_use.then(|| digest_of(&self.report()))
+    }
+
+    async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
+        let query = PeerQuery::CredentialFiles;
+        let mut outcome = Outcome::Failed;
+        for response in self.node.peers.call_peers(Some(&peer.name), &query).await {
+            if is_unsupported(&response) {
+                self.older_peers.lock().insert(peer.name.clone(), peer.clone());
+                self.drift.lock().retain_peers(|name| *peer.name.0 != *name);
+                outcome = Outcome::Unsupported;
+            } else if self.handle_report(&response).await {
+                outcome = Outcome::Done;
+            }
+        }
+        outcome
+    }
+
+    fn retain_peers(&self, peers: &[MemberView]) {
+        self.older_peers.lock().retain(|_, old| {
+            peers.iter().any(|peer| peer.boot_id == old.boot_id && peer.version == old.version)
+        });
+        self.drift.lock().retain_peers(|name| peers.iter().any(|peer| *peer.name.0 == *name));
+    }
+
+    fn unsettled_peers(&self) -> Vec<NodeName> {
+        self.drift.lock().mismatched_peers().map(NodeName::from).collect()
     }
 }

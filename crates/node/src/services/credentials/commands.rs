@@ -87,7 +87,9 @@ impl CredentialService {
         missing.sort_by(|a, b| a.node.cmp(&b.node));
         if copies >= min_copies {
             // This is how an operator starts a store without the absent nodes.
-            self.has_copy.fetch_or(accepts_single_copy, Relaxed);
+            if accepts_single_copy && !self.has_copy.swap(true, Relaxed) {
+                self.wake.notify_one();
+            }
             warnings.extend(side_effects(&outcome));
             return Ok(StoreReceipt { count: outcome.count, copies, missing, warnings });
         }

@@ -11,11 +11,15 @@ use super::store::Freshness;
 
 /// How long a starting node looks for peers that confirm its replica.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time within which gossip leads a node with entries to a new member of a large cluster.
+const LARGE_CLUSTER_CONTACT_TIME: Duration = Duration::from_secs(30);
 
 /// The progress of a process toward a confirmed replica.
 pub(super) struct Search {
     /// Whether the latest pulls have reached a peer, and left no entries behind.
     pub(super) has_pulled: bool,
+    /// When an unconfirmed replica pulls from further peers.
+    pub(super) next_round: Instant,
     ends_at: Instant,
     /// Whether the node has fetched the copy of a peer, confirmed or not.
     has_peer_copy: bool,
@@ -26,7 +30,13 @@ pub(super) struct Search {
 impl Search {
     pub(super) fn new(now: Instant) -> Self {
         let ends_at = now + SEARCH_TIMEOUT;
-        Search { has_pulled: false, ends_at, has_peer_copy: false, unused_since: None }
+        Search {
+            has_pulled: false,
+            next_round: now,
+            ends_at,
+            has_peer_copy: false,
+            unused_since: None,
+        }
     }
 
     pub(super) fn is_over(&self, now: Instant) -> bool {
@@ -79,16 +89,18 @@ impl Search {
         service.is_confirmed.store(service.confirmation().is_confirmed_by(&reports), Relaxed);
     }
 
-    /// A node with entries contacts each new member immediately. If the whole cluster stays silent,
+    /// A node with entries soon contacts each new member. If the whole cluster stays silent,
     /// the empty replica is therefore a true copy, and a majority can start using the store later.
     fn observe_unused_store(&mut self, service: &CredentialService, now: Instant) {
         if service.has_copy.load(Relaxed) {
             return;
         }
         let running = service.live_peers().len() + 1;
+        let contact_time =
+            if service.is_in_large_cluster() { LARGE_CLUSTER_CONTACT_TIME } else { SEARCH_TIMEOUT };
         if running == 1 || running < service.confirmation().cluster_size {
             self.unused_since = None;
-        } else if now >= *self.unused_since.get_or_insert(now) + SEARCH_TIMEOUT {
+        } else if now >= *self.unused_since.get_or_insert(now) + contact_time {
             service.has_copy.store(true, Relaxed);
         }
     }

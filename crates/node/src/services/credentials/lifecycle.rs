@@ -19,6 +19,7 @@ use super::store::Freshness;
 use super::uses::uses_store;
 use crate::admin::problems::ProblemCause;
 use crate::lifecycle::boot_error::BootError;
+use crate::peers::exchange;
 use crate::services::{
     Hook, LoadedState, Prepare, Reload, Reloadable, Service, Startup, Upgrade, UpgradeCheck, done,
 };
@@ -43,12 +44,12 @@ impl Service for Arc<CredentialService> {
             }
             _ if self.store.missing_setting().is_some() => {}
             (Startup::Joined, _) => {
-                tasks.spawn("credential catch-up", follow_peers(weak));
+                self.start_catch_up(tasks);
                 return Box::pin(self.delay_listeners());
             }
             // The new process of an upgrade skips `Joined`.
             (Startup::Accepting, Some(_)) if self.node.phase.is_successor => {
-                tasks.spawn("credential catch-up", follow_peers(weak));
+                self.start_catch_up(tasks);
             }
             (Startup::Serving, _) => tasks.spawn("credential file", follow_file(weak)),
             _ => {}
@@ -123,14 +124,19 @@ impl Reloadable for Arc<CredentialService> {
     }
 
     fn reload<'a>(&'a self, plan: &'a Plan, step: Reload) -> Hook<'a> {
-        if step == Reload::Load {
-            self.is_needed.fetch_or(uses_store(plan), Relaxed);
+        if step == Reload::Load && uses_store(plan) && !self.is_needed.swap(true, Relaxed) {
+            self.wake.notify_one();
         }
         done()
     }
 }
 
 impl CredentialService {
+    fn start_catch_up(self: &Arc<Self>, tasks: &Tasks) {
+        tasks.spawn("credential catch-up", follow_peers(Arc::downgrade(self)));
+        exchange::spawn(tasks, &self.node, self);
+    }
+
     /// Keeps the listeners closed during the catch-up, because not all clients follow `/readyz`.
     async fn delay_listeners(&self) {
         if uses_store(&self.node.config.plan()) {

@@ -53,10 +53,11 @@ impl Peer {
         member: MemberView,
         store: Arc<CredentialStore>,
         cluster: &Arc<Cluster>,
+        has_news: bool,
     ) -> Self {
         Peer {
             member,
-            has_news: AtomicBool::new(true),
+            has_news: AtomicBool::new(has_news),
             store,
             cluster: Arc::downgrade(cluster),
             local: cluster.node_id(),

@@ -10,9 +10,11 @@ use tidegate_admin::api_types::MissingNode;
 use tidegate_base::common::{Actor, NodeId};
 use tidegate_cluster::MemberState;
 use tidegate_credentials::{Confirmation, Request, Response};
+use tokio::sync::Notify;
 
 use super::peers::{BEING_UPGRADED, Peer};
 use super::store::CredentialStore;
+use crate::peers::fanout;
 use crate::services::attendance::Attendance;
 use crate::state::NodeHandles;
 
@@ -26,6 +28,8 @@ pub(crate) struct CredentialService {
     pub(super) is_confirmed: AtomicBool,
     /// See [`Confirmation::has_copy`].
     pub(super) has_copy: AtomicBool,
+    /// Wakes the task that follows the peers.
+    pub(super) wake: Arc<Notify>,
     attendance: Arc<Attendance>,
     peers: Mutex<HashMap<Actor, Arc<Peer>>>,
 }
@@ -36,13 +40,14 @@ impl CredentialService {
         attendance: Arc<Attendance>,
         store: Arc<CredentialStore>,
     ) -> Self {
-        let (is_needed, peers) = Default::default();
+        let (is_needed, wake, peers) = Default::default();
         CredentialService {
             node,
             is_confirmed: AtomicBool::new(false),
             has_copy: AtomicBool::new(store.entry_count() > 0),
             store,
             is_needed,
+            wake,
             attendance,
             peers,
         }
@@ -52,9 +57,18 @@ impl CredentialService {
         self.is_needed.load(Relaxed) || self.store.entry_count() > 0
     }
 
+    pub(super) fn is_in_large_cluster(&self) -> bool {
+        let Some(cluster) = &self.node.cluster else { return false };
+        let members = cluster.members();
+        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        fanout::is_large(peers.count())
+    }
+
     /// The live peers. A peer that has been away starts with a new state.
     pub(super) fn live_peers(&self) -> Vec<Arc<Peer>> {
         let Some(cluster) = &self.node.cluster else { return Vec::new() };
+        // In a large cluster, gossip finds the peers that have news.
+        let has_news = !self.is_in_large_cluster();
         let mut peers = self.peers.lock();
         let mut previous = std::mem::take(&mut *peers);
         for member in cluster.members().iter() {
@@ -66,7 +80,8 @@ impl CredentialService {
             let known = previous.remove(&actor).filter(|peer| {
                 peer.member.name == member.name && peer.member.sync_address == member.sync_address
             });
-            let create = || Arc::new(Peer::new(member.clone(), self.store.clone(), cluster));
+            let create =
+                || Arc::new(Peer::new(member.clone(), self.store.clone(), cluster, has_news));
             peers.insert(actor, known.unwrap_or_else(create));
         }
         peers.values().cloned().collect()
@@ -125,9 +140,10 @@ impl CredentialService {
             && !self.store.summary.lock().heads.covers(heads)
         {
             self.is_needed.store(true, Relaxed);
-            for peer in self.peers.lock().values() {
+            for peer in self.live_peers() {
                 peer.has_news.fetch_or(Some(peer.member.node_id) == sender, Relaxed);
             }
+            self.wake.notify_one();
         }
         let is_push = matches!(request, Request::Push(_));
         // Read before the heads, so that they include the entries that confirmed this node.
@@ -135,6 +151,10 @@ impl CredentialService {
         let mut response = self.store.with_replica(|replica| request.respond(replica)).await?;
         response.confirmation = Some(confirmation);
         if is_push {
+            // The entries can change how an unconfirmed replica treats unknown keys.
+            if !confirmation.confirmed {
+                self.wake.notify_one();
+            }
             response.disk_error = self.store.save_pushed().await.err();
         }
         // The new process may have read the file before this write.

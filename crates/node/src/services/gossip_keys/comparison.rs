@@ -1,28 +1,25 @@
 //! Detects peers that have a different key under the same ID. Gossip carries only the IDs.
 //!
 //! This node decrypts an active peer's gossip, so it has that peer's primary key. Only peers with
-//! further keys are polled, and a cluster that is not rotating its key sends no queries.
+//! further keys are queried, and a cluster that is not rotating its key sends no queries.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_admin::api_types::ProblemKind;
 use tidegate_admin::humanize;
-use tidegate_base::common::NodeId;
+use tidegate_base::common::{NodeId, NodeName};
 use tidegate_cluster::{Cluster, MemberView};
-use tokio::time::sleep;
 
 use super::RUNBOOK_HEADING;
 use super::store::KeyStore;
 use crate::admin::problems::ProblemCause;
-use crate::peers::peer_calls::PeerQuery;
+use crate::peers::exchange::{self, Exchange, Outcome, Topic, digest_of};
+use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
-
-/// One peer is polled per interval, so that a node's traffic does not grow with the cluster.
-const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The fingerprint of each key, by its ID.
 type Fingerprints = BTreeMap<u8, String>;
@@ -64,18 +61,6 @@ impl KeyComparison {
         peers.filter(|peer| peer.keys.len() > 1).cloned().collect()
     }
 
-    async fn poll(&self, round: usize) {
-        let peers = self.peers_with_several_keys();
-        self.polled.lock().retain(|id, _| peers.iter().any(|peer| peer.node_id == *id));
-        if peers.is_empty() {
-            return;
-        }
-        let peer = &peers[round % peers.len()];
-        let response =
-            self.node.peers.query_peer::<Fingerprints>(&peer.name, &PeerQuery::GossipKeys).await;
-        self.polled.lock().insert(peer.node_id, response.unwrap_or_default());
-    }
-
     /// Describes the first key that differs between this node and its peers.
     fn conflict(&self) -> Option<String> {
         let (peers, polled) = (self.peers_with_several_keys(), self.polled.lock());
@@ -102,7 +87,7 @@ impl KeyComparison {
 impl Service for Arc<KeyComparison> {
     fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Complete && self.store.current().is_some() {
-            tasks.spawn("key fingerprints", poll_peers(Arc::downgrade(self)));
+            exchange::spawn(tasks, &self.node, self);
         }
         done()
     }
@@ -112,10 +97,52 @@ impl Service for Arc<KeyComparison> {
     }
 }
 
-async fn poll_peers(comparison: Weak<KeyComparison>) {
-    for round in 0.. {
-        sleep(INTERVAL).await;
-        let Some(comparison) = comparison.upgrade() else { return };
-        comparison.poll(round).await;
+impl Exchange for KeyComparison {
+    const TOPIC: Topic = Topic::GossipKeys;
+    const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn digest(&self) -> Option<u64> {
+        Some(digest_of(&self.local_fingerprints()))
+    }
+
+    async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
+        if peer.keys.len() <= 1 {
+            return Outcome::Done;
+        }
+        let response =
+            self.node.peers.call_peers(Some(&peer.name), &PeerQuery::GossipKeys).await.pop();
+        if response.as_ref().is_some_and(is_unsupported) {
+            return Outcome::Unsupported;
+        }
+        let body = response.and_then(|response| response.result.ok());
+        let reported = body.and_then(|body| parse_envelope::<Fingerprints>(&body).ok());
+        let outcome = if reported.is_some() { Outcome::Done } else { Outcome::Failed };
+        self.polled.lock().insert(peer.node_id, reported.unwrap_or_default());
+        outcome
+    }
+
+    fn retain_peers(&self, peers: &[MemberView]) {
+        let is_kept =
+            |id: NodeId| peers.iter().any(|peer| peer.node_id == id && peer.keys.len() > 1);
+        self.polled.lock().retain(|id, _| is_kept(*id));
+    }
+
+    /// The peers with a key whose fingerprint is unknown, or differs from the local one.
+    fn unsettled_peers(&self) -> Vec<NodeName> {
+        let peers = self.peers_with_several_keys();
+        if peers.is_empty() {
+            return Vec::new();
+        }
+        let (local, polled) = (self.local_fingerprints(), self.polled.lock());
+        let mut names = Vec::new();
+        for peer in peers {
+            let is_settled = polled.get(&peer.node_id).is_some_and(|reported| {
+                *reported == local && peer.keys.iter().all(|id| reported.contains_key(id))
+            });
+            if !is_settled {
+                names.push(peer.name);
+            }
+        }
+        names
     }
 }

@@ -19,7 +19,7 @@ pub(super) const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLICY: SavePolicy = SavePolicy {
     failure_message: "cannot save the gossip keys",
     min_interval: Duration::ZERO,
-    poll_interval: Some(Duration::from_secs(2)),
+    poll_interval: None,
     retry_delay: Duration::from_secs(2),
     wait_timeout: SAVE_TIMEOUT,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tidegate_base::common::metrics::Sink;
 
 use super::command::MaintenanceControl;
-use super::sync::keep_peers_informed;
+use crate::peers::exchange;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
 use crate::storage::registry::MAINTENANCE;
@@ -18,8 +18,8 @@ impl Service for Arc<MaintenanceControl> {
         {
             self.maintenance.restore(json::load(dir, &MAINTENANCE));
         }
-        if step == Startup::Complete && self.node.cluster.is_some() {
-            tasks.spawn("maintenance", keep_peers_informed(Arc::downgrade(self)));
+        if step == Startup::Complete {
+            exchange::spawn(tasks, &self.node, self);
         }
         done()
     }

@@ -11,6 +11,7 @@ use tidegate_base::common::{NodeName, time};
 use tidegate_config::Plan;
 
 use super::records::{MaintenanceRecord, Records};
+use crate::peers::exchange::digest_of;
 use crate::storage::registry::{Item, MAINTENANCE};
 use crate::storage::state_file::{SaveOutcome, SavePolicy, StateFile, StateSource, json};
 
@@ -54,6 +55,14 @@ impl Maintenance {
     pub(crate) fn nodes(&self) -> Vec<(SocketAddr, String)> {
         let enabled = self.records().into_iter().filter(|record| record.enabled);
         enabled.filter_map(|record| Some((record.address?, record.node))).collect()
+    }
+
+    /// The digest of all records, or `None` if there are none.
+    pub(crate) fn digest(&self) -> Option<u64> {
+        let records = self.lock();
+        let states = records.iter().map(|record| (&record.node, record.enabled, record.version));
+        let states = Vec::from_iter(states);
+        (!states.is_empty()).then(|| digest_of(&states))
     }
 
     /// Merges the records that a peer has sent.

@@ -1,52 +1,32 @@
 //! Sends the maintenance records to each peer that may lack them. A cluster that has never used
 //! maintenance has no records, and sends nothing.
 
-use std::collections::HashSet;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::NodeName;
-use tokio::time::sleep;
+use tidegate_cluster::MemberView;
 
 use super::command::MaintenanceControl;
 use super::records::MaintenanceRecord;
+use crate::peers::exchange::{Exchange, Outcome, Topic};
 use crate::peers::peer_calls::{PeerQuery, is_unsupported};
 
-const INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps a query below the size limit of peer calls, even with long node names.
 const RECORDS_PER_QUERY: usize = 8;
 
-/// Sends the maintenance records to each active peer that has not received them since they last
-/// changed or since it started. Runs until the node is dropped.
-pub(super) async fn keep_peers_informed(control: Weak<MaintenanceControl>) {
-    let mut records = Vec::new();
-    // The peer processes that have received `records`.
-    let mut informed = HashSet::new();
-    loop {
-        sleep(INTERVAL).await;
-        let Some(control) = control.upgrade() else { return };
-        let Some(cluster) = &control.node.cluster else { return };
-        let mut previously_informed = std::mem::take(&mut informed);
-        let current = control.maintenance.records();
-        if current != records {
-            records = current;
-            previously_informed.clear();
-        }
-        if records.is_empty() {
-            continue;
-        }
-        let members = cluster.members();
-        for member in members.iter() {
-            if member.is_local || !member.state.is_active() {
-                continue;
-            }
-            let process = (member.boot_id, member.version.clone());
-            if previously_informed.contains(&process)
-                || control.send_records(Some(&member.name), &records).await
-            {
-                informed.insert(process);
-            }
-        }
+impl Exchange for MaintenanceControl {
+    const TOPIC: Topic = Topic::Maintenance;
+    const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+    async fn digest(&self) -> Option<u64> {
+        self.maintenance.digest()
+    }
+
+    async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
+        // An older version is contacted again, because a later record may list it as in maintenance.
+        let is_delivered = self.send_records(Some(&peer.name), &self.maintenance.records()).await;
+        if is_delivered { Outcome::Done } else { Outcome::Failed }
     }
 }
 

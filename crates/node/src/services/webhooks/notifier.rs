@@ -11,7 +11,6 @@ use tidegate_base::common::{NodeName, time};
 use tidegate_config::plan::webhook::WebhookPlan;
 use tidegate_net::Resolver;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::channel::{AttemptOutcome, Channel, ChannelReport, PeerReports};
 use super::delivery::{probe, send};
@@ -19,7 +18,7 @@ use super::message::{EventType, Message, message_id};
 use super::observation::Observation;
 use super::store::{Channels, POLICY};
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
-use crate::state::NodeHandles;
+use crate::state::{NodeHandles, Ticks};
 use crate::storage::state_file::StateFile;
 
 const LOG_TARGET: &str = "tidegate::node::webhooks";
@@ -48,11 +47,12 @@ pub(super) struct Webhook {
 /// Runs until the node is dropped. `observe` builds an overview with itemized problems.
 pub(crate) async fn report_problems<F: Future<Output = Option<Overview>>>(
     notifier: Weak<Notifier>,
+    ticks: Ticks,
     observe: impl Fn() -> F,
 ) {
     let mut attempts = JoinSet::new();
     loop {
-        sleep(ROUND_INTERVAL).await;
+        ticks.sleep(ROUND_INTERVAL).await;
         while attempts.try_join_next().is_some() {}
         let Some(notifier) = notifier.upgrade() else { return };
         if !notifier.is_active() {

@@ -16,6 +16,8 @@ use super::{RESOLVE_TIMEOUT, StateOwner, query};
 use crate::change::shared_config::SharedConfig;
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
+use crate::storage::changes::ChangeCursor;
+use crate::storage::registry::OWNER;
 
 const LOG_TARGET: &str = "tidegate::node::state_owner::monitor";
 
@@ -86,7 +88,7 @@ impl Service for Arc<OwnerService> {
 
 /// Keeps the record and its file current. Runs until the node is dropped.
 async fn maintain(service: Weak<OwnerService>) {
-    let mut has_failed = false;
+    let (mut has_failed, mut written, mut file) = (false, None, ChangeCursor::default());
     loop {
         let Some(service) = service.upgrade() else { return };
         let Some(monitor) = Monitor::of(&service) else { return };
@@ -95,8 +97,13 @@ async fn maintain(service: Weak<OwnerService>) {
         let dir =
             if service.node.phase.is_superseded() { None } else { monitor.plan.state_dir.clone() };
         let record = monitor.owner.record();
+        let is_due = file.take_change(&service.node.state_changes, &[OWNER])
+            || has_failed
+            || written.as_ref() != Some(&record);
+        let ticks = service.node.ticks;
         drop(service);
-        if let Some(dir) = dir {
+        if is_due && let Some(dir) = dir {
+            written = Some(record.clone());
             let result = tokio::task::spawn_blocking(move || record.write(&dir)).await;
             let error = result.ok().and_then(Result::err);
             if !has_failed && let Some(error) = &error {
@@ -104,7 +111,7 @@ async fn maintain(service: Weak<OwnerService>) {
             }
             has_failed = error.is_some();
         }
-        sleep(RECORD_INTERVAL).await;
+        ticks.sleep_until_multiple(RECORD_INTERVAL).await;
     }
 }
 
@@ -114,9 +121,15 @@ async fn check_peers(service: Weak<OwnerService>, quarantine: Arc<Quarantine>) {
         let waiting = quarantine.take_waiting().await;
         let Some(service) = service.upgrade() else { return };
         let Some(monitor) = Monitor::of(&service) else { return };
+        // In a cluster that is forming, gossip often introduces a sender before its check starts.
+        let members = monitor.cluster.members();
         let mut checks = Vec::new();
         for (id, address) in waiting {
-            checks.push(monitor.check(id, address));
+            if members.iter().any(|member| member.node_id == id && member.state.is_active()) {
+                monitor.admit(id, address);
+            } else {
+                checks.push(monitor.check(id, address));
+            }
         }
         join_all(checks).await;
         drop(service);

@@ -1,4 +1,4 @@
-//! Replication between three nodes, some of which are away.
+//! Replication between nodes, some of which are away.
 
 use std::fs;
 
@@ -110,6 +110,30 @@ async fn empty_node_responds_to_keys_with_503_until_it_reaches_a_peer() {
         site.statuses("unknown").await == [401; 2] && site.statuses(&key).await == [200; 2]
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "release: starts eleven nodes"]
+async fn large_cluster_converges_without_contacting_every_peer() {
+    const SIZE: usize = 11;
+    let mut site = Site::start_with(SIZE, KEY_RULE, "shared_config: true").await;
+    for node in 0..SIZE {
+        wait_until("all nodes vote and are registered", async || {
+            let status = site.ok(node, "GET status", Value::Null).await;
+            let file = fs::read(site.path(&format!("state{node}/members.json")));
+            let records: Vec<Value> =
+                serde_json::from_slice(&file.unwrap_or_default()).unwrap_or_default();
+            let voters = status["shared_config"]["voters"].as_array().map_or(0, Vec::len);
+            (voters, records.len()) == (SIZE, SIZE)
+        })
+        .await;
+    }
+    wait_until("all stores are confirmed", async || site.statuses("unknown").await == [401; SIZE])
+        .await;
+    site.stop_node(SIZE - 1).await;
+    let key = site.sign_up(0, "acme").await;
+    site.start_node(SIZE - 1).await;
+    assert_eq!(site.statuses(&key).await, [200; SIZE]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

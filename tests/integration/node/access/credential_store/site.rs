@@ -34,6 +34,11 @@ pub(super) struct Site {
 impl Site {
     /// Starts a standalone node or a cluster, whose rule has the additional keys `rule`.
     pub(super) async fn start(count: usize, rule: &str) -> Site {
+        Site::start_with(count, rule, "").await
+    }
+
+    /// Like [`Site::start`], with the additional keys `cluster` in that section.
+    pub(super) async fn start_with(count: usize, rule: &str, cluster: &str) -> Site {
         let hosts = (0..count).map(|_| unique_host()).collect();
         let mut site = Site { nodes: vec![None; count], hosts, dir: tempfile::tempdir().unwrap() };
         fs::write(site.path("token"), ADMIN_TOKEN).unwrap();
@@ -49,7 +54,7 @@ impl Site {
                 let peers =
                     Vec::from_iter(site.hosts[..index].iter().map(|host| format!("{host}:9090")));
                 text += &format!(
-                    "cluster: {{ node_name: n{index}, bind_addr: '{host}:9090', peers: {peers:?}, keys_file: keys }}\n"
+                    "cluster: {{ node_name: n{index}, bind_addr: '{host}:9090', peers: {peers:?}, keys_file: keys, {cluster} }}\n"
                 );
             }
             fs::write(site.path(&format!("n{index}.yaml")), text).unwrap();

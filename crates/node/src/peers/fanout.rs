@@ -1,0 +1,51 @@
+//! Keeps the nodes of a large cluster from all contacting each other at the same time.
+
+use std::time::Duration;
+
+use tidegate_base::common::NodeId;
+
+/// With up to this many peers, a node can afford to contact all of them after each change.
+pub(crate) const MAX_DIRECT_PEERS: usize = 8;
+/// The number of children of a node in the tree of [`parent`].
+const BRANCHES: usize = 10;
+/// The time that one group of nodes gets for a task before the next group starts it too.
+const TURN: Duration = Duration::from_secs(5);
+
+pub(crate) fn is_large(peer_count: usize) -> bool {
+    peer_count > MAX_DIRECT_PEERS
+}
+
+/// The parent of `local` in a tree of all nodes, or `None` for the root, which has the lowest ID.
+///
+/// If a result takes a response from most nodes, only the root collects the responses. Each other
+/// node then learns the result from its parent.
+pub(crate) fn parent(local: NodeId, peers: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+    let mut lower: Vec<_> = peers.filter(|peer| *peer < local).collect();
+    lower.sort_unstable();
+    Some(lower[lower.len().checked_sub(1)? / BRANCHES])
+}
+
+/// How long a node waits before it starts a task that one node can do for all. `position` is the
+/// number of candidates with a lower ID. Each group is twice as large as the previous one, so a few
+/// candidates that never act cause only a short delay.
+pub(crate) fn turn_delay(position: usize) -> Duration {
+    position.checked_ilog2().map_or(Duration::ZERO, |group| TURN * (group + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hundred_nodes_form_a_tree_with_two_levels_below_the_root() {
+        let parent_of = |local| parent(NodeId(local), (1..=100).rev().map(NodeId)).map(|id| id.0);
+        let parents = [1, 2, 11, 12, 100].map(parent_of);
+        assert_eq!(parents, [None, Some(1), Some(1), Some(2), Some(10)]);
+    }
+
+    #[test]
+    fn first_candidate_acts_alone_and_immediately() {
+        let delays = [0, 1, 2, 3, 4, 99].map(|position| turn_delay(position).as_secs());
+        assert_eq!(delays, [0, 5, 10, 10, 15, 35]);
+    }
+}

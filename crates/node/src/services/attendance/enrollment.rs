@@ -1,0 +1,87 @@
+//! Finds out whether a new node of a large cluster reaches a majority.
+//!
+//! If all new nodes queried all peers, a cold start would take a quadratic number of calls. A
+//! datagram from a peer shows as well as a response that no partition separates the two nodes, so
+//! the node counts both. It queries only a few of the remaining peers in each round.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use rand::Rng;
+use rand::seq::SliceRandom as _;
+use tidegate_base::common::NodeId;
+use tidegate_cluster::{Contact, MemberView};
+
+use crate::peers::fanout::MAX_DIRECT_PEERS;
+
+/// Older datagrams do not count, because they may precede a partition.
+const MAX_DATAGRAM_AGE: Duration = Duration::from_secs(2);
+const QUERIES_PER_ROUND: usize = 2;
+
+/// The peers that this node has reached since it started to enroll.
+#[derive(Default)]
+pub(super) struct Enrollment {
+    reached: HashSet<NodeId>,
+    responses: usize,
+}
+
+impl Enrollment {
+    pub(super) fn record_datagrams(&mut self, now: Instant, contacts: &[Contact]) {
+        for contact in contacts {
+            if contact.last_received.is_some_and(|received| now < received + MAX_DATAGRAM_AGE) {
+                self.reached.insert(contact.node);
+            }
+        }
+    }
+
+    pub(super) fn record_response(&mut self, peer: NodeId) {
+        self.reached.insert(peer);
+        self.responses += 1;
+    }
+
+    pub(super) fn has_reached(&self, peer: NodeId) -> bool {
+        self.reached.contains(&peer)
+    }
+
+    /// The peers to query in this round. The first round has more of them, because one register
+    /// may be that of another new node.
+    pub(super) fn select_peers<'a>(
+        &self,
+        running: &'a [MemberView],
+        rng: &mut impl Rng,
+    ) -> Vec<&'a MemberView> {
+        let mut peers: Vec<_> = running.iter().filter(|member| !member.is_local).collect();
+        peers.shuffle(rng);
+        peers.sort_by_key(|peer| self.has_reached(peer.node_id));
+        peers.truncate(if self.responses == 0 { MAX_DIRECT_PEERS } else { QUERIES_PER_ROUND });
+        peers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng as _;
+    use rand::rngs::StdRng;
+    use tidegate_base::common::time;
+
+    use super::*;
+    use crate::fixtures::member;
+
+    #[test]
+    fn only_peers_without_a_recent_datagram_or_a_response_are_queried() {
+        let (start, mut rng) = (time::now(), StdRng::seed_from_u64(1));
+        let (now, running) = (start + MAX_DATAGRAM_AGE, Vec::from_iter((1..=20).map(member)));
+        let contact =
+            |node, last_received| Contact { node: NodeId(node), last_received, round_trip: None };
+        let mut contacts = vec![contact(1, None), contact(2, Some(start))];
+        contacts.extend((4..=20).map(|node| contact(node, Some(now))));
+        let mut enrollment = Enrollment::default();
+        enrollment.record_datagrams(now, &contacts);
+        assert_eq!(enrollment.select_peers(&running, &mut rng).len(), MAX_DIRECT_PEERS);
+
+        enrollment.record_response(NodeId(3));
+        let peers = enrollment.select_peers(&running, &mut rng);
+        let nodes: HashSet<_> = peers.iter().map(|peer| peer.node_id.0).collect();
+        assert_eq!(nodes, HashSet::from([1, 2]));
+    }
+}
