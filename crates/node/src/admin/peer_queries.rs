@@ -111,6 +111,10 @@ impl QueryServer {
             }
             PeerQuery::CredentialFiles => to_json(&self.credential_files.report()),
             PeerQuery::KeyMarks { start } => to_json(&self.credential_files.marks_for_peer(start)),
+            PeerQuery::NewKeyMarks { node } => {
+                self.credential_files.record_announcement(&node);
+                to_json(&true)
+            }
             PeerQuery::Webhook { id, checksum } => to_json(&self.notifier.report(&id, &checksum)),
             PeerQuery::Attendance(summary) => to_json(&self.attendance.respond(summary)),
             PeerQuery::ActiveBackends => to_json(&self.active_backends.report()?),

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
+use rand::seq::SliceRandom as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
@@ -20,8 +22,9 @@ use tidegate_base::common::{KeyHash, LimitId, NodeName};
 use tidegate_cluster::cache::purges::PurgeRange;
 use tidegate_cluster::limits::sync::UsageCursor;
 use tidegate_cluster::overrides::OverrideReceipt;
-use tidegate_cluster::{CallError, Cluster, PeerResponse};
+use tidegate_cluster::{CallError, Cluster, MemberView, PeerResponse};
 
+use super::fanout;
 use crate::services::maintenance::MaintenanceRecord;
 
 /// A query from a peer. The variant and field names are a wire format.
@@ -46,6 +49,8 @@ pub(crate) enum PeerQuery {
     CredentialFiles,
     /// A page of the node's remembered revocations, which is empty after the last one.
     KeyMarks { start: usize },
+    /// A notice that the node with this name has revocations that the receiver lacks.
+    NewKeyMarks { node: String },
     /// The node's state of a webhook. The ledger is omitted if it has this checksum.
     Webhook { id: String, checksum: String },
     /// The node's settings, and its register of members if the sender's register differs.
@@ -148,6 +153,26 @@ impl PeerClient {
             (Some(cluster), Ok(encoded)) => cluster.call_peers(to, encoded).await,
             _ => Vec::new(),
         }
+    }
+
+    /// Sends `query` to all live peers of a small cluster. In a large cluster, it goes only to the
+    /// peers that `select` leaves in the list, which is in random order.
+    pub(crate) async fn call_representatives(
+        &self,
+        query: &PeerQuery,
+        select: impl FnOnce(&mut Vec<&MemberView>),
+    ) -> Vec<PeerResponse> {
+        let members = self.cluster.as_deref().map(Cluster::members).unwrap_or_default();
+        let mut peers = Vec::from_iter(members.iter());
+        peers.retain(|member| !member.is_local && member.state.is_active());
+        if !fanout::is_large(peers.len()) {
+            return self.call_peers(None, query).await;
+        }
+        peers.shuffle(&mut rand::rng());
+        select(&mut peers);
+        let calls =
+            Vec::from_iter(peers.iter().map(|peer| self.call_peers(Some(&peer.name), query)));
+        join_all(calls).await.concat()
     }
 
     /// Queries one peer. An error is a phrase to display after the peer's name.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tidegate_base::common::{RuleName, time};
+use tidegate_cluster::MemberView;
 use tidegate_cluster::overrides::Overrides;
 use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
@@ -203,11 +204,10 @@ impl MovedPools {
         if !self.has_differing_peer() {
             return sync;
         }
-        let query = PeerQuery::PoolLayout { unless_digest: self.node.config.plan().digest.clone() };
-        let (Some(cluster), Ok(query)) = (&self.node.cluster, serde_json::to_vec(&query)) else {
-            return sync;
-        };
-        let responses = cluster.call_peers(None, query).await;
+        let digest = self.node.config.plan().digest.clone();
+        let query = PeerQuery::PoolLayout { unless_digest: digest.clone() };
+        let select = |peers: &mut Vec<&MemberView>| keep_one_per_other_config(peers, &digest);
+        let responses = self.node.peers.call_representatives(&query, select).await;
         let (local, has_upstream) = (
             RouteTable::of(&self.node.config.plan()),
             self.node.config.plan().rules.iter().any(uses_upstream),
@@ -328,6 +328,13 @@ impl Service for Arc<MovedPools> {
     }
 }
 
+/// Keeps one peer for each configuration digest other than `local`. Peers with the same digest have
+/// the same layout.
+fn keep_one_per_other_config(peers: &mut Vec<&MemberView>, local: &str) {
+    let mut seen = HashSet::from([local]);
+    peers.retain(|&peer| seen.insert(&peer.config_digest));
+}
+
 /// Issues each copied override with the version of its original. Skips overrides whose pool key
 /// is too long for the wire format, and stops at the first error.
 fn issue_copies_in(overrides: &Overrides, copies: Copies) {
@@ -343,5 +350,20 @@ fn issue_copies_in(overrides: &Overrides, copies: Copies) {
 fn log_conflicts(copies: &Copies) {
     for conflict in &copies.conflicts {
         tracing::warn!(target: LOG_TARGET, %conflict, "override does not apply to the merged pool");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::member;
+
+    #[test]
+    fn one_peer_represents_each_other_configuration() {
+        let members = [(1, "local"), (2, "a"), (3, "a"), (4, "b")]
+            .map(|(number, digest)| MemberView { config_digest: digest.into(), ..member(number) });
+        let mut peers = Vec::from_iter(&members);
+        keep_one_per_other_config(&mut peers, "local");
+        assert_eq!(peers, [&members[1], &members[3]]);
     }
 }

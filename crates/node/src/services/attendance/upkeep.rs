@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidegate_base::common::events::EventKind;
-use tidegate_base::common::time;
+use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::{Cluster, MemberState, MemberView};
 
 use super::Attendance;
@@ -131,20 +131,16 @@ impl Attendance {
     }
 
     fn census(&self, cluster: &Cluster) -> Census {
+        let (members, plan) = (cluster.members(), self.deps.node.config.plan());
+        let forget_after = plan.cluster.as_ref().and_then(|plan| plan.forget_after);
         Census {
             now: time::now(),
             unix_ms: time::unix_ms(),
             local: cluster.address().0,
             name: self.deps.node.name.to_string(),
-            vacancies: self.vacancies(&cluster.members()),
-            forget_after: self
-                .deps
-                .node
-                .config
-                .plan()
-                .cluster
-                .as_ref()
-                .and_then(|plan| plan.forget_after),
+            vacancies: self.vacancies(&members),
+            forget_after: forget_after
+                .map(|limit| limit.saturating_add(expiry_delay(cluster.node_id(), &members))),
         }
     }
 
@@ -210,6 +206,16 @@ impl Attendance {
     }
 }
 
+/// How long the node `local` leaves an expired node to its peers. Forgetting it takes a query to
+/// every peer, so the nodes of a large cluster take turns.
+fn expiry_delay(local: NodeId, members: &[MemberView]) -> Duration {
+    let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+    if !fanout::is_large(peers.clone().count()) {
+        return Duration::ZERO;
+    }
+    fanout::turn_delay(peers.filter(|peer| peer.node_id < local).count())
+}
+
 fn addresses(members: &[MemberView]) -> HashSet<SocketAddr> {
     members.iter().map(|member| member.address.0).collect()
 }
@@ -221,4 +227,18 @@ fn contacted_peers(cluster: &Cluster) -> HashSet<SocketAddr> {
     let members = cluster.members();
     let peers = members.iter().filter(|member| nodes.contains(&member.node_id));
     peers.map(|member| member.address.0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::member;
+
+    #[test]
+    fn expiry_is_delayed_only_behind_another_node_of_a_large_cluster() {
+        let peers = Vec::from_iter((1..=9).map(member));
+        assert!(expiry_delay(NodeId(10), &peers[..8]).is_zero());
+        assert!(expiry_delay(NodeId(0), &peers).is_zero());
+        assert!(!expiry_delay(NodeId(10), &peers).is_zero());
+    }
 }

@@ -1,13 +1,11 @@
 //! Fetches the revocations of the peers, and the checksums of their credential files. A node that
 //! has never had such files sends nothing.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
-use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::Mark;
 use tidegate_base::common::NodeName;
@@ -18,7 +16,6 @@ use tokio::task::spawn_blocking;
 use super::drift::{DriftTable, FileChecksums};
 use super::revocation_log::RevocationLog;
 use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
-use crate::peers::fanout;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use crate::services::credentials::uses_store;
 use crate::state::NodeHandles;
@@ -33,6 +30,8 @@ pub(crate) struct CredentialSync {
     pub(super) drift: Mutex<DriftTable>,
     /// The plan whose checksums `drift` has, and whether that plan has credentials.
     inspected: Mutex<(Weak<Plan>, bool)>,
+    /// The peers that have announced revocations.
+    announcing: Mutex<HashSet<NodeName>>,
     /// The peer processes that do not know the query.
     older_peers: Mutex<HashMap<NodeName, MemberView>>,
 }
@@ -47,22 +46,22 @@ pub(crate) struct CredentialReport {
 
 impl CredentialSync {
     pub(crate) fn new(node: Arc<NodeHandles>, log: Arc<RevocationLog>) -> Self {
-        let (drift, inspected, older_peers) = Default::default();
-        CredentialSync { node, log, drift, inspected, older_peers }
+        let (drift, inspected, announcing, older_peers) = Default::default();
+        CredentialSync { node, log, drift, inspected, announcing, older_peers }
     }
 
     pub(crate) fn report(&self) -> CredentialReport {
-        let marks = self.log.current();
-        let is_offered = self.shares_marks() && !marks.as_slice().is_empty();
-        CredentialReport {
-            files: self.drift.lock().local.clone(),
-            marks: is_offered.then(|| marks.checksum()),
-        }
+        CredentialReport { files: self.drift.lock().local.clone(), marks: self.marks_checksum() }
     }
 
     /// The response to [`PeerQuery::KeyMarks`].
     pub(crate) fn marks_for_peer(&self, start: usize) -> Vec<Mark> {
         if self.shares_marks() { self.log.page(start) } else { Vec::new() }
+    }
+
+    /// Handles [`PeerQuery::NewKeyMarks`]. The next round fetches the marks.
+    pub(crate) fn record_announcement(&self, peer: &str) {
+        self.announcing.lock().insert(peer.into());
     }
 
     /// The names of the peers that have the same settings, but other keys or users.
@@ -79,23 +78,13 @@ impl CredentialSync {
 
     /// Fetches the revocations of all peers that respond, or of a few peers in a large cluster.
     pub(super) async fn catch_up(&self) {
-        let Some(cluster) = &self.node.cluster else { return };
         if !self.shares_marks() {
             return;
         }
-        let members = cluster.members();
-        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
-        let mut targets = Vec::from_iter(peers.map(|peer| Some(&peer.name)));
-        if fanout::is_large(targets.len()) {
-            targets.shuffle(&mut rand::rng());
-            targets.truncate(CATCH_UP_PEERS);
-        } else {
-            targets = vec![None];
-        }
-        let query = PeerQuery::CredentialFiles;
-        let calls =
-            Vec::from_iter(targets.iter().map(|to| self.node.peers.call_peers(*to, &query)));
-        for response in join_all(calls).await.concat() {
+        let select = |peers: &mut Vec<&MemberView>| peers.truncate(CATCH_UP_PEERS);
+        for response in
+            self.node.peers.call_representatives(&PeerQuery::CredentialFiles, select).await
+        {
             self.handle_report(&response).await;
         }
     }
@@ -119,16 +108,21 @@ impl CredentialSync {
         has_credentials
     }
 
-    /// Returns whether `response` contains a report.
-    async fn handle_report(&self, response: &PeerResponse) -> bool {
-        let Ok(body) = &response.result else { return false };
-        let Ok(report) = parse_envelope::<CredentialReport>(body) else { return false };
-        self.drift.lock().record(&response.node.0, report.files);
+    /// Records the checksums in `response`, and fetches differing marks. Returns the report.
+    async fn handle_report(&self, response: &PeerResponse) -> Option<CredentialReport> {
+        let report: CredentialReport = parse_envelope(response.result.as_ref().ok()?).ok()?;
+        self.drift.lock().record(&response.node.0, report.files.clone());
         let local = self.log.current().checksum();
         if self.shares_marks() && report.marks.is_some_and(|checksum| checksum != local) {
             self.fetch_marks(&response.node).await;
         }
-        true
+        Some(report)
+    }
+
+    /// The checksum of the marks, or `None` if the node has none to share.
+    fn marks_checksum(&self) -> Option<u64> {
+        let marks = self.log.current();
+        (self.shares_marks() && !marks.as_slice().is_empty()).then(|| marks.checksum())
     }
 
     /// Merges the marks of `peer`. After a failure, the checksums still differ in the next round.
@@ -167,7 +161,12 @@ impl Exchange for CredentialSync {
                 self.older_peers.lock().insert(peer.name.clone(), peer.clone());
                 self.drift.lock().retain_peers(|name| *peer.name.0 != *name);
                 outcome = Outcome::Unsupported;
-            } else if self.handle_report(&response).await {
+            } else if let Some(report) = self.handle_report(&response).await {
+                // Gossip would also tell the peer, but only when it next compares these two nodes.
+                if self.marks_checksum().is_some_and(|checksum| Some(checksum) != report.marks) {
+                    let notice = PeerQuery::NewKeyMarks { node: self.node.name.to_string() };
+                    self.node.peers.call_peers(Some(&peer.name), &notice).await;
+                }
                 outcome = Outcome::Done;
             }
         }
@@ -179,6 +178,10 @@ impl Exchange for CredentialSync {
             peers.iter().any(|peer| peer.boot_id == old.boot_id && peer.version == old.version)
         });
         self.drift.lock().retain_peers(|name| peers.iter().any(|peer| *peer.name.0 == *name));
+    }
+
+    fn take_announcing_peers(&self) -> Vec<NodeName> {
+        self.announcing.lock().drain().collect()
     }
 
     fn unsettled_peers(&self) -> Vec<NodeName> {
