@@ -70,7 +70,9 @@ pub(crate) async fn wait_for_convergence(nodes: &[TestNode]) {
     for node in nodes {
         wait_until("everybody is alive", || async {
             let members: Members = node.get_json("/api/v1/members").await;
-            members.members.iter().filter(|member| member.state == "alive").count() == nodes.len()
+            // The version arrives together with the address that commands need for confirmations.
+            let known = members.members.iter().filter(|member| !member.version.is_empty());
+            known.filter(|member| member.state == "alive").count() == nodes.len()
         })
         .await;
     }
