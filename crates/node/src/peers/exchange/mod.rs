@@ -7,6 +7,7 @@
 //! Gossip compares the digests, so a converged cluster makes no calls. A version without digests
 //! always differs, and is therefore polled.
 
+mod round;
 mod schedule;
 
 use std::sync::{Arc, Weak};
@@ -42,6 +43,11 @@ pub(crate) trait Exchange: Send + Sync + 'static {
     fn digest(&self) -> impl Future<Output = Option<u64>> + Send;
 
     fn exchange(self: Arc<Self>, peer: &MemberView) -> impl Future<Output = Outcome> + Send;
+
+    /// Whether `peer` is sending a long backlog, which the next peer would send again.
+    fn is_receiving_backlog(&self, _peer: &MemberView) -> bool {
+        false
+    }
 
     /// Drops the state of the nodes that are not among the active `peers`.
     fn retain_peers(&self, _peers: &[MemberView]) {}
@@ -109,10 +115,8 @@ async fn run<S: Exchange>(node: Weak<NodeHandles>, weak: Weak<S>, digest: Arc<Se
                 () = digest.differs(), if may_start => {}
             }
         }
-        for peer in &due {
-            let Some(service) = weak.upgrade() else { return };
-            let outcome = Box::pin(service.exchange(peer)).await;
-            schedule.record(peer.node_id, outcome);
+        for (peer, outcome) in round::run(&weak, &due).await {
+            schedule.record(peer, outcome);
         }
     }
 }

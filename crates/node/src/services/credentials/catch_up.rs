@@ -58,6 +58,11 @@ impl Exchange for CredentialService {
             Err(_) => Outcome::Done,
         }
     }
+
+    fn is_receiving_backlog(&self, member: &MemberView) -> bool {
+        let peers = self.live_peers();
+        peers.iter().any(|peer| peer.member.node_id == member.node_id && peer.is_ahead())
+    }
 }
 
 /// Searches for peers that confirm the replica, and pulls from each peer that announces news.
