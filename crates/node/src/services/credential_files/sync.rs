@@ -76,16 +76,26 @@ impl CredentialSync {
         names
     }
 
-    /// Fetches the revocations of all peers that respond, or of a few peers in a large cluster.
+    /// Fetches the revocations of all peers that respond, or of a few peers in a large cluster if
+    /// those have any. Only a node with API keys needs to call this.
     pub(super) async fn catch_up(&self) {
         if !self.shares_marks() {
             return;
         }
-        let select = |peers: &mut Vec<&MemberView>| peers.truncate(CATCH_UP_PEERS);
-        for response in
-            self.node.peers.call_representatives(&PeerQuery::CredentialFiles, select).await
-        {
-            self.handle_report(&response).await;
+        let (query, mut is_sample) = (PeerQuery::CredentialFiles, false);
+        let select = |peers: &mut Vec<&MemberView>| {
+            is_sample = true;
+            peers.truncate(CATCH_UP_PEERS);
+        };
+        let mut reports = Vec::new();
+        for response in self.node.peers.call_representatives(&query, select).await {
+            reports.extend(self.handle_report(&response).await);
+        }
+        // The sampled peers may all be unreachable, or as new as this node.
+        if is_sample && !has_received_marks(&reports, self.marks_checksum()) {
+            for response in self.node.peers.call_peers(None, &query).await {
+                self.handle_report(&response).await;
+            }
         }
     }
 
@@ -186,5 +196,25 @@ impl Exchange for CredentialSync {
 
     fn unsettled_peers(&self) -> Vec<NodeName> {
         self.drift.lock().mismatched_peers().map(NodeName::from).collect()
+    }
+}
+
+/// Whether a peer has reported marks, and this node has marks after the fetch. `local` is their
+/// checksum, which differs from that of the peer if this node has further marks.
+fn has_received_marks(reports: &[CredentialReport], local: Option<u64>) -> bool {
+    local.is_some() && reports.iter().any(|report| report.marks.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_suffices_only_if_it_has_provided_marks() {
+        let report = |marks| CredentialReport { files: FileChecksums::default(), marks };
+        assert!(!has_received_marks(&[], Some(1)));
+        assert!(!has_received_marks(&[report(None), report(None)], Some(1)));
+        assert!(!has_received_marks(&[report(Some(2))], None));
+        assert!(has_received_marks(&[report(None), report(Some(2))], Some(1)));
     }
 }
