@@ -39,8 +39,9 @@ impl Enrollment {
         self.responses += 1;
     }
 
-    pub(super) fn has_reached(&self, peer: NodeId) -> bool {
-        self.reached.contains(&peer)
+    /// Keeps only this node and the peers that it has reached.
+    pub(super) fn retain_reached(&self, members: &mut Vec<MemberView>) {
+        members.retain(|member| member.is_local || self.has_reached(member.node_id));
     }
 
     /// The peers to query in this round. The first round has more of them, because one register
@@ -55,6 +56,10 @@ impl Enrollment {
         peers.sort_by_key(|peer| self.has_reached(peer.node_id));
         peers.truncate(if self.responses == 0 { MAX_DIRECT_PEERS } else { QUERIES_PER_ROUND });
         peers
+    }
+
+    fn has_reached(&self, peer: NodeId) -> bool {
+        self.reached.contains(&peer)
     }
 }
 
@@ -83,5 +88,14 @@ mod tests {
         let peers = enrollment.select_peers(&running, &mut rng);
         let nodes: HashSet<_> = peers.iter().map(|peer| peer.node_id.0).collect();
         assert_eq!(nodes, HashSet::from([1, 2]));
+    }
+
+    #[test]
+    fn listed_peer_does_not_count_until_it_is_reached() {
+        let mut members = vec![MemberView { is_local: true, ..member(1) }, member(2), member(3)];
+        let mut enrollment = Enrollment::default();
+        enrollment.record_response(NodeId(3));
+        enrollment.retain_reached(&mut members);
+        assert_eq!(Vec::from_iter(members.iter().map(|member| member.node_id.0)), [1, 3]);
     }
 }

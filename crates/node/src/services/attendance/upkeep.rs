@@ -96,14 +96,13 @@ impl Attendance {
                 has_response = true;
             }
         }
-        let listed = addresses(&running);
-        running.retain(|member| member.is_local || enrollment.has_reached(member.node_id));
+        enrollment.retain_reached(&mut running);
         let (census, actions) = self.evaluate(cluster, turnover, &running);
         if has_response && actions == [Action::Enroll] {
             self.edit(|register| turnover.apply(Action::Enroll, &census, register));
         }
-        // This node must not replace a running peer just because it has not queried that peer.
-        turnover.record_contacts(&listed);
+        // A listed peer that this node has not reached may be dead, so it remains a predecessor.
+        turnover.record_contacts(&addresses(&running));
     }
 
     /// Takes a census, and returns the due actions if the `running` members are a majority.
