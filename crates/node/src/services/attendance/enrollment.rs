@@ -4,7 +4,7 @@
 //! datagram from a peer shows as well as a response that no partition separates the two nodes, so
 //! the node counts both. It queries only a few of the remaining peers in each round.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use rand::Rng;
@@ -16,26 +16,31 @@ use crate::peers::fanout::MAX_DIRECT_PEERS;
 
 /// Older datagrams do not count, because they may precede a partition.
 const MAX_DATAGRAM_AGE: Duration = Duration::from_secs(2);
+/// How long a peer counts as reached. An idle node of a 100-node cluster receives datagrams from only
+/// about five peers per second, so it needs much of this time to collect a majority.
+const REACHED_LIFETIME: Duration = Duration::from_secs(30);
 const QUERIES_PER_ROUND: usize = 2;
 
-/// The peers that this node has reached since it started to enroll.
+/// The peers that this node has reached recently.
 #[derive(Default)]
 pub(super) struct Enrollment {
-    reached: HashSet<NodeId>,
+    reached: HashMap<NodeId, Instant>,
     responses: usize,
 }
 
 impl Enrollment {
+    /// Also drops the peers that were reached too long ago, because a partition may have followed.
     pub(super) fn record_datagrams(&mut self, now: Instant, contacts: &[Contact]) {
+        self.reached.retain(|_, reached_at| now < *reached_at + REACHED_LIFETIME);
         for contact in contacts {
             if contact.last_received.is_some_and(|received| now < received + MAX_DATAGRAM_AGE) {
-                self.reached.insert(contact.node);
+                self.reached.insert(contact.node, now);
             }
         }
     }
 
-    pub(super) fn record_response(&mut self, peer: NodeId) {
-        self.reached.insert(peer);
+    pub(super) fn record_response(&mut self, now: Instant, peer: NodeId) {
+        self.reached.insert(peer, now);
         self.responses += 1;
     }
 
@@ -59,12 +64,14 @@ impl Enrollment {
     }
 
     fn has_reached(&self, peer: NodeId) -> bool {
-        self.reached.contains(&peer)
+        self.reached.contains_key(&peer)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use rand::SeedableRng as _;
     use rand::rngs::StdRng;
     use tidegate_base::common::time;
@@ -84,7 +91,7 @@ mod tests {
         enrollment.record_datagrams(now, &contacts);
         assert_eq!(enrollment.select_peers(&running, &mut rng).len(), MAX_DIRECT_PEERS);
 
-        enrollment.record_response(NodeId(3));
+        enrollment.record_response(now, NodeId(3));
         let peers = enrollment.select_peers(&running, &mut rng);
         let nodes: HashSet<_> = peers.iter().map(|peer| peer.node_id.0).collect();
         assert_eq!(nodes, HashSet::from([1, 2]));
@@ -94,8 +101,23 @@ mod tests {
     fn listed_peer_does_not_count_until_it_is_reached() {
         let mut members = vec![MemberView { is_local: true, ..member(1) }, member(2), member(3)];
         let mut enrollment = Enrollment::default();
-        enrollment.record_response(NodeId(3));
+        enrollment.record_response(time::now(), NodeId(3));
         enrollment.retain_reached(&mut members);
         assert_eq!(Vec::from_iter(members.iter().map(|member| member.node_id.0)), [1, 3]);
+    }
+
+    #[test]
+    fn reached_peer_expires_unless_it_is_reached_again() {
+        let (start, mut enrollment) = (time::now(), Enrollment::default());
+        enrollment.record_response(start, NodeId(1));
+        enrollment.record_response(start, NodeId(2));
+        let later = start + REACHED_LIFETIME / 2;
+        let contact = Contact { node: NodeId(2), last_received: Some(later), round_trip: None };
+        enrollment.record_datagrams(later, &[contact]);
+        assert!(enrollment.has_reached(NodeId(1)));
+
+        enrollment.record_datagrams(start + REACHED_LIFETIME, &[]);
+        assert!(!enrollment.has_reached(NodeId(1)));
+        assert!(enrollment.has_reached(NodeId(2)));
     }
 }

@@ -92,7 +92,7 @@ impl Attendance {
         let mut has_response = false;
         for (peer, responders) in peers.iter().zip(results) {
             if !responders.is_empty() {
-                enrollment.record_response(peer.node_id);
+                enrollment.record_response(time::now(), peer.node_id);
                 has_response = true;
             }
         }
