@@ -14,7 +14,7 @@ use crate::peers::fanout;
 
 /// Minimum interval between rounds. It is a little less than two ticks.
 const ROUND_INTERVAL: Duration = Duration::from_millis(900);
-/// Maximum number of differing peers in one round of a large cluster.
+/// Maximum number of announcing or differing peers in one round of a large cluster.
 const MAX_DIFFERING_PEERS: usize = 2;
 /// In a large cluster, all nodes together poll an unsettled peer at about this interval.
 const POLL_INTERVAL_PER_PEER: Duration = Duration::from_millis(500);
@@ -122,13 +122,19 @@ impl Schedule {
         due
     }
 
-    /// Selects the latest differing peers, and the unsettled peer that has waited longest.
+    /// Selects the announcing peers, then the latest differing peers, and finally the unsettled peer
+    /// that has waited longest.
     fn select_few(&self, now: Instant, hints: &Hints) -> Vec<usize> {
         let mut due = Vec::new();
+        for name in &hints.announcing {
+            let is_due = |peer: &Peer| peer.member.name == *name && peer.is_supported();
+            due.extend(self.peers.iter().position(is_due));
+        }
         for node in hints.differing.iter().rev() {
-            due.extend(self.peers.iter().position(|peer| {
+            let index = self.peers.iter().position(|peer| {
                 peer.member.node_id == *node && peer.is_available(now, self.repeat_interval)
-            }));
+            });
+            due.extend(index.filter(|index| !due.contains(index)));
         }
         due.truncate(MAX_DIFFERING_PEERS);
         let interval = self.repeat_interval.max(POLL_INTERVAL_PER_PEER * self.peers.len() as u32);
@@ -144,10 +150,13 @@ impl Schedule {
 }
 
 impl Peer {
+    fn is_supported(&self) -> bool {
+        self.last_outcome != Some(Outcome::Unsupported)
+    }
+
     /// Whether the peer has the service, and has not been contacted within `interval`.
     fn is_available(&self, now: Instant, interval: Duration) -> bool {
-        self.last_outcome != Some(Outcome::Unsupported)
-            && self.last_exchange.is_none_or(|last| now >= last + interval)
+        self.is_supported() && self.last_exchange.is_none_or(|last| now >= last + interval)
     }
 }
 
@@ -230,5 +239,14 @@ mod tests {
         let unsettled = Hints { unsettled: vec!["n7".into(), "n8".into()], ..Hints::default() };
         let polled: Vec<_> = (0..60).flat_map(|_| rounds.next(&unsettled)).collect();
         assert_eq!(polled, [8, 7, 8]);
+    }
+
+    #[test]
+    fn large_cluster_contacts_announcing_peers_first() {
+        let mut rounds = Rounds::new(99);
+        let hints = |nodes: &[u64]| Hints { announcing: vec!["n9".into()], ..differing(nodes) };
+        assert_eq!(rounds.next(&hints(&[5, 6, 9])), [9, 6]);
+        // An announcement does not wait for the repeat interval.
+        assert_eq!(rounds.next(&hints(&[])), [9]);
     }
 }
