@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidegate_base::common::NodeId;
 
 /// With up to this many peers, a node can afford to contact all of them after each change.
-pub(crate) const MAX_DIRECT_PEERS: usize = 8;
+pub(crate) const MAX_DIRECT_PEERS: usize = 9;
 /// The number of children of a node in the tree of [`parent`].
 const BRANCHES: usize = 10;
 /// The time that one group of nodes gets for a task before the next group starts it too.
@@ -35,6 +35,11 @@ pub(crate) fn turn_delay(position: usize) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cluster_is_large_with_more_than_ten_nodes() {
+        assert_eq!([9, 10].map(is_large), [false, true]);
+    }
 
     #[test]
     fn hundred_nodes_form_a_tree_with_two_levels_below_the_root() {

@@ -342,7 +342,7 @@ mod tests {
         let (peers, mut rng) = (Vec::from_iter(&members), StdRng::seed_from_u64(1));
         let mut select =
             |local, count: usize| confirmation_peers(NodeId(local), &peers[..count], &mut rng);
-        assert_eq!(select(100, 8).len(), 8);
+        assert_eq!(select(100, 9).len(), 9);
         assert_eq!(select(0, 99).len(), ROOT_CONFIRMATION_PEERS);
         let selected = select(100, 99);
         assert!(selected.len() <= 2 && selected.iter().any(|peer| peer.node_id == NodeId(10)));

@@ -235,9 +235,9 @@ mod tests {
 
     #[test]
     fn expiry_is_delayed_only_behind_another_node_of_a_large_cluster() {
-        let peers = Vec::from_iter((1..=9).map(member));
-        assert!(expiry_delay(NodeId(10), &peers[..8]).is_zero());
+        let peers = Vec::from_iter((1..=10).map(member));
+        assert!(expiry_delay(NodeId(11), &peers[..9]).is_zero());
         assert!(expiry_delay(NodeId(0), &peers).is_zero());
-        assert!(!expiry_delay(NodeId(10), &peers).is_zero());
+        assert!(!expiry_delay(NodeId(11), &peers).is_zero());
     }
 }
