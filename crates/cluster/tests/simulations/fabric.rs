@@ -41,6 +41,7 @@ use tidegate_limits::{
 };
 use tidegate_net::tls::{TICKET_LIFETIME, TicketKeys};
 
+use crate::cpu::{self, Cpu};
 use crate::purges::model_cache::ModelCache;
 use crate::support::{FakeLimiter, test_keyring};
 use crate::translator::StreamTranslator;
@@ -160,7 +161,7 @@ pub(crate) struct CapturedDatagram {
 }
 
 #[derive(Debug)]
-enum EventKind {
+pub(crate) enum EventKind {
     Deliver {
         from: usize,
         source: SocketAddr,
@@ -190,7 +191,7 @@ pub(crate) struct StreamEnd {
 }
 
 #[derive(Clone, Debug)]
-enum StreamMessage {
+pub(crate) enum StreamMessage {
     Accepted(SocketAddr),
     Connected,
     Bytes(Vec<u8>),
@@ -269,6 +270,7 @@ pub(crate) struct Fabric {
     pub(crate) call_results: Vec<(usize, CallId, Vec<PeerResponse>)>,
     /// Largest backlog of any machine.
     pub(crate) max_backlog: usize,
+    pub(crate) cpu: Cpu<EventKind>,
     host_by_address: HashMap<SocketAddr, usize>,
     events: BinaryHeap<Reverse<Event>>,
     seq: u64,
@@ -316,6 +318,7 @@ impl Fabric {
             owner_replies: Vec::new(),
             call_results: Vec::new(),
             max_backlog: 0,
+            cpu: Cpu::unlimited(),
             host_by_address: HashMap::new(),
             events: BinaryHeap::new(),
             seq: 0,
@@ -580,6 +583,11 @@ impl Fabric {
     pub(crate) fn input(&mut self, index: usize, input: Input<'_>) {
         let now = self.now;
         let Some(machine) = &mut self.hosts[index].machine else { return };
+        match input {
+            Input::Datagram { .. } => self.cpu.charge(now, cpu::DATAGRAM),
+            Input::Stream { .. } => self.cpu.charge(now, cpu::STREAM),
+            _ => {}
+        }
         machine.handle(now, input);
         self.process_outputs(index);
     }
@@ -594,11 +602,17 @@ impl Fabric {
 
     /// Handles all pending outputs of a node's machine, and schedules its next timer.
     fn process_outputs(&mut self, index: usize) {
-        let mut members_changed = false;
+        let (mut members_changed, mut votes_changed) = (false, false);
         loop {
             let host = &mut self.hosts[index];
             let Some(machine) = &mut host.machine else { return };
             let Some(output) = machine.poll_output() else { break };
+            let cost = match output {
+                Output::Send { .. } => cpu::DATAGRAM,
+                Output::Connect { .. } | Output::Write { .. } | Output::Close { .. } => cpu::STREAM,
+                _ => Duration::ZERO,
+            };
+            self.cpu.charge(self.now, cost);
             match output {
                 Output::Send { to, bytes } => self.transmit(index, to, bytes),
                 Output::Connect { stream, to } => self.connect(index, stream, to),
@@ -617,7 +631,7 @@ impl Fabric {
                     );
                 }
                 Output::MembersChanged => members_changed = true,
-                Output::VotesChanged => {}
+                Output::VotesChanged => votes_changed = true,
                 Output::Reply { id, reply } => self.owner_replies.push((index, id, reply)),
                 Output::Query { stream, query: request } => {
                     let boot = host.boot;
@@ -648,6 +662,9 @@ impl Fabric {
         let now = self.now;
         let host = &mut self.hosts[index];
         let Some(machine) = &host.machine else { return };
+        if members_changed || votes_changed {
+            self.cpu.charge(now, cpu::MEMBER * machine.alive_count() as u32);
+        }
         self.max_backlog = self.max_backlog.max(machine.backlog());
         let generation = machine.identity().generation;
         assert!(
@@ -946,13 +963,52 @@ impl Fabric {
 
     /// Processes the next event. Returns `false` if no event is due by `deadline`.
     fn step(&mut self, deadline: Instant) -> bool {
-        match self.events.peek() {
-            Some(Reverse(event)) if event.at <= deadline => {}
-            _ => return false,
+        let next_event = self.events.peek().map(|Reverse(event)| event.at);
+        if let Some(at) = self.cpu.next_run(self.now)
+            && at <= deadline
+            && next_event.is_none_or(|event| at < event)
+        {
+            self.now = at;
+            self.cpu.charge(at, cpu::WAKEUP);
+            self.cpu.take_batch().into_iter().for_each(|event| self.handle(event));
+            return true;
+        }
+        if next_event.is_none_or(|at| at > deadline) {
+            return false;
         }
         let Some(Reverse(event)) = self.events.pop() else { return false };
         self.now = self.now.max(event.at);
-        match event.kind {
+        if let EventKind::Wake(index) = event.kind
+            && self.hosts[index].wake_at.take_if(|at| *at == event.at).is_none()
+        {
+            // An earlier timer has replaced this one.
+            return true;
+        }
+        match self.running_recipient(&event.kind) {
+            Some(host) if self.cpu.cores.is_some() => {
+                let is_datagram = matches!(event.kind, EventKind::Deliver { .. });
+                self.cpu.push(host, event.kind, is_datagram);
+            }
+            _ => self.handle(event.kind),
+        }
+        true
+    }
+
+    /// The host whose process must run to handle `event`.
+    fn running_recipient(&self, event: &EventKind) -> Option<usize> {
+        let host = match event {
+            EventKind::Deliver { to, .. } => *self.host_by_address.get(to)?,
+            EventKind::Stream { to, .. } => to.host,
+            EventKind::Seeds(host, _)
+            | EventKind::CallResponse(host, ..)
+            | EventKind::Resume(host)
+            | EventKind::Wake(host) => *host,
+        };
+        self.hosts[host].machine.is_some().then_some(host)
+    }
+
+    fn handle(&mut self, event: EventKind) {
+        match event {
             EventKind::Deliver { from, source, to, bytes } => self.deliver(from, source, to, bytes),
             EventKind::Stream { from, to, message } => {
                 self.deliver_stream_message(from, to, &message)
@@ -977,16 +1033,11 @@ impl Fabric {
                 }
             }
             EventKind::Wake(index) => {
-                let host = &mut self.hosts[index];
-                if host.wake_at == Some(event.at) {
-                    host.wake_at = None;
-                    if !host.stalled {
-                        self.input(index, Input::Tick);
-                    }
+                if !self.hosts[index].stalled {
+                    self.input(index, Input::Tick);
                 }
             }
         }
-        true
     }
 
     /// Passes a datagram from host `from` to the host at `to`, unless the link is cut. A stalled

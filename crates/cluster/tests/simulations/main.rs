@@ -3,6 +3,7 @@
 
 mod backends;
 mod calls;
+mod cpu;
 mod dns_seeds;
 mod encryption;
 mod fabric;

@@ -4,4 +4,4 @@ mod active;
 mod circuits;
 mod health;
 mod loads;
-mod shared_checks;
+pub(crate) mod shared_checks;

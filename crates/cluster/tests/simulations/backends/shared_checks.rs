@@ -22,8 +22,8 @@ const VOTE_INTERVAL: Duration = Duration::from_millis(250);
 const STEP: Duration = Duration::from_millis(10);
 
 /// A cluster and the backends that its nodes check.
-struct Simulation {
-    fabric: Fabric,
+pub(crate) struct Simulation {
+    pub(crate) fabric: Fabric,
     plan: CheckPlan,
     all_below: usize,
     backends: Vec<BackendKey>,
@@ -51,7 +51,17 @@ impl Simulation {
     /// Starts `nodes` nodes that check `backends` backends. In a cluster of up to `all_below`
     /// nodes, every node checks every backend. Larger clusters divide the checks.
     fn new(seed: u64, links: Links, nodes: usize, backends: u16, all_below: usize) -> Simulation {
-        let fabric = Fabric::cluster(seed, links, nodes);
+        let mut sim = Simulation::on(Fabric::cluster(seed, links, nodes), backends, all_below);
+        // Wait until every node has checked once, and the verdicts of nodes that then stopped
+        // checking have expired.
+        sim.run(20 * SECOND);
+        sim.transitions.clear();
+        sim
+    }
+
+    /// Like [`Simulation::new`], for the running hosts of `fabric`. The checks have yet to start.
+    pub(crate) fn on(fabric: Fabric, backends: u16, all_below: usize) -> Simulation {
+        let nodes = fabric.hosts.len();
         let key = |number| BackendKey {
             rule: RuleName::from("web"),
             address: ([10, 9, 9, 9], number).into(),
@@ -61,7 +71,7 @@ impl Simulation {
             backends.iter().for_each(|backend| host.verdicts.enroll(backend));
         }
         let node_tracker = |_: &BackendKey| NodeTracker::default();
-        let mut sim = Simulation {
+        Simulation {
             next_votes_at: fabric.now,
             plan: CheckPlan::default(),
             all_below,
@@ -72,15 +82,10 @@ impl Simulation {
             transitions: Vec::new(),
             backends,
             fabric,
-        };
-        // Wait until every node has checked once, and the verdicts of nodes that then stopped
-        // checking have expired.
-        sim.run(20 * SECOND);
-        sim.transitions.clear();
-        sim
+        }
     }
 
-    fn run(&mut self, duration: Duration) {
+    pub(crate) fn run(&mut self, duration: Duration) {
         let deadline = self.fabric.now + duration;
         while self.fabric.now < deadline {
             self.step();

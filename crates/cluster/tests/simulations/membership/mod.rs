@@ -3,6 +3,7 @@
 
 mod forget;
 mod isolation;
+mod overload;
 mod push_pull;
 mod wan;
 

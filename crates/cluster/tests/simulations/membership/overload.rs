@@ -1,0 +1,143 @@
+//! Clusters whose nodes share a small CPU budget. The nodes have a quota and health checks.
+//!
+//! `cargo test --profile sim --test simulations -- --ignored --nocapture measure_cluster_sizes`
+//! prints the table in `docs/internals/cluster.md`.
+
+use std::time::Duration;
+
+use tidegate_base::health::ALL_BELOW;
+use tidegate_cluster::wire::Kind;
+
+use crate::backends::shared_checks::Simulation;
+use crate::fabric::{Fabric, LAN};
+use crate::size::{cases, scaled};
+use crate::versions::NodeVersion;
+use crate::world::plan;
+
+const SECOND: Duration = Duration::from_secs(1);
+const BACKENDS: u16 = 30;
+
+/// Starts `nodes` nodes at the same time on `cores` cores.
+fn start(seed: u64, nodes: usize, cores: f64) -> Simulation {
+    let mut fabric = Fabric::new(seed, LAN);
+    fabric.versions = &[NodeVersion::Current];
+    fabric.limit = Some(plan(1.0, 100_000.0));
+    fabric.cpu.cores = Some(cores);
+    (0..nodes).for_each(|_| _ = fabric.add_host());
+    (0..nodes).for_each(|host| fabric.start(host));
+    Simulation::on(fabric, BACKENDS, ALL_BELOW)
+}
+
+/// Runs until `condition` is true, and returns the time taken.
+fn wait(sim: &mut Simulation, timeout: Duration, condition: impl Fn(&Fabric) -> bool) -> Duration {
+    let started_at = sim.fabric.now;
+    while !condition(&sim.fabric) {
+        assert!(sim.fabric.now < started_at + timeout, "{}", sim.fabric.describe_views());
+        sim.run(SECOND / 10);
+    }
+    sim.fabric.now - started_at
+}
+
+/// Whether the views agree, and all nodes decide requests locally.
+fn is_whole(fabric: &Fabric) -> bool {
+    let has_leases = |host: &usize| fabric.machine(*host).limit_sync().has_open_leases();
+    fabric.running_hosts().iter().all(has_leases) && fabric.has_converged()
+}
+
+/// The number of datagrams that each running node has sent, on average.
+fn datagrams_per_node(fabric: &Fabric) -> f64 {
+    let hosts = fabric.running_hosts();
+    let sent = |host: &usize| -> u64 {
+        Kind::ALL.iter().map(|kind| fabric.machine(*host).traffic().sent_by_kind(*kind).0).sum()
+    };
+    hosts.iter().map(sent).sum::<u64>() as f64 / hosts.len() as f64
+}
+
+/// The modelled CPU time of an idle node in milliseconds per second, and its datagrams per second.
+fn idle_cost(sim: &mut Simulation, seconds: u32) -> (f64, f64) {
+    let (used, sent) = (sim.fabric.cpu.used, datagrams_per_node(&sim.fabric));
+    sim.run(seconds * SECOND);
+    let used = (sim.fabric.cpu.used - used) / sim.fabric.running_hosts().len() as u32;
+    let sent = datagrams_per_node(&sim.fabric) - sent;
+    (used.as_secs_f64() * 1000.0 / f64::from(seconds), sent / f64::from(seconds))
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn hundred_nodes_start_together_on_one_core() {
+    let mut sim = start(1, 100, 1.0);
+    let converged = wait(&mut sim, 30 * SECOND, Fabric::has_converged);
+    let whole = converged + wait(&mut sim, 30 * SECOND, is_whole);
+    println!("one view after {converged:?}, leases after {whole:?}");
+    sim.run(20 * SECOND);
+    assert_eq!(sim.fabric.false_failures, []);
+    assert!(is_whole(&sim.fabric));
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn starved_cluster_is_whole_within_15_seconds() {
+    // The smaller budgets leave less than the nodes need when they are idle.
+    for (seed, cores) in cases([(1, 0.1), (2, 0.05), (3, 0.02), (4, 0.005)]) {
+        let mut sim = start(seed, 30, 2.0);
+        wait(&mut sim, 15 * SECOND, is_whole);
+        sim.fabric.cpu.cores = Some(cores);
+        sim.run(60 * SECOND);
+        let failures = sim.fabric.false_failures.len();
+        sim.fabric.cpu.cores = Some(2.0);
+        let elapsed = wait(&mut sim, 15 * SECOND, is_whole);
+        println!("{cores} cores: {failures} false failures, whole after {elapsed:?}");
+        assert!(cores < 0.05 || failures == 0, "{cores} cores: {failures} false failures");
+        let generations = sim.fabric.generations();
+        sim.run(15 * SECOND);
+        assert_eq!(sim.fabric.generations(), generations, "{cores} cores");
+    }
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn loss_of_a_third_of_the_nodes_fails_no_other_node() {
+    let mut sim = start(5, 99, 1.0);
+    wait(&mut sim, 60 * SECOND, is_whole);
+    sim.run(10 * SECOND);
+    (66..99).for_each(|host| sim.fabric.kill(host));
+    let noticed = wait(&mut sim, 20 * SECOND, Fabric::has_converged);
+    let whole = noticed + wait(&mut sim, 20 * SECOND, is_whole);
+    println!("one view after {noticed:?}, leases after {whole:?}");
+    assert_eq!(sim.fabric.false_failures, []);
+}
+
+#[test]
+fn idle_cost_does_not_grow_with_the_cluster() {
+    for nodes in cases([3, 30]) {
+        let mut sim = start(6, nodes, 2.0);
+        wait(&mut sim, 15 * SECOND, is_whole);
+        sim.run(scaled(5, 30) * SECOND);
+        let (cpu, datagrams) = idle_cost(&mut sim, scaled(5, 30));
+        assert!(cpu < 3.0 && datagrams < 10.0, "{nodes} nodes: {cpu} ms/s, {datagrams}/s");
+    }
+}
+
+/// Prints the cost per node of a start, of idling and of one failure. Each node has 10% of a core.
+#[test]
+#[ignore = "release: measures for minutes"]
+fn measure_cluster_sizes() {
+    println!("| nodes | one view | leases | datagrams | idle datagrams/s | failure | datagrams |");
+    for nodes in [3, 10, 30, 100, 250] {
+        let mut sim = start(7, nodes, nodes as f64 / 10.0);
+        let converged = wait(&mut sim, 60 * SECOND, Fabric::has_converged);
+        // A quota of 100,000 has leases at all of these sizes.
+        let whole = converged + wait(&mut sim, 120 * SECOND, is_whole);
+        sim.run(40 * SECOND);
+        let at_start = datagrams_per_node(&sim.fabric);
+        let (_, idle) = idle_cost(&mut sim, 80);
+        let at_start = at_start - idle * (whole + 40 * SECOND).as_secs_f64();
+        sim.fabric.kill(nodes - 1);
+        let before = datagrams_per_node(&sim.fabric);
+        let recovery = wait(&mut sim, 120 * SECOND, is_whole);
+        let at_failure = datagrams_per_node(&sim.fabric) - before;
+        println!(
+            "| {nodes} | {converged:.1?} | {whole:.1?} | {at_start:.0} | {idle:.1} | {recovery:.1?} | {at_failure:.0} |"
+        );
+    }
+}
