@@ -60,8 +60,10 @@ impl GossipMachine {
     /// Recomputes which expected peers are not members, keeping each one's last recorded datagram.
     pub(super) fn update_absent_peers(&mut self) {
         let addresses = self.absent_peers().into_iter().map(|peer| peer.address);
-        self.absent_peers = AbsentPeers(
-            addresses.map(|address| (address, self.absent_peers.last_datagram(address))).collect(),
+        self.diagnostics.absent_peers = AbsentPeers(
+            addresses
+                .map(|address| (address, self.diagnostics.absent_peers.last_datagram(address)))
+                .collect(),
         );
     }
 
@@ -78,19 +80,19 @@ impl GossipMachine {
                 ..self.absent_peer(row.name(), address)
             });
         }
-        for &seed in self.isolation.seeds() {
+        for &seed in self.diagnostics.isolation.seeds() {
             let is_listed = self.roster.rows().any(|row| row.identity.address == seed);
             if !is_listed {
                 peers.push(self.absent_peer(NodeName::from(seed.to_string().as_str()), seed));
             }
         }
-        peers.retain(|peer| self.may_connect_to(peer.sync_address));
+        peers.retain(|peer| self.datagrams.may_contact(peer.sync_address));
         peers
     }
 
     /// Describes a peer by the last datagram that arrived from its `address`.
     fn absent_peer(&self, name: NodeName, address: SocketAddr) -> AbsentPeer {
-        let last = self.absent_peers.last_datagram(address);
+        let last = self.diagnostics.absent_peers.last_datagram(address);
         let rejection = match last {
             Some((_, Some(reason))) => Some(self.explain_rejection(address, reason)),
             _ => None,

@@ -36,7 +36,7 @@ impl GossipMachine {
     pub fn broken_links(&self) -> Vec<[NodeName; 2]> {
         let local = self.ownership.paths.broken().map(|peer| [self.setup.actor, peer]);
         let reported =
-            self.link_reports.received.iter().flat_map(|(from, (_, report))| {
+            self.diagnostics.link_reports.received.iter().flat_map(|(from, (_, report))| {
                 report.peers.iter().map(move |peer| [*from, *peer])
             });
         let mut links = BTreeSet::new();
@@ -50,7 +50,7 @@ impl GossipMachine {
 
     /// Expires the peers' reports, and sends this node's report if it has a broken link.
     pub(super) fn report_broken_links(&mut self, now: Instant) {
-        let reports = &mut self.link_reports;
+        let reports = &mut self.diagnostics.link_reports;
         reports.received.retain(|_, (received_at, _)| now < *received_at + REPORT_TTL);
         let peers: Vec<Actor> = self.ownership.paths.broken().take(MAX_REPORTED_LINKS).collect();
         if peers.is_empty() || reports.last_sent.is_some_and(|at| now < at + REPORT_INTERVAL) {

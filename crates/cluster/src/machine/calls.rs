@@ -10,7 +10,6 @@
 //! push/pull, which the caller detects. The machine does not respond to queries itself: it emits
 //! [`Output::Query`] and continues, and the response arrives later as an input.
 
-use std::net::SocketAddr;
 use std::time::Instant;
 
 use tidegate_base::common::{Actor, NodeId, NodeName};
@@ -20,7 +19,6 @@ use super::{GossipMachine, Output};
 use crate::calls::pending::{CallId, PeerCall};
 use crate::calls::{CallError, MAX_QUERIED_PEERS, MAX_RESPONSE_SIZE, RESPONSE_TIMEOUT};
 use crate::transport::budget::Priority;
-use crate::transport::public_ip::is_public;
 use crate::transport::push_pull::StreamId;
 use crate::wire::Kind;
 use crate::wire::records::{MAX_RESPONSE_PART_SIZE, Query, Record, ResponsePart};
@@ -54,7 +52,7 @@ impl GossipMachine {
                 _ if index >= MAX_QUERIED_PEERS => Err(CallError::NotQueried),
                 _ if self.calls.is_unsupported(peer) => Err(CallError::Unsupported),
                 None => failure("its push/pull address is not known yet"),
-                Some(address) if !self.may_connect_to(address) => {
+                Some(address) if !self.datagrams.may_contact(address) => {
                     failure("its address is public, and gossip is plaintext")
                 }
                 Some(address) => Ok(address),
@@ -76,12 +74,6 @@ impl GossipMachine {
                 self.send(now, Kind::Meta, peer, &request, Priority::Membership);
             }
         }
-    }
-
-    /// Whether this node may open a stream to `address`. Without gossip keys, public addresses
-    /// require `cluster.insecure`.
-    pub(super) fn may_connect_to(&self, address: SocketAddr) -> bool {
-        self.sessions.is_some() || self.setup.allow_public || !is_public(address.ip())
     }
 
     /// Returns the encoded records that open a call to a peer: a state digest, then the query.
@@ -159,7 +151,7 @@ impl GossipMachine {
         }
         let (bytes, frames) = state.session.encode_turn(&turn);
         // Not charged to `traffic_cap`, so that operator queries never delay rate limit traffic.
-        self.traffic.record_sent_frames(frames, bytes.len());
+        self.datagrams.traffic.record_sent_frames(frames, bytes.len());
         self.outputs.push_back(Output::Write { stream, bytes });
     }
 

@@ -17,10 +17,8 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::Actor;
 
 use super::GossipMachine;
-use crate::transport::budget::Priority;
 use crate::transport::peer_sessions::{DecryptedDatagram, SenderStatus};
-use crate::transport::pending_sends::SendQueued;
-use crate::wire::records::{Record, SessionChallenge, decode_records};
+use crate::wire::records::{Record, decode_records};
 use crate::wire::{DatagramHeader, Kind, Reason};
 
 /// Minimum interval between challenges to an unknown boot that keeps sending.
@@ -32,8 +30,6 @@ const JOIN_RESEND_WINDOW: Duration = Duration::from_secs(3);
 const MAX_CHALLENGES_PER_PASS: usize = 20;
 /// The member with the lower ID challenges first. The other waits this long before it does.
 const HIGHER_ID_CHALLENGE_DELAY: Duration = Duration::from_secs(1);
-/// Interval between sweeps of expired sessions.
-const SESSION_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 impl GossipMachine {
     /// Decrypts and handles a datagram, and returns its kind or the reason for dropping it. The
@@ -46,18 +42,20 @@ impl GossipMachine {
         header: &DatagramHeader,
         bytes: &[u8],
     ) -> Result<Kind, Reason> {
-        let sessions = self.sessions.as_mut().ok_or(Reason::UnknownKey)?;
+        let sessions = self.datagrams.sessions.as_mut().ok_or(Reason::UnknownKey)?;
         if header.sender == self.setup.actor {
             return Err(Reason::FromSelf);
         }
-        if sessions.needs_key_derivation(header) && !self.receive_budget.admit_key_derivation(now) {
+        if sessions.needs_key_derivation(header)
+            && !self.datagrams.receive_budget.admit_key_derivation(now)
+        {
             return Err(Reason::RateLimited);
         }
         let decrypted = sessions.decrypt(now, from, header, bytes)?;
         let DecryptedDatagram { kind, sender, status, unaddressed, payload } = decrypted;
         let unknown_boot = matches!(status, SenderStatus::Unknown | SenderStatus::Failed);
         // A datagram that passes a challenge is accepted even if its sender is over budget.
-        if !self.receive_budget.admit(now, sender, !unknown_boot)
+        if !self.datagrams.receive_budget.admit(now, sender, !unknown_boot)
             && status != SenderStatus::Accepted
         {
             return Err(Reason::RateLimited);
@@ -79,7 +77,7 @@ impl GossipMachine {
         // Every datagram to the sender echoes its nonce, so a separate response is needed only if
         // nothing else was just sent.
         if challenged && !sent_any {
-            self.respond_to_challenge(now, sender, from, None);
+            self.datagrams.respond_to_challenge(now, sender, from, None);
         }
         if kind != Kind::Hello {
             self.receive_payload(now, from, sender, kind, unaddressed, &payload)?;
@@ -105,17 +103,11 @@ impl GossipMachine {
             let challenges = decode_records(payload).map_err(|_| Reason::Undecodable)?;
             let nonce = challenges.into_iter().find_map(|record| self.nonce_if_challenged(&record));
             if let Some(nonce) = nonce {
-                self.respond_to_challenge(now, sender, from, Some(nonce));
+                self.datagrams.respond_to_challenge(now, sender, from, Some(nonce));
                 return Ok(());
             }
         }
-        let sessions = self.sessions.as_ref().ok_or(Reason::UnknownKey)?;
-        let last_challenged = sessions.last_challenged(sender);
-        if last_challenged
-            .is_none_or(|at| now.saturating_duration_since(at) >= MIN_CHALLENGE_INTERVAL)
-        {
-            self.challenge_boot(now, sender, from);
-        }
+        self.datagrams.challenge_if_due(now, sender, from, MIN_CHALLENGE_INTERVAL);
         // Every join starts this way, so it is not an error.
         if kind == Kind::Join && status == SenderStatus::Unknown {
             Ok(())
@@ -134,7 +126,7 @@ impl GossipMachine {
     ) -> Result<bool, Reason> {
         let hello_records = decode_records(payload).map_err(|_| Reason::Undecodable)?;
         let nonce = hello_records.iter().find_map(|record| self.nonce_if_challenged(record));
-        if let (Some(nonce), Some(sessions)) = (nonce, &mut self.sessions) {
+        if let (Some(nonce), Some(sessions)) = (nonce, &mut self.datagrams.sessions) {
             sessions.set_nonce_to_echo(sender, nonce);
         }
         for record in hello_records {
@@ -155,84 +147,25 @@ impl GossipMachine {
         }
     }
 
-    /// Sends a nonce to the peer process `actor` at `address`. The peer establishes or confirms its
-    /// session by echoing the nonce in an encrypted datagram.
-    pub(super) fn challenge_boot(&mut self, now: Instant, actor: Actor, address: SocketAddr) {
-        let Some(sessions) = &mut self.sessions else { return };
-        let nonce = sessions.challenge(now, actor, &mut self.rng);
-        let hello =
-            Record::SessionChallenge(SessionChallenge { nonce, boot: actor.boot }).to_bytes();
-        let datagram = sessions.encrypt(Kind::Hello, Some(actor), &hello);
-        self.queue_datagram(now, Kind::Hello, address, datagram, Priority::Membership);
-    }
-
-    /// Responds to a peer's session challenge. If the peer has no session yet, `echo_nonce` is its
-    /// nonce, and the response also challenges it. Otherwise the session supplies the nonce to
-    /// echo.
-    fn respond_to_challenge(
-        &mut self,
-        now: Instant,
-        to: Actor,
-        address: SocketAddr,
-        echo_nonce: Option<u64>,
-    ) {
-        let Some(sessions) = &mut self.sessions else { return };
-        let datagram = match echo_nonce {
-            None => sessions.encrypt(Kind::Hello, Some(to), &[]),
-            Some(echo_nonce) => {
-                let nonce = sessions.challenge(now, to, &mut self.rng);
-                let hello =
-                    Record::SessionChallenge(SessionChallenge { nonce, boot: to.boot }).to_bytes();
-                sessions.encrypt_with_echo(Kind::Hello, Some(to), Some(echo_nonce), &hello)
-            }
-        };
-        self.queue_datagram(now, Kind::Hello, address, datagram, Priority::Membership);
-    }
-
     /// Sends the payloads that were queued for the peer process `actor`, which has just established
     /// a session. Returns whether anything was sent.
     fn on_session_accepted(&mut self, now: Instant, actor: Actor, from: SocketAddr) -> bool {
         self.check_duplicates(now, actor);
-        let released = self.pending_sends.release(actor);
-        let mut sent_any = released.is_some();
-        if let Some((address, payloads)) = released {
-            for (kind, payload) in payloads {
-                self.send_to(now, kind, Some(actor), address, &payload, Priority::Membership);
-            }
-        }
+        let mut sent_any = self.datagrams.release(now, actor);
         // The join went to a seed's address before its boot was known, so resend it to the boot.
         let is_member = self.roster.is_active(actor);
         let is_recent = |at: Instant| now.saturating_duration_since(at) < JOIN_RESEND_WINDOW;
-        if !is_member && !self.has_left && self.last_join_at.is_some_and(is_recent) {
+        if !is_member && !self.has_left() && self.joining.last_join_at.is_some_and(is_recent) {
             self.send_join(now, Some(actor), from, 0);
             sent_any = true;
         }
         sent_any
     }
 
-    /// Queues a payload until the peer process `to` has a session, and challenges that peer if this
-    /// is its first queued payload. Returns `false` if the queue has no room and the payload is
-    /// dropped.
-    pub(super) fn send_after_challenge(
-        &mut self,
-        now: Instant,
-        kind: Kind,
-        to: Actor,
-        address: SocketAddr,
-        payload: &[u8],
-    ) -> bool {
-        match self.pending_sends.push(now, to, address, kind, payload) {
-            SendQueued::First => self.challenge_boot(now, to, address),
-            SendQueued::Appended => {}
-            SendQueued::Dropped => return false,
-        }
-        true
-    }
-
     /// Challenges a batch of members that have no session yet, so that sessions exist before urgent
     /// traffic needs them. Only one node of each pair starts.
-    fn challenge_members(&mut self, now: Instant) {
-        let (Some(sessions), false) = (&self.sessions, self.has_left) else { return };
+    pub(super) fn challenge_members(&mut self, now: Instant) {
+        let (Some(sessions), false) = (&self.datagrams.sessions, self.has_left()) else { return };
         let local = self.setup.actor;
         let elapsed = |then: Instant| now.saturating_duration_since(then);
         let without_session = self.roster.rows().filter(|row| {
@@ -248,22 +181,7 @@ impl GossipMachine {
             .take(MAX_CHALLENGES_PER_PASS)
             .collect();
         for (actor, address) in without_session {
-            self.challenge_boot(now, actor, address);
-        }
-    }
-
-    /// Repeats challenges that are due, and expires sessions.
-    pub(super) fn maintain_sessions(&mut self, now: Instant) {
-        for (actor, address) in self.pending_sends.poll_challenges(now) {
-            self.challenge_boot(now, actor, address);
-        }
-        self.challenge_members(now);
-        self.probe_duplicates(now);
-        if let Some(sessions) = &mut self.sessions
-            && now.saturating_duration_since(self.last_session_sweep) >= SESSION_SWEEP_INTERVAL
-        {
-            self.last_session_sweep = now;
-            sessions.expire(now);
+            self.datagrams.challenge(now, actor, address);
         }
     }
 }

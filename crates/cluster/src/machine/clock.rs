@@ -81,8 +81,7 @@ impl GossipMachine {
     /// because a node whose clock is behind would otherwise drop all gossip that mentions a new
     /// node.
     pub(super) fn max_unix_ms_for_peer(&self, now: Instant, peer: Identity) -> u64 {
-        let has_session =
-            self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(peer.actor));
+        let has_session = self.datagrams.has_session(peer.actor);
         if has_session { u64::MAX } else { self.max_unix_ms(now) }
     }
 
@@ -106,7 +105,7 @@ impl GossipMachine {
     /// because a node that has peers is already accepted.
     pub(super) fn renew_generation(&mut self, now: Instant) {
         let (local, unix_ms) = (self.driver.identity(), self.unix_ms(now));
-        if !self.clock.stepped || self.driver.active_count() > 0 || self.has_left {
+        if !self.clock.stepped || self.driver.active_count() > 0 || self.has_left() {
             return;
         }
         self.clock.stepped = false;
@@ -119,7 +118,7 @@ impl GossipMachine {
             "peers reject this node because its clock was wrong at startup; rejoining with \
              the corrected time"
         );
-        self.join_error = None;
+        self.joining.error = None;
         self.forget_generation();
         // Replace the driver instead of changing the identity. foca would announce the old identity
         // as dead, and its higher generation would make peers treat the new one as dead too.
@@ -155,7 +154,7 @@ impl GossipMachine {
         let sender_name = self.setup.name.0.to_string();
         let record =
             Record::ClockSkew(ClockSkew { to: joiner.actor, unix_ms, sender_name }).to_bytes();
-        self.send_to(now, Kind::Join, Some(joiner.actor), from, &record, Priority::Views);
+        self.datagrams.send(now, Kind::Join, Some(joiner.actor), from, &record, Priority::Views);
     }
 
     /// Records a join error after a peer rejected this node's generation (start time) as too far in

@@ -72,9 +72,9 @@ impl GossipMachine {
     pub fn duplicate_id_error(&self) -> Option<String> {
         let local = self.setup.actor;
         let DuplicateId { first, second: other } =
-            self.duplicate_ids.duplicates.get(&local.node)?.pair;
+            self.diagnostics.duplicate_ids.duplicates.get(&local.node)?.pair;
         let other = if first == local { other } else { first };
-        let address = self.sessions.as_ref().and_then(|sessions| sessions.address(other));
+        let address = self.datagrams.sessions.as_ref().and_then(|sessions| sessions.address(other));
         let address = address.or_else(|| Some(self.roster.row(other)?.identity.address));
         let location =
             address.map(|address: SocketAddr| format!(" at {address}")).unwrap_or_default();
@@ -94,7 +94,7 @@ impl GossipMachine {
         if new_boot.node == local.node {
             self.report_duplicate(now, DuplicateId { first: local, second: new_boot });
         }
-        let Some(sessions) = &self.sessions else { return };
+        let Some(sessions) = &self.datagrams.sessions else { return };
         let known = sessions.boots_of_node(new_boot.node).into_iter().map(|(boot, _)| boot);
         let others: Vec<Actor> = known.filter(|boot| *boot != new_boot).collect();
         for boot in others {
@@ -106,10 +106,11 @@ impl GossipMachine {
     /// the restart grace period. This applies only without gossip keys; with keys, challenges
     /// detect it.
     pub(super) fn detect_plaintext_duplicate(&mut self, now: Instant) {
-        if self.sessions.is_some() {
+        if self.datagrams.sessions.is_some() {
             return;
         }
-        let (local, grace_end) = (self.setup.actor, self.started_at + RESTART_GRACE_PERIOD);
+        let (local, grace_end) =
+            (self.setup.actor, self.schedule.started_at + RESTART_GRACE_PERIOD);
         let duplicate = self.roster.rows().find(|row| {
             row.identity.actor.node == local.node
                 && row.state.is_active()
@@ -123,7 +124,7 @@ impl GossipMachine {
     /// Schedules challenges that test whether the process `boot` is still running, because the
     /// process `other` uses the same node ID.
     fn start_probe(&mut self, now: Instant, boot: Actor, other: Actor) {
-        let probes = &mut self.duplicate_ids.probes;
+        let probes = &mut self.diagnostics.duplicate_ids.probes;
         if probes.len() < MAX_DUPLICATES && !probes.iter().any(|probe| probe.boot == boot) {
             probes.push(Probe { boot, other, challenges: 0, next_challenge: now });
         }
@@ -132,13 +133,11 @@ impl GossipMachine {
     /// Reports a duplicate node ID if the process `boot`, which has just responded to a challenge,
     /// was being probed because another process uses its ID.
     pub(super) fn on_session_confirmed(&mut self, now: Instant, boot: Actor) {
-        let probes = &mut self.duplicate_ids.probes;
+        let probes = &mut self.diagnostics.duplicate_ids.probes;
         let Some(index) = probes.iter().position(|probe| probe.boot == boot) else { return };
         // It was challenged only after the other boot had passed, so both are running.
         let Probe { boot, other, .. } = probes.swap_remove(index);
-        if other == self.setup.actor
-            || self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(other))
-        {
+        if other == self.setup.actor || self.datagrams.has_session(other) {
             self.report_duplicate(now, DuplicateId { first: other, second: boot });
         }
     }
@@ -160,9 +159,17 @@ impl GossipMachine {
         self.record_duplicate(now, pair);
         let record = Record::DuplicateId(pair).to_bytes();
         for boot in [pair.first, pair.second] {
-            let address = self.sessions.as_ref().and_then(|sessions| sessions.address(boot));
+            let address =
+                self.datagrams.sessions.as_ref().and_then(|sessions| sessions.address(boot));
             if let Some(address) = address {
-                self.send_to(now, Kind::Hello, Some(boot), address, &record, Priority::Membership);
+                self.datagrams.send(
+                    now,
+                    Kind::Hello,
+                    Some(boot),
+                    address,
+                    &record,
+                    Priority::Membership,
+                );
             }
         }
     }
@@ -170,13 +177,14 @@ impl GossipMachine {
     /// Records and logs that the two processes in `pair` share a node ID, and schedules a recheck.
     fn record_duplicate(&mut self, now: Instant, pair: DuplicateId) {
         let node = pair.first.node;
-        if self.duplicate_ids.len() >= MAX_DUPLICATES
-            && !self.duplicate_ids.duplicates.contains_key(&node)
+        if self.diagnostics.duplicate_ids.len() >= MAX_DUPLICATES
+            && !self.diagnostics.duplicate_ids.duplicates.contains_key(&node)
         {
             return;
         }
         let next_recheck = now + RECHECK_INTERVAL;
-        self.duplicate_ids
+        self.diagnostics
+            .duplicate_ids
             .duplicates
             .insert(node, Duplicate { pair, confirmed_at: now, next_recheck });
         if node == self.setup.actor.node {
@@ -196,7 +204,7 @@ impl GossipMachine {
     pub(super) fn probe_duplicates(&mut self, now: Instant) {
         let mut to_challenge = Vec::new();
         let mut dead = Vec::new();
-        self.duplicate_ids.probes.retain_mut(|probe| {
+        self.diagnostics.duplicate_ids.probes.retain_mut(|probe| {
             if probe.next_challenge > now {
                 return true;
             }
@@ -210,16 +218,17 @@ impl GossipMachine {
             true
         });
         for boot in to_challenge {
-            let address = self.sessions.as_ref().and_then(|sessions| sessions.address(boot));
+            let address =
+                self.datagrams.sessions.as_ref().and_then(|sessions| sessions.address(boot));
             if let Some(address) = address {
-                self.challenge_boot(now, boot, address);
+                self.datagrams.challenge(now, boot, address);
             }
         }
         for boot in dead {
-            self.sessions.iter_mut().for_each(|sessions| sessions.remove(boot));
+            self.datagrams.sessions.iter_mut().for_each(|sessions| sessions.remove(boot));
         }
         let mut to_recheck = Vec::new();
-        self.duplicate_ids.duplicates.retain(|_, duplicate| {
+        self.diagnostics.duplicate_ids.duplicates.retain(|_, duplicate| {
             if duplicate.next_recheck <= now {
                 duplicate.next_recheck = now + RECHECK_INTERVAL;
                 to_recheck.push(duplicate.pair);
@@ -228,7 +237,7 @@ impl GossipMachine {
         });
         for DuplicateId { first, second: other } in to_recheck {
             for (boot, other) in [(first, other), (other, first)] {
-                if self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(boot)) {
+                if self.datagrams.has_session(boot) {
                     self.start_probe(now, boot, other);
                 }
             }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::NodeId;
 
 use super::member_sync::digest_term;
-use super::{GossipMachine, Output};
+use super::{GossipMachine, Output, Phase};
 use crate::membership::tombstones::Tombstones;
 
 /// Rounds of push/pulls with every peer after a member is forgotten. Periodic push/pulls cover any
@@ -72,7 +72,7 @@ impl GossipMachine {
         for address in addresses {
             self.rejoin.remove_peer(address);
             self.forget_address(address);
-            changed |= self.isolation.remove_seed(address);
+            changed |= self.diagnostics.isolation.remove_seed(address);
         }
         if changed {
             self.mark_state_changed();
@@ -86,8 +86,8 @@ impl GossipMachine {
     pub(super) fn seeds_imply_peer(&self) -> bool {
         let all_forgotten = self.forgotten.seeds_resolved
             && self.forgotten.tombstones.iter().next().is_some()
-            && self.isolation.seeds().is_empty()
-            && self.isolation.unresolved.is_empty();
+            && self.diagnostics.isolation.seeds().is_empty()
+            && self.diagnostics.isolation.unresolved.is_empty();
         self.setup.has_seeds && !all_forgotten
     }
 
@@ -97,7 +97,7 @@ impl GossipMachine {
         let forgotten = &mut self.forgotten;
         if forgotten.announcements_left == 0
             || forgotten.last_announcement.is_some_and(|at| now < at + ANNOUNCEMENT_INTERVAL)
-            || self.has_left
+            || self.phase == Phase::Left
         {
             return;
         }
@@ -105,7 +105,8 @@ impl GossipMachine {
         forgotten.last_announcement = Some(now);
         let peers = self.roster.rows().filter(|row| row.state.is_active());
         let peers = peers.filter_map(|row| Some((row.identity.actor, row.meta.as_ref()?.sync?)));
-        let peers: Vec<_> = peers.filter(|(_, address)| self.may_connect_to(*address)).collect();
+        let peers: Vec<_> =
+            peers.filter(|(_, address)| self.datagrams.may_contact(*address)).collect();
         for (peer, address) in peers {
             self.open_stream(now, peer, address);
         }

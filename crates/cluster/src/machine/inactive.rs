@@ -109,7 +109,7 @@ impl GossipMachine {
     /// Schedules a roster refresh and a state save, and notifies the agent, after the set of
     /// failed, departed or forgotten members changed.
     pub(super) fn on_inactive_changed(&mut self) {
-        self.roster_stale = true;
+        self.schedule.roster_stale = true;
         self.mark_state_changed();
         self.update_absent_peers();
         self.outputs.push_back(Output::MembersChanged);

@@ -96,21 +96,23 @@ impl GossipMachine {
     /// Whether this node has known of peers for a while, and none of them is active.
     pub(super) fn is_isolated(&self, now: Instant) -> bool {
         let timed_out = |since| now.saturating_duration_since(since) >= ISOLATION_TIMEOUT;
-        let expects_peers = !self.isolation.seeds.is_empty()
-            || !self.isolation.unresolved.is_empty()
+        let expects_peers = !self.diagnostics.isolation.seeds.is_empty()
+            || !self.diagnostics.isolation.unresolved.is_empty()
             || self.rejoin.has_recently_lost_peer(now);
-        expects_peers && !self.has_left && self.isolation.since.is_some_and(timed_out)
+        expects_peers && !self.has_left() && self.diagnostics.isolation.since.is_some_and(timed_out)
     }
 
     /// Returns the likely reason why this node receives nothing from its peers, or `None` if it is
     /// not isolated.
     pub fn isolation_reason(&self) -> Option<String> {
-        let now = self.last_input_at;
+        let now = self.schedule.last_input_at;
         self.is_isolated(now).then(|| {
-            match (&self.join_error, self.isolation.recent_rejected_sender(now)) {
+            match (&self.joining.error, self.diagnostics.isolation.recent_rejected_sender(now)) {
                 (Some((_, error)), _) => error.clone(),
                 (None, Some(sender)) => self.explain_rejection(sender.from, sender.reason),
-                (None, None) if self.absent_peers.has_valid_sender(now, REJECTED_SENDER_TTL) => {
+                (None, None)
+                    if self.diagnostics.absent_peers.has_valid_sender(now, REJECTED_SENDER_TTL) =>
+                {
                     "gossip arrives, but no join completes; run `tidegate doctor` to find the cause"
                         .to_owned()
                 }
@@ -132,42 +134,42 @@ impl GossipMachine {
         };
         let is_expected =
             |seed: &SocketAddr| !is_local_address(seed) && !self.forgotten.has_address(*seed);
-        self.isolation.seeds = seeds.iter().copied().filter(is_expected).collect();
+        self.diagnostics.isolation.seeds = seeds.iter().copied().filter(is_expected).collect();
         self.forgotten.seeds_resolved = true;
         self.update_absent_peers();
     }
 
     /// Records the sender of a datagram that was dropped for a reason that may isolate this node.
     pub(super) fn record_rejected(&mut self, now: Instant, from: SocketAddr, reason: Reason) {
-        let previous = self.isolation.recent_rejected_sender(now);
+        let previous = self.diagnostics.isolation.recent_rejected_sender(now);
         // Only one sender is tracked at a time, so that it can be recognized as persistent.
         if previous.is_some_and(|sender| sender.from != from) {
             return;
         }
         let since = previous.map_or(now, |sender| sender.since);
-        self.isolation.rejected_sender =
+        self.diagnostics.isolation.rejected_sender =
             Some(RejectedSender { from, reason, since, last_seen: now });
     }
 
     /// Logs isolation or a persistently rejected sender, with rate limiting.
     pub(super) fn log_isolation(&mut self, now: Instant) {
-        let delay = self.isolation.next_log_delay;
-        if let Some(since) = self.isolation.since
+        let delay = self.diagnostics.isolation.next_log_delay;
+        if let Some(since) = self.diagnostics.isolation.since
             && now.saturating_duration_since(since) >= delay
         {
-            self.isolation.next_log_delay = (delay * 4).min(delay + MAX_LOG_INTERVAL);
+            self.diagnostics.isolation.next_log_delay = (delay * 4).min(delay + MAX_LOG_INTERVAL);
             // A rejected join is logged separately.
-            if self.join_error.is_none()
+            if self.joining.error.is_none()
                 && let Some(message) = self.isolation_reason()
             {
                 tracing::warn!(target: LOG_TARGET, "this node receives nothing from its peers: {message}");
             }
             return;
         }
-        let Some(sender) = self.isolation.recent_rejected_sender(now) else { return };
+        let Some(sender) = self.diagnostics.isolation.recent_rejected_sender(now) else { return };
         let is_persistent = now.saturating_duration_since(sender.since) >= ISOLATION_TIMEOUT;
         if is_persistent
-            && self.isolation.since.is_none()
+            && self.diagnostics.isolation.since.is_none()
             && self.should_log(now, "unheard", MAX_LOG_INTERVAL)
         {
             tracing::warn!(
@@ -181,7 +183,7 @@ impl GossipMachine {
     /// Explains to an operator why datagrams from `from` are dropped for `reason`.
     pub(super) fn explain_rejection(&self, from: SocketAddr, reason: Reason) -> String {
         match reason {
-            Reason::UnknownKey if self.sessions.is_none() => {
+            Reason::UnknownKey if self.datagrams.sessions.is_none() => {
                 format!("gossip from {from} is encrypted, but this node has no `cluster.keys_file`")
             }
             Reason::UnknownKey => format!(
@@ -208,8 +210,8 @@ impl GossipMachine {
     /// Builds the operator message for a node that receives no gossip: the DNS errors of its
     /// configured peers, the addresses that are silent, and what to check.
     fn explain_silence(&self) -> String {
-        let mut message = self.isolation.unresolved.join("; ");
-        let seeds = &self.isolation.seeds;
+        let mut message = self.diagnostics.isolation.unresolved.join("; ");
+        let seeds = &self.diagnostics.isolation.seeds;
         if seeds.is_empty() && !message.is_empty() {
             return message;
         }

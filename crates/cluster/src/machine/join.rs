@@ -22,7 +22,6 @@ use crate::MAX_MEMBERS;
 use crate::membership::identity::{Identity, max_generation};
 use crate::membership::roster::MemberState;
 use crate::transport::budget::Priority;
-use crate::transport::public_ip::is_public;
 use crate::wire::encoding::encode;
 use crate::wire::records::{Challenge, Join, JoinRejection, Record};
 use crate::wire::{Kind, Reason};
@@ -39,10 +38,38 @@ const REJECTED_CLAIM_REPORT_DURATION: Duration = Duration::from_secs(150);
 /// Minimum interval between log messages about the same problem.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The progress of this node's join, and the secret with which it admits other nodes.
+pub(super) struct Joining {
+    secret: u64,
+    /// When this node last sent a join to an address whose boot it does not know.
+    pub(super) last_join_at: Option<Instant>,
+    /// Whether any valid datagram has arrived.
+    pub(super) peer_reachable: bool,
+    /// Whether a peer has ever responded.
+    pub(super) peer_responded: bool,
+    /// Why the cluster rejects this node, and when that error expires.
+    pub(super) error: Option<(Instant, String)>,
+    /// Until when another node's claim on this node's address is reported.
+    address_claimed_until: Option<Instant>,
+}
+
+impl Joining {
+    pub(super) fn new(secret: u64) -> Self {
+        Joining {
+            secret,
+            last_join_at: None,
+            peer_reachable: false,
+            peer_responded: false,
+            error: None,
+            address_claimed_until: None,
+        }
+    }
+}
+
 impl GossipMachine {
     /// Sends a join to `addresses`, skipping this node and live members.
     pub(super) fn request_join(&mut self, now: Instant, addresses: &[SocketAddr]) {
-        if self.has_left {
+        if self.has_left() {
             return;
         }
         let local_address = self.driver.identity().address;
@@ -54,14 +81,14 @@ impl GossipMachine {
             if address == local_address || is_alive_member || address.port() == 0 {
                 continue;
             }
-            if self.sessions.is_none() && !self.setup.allow_public && is_public(address.ip()) {
+            if !self.datagrams.may_contact(address) {
                 if self.should_log(now, "public seed", LOG_INTERVAL) {
                     tracing::error!(target: LOG_TARGET, %address, "skipping a peer with a public address because gossip is plaintext; set \
                          `cluster.keys_file` to encrypt gossip, or set `cluster.insecure: true`");
                 }
                 continue;
             }
-            self.last_join_at = Some(now);
+            self.joining.last_join_at = Some(now);
             self.send_join(now, None, address, 0);
         }
     }
@@ -77,7 +104,7 @@ impl GossipMachine {
     ) {
         let join = Join { identity: self.driver.identity(), nonce, meta: self.local_meta() };
         let payload = Record::Join(join).to_bytes();
-        self.send_to(now, Kind::Join, to, address, &payload, Priority::Membership);
+        self.datagrams.send(now, Kind::Join, to, address, &payload, Priority::Membership);
     }
 
     /// Handles a join: challenges the joiner, or admits it if its nonce is valid.
@@ -92,10 +119,10 @@ impl GossipMachine {
         if joiner.actor != sender || !joiner.is_valid() {
             return Err(Reason::Undecodable);
         }
-        if self.has_left {
+        if self.has_left() {
             return Ok(());
         }
-        if self.sessions.is_none() && !self.setup.allow_public && is_public(joiner.address.ip()) {
+        if !self.datagrams.may_contact(joiner.address) {
             return Err(Reason::PublicAddress);
         }
         let max_unix_ms = self.max_unix_ms(now);
@@ -121,8 +148,8 @@ impl GossipMachine {
             return Err(Reason::BadNonce);
         }
         self.driver.admit(now, max_unix_ms, joiner)?;
-        self.roster_stale = true;
-        self.peer_responded = true;
+        self.schedule.roster_stale = true;
+        self.joining.peer_responded = true;
         // Other members learn of the joiner by gossip, so gossip its name as well.
         self.driver.broadcast(&Record::Meta(join.meta).to_bytes());
         let local_meta = Record::Meta(self.local_meta()).to_bytes();
@@ -157,19 +184,19 @@ impl GossipMachine {
             highest_generation,
         };
         let payload = Record::Challenge(challenge).to_bytes();
-        self.send_to(now, Kind::Join, None, joiner.address, &payload, Priority::Membership);
+        self.datagrams.send(now, Kind::Join, None, joiner.address, &payload, Priority::Membership);
     }
 
     /// Returns the valid challenge nonces for `joiner`: one for the current time window and one for
     /// the previous window. They are derived rather than stored, so pending joins use no memory.
     fn join_nonces(&self, now: Instant, joiner: Identity) -> [u64; 2] {
-        let window =
-            now.saturating_duration_since(self.started_at).as_secs() / NONCE_WINDOW.as_secs();
+        let window = now.saturating_duration_since(self.schedule.started_at).as_secs()
+            / NONCE_WINDOW.as_secs();
         let mut claim = Vec::with_capacity(40);
         encode(&(joiner.actor, joiner.address), &mut claim);
         [window, window.wrapping_sub(1)].map(|window| {
             // 0 is reserved for "no nonce".
-            stable_hash(self.secret ^ window, &claim).max(1)
+            stable_hash(self.joining.secret ^ window, &claim).max(1)
         })
     }
 
@@ -183,7 +210,7 @@ impl GossipMachine {
         sender: Actor,
         challenge: Challenge,
     ) {
-        if self.has_left || self.is_peer_ignored(now, sender) {
+        if self.has_left() || self.is_peer_ignored(now, sender) {
             return;
         }
         let local = self.driver.identity();
@@ -218,8 +245,8 @@ impl GossipMachine {
         name: &str,
         from: SocketAddr,
     ) {
-        self.address_claimed_until =
-            self.address_claimed_until.max(Some(now + REJECTED_CLAIM_REPORT_DURATION));
+        self.joining.address_claimed_until =
+            self.joining.address_claimed_until.max(Some(now + REJECTED_CLAIM_REPORT_DURATION));
         if self.should_log(now, "rival", LOG_INTERVAL) {
             tracing::error!(
                 target: LOG_TARGET,
@@ -228,12 +255,12 @@ impl GossipMachine {
                  `cluster.advertise_addr`"
             );
         }
-        if self.sessions.is_none() && !self.setup.allow_public && is_public(from.ip()) {
+        if !self.datagrams.may_contact(from) {
             return;
         }
         let holder = self.setup.name.0.to_string();
         let rejection = Record::JoinRejection(JoinRejection { to: claimant, holder }).to_bytes();
-        self.send_to(now, Kind::Join, Some(claimant), from, &rejection, Priority::Views);
+        self.datagrams.send(now, Kind::Join, Some(claimant), from, &rejection, Priority::Views);
     }
 
     /// Handles a rejection, which means that another node uses this node's address.
@@ -254,12 +281,12 @@ impl GossipMachine {
         if self.should_log(now, "refused", LOG_INTERVAL) {
             tracing::error!(target: LOG_TARGET, "cannot join the cluster: {error}");
         }
-        self.join_error = Some((now + ttl, error));
+        self.joining.error = Some((now + ttl, error));
     }
 
     /// Whether another node recently claimed this node's address.
     pub(super) fn has_recent_address_claim(&self) -> bool {
-        self.address_claimed_until.is_some_and(|until| self.last_input_at <= until)
+        self.joining.address_claimed_until.is_some_and(|until| self.schedule.last_input_at <= until)
     }
 
     /// Reclaims this node's address if gossip lists another process there with an equal or higher
@@ -269,10 +296,10 @@ impl GossipMachine {
     pub(super) fn refute_address_claim(&mut self, now: Instant) {
         let Some((claimed_generation, claimant)) = self.driver.take_address_claim() else { return };
         let local = self.driver.identity();
-        if claimed_generation < local.generation || self.has_left {
+        if claimed_generation < local.generation || self.has_left() {
             return;
         }
-        self.address_claimed_until = Some(now + CLAIM_REPORT_DURATION);
+        self.joining.address_claimed_until = Some(now + CLAIM_REPORT_DURATION);
         if self.should_log(now, "claim", LOG_INTERVAL) {
             tracing::error!(target: LOG_TARGET, boot = %claimant, address = %local.address, "another process claimed this node's address with a later generation; if this \
                  repeats, two nodes advertise the same address");

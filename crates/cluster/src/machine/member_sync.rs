@@ -35,7 +35,7 @@ pub(super) fn digest_term(actor: Actor, number: u64) -> u64 {
 impl GossipMachine {
     /// Sends a digest of the local view to a random peer, if one is due.
     pub(super) fn send_view_digest(&mut self, now: Instant) {
-        if self.has_left {
+        if self.has_left() {
             return;
         }
         let peers = || self.roster.active_peers();
@@ -61,7 +61,7 @@ impl GossipMachine {
         };
         let differs = self.deps.service_digests.compare(peer.actor.node, rows);
         // The peer may be the one that is behind.
-        if differs && !is_reply && !rows.is_empty() && !self.has_left {
+        if differs && !is_reply && !rows.is_empty() && !self.has_left() {
             let rows = self.deps.service_digests.rows();
             let reply = Record::ServiceDigests(ServiceDigestRows { rows, is_reply: true });
             self.send(now, Kind::View, peer, &reply.to_bytes(), Priority::Views);
@@ -101,7 +101,8 @@ impl GossipMachine {
     /// its own.
     pub(super) fn receive_view_digest(&mut self, now: Instant, peer: Identity, digest: ViewDigest) {
         let local_digest = self.view_digest(true);
-        if (local_digest.count, local_digest.hash) == (digest.count, digest.hash) || self.has_left {
+        if (local_digest.count, local_digest.hash) == (digest.count, digest.hash) || self.has_left()
+        {
             return;
         }
         self.member_sync.speed_up(now);
@@ -128,7 +129,7 @@ impl GossipMachine {
         self.driver.merge_members(now, max_unix_ms, part.members);
         // Gossip carries the refutation to only some members, so send it directly to the peer that
         // suspects this node.
-        if is_suspected && !self.has_left {
+        if is_suspected && !self.has_left() {
             self.driver.announce_to(now, peer);
         }
     }

@@ -38,37 +38,39 @@ pub(super) struct OwnAddress {
 impl GossipMachine {
     /// Changes a detected address if the host now reaches its peers from another address.
     pub(super) fn update_address(&mut self, now: Instant) {
-        let OwnAddress { checked_at, wrong_since, .. } = self.own_address;
+        let OwnAddress { checked_at, wrong_since, .. } = self.diagnostics.own_address;
         let has_peers = self.driver.active_count() > 0;
         let is_due =
             wrong_since.is_some() || checked_at.is_none_or(|at| now >= at + CHECK_INTERVAL);
-        if !self.setup.address_detected || self.leaving || (has_peers && !is_due) {
+        if !self.setup.address_detected || self.is_leaving() || (has_peers && !is_due) {
             return;
         }
-        self.own_address.checked_at = Some(now);
+        self.diagnostics.own_address.checked_at = Some(now);
         let previous = self.setup.address;
         let address = SocketAddr::new(self.detect_ip().unwrap_or(previous.ip()), previous.port());
         if address == previous {
-            self.own_address.wrong_since = None;
+            self.diagnostics.own_address.wrong_since = None;
             return;
         }
         // A route can disappear briefly, so a node with peers waits before it moves.
-        if has_peers && now < *self.own_address.wrong_since.get_or_insert(now) + MOVE_DELAY {
+        if has_peers
+            && now < *self.diagnostics.own_address.wrong_since.get_or_insert(now) + MOVE_DELAY
+        {
             return;
         }
         tracing::info!(target: LOG_TARGET, %address, %previous, "advertised address changed");
-        (self.setup.address, self.own_address.wrong_since) = (address, None);
+        (self.setup.address, self.diagnostics.own_address.wrong_since) = (address, None);
         self.driver.change_address(now, address);
         // The metadata contains the push/pull address, and peers accept only a newer version.
         self.announce_meta(now);
         self.rejoin.remove_peer(address);
-        self.isolation.remove_seed(address);
+        self.diagnostics.isolation.remove_seed(address);
     }
 
     /// Returns the local address that leads to the seeds, or without a route to any of them, to the
     /// other known nodes. The current address wins a tie, because the order of DNS results varies.
     fn detect_ip(&self) -> Option<IpAddr> {
-        let (current, seeds) = (self.setup.address, &self.own_address.seeds);
+        let (current, seeds) = (self.setup.address, &self.diagnostics.own_address.seeds);
         let is_listed = seeds.contains(&current) && !current.ip().is_loopback();
         // A listed address is the operator's choice, unless it now leads to another host.
         if is_listed && (self.deps.route_lookup)(current).is_none() {
@@ -79,7 +81,7 @@ impl GossipMachine {
             return Some(ip);
         }
         let members = self.peers().into_iter().map(|peer| peer.address).take(MAX_LOOKUPS);
-        let mut nodes: Vec<_> = members.chain(self.own_address.last_joiner).collect();
+        let mut nodes: Vec<_> = members.chain(self.diagnostics.own_address.last_joiner).collect();
         if nodes.is_empty() {
             nodes.extend(self.setup.state.peers.keys().take(MAX_LOOKUPS));
         }
@@ -92,7 +94,8 @@ impl GossipMachine {
     /// Returns the source address of the route to another host, if this node may advertise it.
     fn source_ip(&self, peer: SocketAddr) -> Option<IpAddr> {
         let ip = (self.deps.route_lookup)(peer)?;
-        (!ip.is_loopback() && self.may_connect_to(SocketAddr::new(ip, peer.port()))).then_some(ip)
+        (!ip.is_loopback() && self.datagrams.may_contact(SocketAddr::new(ip, peer.port())))
+            .then_some(ip)
     }
 
     /// Checks that loopback addresses do not keep this node and a joiner on another host from
@@ -104,7 +107,7 @@ impl GossipMachine {
         join: &Join,
     ) -> Result<(), Reason> {
         if self.setup.address_detected && self.source_ip(from).is_some() {
-            self.own_address.last_joiner = Some(from);
+            self.diagnostics.own_address.last_joiner = Some(from);
             self.update_address(now);
         }
         let (local_address, joiner) = (self.driver.identity().address, join.identity.address);

@@ -80,7 +80,7 @@ impl GossipMachine {
         self.for_each_protocol(now, |protocol, cx| {
             earliest = protocol.poll(cx).into_iter().chain(earliest).min();
         });
-        self.protocol_deadline = earliest;
+        self.schedule.protocol_deadline = earliest;
     }
 
     /// Starts a worker's request for permits.
@@ -115,12 +115,12 @@ impl GossipMachine {
             ownership: &mut self.ownership,
             requests: &mut self.requests,
             rng: &mut self.rng,
-            sessions: self.sessions.as_ref(),
+            sessions: self.datagrams.sessions.as_ref(),
             outbox: Outbox {
                 datagrams: Vec::new(),
                 outputs: &mut self.outputs,
-                budget: &mut self.send_budget,
-                traffic: &mut self.traffic,
+                budget: &mut self.datagrams.send_budget,
+                traffic: &mut self.datagrams.traffic,
             },
         };
         let result = call(&mut self.protocols, &mut cx);
@@ -138,9 +138,9 @@ impl GossipMachine {
         LocalNode {
             actor: self.setup.actor,
             address: self.driver.identity().address,
-            is_leaving: self.leaving,
-            has_left: self.has_left,
-            plaintext: self.plaintext,
+            is_leaving: self.is_leaving(),
+            has_left: self.has_left(),
+            plaintext: self.datagrams.uses_plaintext(),
             degraded: self.driver.health.is_degraded(),
             impaired: self.is_impaired(),
             cluster_size: self.cluster_size.alive,

@@ -17,7 +17,6 @@ use crate::calls::{CallError, RESPONSE_TIMEOUT};
 use crate::membership::identity::Identity;
 use crate::metrics::PushPullMetrics;
 use crate::transport::budget::Priority;
-use crate::transport::public_ip::is_public;
 use crate::transport::push_pull::{PushPullSession, StreamId};
 use crate::wire::records::{
     InactiveDigest, Meta, Query, Record, StateDigest, ViewPart, decode_records,
@@ -174,7 +173,7 @@ impl GossipMachine {
         match event {
             StreamEvent::Accepted { from } => self.accept_stream(now, stream, from),
             StreamEvent::Rejected => {
-                self.traffic.record_dropped(Reason::RateLimited);
+                self.datagrams.traffic.record_dropped(Reason::RateLimited);
                 self.push_pulls.metrics.incoming_failed += 1;
             }
             StreamEvent::Connected => {
@@ -192,7 +191,7 @@ impl GossipMachine {
                     }
                     Ok(true) => self.complete_stream(now, stream, state),
                     Err(reason) => {
-                        self.traffic.record_dropped(reason);
+                        self.datagrams.traffic.record_dropped(reason);
                         self.fail_stream(now, stream, state, reason.label());
                     }
                 }
@@ -225,12 +224,12 @@ impl GossipMachine {
             .streams
             .iter()
             .any(|(stream, state)| matches!(stream, StreamId::Out(_)) && state.call.is_none());
-        if self.has_left || busy || self.driver.active_count() == 0 {
+        if self.has_left() || busy || self.driver.active_count() == 0 {
             return;
         }
         let reachable = self.roster.rows().filter(|row| row.state.is_active()).filter_map(|row| {
             let address = row.meta.as_ref()?.sync?;
-            self.may_connect_to(address).then_some((row.identity.actor, address))
+            self.datagrams.may_contact(address).then_some((row.identity.actor, address))
         });
         let reachable: Vec<_> = reachable.collect();
         match reachable.choose(&mut self.rng) {
@@ -257,8 +256,11 @@ impl GossipMachine {
         peer: Actor,
         address: SocketAddr,
     ) -> &mut StreamState {
-        let encrypted_sessions =
-            self.sessions.as_ref().filter(|sessions| !self.plaintext || sessions.has_session(peer));
+        let encrypted_sessions = self
+            .datagrams
+            .sessions
+            .as_ref()
+            .filter(|sessions| !self.datagrams.uses_plaintext() || sessions.has_session(peer));
         let key_id =
             encrypted_sessions.map_or(PLAINTEXT, |sessions| sessions.primary_key_id().get());
         self.push_pulls.last_outgoing_id += 1;
@@ -283,7 +285,7 @@ impl GossipMachine {
             let oldest =
                 self.push_pulls.incoming_streams(false).min_by_key(|(_, session)| session.deadline);
             if let Some(oldest) = oldest.map(|(stream, _)| stream) {
-                self.traffic.record_dropped(Reason::RateLimited);
+                self.datagrams.traffic.record_dropped(Reason::RateLimited);
                 self.abort_stream(now, oldest, "too many incoming connections");
             }
         }
@@ -322,7 +324,7 @@ impl GossipMachine {
                 self.admit_initiator(now, actor)?;
             }
             let peer = self.active_peer(actor)?;
-            self.traffic.record_received(Kind::PushPull, FRAME_OVERHEAD + length);
+            self.datagrams.traffic.record_received(Kind::PushPull, FRAME_OVERHEAD + length);
             self.receive_turn(now, peer, state, records)?;
             if frame.more {
                 continue;
@@ -364,7 +366,7 @@ impl GossipMachine {
         state: &mut StreamState,
         remote_hello: &StreamHello,
     ) -> Result<(), Reason> {
-        self.traffic.record_received(Kind::PushPull, HELLO_LEN);
+        self.datagrams.traffic.record_received(Kind::PushPull, HELLO_LEN);
         // A non-member must join first, which verifies its address.
         self.active_peer(remote_hello.actor)?;
         let is_responder = matches!(stream, StreamId::In(_));
@@ -377,17 +379,7 @@ impl GossipMachine {
             return Err(Reason::UnknownKey);
         }
         if remote_hello.key_id == PLAINTEXT {
-            let has_session = self
-                .sessions
-                .as_ref()
-                .is_some_and(|sessions| sessions.has_session(remote_hello.actor));
-            // Once a peer has proved that it has a key, plaintext from it is rejected.
-            if !self.plaintext || has_session {
-                return Err(Reason::Plaintext);
-            }
-            if !self.setup.allow_public && is_public(state.address.ip()) {
-                return Err(Reason::PublicAddress);
-            }
+            self.datagrams.check_plaintext(remote_hello.actor, state.address)?;
             state.session.establish(
                 None,
                 &self.setup.label,
@@ -396,7 +388,7 @@ impl GossipMachine {
                 is_responder,
             );
         } else {
-            let sessions = self.sessions.as_ref().ok_or(Reason::UnknownKey)?;
+            let sessions = self.datagrams.sessions.as_ref().ok_or(Reason::UnknownKey)?;
             let root = sessions.root(remote_hello.key_id).ok_or(Reason::UnknownKey)?;
             state.session.establish(
                 Some(root),
@@ -555,8 +547,8 @@ impl GossipMachine {
     /// Queues `bytes` for the stream, and counts them and their `frames` as sent traffic.
     fn write_stream(&mut self, now: Instant, stream: StreamId, bytes: Vec<u8>, frames: usize) {
         // Stream writes are never throttled, but they consume budget, so less urgent gossip waits.
-        self.send_budget.try_consume(now, bytes.len(), Priority::Membership);
-        self.traffic.record_sent_frames(frames, bytes.len());
+        self.datagrams.send_budget.try_consume(now, bytes.len(), Priority::Membership);
+        self.datagrams.traffic.record_sent_frames(frames, bytes.len());
         self.outputs.push_back(Output::Write { stream, bytes });
     }
 
@@ -584,8 +576,8 @@ impl GossipMachine {
         }
         self.reconcile_restored(now, &state);
         // Apply any merged members to the roster immediately.
-        self.roster_stale = true;
-        self.next_maintenance = now;
+        self.schedule.roster_stale = true;
+        self.schedule.next_maintenance = now;
     }
 
     fn abort_stream(&mut self, now: Instant, stream: StreamId, reason: &str) {

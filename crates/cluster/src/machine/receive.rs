@@ -11,7 +11,6 @@ use super::{GossipMachine, Output};
 use crate::MAX_MEMBERS;
 use crate::membership::identity::Identity;
 use crate::transport::budget::Priority;
-use crate::transport::public_ip::is_public;
 use crate::wire::records::{Record, decode_records};
 use crate::wire::{DatagramHeader, Kind, PLAINTEXT, PlainDatagram, Reason};
 
@@ -29,7 +28,7 @@ impl GossipMachine {
         } else {
             self.receive_encrypted(now, from, &header, bytes)?
         };
-        self.traffic.record_received(kind, bytes.len());
+        self.datagrams.traffic.record_received(kind, bytes.len());
         Ok(())
     }
 
@@ -41,23 +40,10 @@ impl GossipMachine {
         header: &DatagramHeader,
         bytes: &[u8],
     ) -> Result<Kind, Reason> {
-        // Once a boot has proved that it has a key, plaintext from it is rejected.
-        let has_session =
-            self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(header.sender));
-        if !self.plaintext || has_session {
-            return Err(Reason::Plaintext);
-        }
-        if !self.setup.allow_public && is_public(from.ip()) {
-            return Err(Reason::PublicAddress);
-        }
         let PlainDatagram { kind, sender, unaddressed, payload, .. } =
-            self.plain_codec.decode(bytes)?;
-        // Anyone could have read or forged a secret sent in plaintext.
-        if kind == Kind::Tickets {
-            return Err(Reason::Plaintext);
-        }
+            self.datagrams.decode_plaintext(from, header, bytes)?;
         let is_member = self.roster.is_active(sender);
-        if !self.receive_budget.admit(now, sender, is_member) {
+        if !self.datagrams.receive_budget.admit(now, sender, is_member) {
             return Err(Reason::RateLimited);
         }
         self.receive_payload(now, from, sender, kind, unaddressed, payload)?;
@@ -143,8 +129,8 @@ impl GossipMachine {
             }
             return Err(reason);
         }
-        self.roster_stale = true;
-        self.peer_responded = true;
+        self.schedule.roster_stale = true;
+        self.joining.peer_responded = true;
         Ok(())
     }
 
@@ -217,7 +203,7 @@ impl GossipMachine {
             Record::Leaving(leaving) if leaving.actor == peer.actor => {
                 self.record_leaving(peer.actor);
                 self.forget_peer(peer.actor);
-                self.roster_stale = true;
+                self.schedule.roster_stale = true;
             }
             Record::PullMeta => {
                 let meta = Record::Meta(self.local_meta()).to_bytes();
@@ -239,7 +225,7 @@ impl GossipMachine {
                 self.limit_sync.receive_token_reply(now, peer.actor, reply)
             }
             // A node that has left must not acknowledge usage, because it cannot pass it on.
-            Record::Usage(_) if self.has_left => {}
+            Record::Usage(_) if self.has_left() => {}
             Record::Usage(message) => {
                 self.limit_sync.receive_usage(
                     now,
@@ -259,7 +245,9 @@ impl GossipMachine {
             Record::PermitPing(ping) => {
                 self.ownership.paths.receive_ping(now, peer.actor, None, ping.is_reply);
             }
-            Record::BrokenLinks(report) => self.link_reports.receive(now, peer.actor, report),
+            Record::BrokenLinks(report) => {
+                self.diagnostics.link_reports.receive(now, peer.actor, report)
+            }
             Record::Relayed(relayed) => self.receive_relayed(now, peer.actor, relayed)?,
             record => self.dispatch(now, peer, &record)?,
         }

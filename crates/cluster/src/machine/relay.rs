@@ -80,7 +80,7 @@ impl GossipMachine {
         sender: Actor,
         relayed: Relayed,
     ) -> Result<(), Reason> {
-        if !self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(sender)) {
+        if !self.datagrams.has_session(sender) {
             return Err(Reason::Plaintext);
         }
         if relayed.payload.len() > MAX_RELAYED_PAYLOAD {

@@ -88,7 +88,7 @@ impl GossipMachine {
         }
         match request {
             // A flood of new clients must not crowd out gossip, so beyond the cap the worker decides.
-            OwnerRequest::Token(_) if self.send_budget.bytes_for_counters(now) == 0 => {
+            OwnerRequest::Token(_) if self.datagrams.send_budget.bytes_for_counters(now) == 0 => {
                 self.reply(id, OwnerReply::Nobody);
             }
             OwnerRequest::Token(report) => {

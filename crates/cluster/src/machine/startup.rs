@@ -20,7 +20,7 @@ impl GossipMachine {
         let expects_peers = self.setup.has_seeds || self.saved_peer_count() > 0;
         if self.protocols.overrides.is_in_sync() {
             StartupSync::Complete
-        } else if self.peer_reachable {
+        } else if self.joining.peer_reachable {
             StartupSync::Fetching
         } else if expects_peers {
             StartupSync::Searching

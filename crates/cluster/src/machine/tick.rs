@@ -32,7 +32,7 @@ impl GossipMachine {
     /// and sends the queued membership messages.
     pub(super) fn tick(&mut self, now: Instant) {
         if self.driver.take_changed() {
-            self.roster_stale = true;
+            self.schedule.roster_stale = true;
             // Report joins and failures to the rest of the node immediately.
             self.refresh_roster(now);
         }
@@ -51,25 +51,24 @@ impl GossipMachine {
         self.expire_requests(now);
         self.contact_lost_peers(now);
         self.report_usage(now);
-        if now >= self.next_maintenance {
-            self.next_maintenance = now + MAINTENANCE_INTERVAL;
+        if now >= self.schedule.next_maintenance {
+            self.schedule.next_maintenance = now + MAINTENANCE_INTERVAL;
             // Failed and departed members are counted and listed only for a limited time.
-            self.roster_stale |= self.cluster_size.known > self.cluster_size.alive
+            self.schedule.roster_stale |= self.cluster_size.known > self.cluster_size.alive
                 || self.roster.rows().any(|row| !row.state.is_active());
             self.refresh_roster(now);
             self.update_address(now);
             self.send_view_digest(now);
             if self.setup.watches_seeds {
-                let seeds = self.rejoin.due_former_seeds(now, self.isolation.seeds());
+                let seeds = self.rejoin.due_former_seeds(now, self.diagnostics.isolation.seeds());
                 self.request_join(now, &seeds);
             }
             self.request_missing_names(now);
             self.check_for_problems(now);
             self.emit_join_events(now);
-            // A node with keys stops using plaintext for good once the migration deadline passes.
-            self.plaintext &=
-                self.sessions.is_none() || self.unix_ms(now) < self.setup.plaintext_until;
-            self.maintain_sessions(now);
+            self.datagrams.maintain(now, self.unix_ms(now));
+            self.challenge_members(now);
+            self.probe_duplicates(now);
             self.ownership.paths.retain(|peer| self.roster.is_active(peer));
             self.report_broken_links(now);
             self.for_each_protocol(now, |protocol, cx| protocol.maintain(cx));
@@ -87,11 +86,13 @@ impl GossipMachine {
     /// Updates the member list from the failure detector (foca) if the list is stale. Then updates
     /// the state that depends on it: key owners, isolation and the cluster size.
     pub(super) fn refresh_roster(&mut self, now: Instant) {
-        if !std::mem::take(&mut self.roster_stale) {
+        if !std::mem::take(&mut self.schedule.roster_stale) {
             return;
         }
-        let (local, detection_time) =
-            ((&*self.setup.name.0, self.started_at), self.setup.profile.failure_detection_time());
+        let (local, detection_time) = (
+            (&*self.setup.name.0, self.schedule.started_at),
+            self.setup.profile.failure_detection_time(),
+        );
         let events = self.roster.refresh(now, local, detection_time, self.driver.membership());
         for (previous, address) in self.roster.take_moves() {
             self.rejoin.remove_peer(previous);
@@ -111,9 +112,9 @@ impl GossipMachine {
         self.update_key_owners(now);
         let alone = self.driver.active_count() == 0;
         self.rejoin.set_alone(now, alone);
-        self.isolation.update(now, alone);
+        self.diagnostics.isolation.update(now, alone);
         if !alone {
-            self.join_error = None;
+            self.joining.error = None;
         }
         let alive = self.participants().count();
         let recently_failed = self.roster.rows().filter(|row| row.failed_recently(now)).count();
@@ -171,7 +172,7 @@ impl GossipMachine {
     /// unless it has no peers.
     pub(super) fn update_key_owners(&mut self, now: Instant) {
         let mut nodes: Vec<Actor> = self.participants().collect();
-        if (self.leaving || self.has_left) && nodes.len() > 1 {
+        if self.is_leaving() && nodes.len() > 1 {
             nodes.retain(|node| *node != self.setup.actor);
         }
         if let Some(previous) = self.ownership.set_nodes(nodes, &self.roster) {
@@ -187,7 +188,7 @@ impl GossipMachine {
         let mut owners: Vec<(Actor, u64)> =
             peers.map(|peer| (peer.actor, peer.generation)).collect();
         // A leaving node remains an owner only if no other node can take its keys.
-        if owners.is_empty() || !(self.leaving || self.has_left) {
+        if owners.is_empty() || !self.is_leaving() {
             owners.push((local.actor, local.generation));
         }
         self.limit_sync.set_members(now, &owners, &*self.deps.levels);
@@ -204,7 +205,7 @@ impl GossipMachine {
                     self.roster.receive_meta(meta)
                 }
                 Record::Leaving(leaving) => {
-                    self.roster_stale = true;
+                    self.schedule.roster_stale = true;
                     self.forget_peer(leaving.actor);
                     self.record_leaving(leaving.actor)
                 }
@@ -223,7 +224,7 @@ impl GossipMachine {
             return;
         }
         let plan = self.rejoin.next_contacts(now, &mut self.rng);
-        if self.has_left {
+        if self.has_left() {
             return;
         }
         if plan.contact_seeds && self.setup.has_seeds {
@@ -245,10 +246,10 @@ impl GossipMachine {
     pub(super) fn report_usage(&mut self, now: Instant) {
         if self.limit_sync.next_deadline() <= now {
             // Delayed reports merge with later ones, so waiting loses nothing.
-            let bytes = self.send_budget.bytes_for_counters(now);
+            let bytes = self.datagrams.send_budget.bytes_for_counters(now);
             let MachineDeps { usage, levels, .. } = &self.deps;
             if self.limit_sync.poll(now, &**usage, &**levels, bytes) {
-                self.send_budget.throttled += 1;
+                self.datagrams.send_budget.throttled += 1;
             }
         }
     }
@@ -295,13 +296,14 @@ impl GossipMachine {
     /// Expires the join error, and checks for a corrected clock, isolation, and duplicate IDs and
     /// names.
     fn check_for_problems(&mut self, now: Instant) {
-        if self.join_error.as_ref().is_some_and(|(until, _)| now > *until) {
-            self.join_error = None;
+        if self.joining.error.as_ref().is_some_and(|(until, _)| now > *until) {
+            self.joining.error = None;
         }
         self.renew_generation(now);
         self.log_isolation(now);
         self.detect_plaintext_duplicate(now);
-        let (local, identity) = ((&*self.setup.name.0, self.started_at), self.driver.identity());
+        let (local, identity) =
+            ((&*self.setup.name.0, self.schedule.started_at), self.driver.identity());
         let detection_time = self.setup.profile.failure_detection_time();
         if self.roster.check_duplicate_names(now, local, identity, detection_time) {
             self.outputs.push_back(Output::MembersChanged);

@@ -2,6 +2,7 @@
 //! push/pull streams.
 
 pub mod budget;
+pub(crate) mod datagrams;
 pub(crate) mod encryptor;
 pub mod keyring;
 pub mod peer_sessions;
