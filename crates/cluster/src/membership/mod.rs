@@ -5,6 +5,7 @@ pub mod codec;
 pub mod death_reports;
 pub mod driver;
 pub mod identity;
+mod lag;
 pub mod local_health;
 pub(crate) mod quarantine;
 pub mod rejoin;

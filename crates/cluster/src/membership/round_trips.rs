@@ -17,6 +17,7 @@ pub type Probe = (Actor, ProbeNumber);
 #[derive(Debug, Default)]
 pub struct ProbeTimer {
     pending: Option<(Probe, Instant)>,
+    last_acked: Option<Probe>,
     last_sample: Option<(Actor, Duration)>,
 }
 
@@ -26,11 +27,16 @@ impl ProbeTimer {
         self.pending = Some((probe, now));
     }
 
-    /// Records a direct ack from the probed peer.
-    pub fn record_ack(&mut self, now: Instant, ack: Probe) {
-        if let Some((_, sent_at)) = self.pending.take_if(|(probe, _)| *probe == ack) {
-            self.last_sample = Some((ack.0, now.saturating_duration_since(sent_at)));
-        }
+    /// Records a direct ack. Returns whether it took longer than `timeout`, or belongs to an earlier
+    /// probe.
+    pub fn record_ack(&mut self, now: Instant, ack: Probe, timeout: Duration) -> bool {
+        let is_duplicate = self.last_acked.replace(ack) == Some(ack);
+        let Some((_, sent_at)) = self.pending.take_if(|(probe, _)| *probe == ack) else {
+            return !is_duplicate;
+        };
+        let rtt = now.saturating_duration_since(sent_at);
+        self.last_sample = Some((ack.0, rtt));
+        rtt > timeout
     }
 
     /// Takes the last measurement: the peer and its round-trip time.
@@ -74,12 +80,12 @@ mod tests {
         let [target, other] = [1, 2].map(|id| Actor { node: NodeId(id), boot: BootId::new(id) });
         let (start, mut timer) = (now(), ProbeTimer::default());
         timer.record_probe(start, (target, 7));
-        timer.record_ack(start + MS, (other, 7));
-        timer.record_ack(start + MS, (target, 6));
+        assert!(timer.record_ack(start + MS, (other, 7), 5 * MS), "an earlier probe");
+        assert!(timer.record_ack(start + MS, (target, 6), 5 * MS), "an earlier probe");
         assert_eq!(timer.take(), None);
-        timer.record_ack(start + 3 * MS, (target, 7));
+        assert!(!timer.record_ack(start + 3 * MS, (target, 7), 5 * MS), "in time");
         assert_eq!(timer.take(), Some((target, 3 * MS)));
-        timer.record_ack(start + 9 * MS, (target, 7));
+        assert!(!timer.record_ack(start + 9 * MS, (target, 7), 5 * MS), "a duplicate");
         assert_eq!(timer.take(), None);
     }
 

@@ -36,7 +36,7 @@ impl Profile {
             max_transmissions: max_transmissions(cluster_size),
             probe_period: self.probe_period(),
             probe_rtt: self.probe_period() / 2,
-            suspect_to_down_after: self.suspicion_timeout(),
+            suspect_to_down_after: self.suspicion_timeout_for(cluster_size),
             remove_down_after: Some(DOWN_MEMBER_RETENTION),
             max_packet_size: ONE.saturating_add(MAX_PAYLOAD - 1),
             notify_down_members: true,
@@ -65,7 +65,7 @@ impl Profile {
         }
     }
 
-    /// Time that a suspect has to refute the suspicion, regardless of cluster size.
+    /// Time that a suspect has to refute the suspicion in a cluster of up to ten nodes.
     pub fn suspicion_timeout(self) -> Duration {
         match self {
             Profile::Lan => Duration::from_millis(1500),
@@ -73,9 +73,10 @@ impl Profile {
         }
     }
 
-    /// Maximum suspicion timeout while this node's local health is poor.
-    pub fn max_suspicion_timeout(self) -> Duration {
-        4 * self.suspicion_timeout()
+    /// The suspicion timeout of `cluster_size` nodes. It grows with the logarithm of the size, like the
+    /// time that gossip takes, and is twice as long with 100 nodes as with 10.
+    pub fn suspicion_timeout_for(self, cluster_size: usize) -> Duration {
+        self.suspicion_timeout().mul_f64((cluster_size as f64).log10().max(1.0))
     }
 
     /// Failed probes further apart than this do not accumulate in the local health score.
@@ -114,6 +115,7 @@ mod tests {
         assert_eq!(lan.probe_period, Duration::from_millis(500));
         assert_eq!(lan.probe_rtt, Duration::from_millis(250));
         assert_eq!(lan.suspect_to_down_after, Duration::from_millis(1500));
+        assert_eq!(Profile::Lan.foca_config(100).suspect_to_down_after, Duration::from_secs(3));
         assert_eq!(lan.max_transmissions.get(), 10);
         assert_eq!(lan.num_indirect_probes.get(), 3);
         assert_eq!(Profile::Lan.failure_detection_time(), Duration::from_secs(8));

@@ -15,11 +15,12 @@ use super::broadcasts::{BroadcastFilter, Inbox};
 use super::codec::{Observed, SwimCodec, decode_member_updates};
 use super::death_reports::DeathReports;
 use super::identity::{Identity, max_generation};
+use super::lag::Lag;
 use super::local_health::LocalHealth;
 use super::round_trips::ProbeTimer;
 use super::timers::Timers;
 use crate::MAX_MEMBERS;
-use crate::plan::profile::{Profile, max_transmissions};
+use crate::plan::profile::Profile;
 use crate::wire::Reason;
 
 /// Target of this file's events, which `log.level` selects.
@@ -36,6 +37,8 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 pub struct Driver {
     foca: Foca<Identity, SwimCodec, StdRng, BroadcastFilter>,
     config: Config,
+    /// The cluster size for which `config` was made.
+    configured_size: usize,
     profile: Profile,
     effects: FocaEffects,
     observed: Arc<Mutex<Observed>>,
@@ -67,6 +70,7 @@ struct Suspicion {
 #[derive(Default)]
 struct FocaEffects {
     now: Option<Instant>,
+    lag: Lag,
     timers: Timers<Timer<Identity>>,
     /// When suspects are warned while they still have time to refute.
     warnings: Timers<(Identity, foca::Incarnation)>,
@@ -93,6 +97,10 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
 
     fn submit_after(&mut self, timer: Timer<Identity>, after: Duration) {
         let Some(now) = self.now else { return };
+        if let Timer::ProbeRandomMember(token) = timer {
+            self.token = token;
+        }
+        let mut deadline = now + after;
         match &timer {
             Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
                 self.failed_probes.push(*member_id);
@@ -102,10 +110,11 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
                     self.warnings.push(now, now + after * quarters / 4, (*member_id, *incarnation));
                 }
             }
-            Timer::ProbeRandomMember(token) => self.token = *token,
-            _ => {}
+            Timer::RemoveDown(_) => {}
+            // The other timers belong to periodic probes and gossip.
+            _ => deadline = now + after * self.lag.slowdown(),
         }
-        self.timers.push(now, now + after, timer);
+        self.timers.push(now, deadline, timer);
     }
 }
 
@@ -120,6 +129,7 @@ impl Driver {
         Driver {
             foca,
             config,
+            configured_size: 1,
             profile,
             effects: FocaEffects::default(),
             observed,
@@ -152,6 +162,11 @@ impl Driver {
     /// Updates and items that foca still broadcasts.
     pub fn backlog(&self) -> usize {
         self.foca.updates_backlog() + self.foca.custom_broadcast_backlog()
+    }
+
+    /// The factor by which probes and gossip are currently slower than usual.
+    pub fn slowdown(&self) -> u32 {
+        self.effects.lag.slowdown()
     }
 
     /// Number of pending timers.
@@ -351,6 +366,7 @@ impl Driver {
                 (*since, *next_warning) = (*since + delay, *next_warning + delay);
             }
             self.health.record_stall(delay);
+            self.effects.lag.record_delay();
         }
         self.effects.now = Some(now);
         self.check_suspects(now);
@@ -369,9 +385,7 @@ impl Driver {
                 if !self.is_suspect(&suspect) {
                     continue;
                 }
-                // A node with poor local health waits longer.
-                if self.health.score() > 0
-                    && now < due.scheduled_at + self.profile.max_suspicion_timeout()
+                if self.extended_suspicion_timeout().is_some_and(|max| now < due.scheduled_at + max)
                 {
                     self.effects.timers.push(
                         due.scheduled_at,
@@ -388,17 +402,26 @@ impl Driver {
                     let restarted = Timer::ChangeSuspectToDown { member_id, incarnation, token };
                     self.effects.timers.push(
                         now,
-                        now + self.profile.suspicion_timeout(),
+                        now + self.config.suspect_to_down_after,
                         restarted,
                     );
                     continue;
                 }
+            }
+            if due.timer == Timer::ProbeRandomMember(self.effects.token) {
+                self.effects.lag.end_round();
             }
             if let Err(error) = self.foca.handle_timer(due.timer, &mut self.effects) {
                 tracing::debug!(target: LOG, %error, "membership timer failed");
             }
             self.apply_effects(now);
         }
+    }
+
+    /// The suspicion timeout while the cluster lags or local health is poor, or else `None`.
+    fn extended_suspicion_timeout(&self) -> Option<Duration> {
+        let is_extended = self.health.score() > 0 || self.slowdown() > 1;
+        is_extended.then(|| self.config.suspect_to_down_after * (2 * self.slowdown()).max(4))
     }
 
     /// Queues warnings for suspects whose timeout has expired but that no node has declared dead.
@@ -418,10 +441,10 @@ impl Driver {
             let key = (*member.id(), member.incarnation());
             let existing = previous.get(&key).copied();
             let new_suspicion =
-                || Suspicion { since: now, next_warning: now + self.profile.suspicion_timeout() };
+                || Suspicion { since: now, next_warning: now + self.config.suspect_to_down_after };
             let mut suspicion = existing.unwrap_or_else(new_suspicion);
             if suspicion.next_warning <= now {
-                suspicion.next_warning = now + SUSPECT_WARNING_INTERVAL;
+                suspicion.next_warning = now + SUSPECT_WARNING_INTERVAL * self.slowdown();
                 self.effects.suspects_to_warn.push(member.clone());
             }
             self.suspicions.insert(key, suspicion);
@@ -514,7 +537,7 @@ impl Driver {
         self.observed.lock().address_claim.take()
     }
 
-    /// Updates local health, probe timing and the transmission limit after a call into foca.
+    /// Updates local health, probe timing and the size-dependent settings after a call into foca.
     fn apply_effects(&mut self, now: Instant) {
         // After an identity change, foca sends no probes until an update is applied.
         if let Err(error) = self.foca.apply_many(std::iter::empty(), false, &mut self.effects) {
@@ -531,8 +554,10 @@ impl Driver {
         if let Some(probe) = last_probe {
             self.probe_timer.record_probe(now, probe);
         }
-        if let Some(ack) = last_ack {
-            self.probe_timer.record_ack(now, ack);
+        // The slowdown stops growing once acks take half of the time that it gives them.
+        let ack_timeout = self.config.probe_rtt * (self.slowdown() / 2).max(1);
+        if last_ack.is_some_and(|ack| self.probe_timer.record_ack(now, ack, ack_timeout)) {
+            self.effects.lag.record_delay();
         }
         self.health.record_acks(acks);
         // foca raises the incarnation when it refutes a suspicion about this node.
@@ -540,12 +565,12 @@ impl Driver {
             self.health.record_suspicion();
         }
         self.incarnation = incarnation;
-        let limit = max_transmissions(self.foca.num_members() + 1);
-        if limit != self.config.max_transmissions {
-            // Never touch `max_packet_size` here: foca asserts that its buffer keeps its size.
-            self.config.max_transmissions = limit;
+        let size = self.foca.num_members() + 1;
+        if std::mem::replace(&mut self.configured_size, size) != size {
+            // `max_packet_size` must not depend on the size: foca asserts that its buffer never grows.
+            self.config = self.profile.foca_config(size);
             if let Err(error) = self.foca.set_config(self.config.clone()) {
-                tracing::debug!(target: LOG, %error, "cannot change the number of transmissions");
+                tracing::debug!(target: LOG, %error, "cannot adapt gossip to the cluster size");
             }
         }
     }

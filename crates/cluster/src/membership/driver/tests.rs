@@ -53,6 +53,25 @@ fn silent_suspect_is_declared_dead() {
 }
 
 #[test]
+fn node_that_keeps_stalling_probes_less_often_and_waits_for_its_suspect() {
+    let (mut driver, suspected_at) = driver_with_suspect(now());
+    let mut at = suspected_at;
+    while driver.slowdown() < 8 {
+        at = driver.next_deadline().expect("a timer is pending") + 2 * STALL_THRESHOLD;
+        driver.run_timers(at);
+        assert!(at < suspected_at + Duration::from_secs(60));
+    }
+    assert_eq!(member_state(&driver, 2), State::Suspect);
+    let probes = |driver: &mut Driver| driver.take_outgoing().len();
+    probes(&mut driver);
+    run_until(&mut driver, at + Duration::from_millis(700));
+    assert_eq!(probes(&mut driver), 0);
+
+    run_until(&mut driver, at + Duration::from_secs(10));
+    assert_eq!((driver.slowdown(), member_state(&driver, 2)), (1, State::Down));
+}
+
+#[test]
 fn suspect_is_warned_until_it_refutes() {
     let (mut driver, suspected_at) = driver_with_suspect(now());
     let warnings_until = |driver: &mut Driver, at: Duration| {
@@ -110,7 +129,7 @@ fn poor_local_health_extends_suspicion_timeout() {
     assert!(driver.take_suspects().contains(&member(2, 0, State::Suspect)));
     run_until(
         &mut driver,
-        suspected_at + Profile::Lan.max_suspicion_timeout() + SUSPECT_WARNING_INTERVAL,
+        suspected_at + 4 * Profile::Lan.suspicion_timeout() + SUSPECT_WARNING_INTERVAL,
     );
     assert_eq!(member_state(&driver, 2), State::Down);
 }
