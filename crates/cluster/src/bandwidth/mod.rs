@@ -27,6 +27,7 @@ pub(crate) struct BandwidthProtocol {
     shares: ShareTable,
     next_report: Instant,
     next_sweep: Instant,
+    has_demand: bool,
     /// Index of the first key in the last round, if the keys do not fit into one round.
     offset: usize,
 }
@@ -39,6 +40,7 @@ impl Protocol for BandwidthProtocol {
             shares: ShareTable::default(),
             next_report: now,
             next_sweep: now,
+            has_demand: false,
             offset: 0,
         }
     }
@@ -65,9 +67,10 @@ impl Protocol for BandwidthProtocol {
                 self.next_sweep = cx.now + REPORT_INTERVAL * 10;
                 self.shares.expire(cx.now);
             }
-            self.report_demand(cx);
+            self.has_demand = self.report_demand(cx);
         }
-        Some(self.next_report)
+        // Without demand, the maintenance timer is precise enough.
+        self.has_demand.then_some(self.next_report)
     }
 }
 
@@ -78,8 +81,8 @@ impl BandwidthProtocol {
     }
 
     /// Reports this node's bandwidth demand for each key to the key's owner. If this node is the
-    /// owner, it assigns and applies its share directly.
-    fn report_demand(&mut self, cx: &mut Context<'_>) {
+    /// owner, it assigns and applies its share directly. Returns whether any key has demand.
+    fn report_demand(&mut self, cx: &mut Context<'_>) -> bool {
         let mut demands = Vec::new();
         self.pacers.sample(cx.now, &mut demands);
         // Successive rounds report different keys, so that every key gets its turn.
@@ -89,7 +92,7 @@ impl BandwidthProtocol {
             demands.truncate(MAX_KEYS_PER_ROUND);
         }
         let local = cx.local.actor;
-        for demand in demands {
+        for &demand in &demands {
             let Some(owners) = cx.ownership.owners_of(demand.key) else { continue };
             // The backup needs the reports only if it may have to take over.
             let is_primary_suspect = cx.ownership.unresponsive.is_suspect(owners.primary);
@@ -105,6 +108,7 @@ impl BandwidthProtocol {
                 cx.ownership.record_request(cx.now, owners.primary);
             }
         }
+        !demands.is_empty()
     }
 
     /// Records the demand of `node` and returns its share in bytes per second. Returns `None` if

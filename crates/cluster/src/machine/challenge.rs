@@ -26,7 +26,7 @@ const MIN_CHALLENGE_INTERVAL: Duration = Duration::from_millis(100);
 /// A boot that becomes known within this time of a join is sent the join again, now addressed to
 /// it.
 const JOIN_RESEND_WINDOW: Duration = Duration::from_secs(3);
-/// Maximum number of members challenged in each 100 ms maintenance pass.
+/// Maximum number of members challenged in each review.
 const MAX_CHALLENGES_PER_PASS: usize = 20;
 /// The member with the lower ID challenges first. The other waits this long before it does.
 const HIGHER_ID_CHALLENGE_DELAY: Duration = Duration::from_secs(1);

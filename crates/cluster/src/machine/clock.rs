@@ -13,8 +13,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tidegate_base::common::{Actor, time};
 
+use super::GossipMachine;
 use super::tick::JOIN_ERROR_TTL;
-use super::{GossipMachine, Output};
 use crate::membership::driver::Driver;
 use crate::membership::identity::{Identity, max_generation};
 use crate::transport::budget::Priority;
@@ -124,8 +124,9 @@ impl GossipMachine {
         // as dead, and its higher generation would make peers treat the new one as dead too.
         let rng = StdRng::seed_from_u64(self.rng.next_u64());
         let identity = Identity { generation: unix_ms, ..local };
-        self.driver = Driver::new(identity, self.setup.profile, rng);
-        self.outputs.push_back(Output::MembersChanged);
+        self.driver =
+            Driver::new(identity, self.setup.profile, rng).aligned_to(self.schedule.grid());
+        self.report_members_changed();
     }
 
     /// Rejects `joiner` because its generation (start time) is more than a day in the future, and

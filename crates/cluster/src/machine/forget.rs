@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::NodeId;
 
 use super::member_sync::digest_term;
-use super::{GossipMachine, Output, Phase};
+use super::{GossipMachine, Phase};
 use crate::membership::tombstones::Tombstones;
 
 /// Rounds of push/pulls with every peer after a member is forgotten. Periodic push/pulls cover any
@@ -77,7 +77,7 @@ impl GossipMachine {
         if changed {
             self.mark_state_changed();
             self.update_absent_peers();
-            self.outputs.push_back(Output::MembersChanged);
+            self.report_members_changed();
         }
     }
 

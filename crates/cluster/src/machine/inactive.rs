@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use tidegate_base::common::Actor;
 
+use super::GossipMachine;
 use super::push_pull::StreamState;
-use super::{GossipMachine, Output};
 use crate::machine::member_sync::digest_term;
 use crate::state::DepartedMembers;
 use crate::wire::records::{InactiveDigest, InactiveMember, Record};
@@ -112,6 +112,6 @@ impl GossipMachine {
         self.schedule.roster_stale = true;
         self.mark_state_changed();
         self.update_absent_peers();
-        self.outputs.push_back(Output::MembersChanged);
+        self.report_members_changed();
     }
 }

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::Actor;
 use tidegate_base::common::id::stable_hash;
 
+use super::GossipMachine;
 use super::tick::JOIN_ERROR_TTL;
-use super::{GossipMachine, Output};
 use crate::MAX_MEMBERS;
 use crate::membership::identity::{Identity, max_generation};
 use crate::membership::roster::MemberState;
@@ -306,6 +306,6 @@ impl GossipMachine {
         }
         self.driver.change_identity(now, Identity { generation: claimed_generation + 1, ..local });
         self.rejoin.contact_lost_now(now);
-        self.outputs.push_back(Output::MembersChanged);
+        self.report_members_changed();
     }
 }

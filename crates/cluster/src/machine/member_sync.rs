@@ -105,7 +105,10 @@ impl GossipMachine {
         {
             return;
         }
-        self.member_sync.speed_up(now);
+        // In a cluster that lags, the views differ because gossip is still on its way.
+        if self.pace().slowdown() == 1 {
+            self.member_sync.speed_up(now);
+        }
         if !self.member_sync.admit_repair(now) {
             return;
         }

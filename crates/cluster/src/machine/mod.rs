@@ -40,6 +40,7 @@ use crate::membership::identity::Identity;
 use crate::membership::rejoin::RejoinSchedule;
 use crate::membership::roster::Roster;
 use crate::ownership::Ownership;
+use crate::pace::Pace;
 use crate::protocol::MemberEvent;
 use crate::protocol::anti_entropy::AntiEntropy;
 use crate::transport::budget::Priority;
@@ -114,12 +115,14 @@ impl GossipMachine {
             generation: persisted::initial_generation(setup.unix_ms, &setup.state),
         };
         let secret = rng.next_u64();
-        let driver = Driver::new(identity, setup.profile, StdRng::seed_from_u64(rng.next_u64()));
+        let schedule = schedule::Schedule::new(now);
+        let driver = Driver::new(identity, setup.profile, StdRng::seed_from_u64(rng.next_u64()))
+            .aligned_to(schedule.grid());
         deps.levels.set_cluster_size(now, compute_cluster_size(1, 0, usize::from(setup.has_seeds)));
         let mut machine = GossipMachine {
             phase: Phase::Running,
             clock: clock::Clock::new(now, setup.unix_ms),
-            schedule: schedule::Schedule::new(now),
+            schedule,
             outputs: VecDeque::from([Output::MembersChanged]),
             has_packed: false,
             last_logged: HashMap::new(),
@@ -263,17 +266,27 @@ impl GossipMachine {
     pub fn poll_timeout(&self) -> Instant {
         let earliest = self
             .schedule
-            .next_maintenance
+            .next_deadline()
             .min(self.limit_sync.next_deadline())
             .min(self.rejoin.next_deadline())
             .min(self.push_pulls.next_deadline());
         let optional = [
             self.driver.next_deadline(),
             self.requests.next_deadline(),
-            self.schedule.protocol_deadline,
             self.ownership.paths.next_deadline(),
         ];
         optional.into_iter().flatten().fold(earliest, Instant::min)
+    }
+
+    /// How much this node stretches the timers of its background work.
+    pub fn pace(&self) -> Pace {
+        Pace::new(self.driver.active_count(), self.driver.slowdown())
+    }
+
+    /// Tells the agent that the member list has changed, and makes reviews frequent.
+    fn report_members_changed(&mut self) {
+        self.schedule.record_change();
+        self.outputs.push_back(Output::MembersChanged);
     }
 
     fn take_output(&mut self) -> Option<Output> {
@@ -313,7 +326,7 @@ impl GossipMachine {
         let item = Record::Meta(self.local_meta()).to_bytes();
         self.driver.broadcast(&item);
         self.driver.gossip(now);
-        self.outputs.push_back(Output::MembersChanged);
+        self.report_members_changed();
     }
 
     /// Notifies all peers that this node is about to leave. The first call also starts transferring

@@ -111,6 +111,7 @@ impl GossipMachine {
             now,
             unix_ms: self.unix_ms(now),
             local: self.local_node(),
+            pace: self.pace(),
             members: &self.roster,
             ownership: &mut self.ownership,
             requests: &mut self.requests,

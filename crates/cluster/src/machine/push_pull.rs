@@ -444,10 +444,10 @@ impl GossipMachine {
     /// Returns a digest of the member list, the members' metadata and the operator overrides. Peers
     /// compare digests so that they exchange only state that differs.
     pub(super) fn state_digest(&self) -> StateDigest {
-        let meta_hash = self
-            .active_metadata()
-            .iter()
-            .fold(0, |sum: u64, meta| sum.wrapping_add(digest_term(meta.actor, meta.seq)));
+        let active = self.roster.rows().filter(|row| row.state.is_active());
+        let peers = active.filter_map(|row| row.meta.as_ref());
+        let terms = peers.map(|meta| digest_term(meta.actor, meta.seq));
+        let meta_hash = terms.fold(digest_term(self.setup.actor, self.meta_seq), u64::wrapping_add);
         StateDigest {
             view: self.view_digest(false),
             meta_hash,
@@ -507,7 +507,7 @@ impl GossipMachine {
                 Record::ViewPart(part) => members.extend(part.members),
                 Record::Meta(meta) => {
                     if meta.actor != self.setup.actor && self.roster.receive_meta(meta) {
-                        self.outputs.push_back(Output::MembersChanged);
+                        self.report_members_changed();
                     }
                 }
                 record if record.is_secret() && !state.is_encrypted() => {
@@ -577,7 +577,7 @@ impl GossipMachine {
         self.reconcile_restored(now, &state);
         // Apply any merged members to the roster immediately.
         self.schedule.roster_stale = true;
-        self.schedule.next_maintenance = now;
+        self.refresh_roster_if_due(now);
     }
 
     fn abort_stream(&mut self, now: Instant, stream: StreamId, reason: &str) {

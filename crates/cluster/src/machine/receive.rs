@@ -66,7 +66,8 @@ impl GossipMachine {
             return Ok(());
         }
         self.ownership.unresponsive.record_contact(sender);
-        self.roster.record_contact(now, sender);
+        // The rate limits need to know which peers have sent anything.
+        self.schedule.roster_stale |= self.roster.record_contact(now, sender);
         self.check_loopback_member(now, from, sender)?;
         if kind == Kind::Swim {
             return self.receive_swim(now, sender, payload);
@@ -129,7 +130,6 @@ impl GossipMachine {
             }
             return Err(reason);
         }
-        self.schedule.roster_stale = true;
         self.joining.peer_responded = true;
         Ok(())
     }
@@ -196,7 +196,7 @@ impl GossipMachine {
         match record {
             Record::Meta(meta) if meta.actor == peer.actor => {
                 if self.roster.receive_meta(meta) {
-                    self.outputs.push_back(Output::MembersChanged);
+                    self.report_members_changed();
                     self.outputs.push_back(Output::VotesChanged);
                 }
             }

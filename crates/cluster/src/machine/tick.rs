@@ -8,7 +8,7 @@ use tidegate_base::common::Actor;
 use super::{GossipMachine, MachineDeps, Output, compute_cluster_size};
 use crate::membership::identity::Identity;
 use crate::membership::roster::{MemberChange, MemberState};
-use crate::protocol::{MAINTENANCE_INTERVAL, MemberEvent};
+use crate::protocol::MemberEvent;
 use crate::transport::budget::Priority;
 use crate::wire::Kind;
 use crate::wire::records::Record;
@@ -18,6 +18,8 @@ const LOG: &str = "tidegate::cluster::machine::upkeep";
 
 /// Minimum interval between requests for a node's name.
 const NAME_REQUEST_INTERVAL: Duration = Duration::from_millis(500);
+/// The `Pace::delay` before the first request, because gossip usually brings the name.
+const NAME_REQUEST_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of name requests in one pass.
 const MAX_NAME_REQUESTS_PER_PASS: usize = 20;
 /// Number of peers to send a join to after the cluster declares this node dead.
@@ -33,8 +35,8 @@ impl GossipMachine {
     pub(super) fn tick(&mut self, now: Instant) {
         if self.driver.take_changed() {
             self.schedule.roster_stale = true;
-            // Report joins and failures to the rest of the node immediately.
-            self.refresh_roster(now);
+            // Report joins and failures to the rest of the node without waiting for maintenance.
+            self.refresh_roster_if_due(now);
         }
         if self.driver.take_rejoined() {
             tracing::warn!(target: LOG, "the cluster declared this node dead; rejoining");
@@ -51,27 +53,8 @@ impl GossipMachine {
         self.expire_requests(now);
         self.contact_lost_peers(now);
         self.report_usage(now);
-        if now >= self.schedule.next_maintenance {
-            self.schedule.next_maintenance = now + MAINTENANCE_INTERVAL;
-            // Failed and departed members are counted and listed only for a limited time.
-            self.schedule.roster_stale |= self.cluster_size.known > self.cluster_size.alive
-                || self.roster.rows().any(|row| !row.state.is_active());
-            self.refresh_roster(now);
-            self.update_address(now);
-            self.send_view_digest(now);
-            if self.setup.watches_seeds {
-                let seeds = self.rejoin.due_former_seeds(now, self.diagnostics.isolation.seeds());
-                self.request_join(now, &seeds);
-            }
-            self.request_missing_names(now);
-            self.check_for_problems(now);
-            self.emit_join_events(now);
-            self.datagrams.maintain(now, self.unix_ms(now));
-            self.challenge_members(now);
-            self.probe_duplicates(now);
-            self.ownership.paths.retain(|peer| self.roster.is_active(peer));
-            self.report_broken_links(now);
-            self.for_each_protocol(now, |protocol, cx| protocol.maintain(cx));
+        if self.schedule.start_maintenance(now) {
+            self.maintain(now);
         }
         self.poll_protocols(now);
         self.persist_if_changed();
@@ -80,6 +63,48 @@ impl GossipMachine {
         self.notify_suspects(now);
         for (to, payload) in self.driver.take_outgoing() {
             self.send(now, Kind::Swim, to, &payload, Priority::Membership);
+        }
+    }
+
+    /// Does the periodic work. Only a review may visit every member.
+    fn maintain(&mut self, now: Instant) {
+        let pace = self.pace();
+        self.schedule.roster_stale |= self.driver.take_states_changed();
+        self.refresh_roster_if_due(now);
+        self.update_address(now);
+        self.send_view_digest(now);
+        if self.setup.watches_seeds {
+            let seeds = self.rejoin.due_former_seeds(now, self.diagnostics.isolation.seeds());
+            self.request_join(now, &seeds);
+        }
+        self.check_for_problems(now);
+        self.emit_join_events(now);
+        self.datagrams.maintain(now, self.unix_ms(now));
+        self.probe_duplicates(now);
+        if self.schedule.start_review(now, pace) {
+            self.review_members(now);
+        }
+        self.report_broken_links(now);
+        self.for_each_protocol(now, |protocol, cx| protocol.maintain(cx));
+    }
+
+    /// Does the periodic work that visits every member.
+    fn review_members(&mut self, now: Instant) {
+        // Failed and departed members are counted and listed only for a limited time.
+        self.schedule.roster_stale |= self.cluster_size.known > self.cluster_size.alive
+            || self.roster.rows().any(|row| !row.state.is_active());
+        self.refresh_roster_if_due(now);
+        self.request_missing_names(now);
+        self.check_for_duplicates(now);
+        self.challenge_members(now);
+        self.ownership.paths.retain(|peer| self.roster.is_active(peer));
+        self.for_each_protocol(now, |protocol, cx| protocol.review(cx));
+    }
+
+    /// Like [`GossipMachine::refresh_roster`], but a large cluster applies its changes in batches.
+    pub(super) fn refresh_roster_if_due(&mut self, now: Instant) {
+        if self.schedule.start_refresh(now, self.pace()) {
+            self.refresh_roster(now);
         }
     }
 
@@ -98,7 +123,7 @@ impl GossipMachine {
             self.rejoin.remove_peer(previous);
             self.rejoin.remove_peer(address);
             self.move_saved_peer(now, previous, address);
-            self.outputs.push_back(Output::MembersChanged);
+            self.report_members_changed();
         }
         for event in &events {
             self.apply_member_event(now, event);
@@ -106,7 +131,7 @@ impl GossipMachine {
         self.apply_tombstones(now);
         if !events.is_empty() {
             self.update_absent_peers();
-            self.outputs.push_back(Output::MembersChanged);
+            self.report_members_changed();
             self.member_sync.speed_up(now);
         }
         self.update_key_owners(now);
@@ -127,7 +152,7 @@ impl GossipMachine {
             }
             self.cluster_size = cluster_size;
             self.limit_sync.set_cluster_size(now, cluster_size, &*self.deps.levels);
-            self.outputs.push_back(Output::MembersChanged);
+            self.report_members_changed();
         }
     }
 
@@ -212,7 +237,7 @@ impl GossipMachine {
                 _ => false,
             };
             if changed {
-                self.outputs.push_back(Output::MembersChanged);
+                self.report_members_changed();
             }
         }
     }
@@ -274,10 +299,12 @@ impl GossipMachine {
     /// Requests the metadata of active members whose names are still unknown, a limited number at a
     /// time.
     fn request_missing_names(&mut self, now: Instant) {
+        let pace = self.pace();
         let nameless = self.roster.rows().filter(|row| {
             let may_request = row
                 .meta_requested
-                .is_none_or(|at| now.saturating_duration_since(at) >= NAME_REQUEST_INTERVAL);
+                .is_none_or(|at| now.saturating_duration_since(at) >= NAME_REQUEST_INTERVAL)
+                && now >= row.since + pace.delay(NAME_REQUEST_DELAY);
             row.state.is_active() && row.meta.is_none() && may_request
         });
         let nameless: Vec<Identity> =
@@ -293,20 +320,23 @@ impl GossipMachine {
         }
     }
 
-    /// Expires the join error, and checks for a corrected clock, isolation, and duplicate IDs and
-    /// names.
+    /// Expires the join error, and checks for a corrected clock and isolation.
     fn check_for_problems(&mut self, now: Instant) {
         if self.joining.error.as_ref().is_some_and(|(until, _)| now > *until) {
             self.joining.error = None;
         }
         self.renew_generation(now);
         self.log_isolation(now);
+    }
+
+    /// Checks for nodes that share an ID or a name.
+    fn check_for_duplicates(&mut self, now: Instant) {
         self.detect_plaintext_duplicate(now);
         let (local, identity) =
             ((&*self.setup.name.0, self.schedule.started_at), self.driver.identity());
         let detection_time = self.setup.profile.failure_detection_time();
         if self.roster.check_duplicate_names(now, local, identity, detection_time) {
-            self.outputs.push_back(Output::MembersChanged);
+            self.report_members_changed();
         }
         let Some(&(a, b)) = self.roster.duplicates.first() else { return };
         if self.should_log(now, "duplicate name", LOG_INTERVAL) {

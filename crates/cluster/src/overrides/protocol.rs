@@ -106,7 +106,9 @@ impl Protocol for OverrideProtocol {
     }
 
     fn on_member_event(&mut self, cx: &mut Context<'_>, event: MemberEvent<'_>) {
-        if let MemberEvent::Alive(peer) = event {
+        if let MemberEvent::Alive(peer) = event
+            && cx.pace.volunteers(cx.rng)
+        {
             self.send_digest(cx, peer);
         }
     }

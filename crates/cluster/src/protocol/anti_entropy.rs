@@ -45,6 +45,10 @@ impl AntiEntropy {
         self.next_digest = self.next_digest.min(now + self.timing.fast_interval);
     }
 
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        now >= self.next_digest
+    }
+
     /// If a digest is due, schedules the next one and picks the recipient from `peers`.
     pub(crate) fn next_peer(
         &mut self,
@@ -52,7 +56,7 @@ impl AntiEntropy {
         rng: &mut StdRng,
         peers: impl FnOnce() -> Vec<Identity>,
     ) -> Option<Identity> {
-        if now < self.next_digest {
+        if !self.is_due(now) {
             return None;
         }
         let Timing { mut interval, jitter, fast_interval, .. } = self.timing;

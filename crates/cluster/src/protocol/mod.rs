@@ -22,6 +22,7 @@ use crate::membership::identity::Identity;
 use crate::membership::roster::Roster;
 use crate::metrics::DatagramCounts;
 use crate::ownership::Ownership;
+use crate::pace::Pace;
 use crate::transport::budget::{Priority, SendBudget};
 use crate::transport::peer_sessions::PeerSessions;
 use crate::wire::records::Record;
@@ -51,8 +52,13 @@ pub(crate) trait Protocol {
     }
 
     /// Does periodic work, every [`MAINTENANCE_INTERVAL`] and just before `poll`. All protocols
-    /// share this timer so that an idle node wakes up less often.
+    /// share this timer so that an idle node wakes up less often. While nothing happens, this must
+    /// not visit every member.
     fn maintain(&mut self, _cx: &mut Context<'_>) {}
+
+    /// Does the periodic work that visits every member. It runs before `maintain`, soon after the
+    /// members have changed and otherwise every few seconds.
+    fn review(&mut self, _cx: &mut Context<'_>) {}
 
     /// Push/pull: returns a summary of the local state for the peer to compare with its own.
     fn state_digest(&self, _cx: &Context<'_>) -> Option<Record> {
@@ -102,6 +108,7 @@ pub(crate) struct Context<'a> {
     /// Wall-clock time at `now`, in Unix milliseconds.
     pub(crate) unix_ms: u64,
     pub(crate) local: LocalNode,
+    pub(crate) pace: Pace,
     /// All known peers, including those that failed or left.
     pub(crate) members: &'a Roster,
     pub(crate) ownership: &'a mut Ownership,

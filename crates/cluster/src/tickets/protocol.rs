@@ -66,7 +66,9 @@ impl Protocol for TicketProtocol {
     }
 
     fn on_member_event(&mut self, cx: &mut Context<'_>, event: MemberEvent<'_>) {
-        if let MemberEvent::Alive(peer) = event {
+        if let MemberEvent::Alive(peer) = event
+            && cx.pace.volunteers(cx.rng)
+        {
             self.send_digest(cx, peer, false);
         }
     }
@@ -74,19 +76,21 @@ impl Protocol for TicketProtocol {
     /// Rotates the session ticket secrets, sends new ones to the peers that use encrypted gossip,
     /// and sends the periodic digest.
     fn maintain(&mut self, cx: &mut Context<'_>) {
-        let mut peers = cx.peers();
-        peers.retain(|peer| cx.encrypts_to(peer.actor));
-        self.rotate(cx, &peers);
+        self.rotate(cx);
         if cx.sessions.is_none() || cx.local.has_left {
             return;
         }
         for payload in pack(self.unsent.iter().map(|(secret, _)| encode(secret))) {
-            cx.outbox.send(Kind::Tickets, &peers, payload);
+            cx.outbox.send(Kind::Tickets, &encrypted_peers(cx), payload);
         }
         self.unsent.retain_mut(|(_, remaining)| {
             *remaining -= 1;
             *remaining > 0
         });
+        if !self.anti_entropy.is_due(cx.now) {
+            return;
+        }
+        let peers = encrypted_peers(cx);
         if let Some(peer) = self.anti_entropy.next_peer(cx.now, cx.rng, || peers) {
             self.send_digest(cx, peer, false);
         }
@@ -120,7 +124,7 @@ impl TicketProtocol {
     }
 
     /// Generates a secret if it is this node's turn, and publishes the secrets in use.
-    fn rotate(&mut self, cx: &Context<'_>, peers: &[Identity]) {
+    fn rotate(&mut self, cx: &Context<'_>) {
         let shared = cx.sessions.is_some();
         let expects_peers =
             shared && (self.has_seeds || cx.members.rows().any(|row| row.state.is_active()));
@@ -128,6 +132,7 @@ impl TicketProtocol {
             if !expects_peers {
                 return GeneratorRank::Alone;
             }
+            let peers = encrypted_peers(cx);
             let peers = peers.iter().map(|peer| peer.actor.node);
             GeneratorRank::Behind(rank(epoch, cx.local.actor.node, peers))
         };
@@ -213,4 +218,11 @@ impl TicketProtocol {
 
 fn encode(secret: &TicketSecret) -> Vec<u8> {
     Record::Ticket(secret.into()).to_bytes()
+}
+
+/// The active peers that may receive secrets.
+fn encrypted_peers(cx: &Context<'_>) -> Vec<Identity> {
+    let mut peers = cx.peers();
+    peers.retain(|peer| cx.encrypts_to(peer.actor));
+    peers
 }

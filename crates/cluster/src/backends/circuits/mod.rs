@@ -73,9 +73,8 @@ impl Protocol for CircuitProtocol {
         if cx.local.has_left {
             return;
         }
-        let peers = cx.peers();
-        for record in self.sender.next_round(cx.now, local, peers.len()) {
-            cx.outbox.send(Kind::Health, &peers, record.to_bytes());
+        for record in self.sender.next_round(cx.now, local, cx.local.cluster_size - 1) {
+            cx.outbox.send(Kind::Health, &cx.peers(), record.to_bytes());
         }
     }
 }

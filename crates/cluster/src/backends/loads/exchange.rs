@@ -234,11 +234,6 @@ impl LoadReceiver {
             }
         }
     }
-
-    /// Whether this node has no backends.
-    pub(super) fn is_empty(&self) -> bool {
-        self.backends.is_empty()
-    }
 }
 
 #[cfg(test)]

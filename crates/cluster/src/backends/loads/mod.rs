@@ -28,6 +28,8 @@ pub(crate) struct LoadProtocol {
     sender: LoadSender,
     receiver: LoadReceiver,
     next_sample: Instant,
+    /// Whether the last sample found connections to backends on this node.
+    has_connections: bool,
     rng: StdRng,
 }
 
@@ -38,6 +40,7 @@ impl Protocol for LoadProtocol {
             sender: LoadSender::new(now),
             receiver: LoadReceiver::default(),
             next_sample: now,
+            has_connections: false,
             rng: StdRng::seed_from_u64(setup.rng_seed),
         }
     }
@@ -61,8 +64,8 @@ impl Protocol for LoadProtocol {
             self.next_sample = cx.now + SAMPLE_INTERVAL.mul_f64(self.rng.random_range(0.75..1.25));
             self.exchange_connection_counts(cx);
         }
-        // Do not wake up a node that has no backends.
-        (!self.receiver.is_empty()).then_some(self.next_sample)
+        // Without connections, the samples can wait for the maintenance timer.
+        self.has_connections.then_some(self.next_sample)
     }
 }
 
@@ -71,6 +74,7 @@ impl LoadProtocol {
     /// are due and the gossip budget allows it.
     fn exchange_connection_counts(&mut self, cx: &mut Context<'_>) {
         let backends = self.table.entries();
+        self.has_connections = backends.iter().any(|backend| backend.own > 0);
         // A leaving member still counts, because its connections close gradually.
         self.receiver.refresh(cx.now, &backends, |actor| cx.members.is_active(actor));
         if cx.local.has_left || !self.sender.is_due(cx.now) {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, BackendKey};
 use tidegate_base::health::{HealthReport, LocalVerdicts, OwnVerdict, Verdict};
 
+use crate::pace::Pace;
 use crate::wire::records::{HealthDigest, HealthPart, HealthRow, Record};
 
 /// Minimum interval between digests of an unchanged version.
@@ -16,6 +17,14 @@ const DIGEST_INTERVAL_PER_PEER: Duration = Duration::from_millis(300);
 const MAX_DIGEST_INTERVAL: Duration = Duration::from_secs(300);
 /// Delays of the extra digests after a change, so that lost parts are pulled quickly.
 const EXTRA_DIGEST_DELAYS: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(1)];
+/// The [`Pace::delay`] that is added to those delays.
+const EXTRA_DIGEST_PAUSE: Duration = Duration::from_millis(250);
+/// The [`Pace::delay`] between versions if a backend has failed or recovered.
+const URGENT_VERSION_PAUSE: Duration = Duration::from_millis(50);
+/// The same for other versions, which mostly move checks between nodes.
+const VERSION_PAUSE: Duration = Duration::from_millis(500);
+/// The [`Pace::delay`] before a new peer gets a digest. It must know this node by then.
+const GREETING_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between versions that differ only in latencies.
 const LATENCY_UPDATE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum rows per part. A row takes at most 34 bytes: 9 for the backend, 1 for the verdict, 9 for
@@ -36,12 +45,20 @@ pub(super) struct VerdictSender {
     muted: bool,
     sent_at: Option<Instant>,
     digest_times: Vec<Instant>,
+    /// The peers that have joined or returned, and when each gets a digest.
+    greetings: BTreeMap<Actor, Instant>,
 }
 
 impl VerdictSender {
     /// Reads this node's health check results, and returns whether they form a new version to send
     /// to all peers. With `muted`, the node does not trust its checks, so the version is empty.
-    pub(super) fn update(&mut self, now: Instant, local: &LocalVerdicts, muted: bool) -> bool {
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        local: &LocalVerdicts,
+        muted: bool,
+        pace: Pace,
+    ) -> bool {
         self.last_read = local.fresh(now);
         let shared = if muted { &[][..] } else { &self.last_read[..] };
         let row = |(key, local): &(BackendKey, OwnVerdict)| (key.id(), local.report);
@@ -59,11 +76,19 @@ impl VerdictSender {
         if unchanged && muted == self.muted && !latency_update_due {
             return false;
         }
+        let is_urgent = !down_backends(&rows).eq(down_backends(&self.rows));
+        let pause = pace.delay(if is_urgent { URGENT_VERSION_PAUSE } else { VERSION_PAUSE });
+        if self.sent_at.is_some_and(|at| now < at + pause) {
+            return false;
+        }
         self.rows = rows;
         self.muted = muted;
         self.version += 1;
         self.sent_at = Some(now);
-        self.digest_times = EXTRA_DIGEST_DELAYS.iter().map(|delay| now + *delay).collect();
+        // A peer expires the first version unless a digest soon announces a longer interval.
+        let pause = pace.delay(EXTRA_DIGEST_PAUSE).min(MIN_DIGEST_INTERVAL);
+        let [first, second] = EXTRA_DIGEST_DELAYS;
+        self.digest_times = vec![now + first + pause, now + second + 2 * pause];
         true
     }
 
@@ -81,9 +106,14 @@ impl VerdictSender {
         true
     }
 
-    /// Makes the next digest due immediately, for a peer that has just joined.
-    pub(super) fn resend_soon(&mut self, now: Instant) {
-        self.digest_times.push(now);
+    /// Schedules a digest for `peer`, which has just joined or returned.
+    pub(super) fn greet(&mut self, now: Instant, peer: Actor, pace: Pace) {
+        self.greetings.entry(peer).or_insert(now + pace.delay(GREETING_DELAY));
+    }
+
+    /// Takes the peers whose digest is due.
+    pub(super) fn take_greetings(&mut self, now: Instant) -> Vec<Actor> {
+        self.greetings.extract_if(.., |_, at| *at <= now).map(|(peer, _)| peer).collect()
     }
 
     /// Whether any version has been published.
@@ -123,6 +153,10 @@ impl VerdictSender {
     }
 }
 
+fn down_backends(rows: &[(u64, HealthReport)]) -> impl Iterator<Item = u64> {
+    rows.iter().filter(|(_, report)| report.verdict == Verdict::Down).map(|(backend, _)| *backend)
+}
+
 /// Whether a latency differs from the one that was sent by more than a factor of 2.
 fn latency_changed(current: Option<Duration>, sent: Option<Duration>) -> bool {
     match (current, sent) {
@@ -159,7 +193,7 @@ fn report_from_row(row: &HealthRow, now: Instant) -> HealthReport {
 }
 
 fn digest_interval(peer_count: usize) -> Duration {
-    MIN_DIGEST_INTERVAL.max(DIGEST_INTERVAL_PER_PEER * peer_count as u32)
+    (DIGEST_INTERVAL_PER_PEER * peer_count as u32).clamp(MIN_DIGEST_INTERVAL, MAX_DIGEST_INTERVAL)
 }
 
 /// The peers' verdicts, by observer.
@@ -396,6 +430,21 @@ mod tests {
         CheckResult { verdict, streak: 4, latency, settled, until }
     }
 
+    #[test]
+    fn large_cluster_sends_a_failure_sooner_than_other_changes() {
+        let (start, pace, local) = (time::now(), Pace::new(99, 1), LocalVerdicts::default());
+        let mut sender = VerdictSender::default();
+        let mut sends = |ms, port, verdict| {
+            let now = start + Duration::from_millis(ms);
+            local.enroll(&key(port));
+            local.record(&key(port), now, check_result(verdict, 1, now));
+            sender.update(now, &local, false, pace)
+        };
+        assert!(sends(0, 1, Verdict::Up));
+        assert!(!sends(4900, 2, Verdict::Up) && sends(5000, 2, Verdict::Up));
+        assert!(!sends(5400, 1, Verdict::Down) && sends(5500, 1, Verdict::Down));
+    }
+
     /// Only this node finds its backend down. It blames itself only once the peers have had time to
     /// check (`settled`), and at least two of them find the backend up.
     #[test]
@@ -453,12 +502,12 @@ mod tests {
             }
             receiver.votes().len()
         };
-        assert!(sender.update(now, &local, false));
+        assert!(sender.update(now, &local, false, Pace::FULL));
         assert_eq!(send(&sender), 1);
-        assert!(!sender.update(now, &local, false), "nothing has changed");
-        assert!(sender.update(now, &local, true));
+        assert!(!sender.update(now, &local, false, Pace::FULL), "nothing has changed");
+        assert!(sender.update(now, &local, true, Pace::FULL));
         assert_eq!(send(&sender), 0);
-        assert!(sender.update(now, &local, false));
+        assert!(sender.update(now, &local, false, Pace::FULL));
         assert_eq!(send(&sender), 1);
     }
 
@@ -468,7 +517,7 @@ mod tests {
         local.record(&key(1), now, check_result(Verdict::Up, 7, now));
         let (mut sender, mut receiver) = (VerdictSender::default(), VerdictReceiver::default());
         let later = now + Duration::from_secs(40);
-        sender.update(later, &local, false);
+        sender.update(later, &local, false, Pace::FULL);
         let Some(Record::HealthPart(part)) = sender.to_parts(later).pop() else {
             panic!("no part")
         };
@@ -482,14 +531,14 @@ mod tests {
         let (now, local) = (time::now(), LocalVerdicts::default());
         let mut sender = VerdictSender::default();
         local.record(&key(1), now, check_result(Verdict::Up, 10, now));
-        assert!(sender.update(now, &local, false));
+        assert!(sender.update(now, &local, false, Pace::FULL));
         let later = now + Duration::from_secs(30);
         local.record(&key(1), later, check_result(Verdict::Up, 100, later));
-        assert!(!sender.update(later, &local, false));
-        assert!(sender.update(now + LATENCY_UPDATE_INTERVAL, &local, false));
+        assert!(!sender.update(later, &local, false, Pace::FULL));
+        assert!(sender.update(now + LATENCY_UPDATE_INTERVAL, &local, false, Pace::FULL));
         local.record(&key(1), later, check_result(Verdict::Up, 150, later));
         assert!(
-            !sender.update(now + 3 * LATENCY_UPDATE_INTERVAL, &local, false),
+            !sender.update(now + 3 * LATENCY_UPDATE_INTERVAL, &local, false, Pace::FULL),
             "the latency has not doubled"
         );
     }
@@ -499,9 +548,9 @@ mod tests {
         let (now, local) = (time::now(), LocalVerdicts::default());
         let mut sender = VerdictSender::default();
         local.record(&key(1), now, check_result(Verdict::Up, 10, now));
-        sender.update(now, &local, false);
+        sender.update(now, &local, false, Pace::FULL);
         let expired_at = now + Duration::from_secs(3600);
-        assert!(sender.update(expired_at, &local, false));
+        assert!(sender.update(expired_at, &local, false, Pace::FULL));
         let Some(Record::HealthPart(part)) = sender.to_parts(expired_at).pop() else {
             panic!("no part")
         };

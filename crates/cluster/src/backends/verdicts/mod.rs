@@ -2,7 +2,8 @@
 //!
 //! A node is the only writer of its own verdicts. When one changes, the node sends all of them to
 //! every peer as a new version. It then sends a digest with the version number after 300 ms, after
-//! 1 s and periodically, and a peer that has an older version pulls the current one.
+//! 1 s and periodically, and a peer that has an older version pulls the current one. In a large
+//! cluster, the versions and digests are further apart.
 //!
 //! A node's votes expire three intervals after its last digest, or when it leaves or fails. A node
 //! that cannot trust its own checks sends an empty version, which withdraws its votes immediately.
@@ -66,35 +67,45 @@ impl Protocol for VerdictProtocol {
     }
 
     fn on_member_event(&mut self, cx: &mut Context<'_>, event: MemberEvent<'_>) {
-        if let MemberEvent::Alive(_) = event {
-            self.sender.resend_soon(cx.now);
+        if let MemberEvent::Alive(peer) = event {
+            self.sender.greet(cx.now, peer.actor, cx.pace);
         }
     }
 
-    /// Expires the peers' health votes, checks whether this node's own results can be trusted, and
-    /// sends either the changed results or a periodic digest.
-    fn maintain(&mut self, cx: &mut Context<'_>) {
+    /// Expires the peers' health votes.
+    fn review(&mut self, cx: &mut Context<'_>) {
         let may_vote = |actor| cx.members.row(actor).is_some_and(|row| row.is_participant());
         if self.receiver.expire(cx.now, may_vote) {
             cx.outbox.emit(Output::VotesChanged);
         }
+    }
+
+    /// Checks whether this node's own results can be trusted, and
+    /// sends either the changed results or a periodic digest.
+    fn maintain(&mut self, cx: &mut Context<'_>) {
         // A node that may itself be the problem does not vote.
         let muted = cx.local.impaired || cx.local.degraded;
-        let changed = self.sender.update(cx.now, &self.local, muted);
+        let changed = self.sender.update(cx.now, &self.local, muted, cx.pace);
         self.update_diagnosis(cx.now);
-        let shares_checks =
-            self.checking_nodes(cx.local, cx.members).len() == cx.local.cluster_size;
+        let shares_checks = self.trusts_peers(cx.local);
         if std::mem::replace(&mut self.shares_checks, shares_checks) != shares_checks {
             cx.outbox.emit(Output::VotesChanged);
         }
+        let newcomers = self.sender.take_greetings(cx.now);
         if cx.local.has_left || !self.sender.has_published() {
             return;
         }
-        let peers = cx.peers();
         if changed {
-            self.send_all(cx, &peers);
-        } else if self.sender.take_due_digest(cx.now, peers.len()) {
-            cx.outbox.send(Kind::Health, &peers, self.sender.digest(peers.len()).to_bytes());
+            return self.send_all(cx, &cx.peers());
+        }
+        let peer_count = cx.local.cluster_size - 1;
+        let recipients = if self.sender.take_due_digest(cx.now, peer_count) {
+            cx.peers()
+        } else {
+            newcomers.iter().filter_map(|peer| Some(cx.members.row(*peer)?.identity)).collect()
+        };
+        if !recipients.is_empty() {
+            cx.outbox.send(Kind::Health, &recipients, self.sender.digest(peer_count).to_bytes());
         }
     }
 
@@ -133,9 +144,14 @@ impl VerdictProtocol {
     /// Returns the nodes that divide the health checks among themselves, this node first. A node
     /// that does not trust its own health returns only itself, and so checks every backend.
     pub(crate) fn checking_nodes(&self, local: LocalNode, members: &Roster) -> Vec<NodeId> {
-        let healthy = self.diagnosis == SelfDiagnosis::Healthy && !local.degraded;
+        let healthy = self.trusts_peers(local);
         let peers = members.rows().filter(|row| healthy && row.is_participant());
         std::iter::once(local.actor.node).chain(peers.map(|row| row.identity.actor.node)).collect()
+    }
+
+    /// Whether this node is healthy enough to leave some checks to its peers.
+    fn trusts_peers(&self, local: LocalNode) -> bool {
+        self.diagnosis == SelfDiagnosis::Healthy && !local.degraded
     }
 
     /// Sends all of this node's health check results to the peers `to`.

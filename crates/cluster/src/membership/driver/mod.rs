@@ -10,6 +10,7 @@ use foca::{Config, Foca, Header, Member, Message, Notification, State, Timer};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use tidegate_base::common::Actor;
+use tidegate_base::common::id::stable_hash;
 
 use super::broadcasts::{BroadcastFilter, Inbox};
 use super::codec::{Observed, SwimCodec, decode_member_updates};
@@ -20,6 +21,7 @@ use super::local_health::LocalHealth;
 use super::round_trips::ProbeTimer;
 use super::timers::Timers;
 use crate::MAX_MEMBERS;
+use crate::grid::Grid;
 use crate::plan::profile::Profile;
 use crate::wire::Reason;
 
@@ -48,6 +50,10 @@ pub struct Driver {
     /// Peers' reports that other members are dead.
     pub death_reports: DeathReports,
     last_suspect_scan: Option<Instant>,
+    /// The digest of the members' states when it was last taken.
+    states_digest: u64,
+    /// Whether foca has run since then.
+    is_digest_outdated: bool,
     /// New items that foca received, for the machine.
     pub inbox: Inbox,
     /// Local health, which indicates how reliable this node's failure detection is.
@@ -71,6 +77,7 @@ struct Suspicion {
 struct FocaEffects {
     now: Option<Instant>,
     lag: Lag,
+    grid: Option<Grid>,
     timers: Timers<Timer<Identity>>,
     /// When suspects are warned while they still have time to refute.
     warnings: Timers<(Identity, foca::Incarnation)>,
@@ -112,7 +119,10 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
             }
             Timer::RemoveDown(_) => {}
             // The other timers belong to periodic probes and gossip.
-            _ => deadline = now + after * self.lag.slowdown(),
+            _ => {
+                deadline = now + after * self.lag.slowdown();
+                deadline = self.grid.map_or(deadline, |grid| grid.nearest(deadline));
+            }
         }
         self.timers.push(now, deadline, timer);
     }
@@ -137,11 +147,19 @@ impl Driver {
             suspicions: HashMap::new(),
             death_reports: DeathReports::default(),
             last_suspect_scan: None,
+            states_digest: 0,
+            is_digest_outdated: false,
             inbox,
             health: LocalHealth::new(profile.probe_failure_window()),
             probe_timer: ProbeTimer::default(),
             has_left: false,
         }
+    }
+
+    /// Lets probes and gossip run at the points of `grid`.
+    pub(crate) fn aligned_to(mut self, grid: Grid) -> Self {
+        self.effects.grid = Some(grid);
+        self
     }
 
     /// Returns this node's identity. Its generation number increases with every rejoin.
@@ -203,6 +221,7 @@ impl Driver {
         for sender in outdated {
             self.announce_to(now, sender);
         }
+        self.is_digest_outdated = true;
         self.apply_effects(now);
         result.map_err(|error| match error {
             foca::Error::DataFromOurselves => Reason::FromSelf,
@@ -411,6 +430,7 @@ impl Driver {
             if due.timer == Timer::ProbeRandomMember(self.effects.token) {
                 self.effects.lag.end_round();
             }
+            self.is_digest_outdated |= !matches!(due.timer, Timer::PeriodicGossip(_));
             if let Err(error) = self.foca.handle_timer(due.timer, &mut self.effects) {
                 tracing::debug!(target: LOG, %error, "membership timer failed");
             }
@@ -524,6 +544,20 @@ impl Driver {
     /// Whether membership changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.effects.changed)
+    }
+
+    /// Whether any member's state has changed since the last call. foca sends no notification when a
+    /// suspicion starts or ends, so this visits every member.
+    pub fn take_states_changed(&mut self) -> bool {
+        if !std::mem::take(&mut self.is_digest_outdated) {
+            return false;
+        }
+        let term = |member: &Member<Identity>| {
+            let Identity { actor, generation, .. } = member.id();
+            stable_hash(actor.boot.bits(), &(generation << 2 | member.state() as u64).to_le_bytes())
+        };
+        let digest = self.membership().map(term).fold(0, u64::wrapping_add);
+        std::mem::replace(&mut self.states_digest, digest) != digest
     }
 
     /// Whether this node took a new generation since the last call, after being declared down.

@@ -176,7 +176,10 @@ impl Protocol for PermitProtocol {
 
     fn maintain(&mut self, cx: &mut Context<'_>) {
         self.store_changed = true;
-        self.count_recently_failed(cx);
+        // Only a change of the owners can raise this count.
+        if self.recently_failed > 0 {
+            self.count_recently_failed(cx);
+        }
         self.borrower.schedule_refreshes(MAINTENANCE_INTERVAL);
         self.reclaim_lost_permits(cx);
         if cx.now >= self.next_sweep {
