@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::time;
@@ -15,15 +14,15 @@ use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
 use super::priority::PriorityControl;
+use super::publishing::Publishing;
 use super::usage_saver::UsageSaver;
 use super::{Agent, AgentCommand, HANDOVER_TIMEOUT, LOG, SuspendedState};
 use crate::agent::seeds::{RESOLVE_TIMEOUT, SLOW_RESOLVE_TIMEOUT, Seeds, resolve_seeds};
-use crate::agent::status::PublishedVotes;
 use crate::calls::PeerResponse;
 use crate::limits::owner_client::QueuedRequest;
 use crate::limits::replies::Replies;
 use crate::limits::requests::RequestId;
-use crate::machine::{CallId, GossipMachine, Input, Output, StartupSync, StreamEvent};
+use crate::machine::{CallId, GossipMachine, Input, Output, StreamEvent};
 use crate::transport::keyring::Keyring;
 use crate::transport::push_pull::StreamId;
 use crate::transport::streams::{SocketEvent, Streams};
@@ -39,8 +38,6 @@ const MAX_BATCH_SIZE: usize = 64;
 const MAX_REQUESTS_PER_RUN: usize = 256;
 /// The runtime polls the sockets and timers at least once in this many wakeups by workers.
 const MAX_WAKEUPS_WITHOUT_IO: u32 = 4;
-/// Interval at which metrics are published.
-const METRICS_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum tolerated difference between the machine's clock and the system clock, in milliseconds.
 const MAX_CLOCK_DRIFT_MS: u64 = 1000;
 
@@ -67,7 +64,7 @@ pub(super) struct AgentLoop<'a> {
     leaving: Option<(Instant, oneshot::Sender<()>)>,
     /// While a suspension is pending: its deadline, and where to send the state.
     suspending: Option<(Instant, oneshot::Sender<SuspendedState>)>,
-    next_metrics_at: Instant,
+    publishing: Publishing,
     priority: PriorityControl,
 }
 
@@ -119,7 +116,7 @@ impl<'a> AgentLoop<'a> {
             last_request_id: 0,
             leaving: None,
             suspending: None,
-            next_metrics_at: time::now(),
+            publishing: Publishing::new(time::now()),
             priority: PriorityControl::new(time::now()),
         })
     }
@@ -127,7 +124,6 @@ impl<'a> AgentLoop<'a> {
     /// Publishes the first status, which lists at least this node.
     pub(super) fn publish_initial_status(&mut self) {
         self.machine.handle(time::now(), Input::Tick);
-        self.agent.members.publish(self.machine.members());
         self.apply_outputs();
         self.publish_status();
     }
@@ -221,9 +217,11 @@ impl<'a> AgentLoop<'a> {
                 }
                 LoopEvent::Command(Some(AgentCommand::Ping(to))) => {
                     self.machine.handle(time::now(), Input::Ping(to));
+                    self.publishing.expect_replies(time::now());
                 }
                 LoopEvent::Command(Some(AgentCommand::Forget(node, done))) => {
                     self.machine.handle(time::now(), Input::Forget(node));
+                    self.publishing.flush(time::now());
                     self.apply_outputs();
                     let _ = done.send(());
                 }
@@ -323,7 +321,7 @@ impl<'a> AgentLoop<'a> {
         self.machine.handle(time::now(), Input::UnresolvedSeeds(errors));
         self.machine.handle(time::now(), Input::Seeds(seeds));
         // The absent seeds must be published before the node appears to have joined.
-        self.next_metrics_at = time::now();
+        self.publishing.flush(time::now());
     }
 
     /// Passes configuration and key changes to the machine, then carries out all of its outputs.
@@ -340,7 +338,7 @@ impl<'a> AgentLoop<'a> {
             self.keyring = Some(Arc::clone(&keyring));
             self.machine.handle(time::now(), Input::Keys(keyring));
         }
-        let (mut members_changed, mut votes_changed, mut persist) = (false, false, false);
+        let mut persist = false;
         let mut replies = Replies::default();
         while let Some(output) = self.machine.poll_output() {
             match output {
@@ -349,8 +347,8 @@ impl<'a> AgentLoop<'a> {
                 Output::Write { stream, bytes } => self.streams.write(stream, bytes),
                 Output::Close { stream, graceful } => self.streams.close(stream, graceful),
                 Output::ResolveSeeds => self.start_resolving_seeds(),
-                Output::MembersChanged => members_changed = true,
-                Output::VotesChanged => votes_changed = true,
+                Output::MembersChanged => self.publishing.members_changed = true,
+                Output::VotesChanged => self.publishing.votes_changed = true,
                 Output::Reply { id, reply } => {
                     let Some(((request, terms), sender)) = self.pending_requests.remove(&id) else {
                         continue;
@@ -377,16 +375,7 @@ impl<'a> AgentLoop<'a> {
         if persist {
             self.persist();
         }
-        if members_changed {
-            *self.agent.status.address.lock() = self.machine.identity().address;
-            self.agent.members.publish(self.machine.members());
-        }
-        if members_changed || votes_changed {
-            self.agent.votes.publish(PublishedVotes {
-                checking_nodes: self.machine.checking_nodes().into(),
-                votes: self.machine.votes(),
-            });
-        }
+        self.publishing.publish_changes(time::now(), self.agent, &self.machine);
     }
 
     /// Passes a peer's query to the node without blocking gossip.
@@ -446,35 +435,15 @@ impl<'a> AgentLoop<'a> {
         });
     }
 
-    /// Publishes the agent's status for other threads. Liveness and startup progress are updated on
-    /// every call. Metrics and diagnostics are updated, and the machine's wall clock is corrected,
-    /// at most once per `METRICS_INTERVAL`.
+    /// Publishes the agent's status, and corrects the machine's wall clock at the same interval.
     fn publish_status(&mut self) {
-        let status = &self.agent.status;
         let now = time::now();
-        status.last_run_ms.store(status.uptime_ms(), Ordering::Relaxed);
-        self.agent.clock.record_run(self.machine.request_timeout());
-        *status.startup_sync.lock() = match self.machine.startup_sync() {
-            StartupSync::Complete if !self.machine.limit_sync().is_ready() => StartupSync::Fetching,
-            progress => progress,
-        };
-        if now < self.next_metrics_at {
+        if !self.publishing.publish_status(now, self.agent, &self.machine) {
             return;
         }
-        self.next_metrics_at = now + METRICS_INTERVAL;
         let system_ms = time::unix_ms();
         if system_ms.abs_diff(self.machine.unix_ms(now)) > MAX_CLOCK_DRIFT_MS {
             self.machine.handle(now, Input::Clock(system_ms));
         }
-        status.peer_responded.store(self.machine.has_peer_responded(), Ordering::Relaxed);
-        status.impaired.store(self.machine.is_impaired(), Ordering::Relaxed);
-        *status.join_error.lock() = self.machine.join_error().map(str::to_owned);
-        *status.duplicate_id_error.lock() = self.machine.duplicate_id_error();
-        *status.isolation_reason.lock() = self.machine.isolation_reason();
-        *status.contacts.lock() = self.machine.contacts();
-        *status.broken_links.lock() = self.machine.broken_links();
-        *status.absent_peers.lock() = self.machine.absent_peers();
-        *status.saved_peers.lock() = self.machine.saved_peers();
-        *status.metrics.lock() = self.machine.metrics();
     }
 }

@@ -5,6 +5,7 @@ mod advertise;
 mod event_loop;
 pub(crate) mod interfaces;
 mod priority;
+mod publishing;
 pub(crate) mod seeds;
 pub(crate) mod status;
 mod suspension;

@@ -197,7 +197,7 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Counters and gauges, at most 100 ms old while the agent runs.
+    /// Counters and gauges, at most 100 ms old while the agent runs, or 1 s in a large cluster.
     pub fn metrics(&self) -> ClusterMetrics {
         let mut metrics = self.status.metrics.lock().clone();
         metrics.restarts = self.status.restarts.load(Ordering::Relaxed);

@@ -47,22 +47,26 @@ impl ProbeTimer {
 
 /// The last round trips to a peer.
 #[derive(Clone, Debug, Default)]
-pub struct RoundTrips(Vec<Duration>);
+pub struct RoundTrips {
+    samples: Vec<Duration>,
+    median: Option<Duration>,
+}
 
 impl RoundTrips {
     /// Adds a sample.
     pub fn record(&mut self, rtt: Duration) {
-        if self.0.len() == MAX_SAMPLES {
-            self.0.remove(0);
+        if self.samples.len() == MAX_SAMPLES {
+            self.samples.remove(0);
         }
-        self.0.push(rtt);
+        self.samples.push(rtt);
+        let mut sorted = self.samples.clone();
+        sorted.sort_unstable();
+        self.median = Some(sorted[(sorted.len() - 1) / 2]);
     }
 
     /// Returns the median, or `None` if the peer has not responded yet.
     pub fn median(&self) -> Option<Duration> {
-        let mut sorted = self.0.clone();
-        sorted.sort_unstable();
-        sorted.get(sorted.len().saturating_sub(1) / 2).copied()
+        self.median
     }
 }
 

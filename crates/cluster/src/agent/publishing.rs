@@ -1,0 +1,111 @@
+//! Publishes the machine's members, votes and status for other threads.
+//!
+//! Each of them takes time in proportion to the cluster size, so a large cluster publishes less
+//! often.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::Agent;
+use super::status::PublishedVotes;
+use crate::grid::GRID_STEP;
+use crate::machine::{GossipMachine, StartupSync};
+
+/// The interval at which a small cluster publishes its metrics and diagnostics.
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest interval in a large cluster.
+const MAX_STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// For this long after a ping, a large cluster also uses `STATUS_INTERVAL`.
+const PING_WINDOW: Duration = Duration::from_secs(3);
+/// The `Pace::delay` between two publications of the members or the votes.
+const CHANGE_PAUSE: Duration = Duration::from_millis(25);
+
+pub(super) struct Publishing {
+    pub(super) members_changed: bool,
+    pub(super) votes_changed: bool,
+    next_changes: Instant,
+    next_status: Instant,
+    prompt_until: Instant,
+}
+
+impl Publishing {
+    pub(super) fn new(now: Instant) -> Self {
+        Publishing {
+            members_changed: true,
+            votes_changed: false,
+            next_changes: now,
+            next_status: now,
+            prompt_until: now,
+        }
+    }
+
+    /// Makes everything due, because a caller is about to read it.
+    pub(super) fn flush(&mut self, now: Instant) {
+        (self.next_changes, self.next_status) = (now, now);
+    }
+
+    /// Keeps the status fresh while a caller waits for the replies to a ping.
+    pub(super) fn expect_replies(&mut self, now: Instant) {
+        (self.next_status, self.prompt_until) = (now, now + PING_WINDOW);
+    }
+
+    /// Publishes the members and the votes if they have changed.
+    pub(super) fn publish_changes(&mut self, now: Instant, agent: &Agent, machine: &GossipMachine) {
+        if !(self.members_changed || self.votes_changed) || now < self.next_changes {
+            return;
+        }
+        self.next_changes = now + machine.pace().without_lag().delay(CHANGE_PAUSE);
+        if std::mem::take(&mut self.members_changed) {
+            *agent.status.address.lock() = machine.identity().address;
+            agent.members.publish(machine.members());
+            self.next_status = self.next_status.min(now + STATUS_INTERVAL);
+        }
+        self.votes_changed = false;
+        let checking_nodes = machine.checking_nodes().into();
+        agent.votes.publish(PublishedVotes { checking_nodes, votes: machine.votes() });
+    }
+
+    /// Publishes that the agent is running, and its progress at startup. Returns whether the metrics
+    /// and diagnostics were also due.
+    pub(super) fn publish_status(
+        &mut self,
+        now: Instant,
+        agent: &Agent,
+        machine: &GossipMachine,
+    ) -> bool {
+        let status = &agent.status;
+        status.last_run_ms.store(status.uptime_ms(), Ordering::Relaxed);
+        agent.clock.record_run(machine.request_timeout());
+        let is_due = now >= self.next_status;
+        let published = *status.startup_sync.lock();
+        if is_due || published != StartupSync::Complete || machine.pace().is_full() {
+            *status.startup_sync.lock() = match machine.startup_sync() {
+                StartupSync::Complete if !machine.limit_sync().is_ready() => StartupSync::Fetching,
+                // The caller goes on to read the members.
+                StartupSync::Complete if self.members_changed => published,
+                progress => progress,
+            };
+        }
+        if !is_due {
+            return false;
+        }
+        let interval = if now < self.prompt_until {
+            STATUS_INTERVAL
+        } else {
+            machine.pace().stretch(STATUS_INTERVAL).min(MAX_STATUS_INTERVAL)
+        };
+        // The margin keeps a wakeup that comes slightly early from being skipped.
+        self.next_status = now + interval - GRID_STEP / 10;
+        status.peer_responded.store(machine.has_peer_responded(), Ordering::Relaxed);
+        status.impaired.store(machine.is_impaired(), Ordering::Relaxed);
+        *status.join_error.lock() = machine.join_error().map(str::to_owned);
+        *status.duplicate_id_error.lock() = machine.duplicate_id_error();
+        *status.isolation_reason.lock() = machine.isolation_reason();
+        *status.contacts.lock() = machine.contacts();
+        *status.broken_links.lock() = machine.broken_links();
+        *status.absent_peers.lock() = machine.absent_peers();
+        *status.saved_peers.lock() = machine.saved_peers();
+        *status.metrics.lock() = machine.metrics();
+        true
+    }
+}
