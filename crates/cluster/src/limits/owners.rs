@@ -11,6 +11,8 @@ use tidegate_base::common::{Actor, KeyHash, LimitId};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners {
     members: Vec<Actor>,
+    /// The sum of the members' hashes.
+    members_hash: u64,
     /// IDs that select a limit's owners instead of its own ID. Legacy nodes know only positional
     /// IDs, so all nodes place keys by those while a legacy node is running.
     placement: Arc<BTreeMap<LimitId, LimitId>>,
@@ -32,7 +34,7 @@ pub struct KeyOwners {
 impl Owners {
     /// Creates the owner selection for `members`.
     pub fn new(members: impl IntoIterator<Item = Actor>) -> Self {
-        Owners { members: members.into_iter().collect(), ..Owners::default() }
+        Owners::default().with_members(members)
     }
 
     /// Returns a copy in which each limit in `placement` selects its key owners by hashing the
@@ -44,7 +46,9 @@ impl Owners {
 
     /// Returns a copy with other members, keeping the limit IDs that are hashed to select owners.
     pub fn with_members(&self, members: impl IntoIterator<Item = Actor>) -> Self {
-        Owners { members: members.into_iter().collect(), ..self.clone() }
+        let members: Vec<Actor> = members.into_iter().collect();
+        let hashes = members.iter().map(|member| mix(member.node.0 ^ mix(member.boot.bits())));
+        Owners { members_hash: hashes.fold(0, u64::wrapping_add), members, ..self.clone() }
     }
 
     pub(super) fn with_separate_tiers(&self, separates_tiers: bool) -> Self {
@@ -67,9 +71,7 @@ impl Owners {
     /// Returns a hash that nodes compare to check that they select the same owners. It covers the
     /// members, and whether any limit IDs are remapped for older nodes.
     pub fn digest(&self) -> u32 {
-        let members =
-            self.members.iter().map(|member| mix(member.node.0 ^ mix(member.boot.bits())));
-        members.fold(u64::from(self.placement.is_empty()), u64::wrapping_add) as u32
+        self.members_hash.wrapping_add(self.placement.is_empty().into()) as u32
     }
 
     /// Returns the usable member with the highest rank for `key`.

@@ -69,6 +69,7 @@ impl GossipMachine {
     /// Does the periodic work. Only a review may visit every member.
     fn maintain(&mut self, now: Instant) {
         let pace = self.pace();
+        self.limit_sync.set_pace(pace);
         self.schedule.roster_stale |= self.driver.take_states_changed();
         self.refresh_roster_if_due(now);
         self.update_address(now);
@@ -216,6 +217,7 @@ impl GossipMachine {
         if owners.is_empty() || !self.is_leaving() {
             owners.push((local.actor, local.generation));
         }
+        self.limit_sync.set_pace(self.pace());
         self.limit_sync.set_members(now, &owners, &*self.deps.levels);
         let running = self.roster.rows().filter(|row| row.state.is_active());
         let running = running.map(|row| (row.identity.actor, row.last_contact.is_some()));

@@ -7,6 +7,7 @@ use tidegate_base::common::Actor;
 
 use super::SentRequest;
 use crate::limits::round_trip::RoundTrip;
+use crate::pace::Pace;
 use crate::route::{MIN_RETRANSMIT, Route};
 use crate::wire::usage::Request;
 
@@ -60,6 +61,8 @@ pub(super) struct PendingRequest {
     pub(super) last_sent: Instant,
     /// How long both nodes may hold back the request and its response.
     pub(super) allowed_delay: Duration,
+    pub(super) is_background: bool,
+    pub(super) retries: u32,
 }
 
 impl Link {
@@ -78,13 +81,36 @@ impl Link {
     }
 
     /// When the peer becomes unresponsive if it stays silent, or `None` if no response is awaited.
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        self.waiting_since.map(|since| since + self.timeout())
+    pub(super) fn deadline(&self, pace: Pace) -> Option<Instant> {
+        let since = self.waiting_since?;
+        Some(since + if self.is_urgent() { self.timeout() } else { pace.stretch(self.timeout()) })
+    }
+
+    /// Whether any pending request is not a background request.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.pending.values().any(|pending| !pending.is_background)
+    }
+
+    /// Restarts the wait before a request becomes urgent, if a longer timeout has applied so far.
+    pub(super) fn prepare_urgent_request(&mut self, now: Instant, pace: Pace) {
+        if !pace.is_full() && !self.is_urgent() {
+            self.waiting_since = self.waiting_since.map(|_| now);
+        }
+    }
+
+    /// The fields on which a `Summary` depends.
+    pub(super) fn summarized(&self) -> [bool; 4] {
+        [
+            self.supports_usage,
+            self.supports_extension,
+            self.supports_concurrent_claims,
+            self.unresponsive,
+        ]
     }
 
     /// Returns the sequence number and next retransmission time of the pending requests. Beyond the
     /// first few, a request is included only if the peer has responded since it was last sent.
-    pub(super) fn retransmissions(&self) -> impl Iterator<Item = (u32, Instant)> {
+    pub(super) fn retransmissions(&self, pace: Pace) -> impl Iterator<Item = (u32, Instant)> {
         let interval = match self.support() {
             // A legacy peer gets one attempt, in case it was classified wrongly.
             ProtocolSupport::Legacy => self.timeout(),
@@ -99,6 +125,14 @@ impl Link {
             *index < MAX_BLIND_RETRANSMITS || self.last_response > Some(pending.last_sent)
         });
         eligible.map(move |(_, (seq, pending))| {
+            // In a large cluster, the retransmissions of many nodes would add up to an overload.
+            let interval = if pace.is_full() {
+                interval
+            } else if pending.is_background {
+                pace.stretch(interval.max(self.timeout() / 4))
+            } else {
+                (interval * (1 << pending.retries.min(4))).min(interval.max(self.timeout() / 3))
+            };
             (*seq, pending.last_sent + interval + pending.allowed_delay)
         })
     }

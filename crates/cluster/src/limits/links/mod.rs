@@ -3,21 +3,32 @@
 //! A request is retransmitted until its response arrives. Retransmissions also travel through a
 //! third node, so one broken link does not make a peer look dead. A peer that responds on no route
 //! for [`Links::timeout`] becomes unresponsive, and its pending requests fail.
+//!
+//! No client waits for a *background* request. After a membership change, every node sends one to
+//! every peer, so a large cluster limits their rate and gives them more time.
 
 mod link;
+mod summary;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
 
 pub(super) use self::link::ProtocolSupport;
 use self::link::{INITIAL_TIMEOUT, Link, PendingRequest};
+use self::summary::Summary;
 use super::LimitedKey;
 use super::message_queue::{MAX_DELAY, MessageQueue, Urgency};
 use super::round_trip::RoundTrip;
+use crate::pace::Pace;
 use crate::route::RelayRotation;
 use crate::wire::usage::{Body, Relay, Request, Response, UsageMessage, UsageRecords};
+
+/// The sustained interval between the background requests of a node in a large cluster.
+const BACKGROUND_INTERVAL: Duration = Duration::from_millis(20);
+/// How far they may run ahead of that interval.
+const BACKGROUND_BURST: Duration = Duration::from_millis(200);
 
 /// A request that this node sent.
 #[derive(Debug)]
@@ -53,6 +64,12 @@ pub(super) struct Links {
     last_seq: u32,
     relays: RelayRotation,
     peers: BTreeMap<Actor, Link>,
+    /// Includes every peer with a pending request.
+    waiting: BTreeSet<Actor>,
+    summary: Summary,
+    pace: Pace,
+    /// When the background requests so far would have been sent at the sustained rate.
+    paced_until: Instant,
     outbox: MessageQueue,
 }
 
@@ -60,7 +77,23 @@ impl Links {
     pub(super) fn new(local: Actor, now: Instant) -> Self {
         let (peers, outbox) = (BTreeMap::new(), MessageQueue::default());
         let relays = RelayRotation::default();
-        Links { local, started_at: now, epoch: 0, last_seq: 0, relays, peers, outbox }
+        Links {
+            local,
+            started_at: now,
+            epoch: 0,
+            last_seq: 0,
+            relays,
+            waiting: BTreeSet::new(),
+            summary: Summary::of(&peers),
+            peers,
+            pace: Pace::FULL,
+            paced_until: now,
+            outbox,
+        }
+    }
+
+    pub(super) fn set_pace(&mut self, pace: Pace) {
+        self.pace = pace;
     }
 
     /// Sets the running peers, and whether each has sent any datagram directly. Returns the pending
@@ -77,6 +110,7 @@ impl Links {
         for (peer, has_gossiped) in peers {
             self.peers.entry(*peer).or_default().has_gossiped = *has_gossiped;
         }
+        self.summary = Summary::of(&self.peers);
         failed
     }
 
@@ -92,17 +126,22 @@ impl Links {
     /// Whether any peer runs a version whose usage messages lack the `extension` field. Returns
     /// `None` if no such peer is known, but the version of some peer is still unknown.
     pub(super) fn has_older_peer(&self) -> Option<bool> {
-        let mut others = self.peers.values().filter(|link| !link.supports_extension).peekable();
-        if others.peek().is_none() {
-            return Some(false);
-        }
-        others.any(|link| link.support() != ProtocolSupport::Unknown).then_some(true)
+        self.summary.has_older_peer
     }
 
     /// Whether all peers support concurrent claims. Any peer may become a key's owner, or relay a
     /// message.
     pub(super) fn all_support_concurrent_claims(&self) -> bool {
-        self.peers.values().all(|link| link.supports_concurrent_claims)
+        self.summary.all_support_concurrent_claims
+    }
+
+    /// Whether any peer ignores the usage protocol.
+    pub(super) fn has_legacy_peer(&self) -> bool {
+        self.summary.has_legacy_peer
+    }
+
+    pub(super) fn unresponsive_peers(&self) -> &[Actor] {
+        &self.summary.unresponsive
     }
 
     /// Whether `peer` can hold the leases of slow limits, or `None` if that is still unknown.
@@ -161,11 +200,63 @@ impl Links {
         request: Request,
         urgency: Urgency,
     ) -> u32 {
+        self.start_request(now, to, request, urgency, false)
+    }
+
+    /// The number of background requests that their rate allows now.
+    pub(super) fn background_allowance(&self, now: Instant) -> usize {
+        if self.pace.is_full() {
+            return usize::MAX;
+        }
+        let Some(spare) =
+            (now + BACKGROUND_BURST).checked_duration_since(self.paced_until.max(now))
+        else {
+            return 0;
+        };
+        1 + spare.div_duration_f32(BACKGROUND_INTERVAL * self.pace.slowdown()) as usize
+    }
+
+    /// Like [`Links::send`], for a background request.
+    pub(super) fn send_background(&mut self, now: Instant, to: Actor, request: Request) -> u32 {
+        self.postpone_background(now, 1);
+        self.start_request(now, to, request, Urgency::Immediate, true)
+    }
+
+    /// Leaves out the time of `count` background requests.
+    pub(super) fn postpone_background(&mut self, now: Instant, count: u32) {
+        if !self.pace.is_full() {
+            let pause = BACKGROUND_INTERVAL * count * self.pace.slowdown();
+            self.paced_until = self.paced_until.max(now) + pause;
+        }
+    }
+
+    /// Gives the background request `seq` the timers of an ordinary request.
+    pub(super) fn hasten(&mut self, now: Instant, to: Actor, seq: u32) {
+        let Some(link) = self.peers.get_mut(&to) else { return };
+        link.prepare_urgent_request(now, self.pace);
+        link.pending.entry(seq).and_modify(|pending| pending.is_background = false);
+    }
+
+    fn start_request(
+        &mut self,
+        now: Instant,
+        to: Actor,
+        request: Request,
+        urgency: Urgency,
+        is_background: bool,
+    ) -> u32 {
         let seq = self.next_seq();
         let Some(link) = self.peers.get_mut(&to) else { return seq };
+        if !is_background {
+            link.prepare_urgent_request(now, self.pace);
+        }
         link.waiting_since.get_or_insert(now);
+        self.waiting.insert(to);
         let allowed_delay = if request.is_report() { 2 * MAX_DELAY } else { Duration::ZERO };
-        link.pending.insert(seq, PendingRequest { request, last_sent: now, allowed_delay });
+        link.pending.insert(
+            seq,
+            PendingRequest { request, last_sent: now, allowed_delay, is_background, retries: 0 },
+        );
         let via = link.route.relay();
         let try_direct = link.route.is_direct_retry_due(now);
         self.transmit(now, to, seq, via, urgency);
@@ -204,6 +295,7 @@ impl Links {
         };
         let mut urgency = Urgency::Immediate;
         if let Some(link) = self.peers.get_mut(&actor) {
+            let before = link.summarized();
             link.supports_usage = true;
             link.supports_extension |= message.extension.is_some();
             link.supports_concurrent_claims |= message.batches.is_some();
@@ -219,6 +311,9 @@ impl Links {
                 && matches!(&message.body, Body::Request(request) if request.is_report())
             {
                 urgency = Urgency::Deferrable;
+            }
+            if link.summarized() != before {
+                self.summary = Summary::of(&self.peers);
             }
         }
         let requester =
@@ -236,15 +331,26 @@ impl Links {
     /// Retransmits overdue requests. Returns the requests to peers that have timed out.
     pub(super) fn poll(&mut self, now: Instant) -> Vec<SentRequest> {
         let (mut failed, mut overdue) = (Vec::new(), Vec::new());
-        for (peer, link) in &mut self.peers {
-            if link.deadline().is_some_and(|deadline| now >= deadline) {
+        self.waiting
+            .retain(|peer| self.peers.get(peer).is_some_and(|link| !link.pending.is_empty()));
+        for peer in &self.waiting {
+            let Some(link) = self.peers.get_mut(peer) else { continue };
+            if link.deadline(self.pace).is_some_and(|deadline| now >= deadline) {
                 link.unresponsive = true;
                 failed.extend(link.take_pending(*peer));
             }
-            let expired = link.retransmissions().filter(|(_, at)| now >= *at);
+            let expired = link.retransmissions(self.pace).filter(|(_, at)| now >= *at);
             overdue.extend(expired.map(|(seq, _)| (*peer, seq, link.route.relay())));
         }
+        if !failed.is_empty() {
+            self.summary = Summary::of(&self.peers);
+        }
         for (peer, seq, via) in overdue {
+            if let Some(pending) =
+                self.peers.get_mut(&peer).and_then(|link| link.pending.get_mut(&seq))
+            {
+                pending.retries += 1;
+            }
             self.transmit(now, peer, seq, None, Urgency::Immediate);
             let usable =
                 self.peers.iter().filter(|(other, link)| **other != peer && !link.unresponsive);
@@ -257,9 +363,11 @@ impl Links {
 
     /// Returns when [`Links::poll`] or [`Links::take_output`] next has work to do.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let link_deadline =
-            |link: &Link| link.retransmissions().map(|(_, at)| at).chain(link.deadline()).min();
-        self.peers.values().filter_map(link_deadline).chain(self.outbox.next_deadline()).min()
+        let link_deadline = |link: &Link| {
+            link.retransmissions(self.pace).map(|(_, at)| at).chain(link.deadline(self.pace)).min()
+        };
+        let waiting = self.waiting.iter().filter_map(|peer| self.peers.get(peer));
+        waiting.filter_map(link_deadline).chain(self.outbox.next_deadline()).min()
     }
 
     /// Starts a new epoch after this node stalled. Requests that waited in its socket become stale.
@@ -324,6 +432,9 @@ impl Links {
         // longer timeout.
         if pending.is_some() || (had_timed_out && !is_stale) {
             link.rtt = Some(RoundTrip::after(link.rtt, rtt));
+        }
+        if had_timed_out {
+            self.summary = Summary::of(&self.peers);
         }
         if is_stale {
             // The peer is back, and its new epoch is known.
@@ -397,6 +508,34 @@ mod tests {
 
     use super::*;
     use crate::wire::usage::Recalls;
+
+    /// Returns the transmissions to a silent peer, and the milliseconds until it is unresponsive.
+    fn attempts_until_timeout(pace: Pace, is_background: bool) -> (usize, u128) {
+        let [local, peer] = [1, 2].map(|n| Actor { node: NodeId(n), boot: BootId::new(1) });
+        let start = time::now();
+        let mut links = Links::new(local, start);
+        links.set_pace(pace);
+        links.set_peers(&BTreeMap::from([(peer, false)]));
+        links.start_request(start, peer, Request::Status, Urgency::Immediate, is_background);
+        let (mut now, mut attempts) = (start, 0);
+        while links.is_responsive(peer) {
+            attempts += links.take_output(now).len();
+            now = links.next_deadline().expect("a request is pending");
+            links.poll(now);
+        }
+        assert_eq!(links.unresponsive_peers(), [peer]);
+        (attempts, (now - start).as_millis())
+    }
+
+    #[test]
+    fn large_cluster_retransmits_less_and_waits_longer_for_background_requests() {
+        let small = attempts_until_timeout(Pace::FULL, false);
+        assert!(small.0 >= 20 && small.1 == 250, "{small:?}");
+        assert_eq!(attempts_until_timeout(Pace::FULL, true), small);
+        let urgent = attempts_until_timeout(Pace::new(99, 1), false);
+        assert!((5..=7).contains(&urgent.0) && urgent.1 == 250, "{urgent:?}");
+        assert_eq!(attempts_until_timeout(Pace::new(99, 1), true), (4, 2750));
+    }
 
     #[test]
     fn recalls_pass_only_through_a_relay_that_supports_them() {

@@ -38,6 +38,8 @@ pub(super) struct RecallLog {
     readers: BTreeMap<Actor, Reader>,
     /// The lowest confirmed index among the `readers`.
     confirmed_by_all: Option<u32>,
+    /// All `readers` know the term, and its grant if there is one.
+    is_announced: bool,
 }
 
 #[derive(Debug)]
@@ -120,6 +122,7 @@ impl RecallLog {
     /// Lets each node use the leases once it has received the entries so far.
     pub(super) fn grant(&mut self) {
         self.granted_at = Some(self.end());
+        self.is_announced = false;
     }
 
     /// The number of nodes that may still spend a lease that the entry at `position` has recalled.
@@ -162,6 +165,22 @@ impl RecallLog {
 
     pub(super) fn is_confirmed(&self, position: Position) -> bool {
         self.confirmed_by_all >= Some(position.index)
+    }
+
+    /// Whether requests may be waiting for any node's confirmation.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.confirmed_by_all < Some(self.end())
+    }
+
+    /// Whether requests may be waiting for the confirmation of `node`. Otherwise it can only lack the
+    /// announcement of the term, or the grant.
+    pub(super) fn is_urgent_for(&self, node: Actor) -> bool {
+        self.readers.get(&node).is_some_and(|reader| reader.progress.confirmed < Some(self.end()))
+    }
+
+    /// Whether all nodes know the term, and its grant if there is one.
+    pub(super) fn is_announced(&self) -> bool {
+        self.is_announced
     }
 
     /// Records that this owner does not wait for the nodes that are unresponsive.
@@ -303,6 +322,9 @@ impl RecallLog {
         let count = self.confirmed_by_all.unwrap_or(0).saturating_sub(self.dropped);
         self.entries.drain(..count as usize);
         self.dropped += count;
+        self.is_announced = self.readers.values().all(|reader| {
+            reader.progress.received.is_some() && (reader.has_grant || !self.is_granted())
+        });
     }
 }
 

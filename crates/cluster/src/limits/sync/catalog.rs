@@ -10,7 +10,6 @@ use std::time::Instant;
 use tidegate_limits::LevelSink;
 
 use super::LimitSync;
-use crate::limits::links::ProtocolSupport;
 use crate::limits::owners::Owners;
 
 impl LimitSync {
@@ -52,11 +51,7 @@ impl LimitSync {
     /// running.
     pub(super) fn update_placement(&mut self, now: Instant) {
         self.update_tier_placement(now);
-        let has_legacy = self
-            .transport
-            .links
-            .peers()
-            .any(|peer| self.transport.links.support(peer) == ProtocolSupport::Legacy);
+        let has_legacy = self.transport.links.has_legacy_peer();
         if self.placed_for_legacy.replace(has_legacy) == Some(has_legacy) {
             return;
         }

@@ -4,8 +4,9 @@
 //! peers have copied their usage to it. That can take many seconds with large tables. In the
 //! meantime, the owner fetches a key from those peers before it grants any of the key's tokens.
 //!
-//! After a stall, only the next members in rank can have granted a key's tokens. The owner fetches
-//! the key from them alone, and spreads out its status requests, because it may be overloaded.
+//! After a stall or a membership change, only the next members in rank can have granted a key's
+//! tokens, apart from nodes that have joined or are leaving. The owner fetches the key from them
+//! alone. After a stall, it also spreads out its status requests, because it may be overloaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use tidegate_base::common::{Actor, KeyHash, LimitId};
 use super::tables::OwnerTables;
 use crate::limits::LimitedKey;
 use crate::limits::links::{Links, ProtocolSupport};
+use crate::limits::owners::Owners;
 use crate::wire::usage::{FetchedRow, MAX_FETCH_KEYS, Request, UsageMessage};
 
 /// Interval between status requests to a peer that is not in sync.
@@ -41,6 +43,8 @@ enum Missing {
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
     peers: BTreeMap<Actor, PeerStatus>,
+    /// Set while no peer is out of sync or has a status request due, so that a run can skip them all.
+    is_settled: bool,
     fetches: BTreeMap<LimitedKey, Fetch>,
     /// Keys to request, by peer and limit.
     unsent: BTreeMap<(Actor, LimitId), Vec<[u8; 8]>>,
@@ -51,6 +55,10 @@ pub(super) struct CatchUp {
 #[derive(Debug, Default)]
 struct PeerStatus {
     missing: Missing,
+    /// `missing` has been `AnyKey` since this node's term was last confirmed.
+    had_any_key: bool,
+    /// Requests wait for the next status response.
+    is_urgent: bool,
     /// The peer or this node may have acted as if the other had failed.
     was_interrupted: bool,
     /// The last status request went to a legacy peer.
@@ -82,14 +90,52 @@ pub(super) struct FetchResult {
 }
 
 impl CatchUp {
-    /// Replaces the tracked peers, and assumes that each may have usage that this node lacks.
-    pub(super) fn set_peers(&mut self, now: Instant, peers: impl Iterator<Item = Actor>) {
+    /// Replaces the tracked peers. A new peer may have the usage of any key.
+    pub(super) fn set_peers(
+        &mut self,
+        now: Instant,
+        peers: impl Iterator<Item = Actor>,
+        owners: &Owners,
+    ) {
         let mut previous = std::mem::take(&mut self.peers);
         if previous.is_empty() {
             self.joined_at = Some(now);
         }
-        self.peers = peers.map(|peer| (peer, previous.remove(&peer).unwrap_or_default())).collect();
-        self.mark_all_out_of_sync(now);
+        let new =
+            || PeerStatus { missing: Missing::AnyKey, had_any_key: true, ..PeerStatus::default() };
+        self.peers = peers.map(|peer| (peer, previous.remove(&peer).unwrap_or_else(new))).collect();
+        self.record_member_change(now, owners);
+    }
+
+    /// Assumes that the former owners of keys have usage that this node lacks, and abandons all
+    /// fetches. They are next in rank among the `owners`, unless they are leaving.
+    pub(super) fn record_member_change(&mut self, now: Instant, owners: &Owners) {
+        let members: BTreeSet<&Actor> = owners.members().iter().collect();
+        for (peer, status) in self.peers_mut() {
+            let is_member = members.contains(peer);
+            status.mark_out_of_sync(
+                if is_member { Missing::StandInKeys } else { Missing::AnyKey },
+                now,
+            );
+        }
+        self.abandon_fetches();
+    }
+
+    /// Repeats the marks since the previous term, because the last tokens of its leases may have been
+    /// reported to former owners.
+    pub(super) fn record_confirmed_term(&mut self, now: Instant) {
+        for status in self.peers_mut().values_mut() {
+            let missing = if status.had_any_key { Missing::AnyKey } else { Missing::StandInKeys };
+            status.mark_out_of_sync(missing, now);
+            status.had_any_key = false;
+        }
+        self.abandon_fetches();
+    }
+
+    /// Returns the peers for a change after which one of them may need a status request.
+    fn peers_mut(&mut self) -> &mut BTreeMap<Actor, PeerStatus> {
+        self.is_settled = false;
+        &mut self.peers
     }
 
     /// Assumes that every peer may have usage that this node lacks, and abandons all fetches.
@@ -109,7 +155,7 @@ impl CatchUp {
     }
 
     fn mark_stand_ins(&mut self, now: Instant) {
-        for (position, status) in (0..).zip(self.peers.values_mut()) {
+        for (position, status) in (0..).zip(self.peers_mut().values_mut()) {
             status.was_interrupted = true;
             status.mark_out_of_sync(Missing::StandInKeys, now + position * STATUS_SPACING);
         }
@@ -122,7 +168,9 @@ impl CatchUp {
 
     /// Like [`CatchUp::mark_all_out_of_sync`], but lets the fetches in progress complete.
     pub(super) fn mark_peers_out_of_sync(&mut self, now: Instant) {
-        self.peers.values_mut().for_each(|status| status.mark_out_of_sync(Missing::AnyKey, now));
+        self.peers_mut()
+            .values_mut()
+            .for_each(|status| status.mark_out_of_sync(Missing::AnyKey, now));
     }
 
     /// Updates the sync status from a message header. The sender is out of sync if it still has
@@ -134,20 +182,23 @@ impl CatchUp {
         let Some(status) = self.peers.get_mut(&from) else { return };
         status.owners_digest = Some(message.owners_digest);
         if message.has_backlog {
+            self.is_settled = false;
             status.mark_out_of_sync(Missing::AnyKey, now);
         }
     }
 
     /// Sends `peer` a status request, to find out whether it is still responsive.
     pub(super) fn ping(&mut self, now: Instant, peer: Actor) {
-        if let Some(status) = self.peers.get_mut(&peer) {
+        if let Some(status) = self.peers_mut().get_mut(&peer) {
+            status.is_urgent = true;
             status.next_request_at.get_or_insert(now);
         }
     }
 
     /// Sends `peer` a status request without waiting for the usual interval.
     pub(super) fn poll_now(&mut self, now: Instant, peer: Actor) {
-        if let Some(status) = self.peers.get_mut(&peer) {
+        if let Some(status) = self.peers_mut().get_mut(&peer) {
+            status.is_urgent = true;
             status.next_request_at = Some(now);
         }
     }
@@ -219,7 +270,7 @@ impl CatchUp {
 
     /// Whether some peer has not been in sync since a stall or an outage.
     pub(super) fn was_interrupted(&self) -> bool {
-        self.peers.values().any(|status| status.was_interrupted)
+        !self.is_settled && self.peers.values().any(|status| status.was_interrupted)
     }
 
     /// Whether this node joined so recently that it may not know all members.
@@ -227,10 +278,16 @@ impl CatchUp {
         self.joined_at.is_none_or(|at| now < at + Duration::from_secs(2))
     }
 
-    /// Returns when the next status request is due.
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
+    /// Returns when the next status request is due. Requests that wait for the rate of background
+    /// requests are left to the next heartbeat.
+    pub(super) fn next_deadline(&self, links: &Links, now: Instant) -> Option<Instant> {
+        if self.is_settled {
+            return None;
+        }
+        let has_allowance = links.background_allowance(now) > 0;
         let idle = self.peers.values().filter(|status| status.request.is_none());
-        idle.filter_map(|status| status.next_request_at).min()
+        let ready = idle.filter(|status| has_allowance || status.is_urgent);
+        ready.filter_map(|status| status.next_request_at).min()
     }
 }
 
@@ -239,6 +296,7 @@ impl PeerStatus {
     /// response to a request that is already in flight cannot clear this state.
     fn mark_out_of_sync(&mut self, missing: Missing, request_at: Instant) {
         self.missing = self.missing.max(missing);
+        self.had_any_key |= missing == Missing::AnyKey;
         let scheduled = self.next_request_at.get_or_insert(request_at);
         if !self.was_legacy {
             *scheduled = (*scheduled).min(request_at + STATUS_INTERVAL);
@@ -247,14 +305,49 @@ impl PeerStatus {
             *outdated = true;
         }
     }
+
+    /// Updates the schedule from the state of the link, and returns whether a request is due.
+    fn prepare_request(
+        &mut self,
+        links: &mut Links,
+        now: Instant,
+        peer: Actor,
+        is_active: bool,
+    ) -> bool {
+        if !links.is_responsive(peer) {
+            self.next_request_at.get_or_insert(now);
+        } else if !is_active {
+            return false;
+        }
+        // A peer that turned out not to be a legacy node must not wait for the slow recheck.
+        if self.was_legacy && links.support(peer) != ProtocolSupport::Legacy {
+            (self.was_legacy, self.next_request_at) = (false, Some(now));
+        }
+        let Some((seq, _)) = self.request else {
+            return self.next_request_at.is_some_and(|request_at| now >= request_at);
+        };
+        if self.is_urgent {
+            links.hasten(now, peer, seq);
+        }
+        false
+    }
+
+    fn is_settled(&self) -> bool {
+        self.missing == Missing::Nothing && self.request.is_none() && self.next_request_at.is_none()
+    }
 }
 
 impl CatchUp {
     /// Whether every responsive peer has the owners with this `digest`.
     pub(super) fn peers_agree(&self, links: &Links, digest: u32) -> bool {
-        self.peers.iter().all(|(peer, status)| {
-            !links.is_responsive(*peer) || status.owners_digest == Some(digest)
-        })
+        let mut others =
+            self.peers.iter().filter(|(_, status)| status.owners_digest != Some(digest));
+        !others.any(|(peer, _)| links.is_responsive(*peer))
+    }
+
+    /// Whether the last message of `peer` had the owners with this `digest`.
+    pub(super) fn peer_agrees(&self, peer: Actor, digest: u32) -> bool {
+        self.peers.get(&peer).is_some_and(|status| status.owners_digest == Some(digest))
     }
 
     /// Whether no responsive peer may have usage that this node lacks.
@@ -272,6 +365,9 @@ impl CatchUp {
         now: Instant,
         key: LimitedKey,
     ) -> Option<FetchResult> {
+        if self.is_settled && self.fetches.is_empty() {
+            return Some(FetchResult::default());
+        }
         let ttl = self.fetch_ttl(links);
         let CatchUp { peers, fetches, unsent, .. } = self;
         match fetches.get(&key) {
@@ -323,30 +419,39 @@ impl CatchUp {
         now: Instant,
         is_active: bool,
     ) {
+        if (self.is_settled || !is_active) && links.unresponsive_peers().is_empty() {
+            return;
+        }
+        let mut due = Vec::new();
         for (peer, status) in &mut self.peers {
-            if !links.is_responsive(*peer) {
-                status.next_request_at.get_or_insert(now);
-            } else if !is_active {
-                continue;
-            }
-            let is_legacy = links.support(*peer) == ProtocolSupport::Legacy;
-            // A peer that turned out not to be a legacy node must not wait for the slow recheck.
-            if !is_legacy && std::mem::take(&mut status.was_legacy) {
-                status.next_request_at = Some(now);
-            }
-            if status.request.is_none()
-                && status.next_request_at.is_some_and(|request_at| now >= request_at)
-            {
-                status.was_legacy = is_legacy;
-                status.request = Some((links.send(now, *peer, Request::Status), false));
-                status.next_request_at =
-                    Some(if is_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });
+            if status.prepare_request(links, now, *peer, is_active) {
+                // A new peer comes first, because requests wait until it has confirmed the term.
+                due.push((status.owners_digest.is_some(), status.next_request_at, *peer));
             }
         }
+        due.sort_unstable();
+        for (.., peer) in due {
+            let Some(status) = self.peers.get_mut(&peer) else { continue };
+            let seq = if std::mem::take(&mut status.is_urgent) {
+                links.send(now, peer, Request::Status)
+            } else if links.background_allowance(now) > 0 {
+                links.send_background(now, peer, Request::Status)
+            } else {
+                continue;
+            };
+            status.was_legacy = links.support(peer) == ProtocolSupport::Legacy;
+            status.request = Some((seq, false));
+            status.next_request_at =
+                Some(if status.was_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });
+        }
+        self.is_settled = self.peers.values().all(PeerStatus::is_settled);
     }
 
     /// Removes completed fetches of peers' usage whose results are too old to reuse.
     pub(super) fn expire_fetches(&mut self, links: &Links, now: Instant) {
+        if self.fetches.is_empty() {
+            return;
+        }
         let ttl = self.fetch_ttl(links);
         self.fetches.retain(|_, fetch| !fetch.pending.is_empty() || now < fetch.updated_at + ttl);
     }

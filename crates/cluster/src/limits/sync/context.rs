@@ -39,10 +39,8 @@ impl Context<'_> {
     }
 
     pub(super) fn all_members_respond(&self) -> bool {
-        let mut members = self.tables.owners().members().iter();
-        members.all(|member| {
-            *member == self.tables.local() || self.transport.links.is_responsive(*member)
-        })
+        let members = self.tables.owners().members();
+        !self.transport.links.unresponsive_peers().iter().any(|peer| members.contains(peer))
     }
 
     /// See [`CatchUp::has_caught_up`].

@@ -7,16 +7,17 @@ use tidegate_base::common::Actor;
 use tidegate_limits::{LevelSink, UsageSource};
 
 use super::LimitSync;
+use crate::grid::GRID_STEP;
 use crate::limits::links::{Incoming, Requester, SentRequest};
 use crate::wire::pack;
 use crate::wire::records::Record;
 use crate::wire::usage::{Request, Response, UsageMessage, UsageRecords};
 
-/// Maximum time between two runs, so that a longer gap indicates a stall.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// A gap between runs that is treated as a stall. It is shorter than the peers' timeout, so this
 /// node notices every stall during which they may have bypassed it.
 const STALL_THRESHOLD: Duration = Duration::from_millis(130);
+/// The number of background requests that are left out after a peer has reported other owners.
+const DISAGREEMENT_PAUSE: u32 = 5;
 
 impl LimitSync {
     /// Sets the running peers, including those that are leaving, and whether each has sent this
@@ -39,7 +40,7 @@ impl LimitSync {
         self.holder.retain_terms(|node| nodes.contains(&node));
         self.owner.set_holders(now, &nodes);
         self.resets.retain_peers(|peer| peers.contains_key(&peer));
-        self.catch_up.set_peers(now, peers.keys().copied());
+        self.catch_up.set_peers(now, peers.keys().copied(), self.tables.owners());
         if peers.is_empty() {
             // The local tables decide from now on.
             self.tables.copy_all_levels(now, levels);
@@ -118,7 +119,7 @@ impl LimitSync {
         let (holder, owner, cx) = &mut self.roles(levels);
         // The leases end before the peers can regard a stalled node as unresponsive.
         holder.update_leases(cx, owner, now, now + STALL_THRESHOLD, usage);
-        holder.defer_collection(now + HEARTBEAT_INTERVAL, usage);
+        holder.defer_collection(now + GRID_STEP, usage);
         payloads
     }
 
@@ -160,9 +161,13 @@ impl LimitSync {
             immediately.then_some(last_run),
             self.transport.links.next_deadline(),
             self.holder.next_deadline(),
-            self.owner.next_recall_deadline(self.tables.local(), &self.transport.links),
-            if periodic { self.catch_up.next_deadline() } else { None },
-            periodic.then_some(last_run + HEARTBEAT_INTERVAL),
+            self.owner.next_recall_deadline(&self.tables, &self.transport.links, last_run),
+            if periodic {
+                self.catch_up.next_deadline(&self.transport.links, last_run)
+            } else {
+                None
+            },
+            periodic.then(|| self.schedule.next_heartbeat()),
         ];
         let earliest = self.schedule.next_send();
         deadlines.into_iter().flatten().min().map(|deadline| deadline.max(earliest))
@@ -246,6 +251,10 @@ impl LimitSync {
         match (request, response) {
             (Request::Status, Response::Status { in_sync }) => {
                 self.catch_up.record_status(now, to, seq, in_sync);
+                // While the views differ, the other peers would most likely give the same response.
+                if !self.catch_up.peer_agrees(to, self.tables.owners().digest()) {
+                    self.transport.links.postpone_background(now, DISAGREEMENT_PAUSE);
+                }
             }
             (
                 Request::Claims(limit, claims),

@@ -179,6 +179,7 @@ impl Handover {
         (budget_bytes, is_active): (usize, bool),
     ) {
         self.scan_for_moved_keys(tables, now, levels);
+        self.queues.retain(|_, queue| !queue.is_empty());
         let mut datagrams = budget_bytes.div_ceil(MAX_DATAGRAM);
         let mut peers: VecDeque<Actor> = self.queues.keys().copied().collect();
         while datagrams > 0

@@ -56,6 +56,7 @@ pub use self::tables::records::{Snapshot, UsageCursor};
 pub use self::transport::LimitSyncCounts;
 use self::transport::Transport;
 use crate::limits::owners::Owners;
+use crate::pace::Pace;
 
 /// Every changed key is reported at least this often (T in `docs/internals/limits.md`).
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -114,6 +115,11 @@ impl LimitSync {
         deadlines.into_iter().flatten().fold(self.schedule.next_poll(), Instant::min)
     }
 
+    /// Sets how much the background requests are slowed down.
+    pub fn set_pace(&mut self, pace: Pace) {
+        self.transport.links.set_pace(pace);
+    }
+
     /// Schedules the next poll as early as the minimum poll interval allows.
     pub fn poll_soon(&mut self, now: Instant) {
         self.schedule.poll_soon(now);
@@ -128,7 +134,8 @@ impl LimitSync {
             return;
         }
         self.transport.set_members(now, members);
-        self.change_owners(now, owners);
+        self.hand_over_to(now, owners);
+        self.catch_up.record_member_change(now, self.tables.owners());
         if !self.tables.has_peers() {
             self.tables.copy_all_levels(now, levels);
         }
@@ -143,12 +150,16 @@ impl LimitSync {
         (holder, owner, Context { tables, transport, catch_up, resets, schedule, levels })
     }
 
-    /// Switches to new key owners: starts handing keys over to them, assumes that peers may have
-    /// newer usage, and reports all local usage immediately.
+    /// Switches to another placement of the keys, after which any peer may have the usage of any key.
     fn change_owners(&mut self, now: Instant, owners: Owners) {
+        self.hand_over_to(now, owners);
+        self.catch_up.mark_all_out_of_sync(now);
+    }
+
+    /// Starts handing keys over to new owners, and reports all local usage immediately.
+    fn hand_over_to(&mut self, now: Instant, owners: Owners) {
         let former = self.tables.replace_owners(owners);
         self.handover.start_scan(former, self.tables.limits());
-        self.catch_up.mark_all_out_of_sync(now);
         self.owner.start_term(now);
         self.schedule_full_report(now);
     }

@@ -4,7 +4,7 @@
 //! Until a peer has read a reset, its usage of that key is not accepted. Once it has, the key's
 //! current usage is sent to the owners again, because the peer may have cleared that too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use tidegate_base::common::{Actor, KeyHash};
@@ -21,6 +21,8 @@ pub(super) const GRACE_SECS: u32 = 600;
 pub(super) struct Resets {
     /// Older nodes have no entry.
     peers: BTreeMap<Actor, Positions>,
+    /// The peers whose log this node has not read to its end.
+    unread: BTreeSet<Actor>,
 }
 
 /// How far this node and one peer have read each other's logs.
@@ -48,6 +50,7 @@ pub(super) struct Progress {
 impl Resets {
     pub(super) fn retain_peers(&mut self, is_running: impl Fn(Actor) -> bool) {
         self.peers.retain(|peer, _| is_running(*peer));
+        self.unread.retain(|peer| is_running(*peer));
     }
 
     /// Records the positions in a message from `peer`. Without `may_apply`, its resets stay unread.
@@ -72,6 +75,11 @@ impl Resets {
             rows.extend(
                 batch.rows.iter().take(MAX_RESET_ROWS).filter(|row| row.ttl_secs > GRACE_SECS),
             );
+        }
+        if positions.applied < positions.logged {
+            self.unread.insert(peer);
+        } else {
+            self.unread.remove(&peer);
         }
         Progress {
             rows,
@@ -142,7 +150,6 @@ impl Resets {
 
     /// Whether this node has yet to read some of a responsive peer's log.
     pub(super) fn has_unread_resets(&self, links: &Links) -> bool {
-        let mut unread = self.peers.iter().filter(|(_, peer)| peer.applied < peer.logged);
-        unread.any(|(peer, _)| links.is_responsive(*peer))
+        self.unread.iter().any(|peer| links.is_responsive(*peer))
     }
 }

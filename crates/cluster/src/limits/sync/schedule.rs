@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::grid::{GRID_STEP, Grid};
+
 /// Interval between polls for urgent reports while there is traffic.
 pub(super) const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval between polls for overdue reservations.
@@ -17,6 +19,7 @@ const PACING_BURST: Duration = Duration::from_millis(30);
 pub(super) struct Schedule {
     /// The maximum time between reports of a changing key.
     interval: Duration,
+    grid: Grid,
     last_poll: Instant,
     next_poll: Instant,
     next_interval: Instant,
@@ -30,6 +33,7 @@ impl Schedule {
     pub(super) fn new(now: Instant, interval: Duration) -> Self {
         Schedule {
             interval,
+            grid: Grid::new(now),
             last_poll: now,
             next_poll: now,
             next_interval: now,
@@ -67,8 +71,12 @@ impl Schedule {
     /// Schedules the poll that follows the current one.
     pub(super) fn finish_poll(&mut self, now: Instant, is_busy: bool) {
         let has_traffic = self.last_traffic.is_some_and(|at| now.duration_since(at) < IDLE_AFTER);
-        self.next_poll =
-            now + if is_busy || has_traffic { BUSY_POLL_INTERVAL } else { self.interval };
+        if is_busy || has_traffic {
+            self.next_poll = now + BUSY_POLL_INTERVAL;
+        } else {
+            self.next_poll = self.grid.floor(now + self.interval).max(now + self.interval / 2);
+            self.next_interval = self.next_interval.min(self.next_poll);
+        }
     }
 
     /// Whether a poll must report all changed keys, and not only the urgent ones.
@@ -90,6 +98,11 @@ impl Schedule {
 
     pub(super) fn last_run(&self) -> Instant {
         self.last_run
+    }
+
+    /// The latest time for the next run, so that a longer gap indicates a stall.
+    pub(super) fn next_heartbeat(&self) -> Instant {
+        self.grid.next(self.last_run, GRID_STEP)
     }
 
     /// Records that this node is running, and returns the time since its previous run.

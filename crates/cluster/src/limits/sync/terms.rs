@@ -59,8 +59,8 @@ impl LimitSync {
     ) {
         let (holder, owner, cx) = &mut self.roles(levels);
         let may_grant = !owner.offers_leases()
-            && holder.members_agree(cx.tables)
             && cx.tables.has_slow_leases()
+            && holder.members_agree(cx.tables)
             && !cx.tables.owners().separates_tiers()
             && !cx.tables.has_pending_moves()
             && cx.all_members_respond()
@@ -84,8 +84,10 @@ impl LimitSync {
                 let (holder, owner, cx) = &mut self.roles(levels);
                 let progress = holder.receive_recalls(cx, owner, now, (to, &recalls), usage);
                 self.handle_recalled(now, to, &recalls, progress);
-            } else {
+            } else if self.owner.recall_log().is_urgent_for(to) {
                 self.transport.links.send(now, to, Request::Recalls(recalls));
+            } else {
+                self.transport.links.send_background(now, to, Request::Recalls(recalls));
             }
         }
     }
@@ -127,8 +129,7 @@ impl LimitSync {
         let was_confirmed = self.owner.recall_log().is_term_confirmed();
         self.owner.record_recalled(now, from, sent, Some(progress));
         if !was_confirmed && self.owner.recall_log().is_term_confirmed() {
-            // The last tokens of the leases may have been reported to former owners.
-            self.catch_up.mark_all_out_of_sync(now);
+            self.catch_up.record_confirmed_term(now);
         }
     }
 }

@@ -22,6 +22,8 @@ pub(super) struct HeldLeases {
     terms: BTreeMap<Actor, Term>,
     /// Set while the workers may use the leases.
     open_since: Option<Instant>,
+    /// The basis of the terms under which the leases were opened.
+    open_basis: u64,
     /// The leases stay closed until then, because this process is about to be suspended.
     suspended_until: Option<Instant>,
     /// When this node must collect the tokens that the workers have spent.
@@ -120,6 +122,7 @@ impl Holder {
         }
         let digest = cx.tables.catalog().map_or(0, |catalog| catalog.lease_digest);
         let since = *self.leases.open_since.get_or_insert(now);
+        self.leases.open_basis = cx.tables.lease_basis();
         let nodes = cx.tables.owners().members().len() as u32;
         cx.levels.open_leases(LeaseGrant { digest, nodes, since, until });
     }
@@ -163,8 +166,11 @@ impl Holder {
     }
 
     fn may_use_leases(&self, cx: &Context<'_>, now: Instant) -> bool {
+        // A new term closes the leases, so the terms of open leases need no further check.
+        let are_granted =
+            self.has_open_leases() && self.leases.open_basis == cx.tables.lease_basis();
         !cx.tables.is_leaving()
-            && self.all_terms(cx.tables, |term| term.is_granted)
+            && (are_granted || self.all_terms(cx.tables, |term| term.is_granted))
             && cx.all_members_respond()
             && !cx.catch_up.was_interrupted()
             && !cx.has_unread_resets()

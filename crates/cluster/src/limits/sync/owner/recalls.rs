@@ -244,11 +244,21 @@ impl Owner {
         }
         let (local, links) = (cx.tables.local(), &cx.transport.links);
         let SlowLeases { log, announce_at, allowance, .. } = &mut self.slow_leases;
-        log.record_silence(|node| node != local && !links.is_responsive(node));
+        if !links.unresponsive_peers().is_empty() {
+            log.record_silence(|node| node != local && !links.is_responsive(node));
+        }
+        let mut announcements = announcement_allowance(log, cx.tables, links, now);
         let mut messages = Vec::new();
+        if announcements == 0 && !log.is_urgent() {
+            return messages;
+        }
         for node in
             log.due(now, *announce_at, *allowance > 0, |node| is_reachable(local, links, node))
         {
+            if !log.is_urgent_for(node) {
+                let Some(left) = announcements.checked_sub(1) else { continue };
+                announcements = left;
+            }
             let Some(message) = log.take_message(node, *allowance > 0) else { continue };
             if node != local {
                 *allowance = allowance.saturating_sub(message.max_size());
@@ -264,11 +274,18 @@ impl Owner {
     /// When [`Owner::take_recalls`] next has a message.
     pub(in crate::limits::sync) fn next_recall_deadline(
         &self,
-        local: Actor,
+        tables: &OwnerTables,
         links: &Links,
+        now: Instant,
     ) -> Option<Instant> {
         let SlowLeases { log, announce_at, allowance, .. } = &self.slow_leases;
-        log.next_deadline(*announce_at, *allowance > 0, |node| is_reachable(local, links, node))
+        let may_announce = announcement_allowance(log, tables, links, now) > 0;
+        if !may_announce && !log.is_urgent() {
+            return None;
+        }
+        log.next_deadline(*announce_at, *allowance > 0, |node| {
+            (may_announce || log.is_urgent_for(node)) && is_reachable(tables.local(), links, node)
+        })
     }
 
     /// Applies the response of `node` to `sent`, or its failure if `progress` is `None`.
@@ -355,6 +372,21 @@ impl Owner {
                 self.slow_leases.review(cx.tables, now, (key, &meter), reserved.into());
             }
         }
+    }
+}
+
+/// The number of nodes that may now be told of the term or its grant. Without leases, no node needs to
+/// know the term.
+fn announcement_allowance(
+    log: &RecallLog,
+    tables: &OwnerTables,
+    links: &Links,
+    now: Instant,
+) -> usize {
+    if log.is_announced() || !tables.has_slow_leases() {
+        0
+    } else {
+        links.background_allowance(now)
     }
 }
 
