@@ -30,8 +30,9 @@ from functools import partial
 from time import monotonic
 
 from harness.bench import Bench, Row, main, output, require
+from harness.lan import configure_network
 from harness.node import Server, run_server, write_config
-from limits_lab.network import configure_network, enter_new_namespace
+from limits_lab.network import enter_new_namespace
 
 FLOATING_IP, BACKEND_HOST, BACKEND_PORTS = "10.0.0.100", "10.0.0.254", (7001, 7002)
 REQUESTS_PER_SECOND = 35

@@ -114,10 +114,14 @@ def write_config(file: Path, admin_port: int, sections: str, workers: int = 1) -
 
 
 @contextlib.contextmanager
-def run_server(log_file: Path, *command: str | Path) -> Iterator[Server]:
+def run_server(log_file: Path, *command: str | Path, new_session: bool = True) -> Iterator[Server]:
+    """Runs a server. Linux may schedule each session as a group, with an equal share of the CPU."""
+    group = None if new_session else 0
     with (
         log_file.open("wb") as log,
-        subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True) as process,
+        subprocess.Popen(
+            command, stdout=log, stderr=log, start_new_session=new_session, process_group=group
+        ) as process,
     ):
         try:
             yield Server(process)

@@ -4,27 +4,20 @@ Clients and backends use 10.78.REGION.x, which has no delay. Nodes reach each ot
 10.77.REGION.x, which is delayed between the regions.
 """
 
-import ctypes
 import fcntl
 import multiprocessing
 import os
 import select
 import struct
-import subprocess
-import sys
 from collections import deque
-from collections.abc import Iterable
 from contextlib import ExitStack
 from time import monotonic
 
-from harness.bench import require
+from harness import lan
+from harness.lan import configure_network
 
 BACKENDS = [f"10.78.1.254:{port}" for port in range(7000, 7005)]
 REDIS_HOST = "10.77.1.254"
-
-
-def configure_network(commands: str, prefix: Iterable[str] = ()) -> None:
-    subprocess.run([*prefix, "ip", "-batch", "-"], input=commands, text=True, check=True)
 
 
 def region_addresses(region: int) -> str:
@@ -34,9 +27,7 @@ def region_addresses(region: int) -> str:
 
 
 def enter_new_namespace() -> None:
-    clone_newnet = 0x40000000
-    if ctypes.CDLL(None).unshare(clone_newnet) != 0:
-        sys.exit("cannot create a network namespace; run as root")
+    lan.enter_new_namespace()
     configure_network(region_addresses(1))
 
 
@@ -62,16 +53,13 @@ def relay_packets(first: int, second: int, delay: float) -> None:
 
 def add_second_region(stack: ExitStack, rtt_ms: int) -> list[str]:
     """Creates region 2, and returns the command prefix that runs a program in it."""
-    command = ["unshare", "-n", "sh", "-c", "echo; read _"]
-    holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    stack.enter_context(holder)
-    require(bool(holder.stdout and holder.stdout.readline()), "cannot create the second region")
-    prefix = ["nsenter", "-n", "-t", str(holder.pid)]
+    pid = lan.hold_namespace(stack)
+    prefix = ["nsenter", "-n", "-t", str(pid)]
     devices = [open_tun("slow1"), open_tun("slow2")]
     for device in devices:
         stack.callback(os.close, device)
-    configure_network(f"""link set slow2 netns {holder.pid}
-        link add fast1 type veth peer name fast2 netns {holder.pid}\n""")
+    configure_network(f"""link set slow2 netns {pid}
+        link add fast1 type veth peer name fast2 netns {pid}\n""")
     stack.callback(configure_network, "link del fast1\n")
     configure_network(region_addresses(2), prefix)
     for here, there in (1, 2), (2, 1):
