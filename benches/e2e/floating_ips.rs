@@ -12,11 +12,11 @@
 // The files that are shared with the end-to-end tests contain more than this benchmark needs.
 #![allow(dead_code, unused_imports)]
 
-#[path = "../tests/e2e/floating_ips/client.rs"]
+#[path = "../../tests/e2e/floating_ips/client.rs"]
 mod client;
-#[path = "../tests/e2e/harness/mod.rs"]
+#[path = "../../tests/e2e/harness/mod.rs"]
 mod harness;
-#[path = "../tests/e2e/floating_ips/site.rs"]
+#[path = "../../tests/e2e/floating_ips/site.rs"]
 mod site;
 
 use std::os::unix::process::CommandExt as _;

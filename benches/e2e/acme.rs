@@ -10,19 +10,19 @@
 // The files that are shared with the end-to-end tests contain more than this benchmark needs.
 #![allow(dead_code, unused_imports)]
 
-#[path = "../tests/e2e/acme/ca.rs"]
+#[path = "../../tests/e2e/acme/ca.rs"]
 mod ca;
-#[path = "../tests/e2e/acme/client.rs"]
+#[path = "../../tests/e2e/acme/client.rs"]
 mod client;
-#[path = "../tests/e2e/acme/front.rs"]
+#[path = "../../tests/e2e/acme/front.rs"]
 mod front;
-#[path = "../tests/e2e/harness/mod.rs"]
+#[path = "../../tests/e2e/harness/mod.rs"]
 mod harness;
-#[path = "../tests/e2e/acme/measurements.rs"]
+#[path = "../../tests/e2e/acme/measurements.rs"]
 mod measurements;
-#[path = "../tests/e2e/namespace.rs"]
+#[path = "../../tests/e2e/namespace.rs"]
 mod namespace;
-#[path = "../tests/e2e/acme/site.rs"]
+#[path = "../../tests/e2e/acme/site.rs"]
 mod site;
 
 fn main() {
