@@ -99,8 +99,9 @@ impl Simulation {
                 }
             }
             for backend in &self.queues[0].backends {
-                let usage =
-                    self.fabric.hosts.iter().filter_map(|host| host.permits.usage(backend.key()));
+                // The connections of a dead process are closed.
+                let running = self.fabric.hosts.iter().filter(|host| host.machine.is_some());
+                let usage = running.filter_map(|host| host.permits.usage(backend.key()));
                 assert!(usage.map(|usage| usage.held).sum::<u32>() <= self.slots_per_backend);
             }
         }
