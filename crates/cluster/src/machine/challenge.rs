@@ -181,7 +181,7 @@ impl GossipMachine {
             .take(MAX_CHALLENGES_PER_PASS)
             .collect();
         for (actor, address) in without_session {
-            self.datagrams.challenge(now, actor, address);
+            self.datagrams.challenge_if_due(now, actor, address, HIGHER_ID_CHALLENGE_DELAY);
         }
     }
 }

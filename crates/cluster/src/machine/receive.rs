@@ -121,7 +121,10 @@ impl GossipMachine {
             row.round_trips.record(rtt);
             self.ownership.paths.set_rtt(peer, row.round_trips.median().unwrap_or(rtt));
         }
-        if let Some(peer) = self.driver.take_indirect_ack() {
+        // While the cluster lags, a missing direct ack says nothing about the link.
+        if let Some(peer) = self.driver.take_indirect_ack()
+            && self.driver.slowdown() == 1
+        {
             self.ownership.paths.record_indirect_message(now, peer);
         }
         if let Err(reason) = received {

@@ -22,6 +22,7 @@ const NAME_REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 const NAME_REQUEST_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of name requests in one pass.
 const MAX_NAME_REQUESTS_PER_PASS: usize = 20;
+const MAX_NAME_REQUESTS_IN_LARGE_CLUSTER: usize = 3;
 /// Number of peers to send a join to after the cluster declares this node dead.
 const REJOIN_FANOUT: usize = 3;
 /// Minimum interval between log messages about a duplicate node name.
@@ -80,7 +81,7 @@ impl GossipMachine {
         }
         self.check_for_problems(now);
         self.emit_join_events(now);
-        self.datagrams.maintain(now, self.unix_ms(now));
+        self.datagrams.maintain(now, self.unix_ms(now), pace);
         self.probe_duplicates(now);
         if self.schedule.start_review(now, pace) {
             self.review_members(now);
@@ -309,8 +310,13 @@ impl GossipMachine {
                 && now >= row.since + pace.delay(NAME_REQUEST_DELAY);
             row.state.is_active() && row.meta.is_none() && may_request
         });
-        let nameless: Vec<Identity> =
+        let mut nameless: Vec<Identity> =
             nameless.map(|row| row.identity).take(MAX_NAME_REQUESTS_PER_PASS).collect();
+        if !pace.is_full() && nameless.len() > MAX_NAME_REQUESTS_IN_LARGE_CLUSTER {
+            // One exchange brings all the names that a peer knows.
+            self.push_pulls.schedule_soon(now);
+            nameless.truncate(MAX_NAME_REQUESTS_IN_LARGE_CLUSTER);
+        }
         for identity in nameless {
             if let Some(row) = self.roster.row_mut(identity.actor) {
                 row.meta_requested = Some(now);

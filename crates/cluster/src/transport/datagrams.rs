@@ -15,12 +15,15 @@ use super::pending_sends::{PendingSends, SendQueued};
 use super::public_ip::is_public;
 use crate::io::Setup;
 use crate::metrics::DatagramCounts;
+use crate::pace::Pace;
 use crate::wire::records::{Record, SessionChallenge};
 use crate::wire::{DatagramHeader, Kind, PlainCodec, PlainDatagram, Reason};
 
 /// Minimum interval between challenges to an unknown boot while both plaintext and encrypted gossip
 /// are in use.
 const UPGRADE_CHALLENGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The [`Pace::delay`] between two challenges to the same boot.
+const CHALLENGE_PAUSE: Duration = Duration::from_millis(50);
 /// Interval between sweeps of expired sessions.
 const SESSION_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -36,6 +39,7 @@ pub(crate) struct Datagrams {
     plaintext_until: u64,
     allow_public: bool,
     pending_sends: PendingSends,
+    pace: Pace,
     last_session_sweep: Instant,
     /// Generates the nonces of challenges.
     rng: StdRng,
@@ -55,6 +59,7 @@ impl Datagrams {
             plaintext_until: setup.plaintext_until,
             allow_public: setup.allow_public,
             pending_sends: PendingSends::default(),
+            pace: Pace::FULL,
             last_session_sweep: now,
             rng: StdRng::from_rng(rng),
             outgoing: VecDeque::new(),
@@ -139,7 +144,7 @@ impl Datagrams {
             return self.queue(now, kind, address, datagram, priority);
         };
         match self.pending_sends.push(now, unknown, address, kind, payload) {
-            SendQueued::First => self.challenge(now, unknown, address),
+            SendQueued::First => self.challenge_if_due(now, unknown, address, Duration::ZERO),
             SendQueued::Appended => {}
             SendQueued::Dropped => return false,
         }
@@ -157,7 +162,8 @@ impl Datagrams {
         self.queue(now, Kind::Hello, address, datagram, Priority::Membership);
     }
 
-    /// Like [`Datagrams::challenge`], unless the last challenge was less than `interval` ago.
+    /// Like [`Datagrams::challenge`], unless the last challenge was less than `interval` ago. A
+    /// large cluster waits longer.
     pub(crate) fn challenge_if_due(
         &mut self,
         now: Instant,
@@ -166,7 +172,7 @@ impl Datagrams {
         interval: Duration,
     ) {
         let last = self.sessions.as_ref().and_then(|sessions| sessions.last_challenged(actor));
-        if last.is_none_or(|at| now >= at + interval) {
+        if last.is_none_or(|at| now >= at + interval + self.pace.delay(CHALLENGE_PAUSE)) {
             self.challenge(now, actor, address);
         }
     }
@@ -205,10 +211,11 @@ impl Datagrams {
     }
 
     /// Ends a migration from plaintext at its deadline, repeats challenges and expires sessions.
-    pub(crate) fn maintain(&mut self, now: Instant, unix_ms: u64) {
+    pub(crate) fn maintain(&mut self, now: Instant, unix_ms: u64, pace: Pace) {
+        self.pace = pace;
         self.plaintext &= self.sessions.is_none() || unix_ms < self.plaintext_until;
         for (actor, address) in self.pending_sends.poll_challenges(now) {
-            self.challenge(now, actor, address);
+            self.challenge_if_due(now, actor, address, Duration::ZERO);
         }
         if let Some(sessions) = &mut self.sessions
             && now >= self.last_session_sweep + SESSION_SWEEP_INTERVAL

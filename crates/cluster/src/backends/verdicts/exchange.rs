@@ -24,7 +24,7 @@ const URGENT_VERSION_PAUSE: Duration = Duration::from_millis(50);
 /// The same for other versions, which mostly move checks between nodes.
 const VERSION_PAUSE: Duration = Duration::from_millis(500);
 /// The [`Pace::delay`] before a new peer gets a digest. It must know this node by then.
-const GREETING_DELAY: Duration = Duration::from_millis(100);
+const GREETING_DELAY: Duration = Duration::from_millis(300);
 /// Minimum interval between versions that differ only in latencies.
 const LATENCY_UPDATE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum rows per part. A row takes at most 34 bytes: 9 for the backend, 1 for the verdict, 9 for
@@ -84,6 +84,7 @@ impl VerdictSender {
         self.rows = rows;
         self.muted = muted;
         self.version += 1;
+        self.greetings.clear();
         self.sent_at = Some(now);
         // A peer expires the first version unless a digest soon announces a longer interval.
         let pause = pace.delay(EXTRA_DIGEST_PAUSE).min(MIN_DIGEST_INTERVAL);

@@ -7,6 +7,7 @@
 //! No client waits for a *background* request. After a membership change, every node sends one to
 //! every peer, so a large cluster limits their rate and gives them more time.
 
+mod background;
 mod link;
 mod summary;
 
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::Actor;
 
+use self::background::Background;
 pub(super) use self::link::ProtocolSupport;
 use self::link::{INITIAL_TIMEOUT, Link, PendingRequest};
 use self::summary::Summary;
@@ -25,10 +27,8 @@ use crate::pace::Pace;
 use crate::route::RelayRotation;
 use crate::wire::usage::{Body, Relay, Request, Response, UsageMessage, UsageRecords};
 
-/// The sustained interval between the background requests of a node in a large cluster.
-const BACKGROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// How far they may run ahead of that interval.
-const BACKGROUND_BURST: Duration = Duration::from_millis(200);
+/// A stall may be a sign of overload, so background requests pause for this long.
+const PAUSE_AFTER_STALL: Duration = Duration::from_millis(500);
 
 /// A request that this node sent.
 #[derive(Debug)]
@@ -68,8 +68,7 @@ pub(super) struct Links {
     waiting: BTreeSet<Actor>,
     summary: Summary,
     pace: Pace,
-    /// When the background requests so far would have been sent at the sustained rate.
-    paced_until: Instant,
+    pub(super) background: Background,
     outbox: MessageQueue,
 }
 
@@ -87,7 +86,7 @@ impl Links {
             summary: Summary::of(&peers),
             peers,
             pace: Pace::FULL,
-            paced_until: now,
+            background: Background::new(now),
             outbox,
         }
     }
@@ -203,31 +202,15 @@ impl Links {
         self.start_request(now, to, request, urgency, false)
     }
 
-    /// The number of background requests that their rate allows now.
-    pub(super) fn background_allowance(&self, now: Instant) -> usize {
-        if self.pace.is_full() {
-            return usize::MAX;
-        }
-        let Some(spare) =
-            (now + BACKGROUND_BURST).checked_duration_since(self.paced_until.max(now))
-        else {
-            return 0;
-        };
-        1 + spare.div_duration_f32(BACKGROUND_INTERVAL * self.pace.slowdown()) as usize
+    /// Prepares a run of the usage protocol, in which requests are sent.
+    pub(super) fn start_run(&mut self, now: Instant) {
+        self.background.start_run(now, self.pace);
     }
 
     /// Like [`Links::send`], for a background request.
     pub(super) fn send_background(&mut self, now: Instant, to: Actor, request: Request) -> u32 {
-        self.postpone_background(now, 1);
+        self.background.spend(1);
         self.start_request(now, to, request, Urgency::Immediate, true)
-    }
-
-    /// Leaves out the time of `count` background requests.
-    pub(super) fn postpone_background(&mut self, now: Instant, count: u32) {
-        if !self.pace.is_full() {
-            let pause = BACKGROUND_INTERVAL * count * self.pace.slowdown();
-            self.paced_until = self.paced_until.max(now) + pause;
-        }
     }
 
     /// Gives the background request `seq` the timers of an ordinary request.
@@ -372,7 +355,8 @@ impl Links {
 
     /// Starts a new epoch after this node stalled. Requests that waited in its socket become stale.
     /// Returns this node's pending requests, which are outdated as well.
-    pub(super) fn resume(&mut self) -> Vec<SentRequest> {
+    pub(super) fn resume(&mut self, now: Instant) -> Vec<SentRequest> {
+        self.background.pause(now + PAUSE_AFTER_STALL);
         self.epoch += 1;
         self.outbox = MessageQueue::default();
         self.peers.iter_mut().flat_map(|(peer, link)| link.take_pending(*peer)).collect()
@@ -433,10 +417,12 @@ impl Links {
         if pending.is_some() || (had_timed_out && !is_stale) {
             link.rtt = Some(RoundTrip::after(link.rtt, rtt));
         }
+        // Under overload, the peer would stall again, and this would repeat without a pause.
+        let resends = is_stale && (self.pace.is_full() || link.is_urgent());
         if had_timed_out {
             self.summary = Summary::of(&self.peers);
         }
-        if is_stale {
+        if resends {
             // The peer is back, and its new epoch is known.
             self.transmit(now, actor, seq, via, Urgency::Immediate);
         }

@@ -40,6 +40,8 @@ pub(super) struct RecallLog {
     confirmed_by_all: Option<u32>,
     /// All `readers` know the term, and its grant if there is one.
     is_announced: bool,
+    /// The term has ended leases, or a request has waited for its confirmation.
+    is_term_urgent: bool,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,7 @@ impl RecallLog {
         let was_granted = self.granted_at.take().is_some();
         if was_granted {
             self.first_ungranted_term = self.term;
+            self.is_term_urgent = true;
         }
         (self.dropped, self.entries) = (0, VecDeque::new());
         for reader in self.readers.values_mut() {
@@ -111,6 +114,12 @@ impl RecallLog {
         self.readers.entry(node).and_modify(|reader| reader.forget_progress(now));
         self.start_term(now);
         self.first_ungranted_term = self.term;
+        self.is_term_urgent = true;
+    }
+
+    /// Records that a request waits for the nodes that have not confirmed the term.
+    pub(super) fn hasten_term(&mut self) {
+        self.is_term_urgent = true;
     }
 
     /// Appends a recall. Before the grant, no node has a lease, so the entry needs no confirmation.
@@ -167,15 +176,17 @@ impl RecallLog {
         self.confirmed_by_all >= Some(position.index)
     }
 
-    /// Whether requests may be waiting for any node's confirmation.
-    pub(super) fn is_urgent(&self) -> bool {
-        self.confirmed_by_all < Some(self.end())
+    /// Whether [`RecallLog::is_urgent_for`] can be true for any node.
+    pub(super) fn may_be_urgent(&self) -> bool {
+        self.is_term_urgent || !self.entries.is_empty()
     }
 
-    /// Whether requests may be waiting for the confirmation of `node`. Otherwise it can only lack the
-    /// announcement of the term, or the grant.
-    pub(super) fn is_urgent_for(&self, node: Actor) -> bool {
-        self.readers.get(&node).is_some_and(|reader| reader.progress.confirmed < Some(self.end()))
+    /// Whether requests may be waiting for the confirmation of `node`.
+    pub(super) fn is_urgent_for(&self, now: Instant, node: Actor) -> bool {
+        self.readers.get(&node).is_some_and(|reader| match reader.progress.confirmed {
+            Some(confirmed) => confirmed < self.end(),
+            None => self.is_term_urgent && now < reader.unconfirmed_since + CONFIRMATION_TIMEOUT,
+        })
     }
 
     /// Whether all nodes know the term, and its grant if there is one.
@@ -319,6 +330,7 @@ impl RecallLog {
     fn drop_confirmed(&mut self) {
         let confirmed = self.readers.values().map(|reader| reader.progress.confirmed);
         self.confirmed_by_all = confirmed.min().unwrap_or(Some(self.end()));
+        self.is_term_urgent &= self.confirmed_by_all.is_none();
         let count = self.confirmed_by_all.unwrap_or(0).saturating_sub(self.dropped);
         self.entries.drain(..count as usize);
         self.dropped += count;

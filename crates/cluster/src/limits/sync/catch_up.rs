@@ -45,6 +45,8 @@ pub(super) struct CatchUp {
     peers: BTreeMap<Actor, PeerStatus>,
     /// Set while no peer is out of sync or has a status request due, so that a run can skip them all.
     is_settled: bool,
+    /// Set if any peer may be `is_urgent`.
+    has_urgent: bool,
     fetches: BTreeMap<LimitedKey, Fetch>,
     /// Keys to request, by peer and limit.
     unsent: BTreeMap<(Actor, LimitId), Vec<[u8; 8]>>,
@@ -192,6 +194,7 @@ impl CatchUp {
         if let Some(status) = self.peers_mut().get_mut(&peer) {
             status.is_urgent = true;
             status.next_request_at.get_or_insert(now);
+            self.has_urgent = true;
         }
     }
 
@@ -200,6 +203,7 @@ impl CatchUp {
         if let Some(status) = self.peers_mut().get_mut(&peer) {
             status.is_urgent = true;
             status.next_request_at = Some(now);
+            self.has_urgent = true;
         }
     }
 
@@ -280,11 +284,11 @@ impl CatchUp {
 
     /// Returns when the next status request is due. Requests that wait for the rate of background
     /// requests are left to the next heartbeat.
-    pub(super) fn next_deadline(&self, links: &Links, now: Instant) -> Option<Instant> {
-        if self.is_settled {
+    pub(super) fn next_deadline(&self, links: &Links) -> Option<Instant> {
+        let has_allowance = links.background.allowance() > 0;
+        if self.is_settled || !(has_allowance || self.has_urgent) {
             return None;
         }
-        let has_allowance = links.background_allowance(now) > 0;
         let idle = self.peers.values().filter(|status| status.request.is_none());
         let ready = idle.filter(|status| has_allowance || status.is_urgent);
         ready.filter_map(|status| status.next_request_at).min()
@@ -418,15 +422,18 @@ impl CatchUp {
         links: &mut Links,
         now: Instant,
         is_active: bool,
+        owners_digest: u32,
     ) {
-        if (self.is_settled || !is_active) && links.unresponsive_peers().is_empty() {
+        let has_work = (is_active && !self.is_settled) || !links.unresponsive_peers().is_empty();
+        if !has_work || (links.background.allowance() == 0 && !self.has_urgent) {
             return;
         }
         let mut due = Vec::new();
         for (peer, status) in &mut self.peers {
             if status.prepare_request(links, now, *peer, is_active) {
-                // A new peer comes first, because requests wait until it has confirmed the term.
-                due.push((status.owners_digest.is_some(), status.next_request_at, *peer));
+                // Readiness and the term wait for the peers that are new or have other owners.
+                let agreement = status.owners_digest.map(|digest| digest == owners_digest);
+                due.push((agreement, status.next_request_at, *peer));
             }
         }
         due.sort_unstable();
@@ -434,7 +441,7 @@ impl CatchUp {
             let Some(status) = self.peers.get_mut(&peer) else { continue };
             let seq = if std::mem::take(&mut status.is_urgent) {
                 links.send(now, peer, Request::Status)
-            } else if links.background_allowance(now) > 0 {
+            } else if links.background.allowance() > 0 {
                 links.send_background(now, peer, Request::Status)
             } else {
                 continue;
@@ -444,6 +451,8 @@ impl CatchUp {
             status.next_request_at =
                 Some(if status.was_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });
         }
+        self.has_urgent =
+            self.peers.values().any(|status| status.is_urgent && !status.is_settled());
         self.is_settled = self.peers.values().all(PeerStatus::is_settled);
     }
 

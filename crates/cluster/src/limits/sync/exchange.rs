@@ -129,6 +129,7 @@ impl LimitSync {
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) -> Vec<(Actor, Vec<u8>)> {
+        self.transport.links.start_run(now);
         let failed = self.transport.links.poll(now);
         let mut last_failed = None;
         for sent in failed {
@@ -144,8 +145,8 @@ impl LimitSync {
         holder.advance_claims(cx, owner, now);
         self.send_recalls(now, usage, levels);
         self.catch_up.send_fetches(&mut self.transport.links, now);
-        let is_active = self.is_active();
-        self.catch_up.send_status_requests(&mut self.transport.links, now, is_active);
+        let (is_active, digest) = (self.is_active(), self.tables.owners().digest());
+        self.catch_up.send_status_requests(&mut self.transport.links, now, is_active, digest);
         self.queue_forwards(now);
         let payloads = self.pack_messages(now);
         self.schedule.record_sent(now, payloads.len());
@@ -162,11 +163,7 @@ impl LimitSync {
             self.transport.links.next_deadline(),
             self.holder.next_deadline(),
             self.owner.next_recall_deadline(&self.tables, &self.transport.links, last_run),
-            if periodic {
-                self.catch_up.next_deadline(&self.transport.links, last_run)
-            } else {
-                None
-            },
+            if periodic { self.catch_up.next_deadline(&self.transport.links) } else { None },
             periodic.then(|| self.schedule.next_heartbeat()),
         ];
         let earliest = self.schedule.next_send();
@@ -180,7 +177,7 @@ impl LimitSync {
         if gap < STALL_THRESHOLD {
             return;
         }
-        for sent in self.transport.links.resume() {
+        for sent in self.transport.links.resume(now) {
             self.handle_failure(now, sent);
         }
         self.holder.resume(gap);
@@ -253,7 +250,7 @@ impl LimitSync {
                 self.catch_up.record_status(now, to, seq, in_sync);
                 // While the views differ, the other peers would most likely give the same response.
                 if !self.catch_up.peer_agrees(to, self.tables.owners().digest()) {
-                    self.transport.links.postpone_background(now, DISAGREEMENT_PAUSE);
+                    self.transport.links.background.spend(DISAGREEMENT_PAUSE);
                 }
             }
             (

@@ -84,7 +84,7 @@ impl LimitSync {
                 let (holder, owner, cx) = &mut self.roles(levels);
                 let progress = holder.receive_recalls(cx, owner, now, (to, &recalls), usage);
                 self.handle_recalled(now, to, &recalls, progress);
-            } else if self.owner.recall_log().is_urgent_for(to) {
+            } else if self.owner.recall_log().is_urgent_for(now, to) {
                 self.transport.links.send(now, to, Request::Recalls(recalls));
             } else {
                 self.transport.links.send_background(now, to, Request::Recalls(recalls));

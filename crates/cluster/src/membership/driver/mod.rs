@@ -22,6 +22,7 @@ use super::round_trips::ProbeTimer;
 use super::timers::Timers;
 use crate::MAX_MEMBERS;
 use crate::grid::Grid;
+use crate::pace::Pace;
 use crate::plan::profile::Profile;
 use crate::wire::Reason;
 
@@ -34,6 +35,8 @@ const SUSPECT_WARNING_INTERVAL: Duration = Duration::from_millis(500);
 const SUSPECT_SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// A timer that is this late indicates that the process was paused.
 const STALL_THRESHOLD: Duration = Duration::from_millis(250);
+/// A large cluster slows down earlier, because its background work can overload it.
+const LARGE_CLUSTER_LAG_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// foca and its timers.
 pub struct Driver {
@@ -376,16 +379,19 @@ impl Driver {
     /// Runs the failure detector's timers that are due. If the first is very late, this process was
     /// paused and peers could not reach it, so all timers are postponed by the delay.
     pub fn run_timers(&mut self, now: Instant) {
-        if let Some(delay) = self.next_deadline().map(|due| now.saturating_duration_since(due))
-            && delay > STALL_THRESHOLD
-        {
+        let delay = self.next_deadline().map(|due| now.saturating_duration_since(due));
+        let delay = delay.unwrap_or_default();
+        let is_large = !Pace::new(self.active_count(), 1).is_full();
+        if delay > if is_large { LARGE_CLUSTER_LAG_THRESHOLD } else { STALL_THRESHOLD } {
+            self.effects.lag.record_delay();
+        }
+        if delay > STALL_THRESHOLD {
             self.effects.timers.postpone(delay);
             self.effects.warnings.postpone(delay);
             for Suspicion { since, next_warning } in self.suspicions.values_mut() {
                 (*since, *next_warning) = (*since + delay, *next_warning + delay);
             }
             self.health.record_stall(delay);
-            self.effects.lag.record_delay();
         }
         self.effects.now = Some(now);
         self.check_suspects(now);

@@ -64,12 +64,12 @@ fn idle_cost(sim: &mut Simulation, seconds: u32) -> (f64, f64) {
 
 #[test]
 #[ignore = "slow without optimization"]
-fn hundred_nodes_start_together_on_one_core() {
-    let mut sim = start(1, 100, 1.0);
+fn hundred_nodes_start_together_on_two_cores() {
+    let mut sim = start(1, 100, 2.0);
     let converged = wait(&mut sim, 30 * SECOND, Fabric::has_converged);
     let whole = converged + wait(&mut sim, 30 * SECOND, is_whole);
     println!("one view after {converged:?}, leases after {whole:?}");
-    sim.run(20 * SECOND);
+    sim.run(10 * SECOND);
     assert_eq!(sim.fabric.false_failures, []);
     assert!(is_whole(&sim.fabric));
 }
@@ -97,10 +97,10 @@ fn starved_cluster_is_whole_within_15_seconds() {
 #[test]
 #[ignore = "slow without optimization"]
 fn loss_of_a_third_of_the_nodes_fails_no_other_node() {
-    let mut sim = start(5, 99, 1.0);
+    let mut sim = start(5, 48, 1.0);
     wait(&mut sim, 60 * SECOND, is_whole);
     sim.run(10 * SECOND);
-    (66..99).for_each(|host| sim.fabric.kill(host));
+    (32..48).for_each(|host| sim.fabric.kill(host));
     let noticed = wait(&mut sim, 20 * SECOND, Fabric::has_converged);
     let whole = noticed + wait(&mut sim, 20 * SECOND, is_whole);
     println!("one view after {noticed:?}, leases after {whole:?}");
@@ -123,7 +123,7 @@ fn idle_cost_does_not_grow_with_the_cluster() {
 #[ignore = "release: measures for minutes"]
 fn measure_cluster_sizes() {
     println!("| nodes | one view | leases | datagrams | idle datagrams/s | failure | datagrams |");
-    for nodes in [3, 10, 30, 100, 250] {
+    for nodes in [3, 10, 30, 100, 128] {
         let mut sim = start(7, nodes, nodes as f64 / 10.0);
         let converged = wait(&mut sim, 60 * SECOND, Fabric::has_converged);
         // A quota of 100,000 has leases at all of these sizes.

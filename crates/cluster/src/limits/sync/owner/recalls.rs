@@ -247,15 +247,15 @@ impl Owner {
         if !links.unresponsive_peers().is_empty() {
             log.record_silence(|node| node != local && !links.is_responsive(node));
         }
-        let mut announcements = announcement_allowance(log, cx.tables, links, now);
+        let mut announcements = announcement_allowance(log, cx.tables, links);
         let mut messages = Vec::new();
-        if announcements == 0 && !log.is_urgent() {
+        if announcements == 0 && !log.may_be_urgent() {
             return messages;
         }
         for node in
             log.due(now, *announce_at, *allowance > 0, |node| is_reachable(local, links, node))
         {
-            if !log.is_urgent_for(node) {
+            if !log.is_urgent_for(now, node) {
                 let Some(left) = announcements.checked_sub(1) else { continue };
                 announcements = left;
             }
@@ -279,12 +279,13 @@ impl Owner {
         now: Instant,
     ) -> Option<Instant> {
         let SlowLeases { log, announce_at, allowance, .. } = &self.slow_leases;
-        let may_announce = announcement_allowance(log, tables, links, now) > 0;
-        if !may_announce && !log.is_urgent() {
+        let may_announce = announcement_allowance(log, tables, links) > 0;
+        if !may_announce && !log.may_be_urgent() {
             return None;
         }
         log.next_deadline(*announce_at, *allowance > 0, |node| {
-            (may_announce || log.is_urgent_for(node)) && is_reachable(tables.local(), links, node)
+            (may_announce || log.is_urgent_for(now, node))
+                && is_reachable(tables.local(), links, node)
         })
     }
 
@@ -331,6 +332,9 @@ impl Owner {
         };
         let leases = &mut self.slow_leases;
         verdict.set_aside = MAX_SLOW_LEASE * leases.log.unconfirmed_term(now, is_awaited);
+        if verdict.set_aside > 0 {
+            leases.log.hasten_term();
+        }
         if !leases.is_logging() {
             return verdict;
         }
@@ -375,19 +379,11 @@ impl Owner {
     }
 }
 
-/// The number of nodes that may now be told of the term or its grant. Without leases, no node needs to
-/// know the term.
-fn announcement_allowance(
-    log: &RecallLog,
-    tables: &OwnerTables,
-    links: &Links,
-    now: Instant,
-) -> usize {
-    if log.is_announced() || !tables.has_slow_leases() {
-        0
-    } else {
-        links.background_allowance(now)
-    }
+/// The number of nodes that may now be told of the term or its grant. Without leases, only a new node
+/// needs to know the term.
+fn announcement_allowance(log: &RecallLog, tables: &OwnerTables, links: &Links) -> usize {
+    let is_needed = !log.is_term_confirmed() || (!log.is_announced() && tables.has_slow_leases());
+    if !is_needed { 0 } else { links.background.allowance() }
 }
 
 /// Whether `node` can be expected to respond to a message of the recall log.
