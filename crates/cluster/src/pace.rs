@@ -17,19 +17,31 @@ pub struct Pace {
     /// The number of peers, in multiples of `PEERS_PER_STEP`.
     steps: u32,
     slowdown: u32,
+    is_growing: bool,
 }
 
 impl Pace {
     /// The pace of a small cluster.
-    pub const FULL: Pace = Pace { steps: 1, slowdown: 1 };
+    pub const FULL: Pace = Pace { steps: 1, slowdown: 1, is_growing: false };
 
     /// Returns the pace of a node with `peers` active peers, whose failure detector runs `slowdown`
     /// times slower than usual.
     pub(crate) fn new(peers: usize, slowdown: u32) -> Self {
         match peers.div_ceil(PEERS_PER_STEP) {
             0 | 1 => Pace::FULL,
-            steps => Pace { steps: steps as u32, slowdown },
+            steps => Pace { steps: steps as u32, slowdown, is_growing: false },
         }
+    }
+
+    /// Returns the pace for a time in which many nodes join, if `is_growing`.
+    pub(crate) fn growing(self, is_growing: bool) -> Self {
+        Pace { is_growing: is_growing && !self.is_full(), ..self }
+    }
+
+    /// Whether work that involves every peer waits, because it would have to be repeated for the next
+    /// members, and would compete with their joins.
+    pub(crate) fn is_growing(self) -> bool {
+        self.is_growing
     }
 
     pub(crate) fn is_full(self) -> bool {

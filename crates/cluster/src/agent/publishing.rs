@@ -17,13 +17,16 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// For this long after a ping, a large cluster also uses `STATUS_INTERVAL`.
 const PING_WINDOW: Duration = Duration::from_secs(3);
-/// The `Pace::delay` between two publications of the members or the votes.
-const CHANGE_PAUSE: Duration = Duration::from_millis(25);
+/// The `Pace::delay` between two publications of the members.
+const MEMBERS_PAUSE: Duration = Duration::from_millis(40);
+/// The same for the votes. While all nodes check all backends, there are many more of them.
+const VOTES_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Publishing {
     pub(super) members_changed: bool,
     pub(super) votes_changed: bool,
-    next_changes: Instant,
+    next_members: Instant,
+    next_votes: Instant,
     next_status: Instant,
     prompt_until: Instant,
 }
@@ -33,15 +36,16 @@ impl Publishing {
         Publishing {
             members_changed: true,
             votes_changed: false,
-            next_changes: now,
+            next_members: now,
+            next_votes: now,
             next_status: now,
             prompt_until: now,
         }
     }
 
-    /// Makes everything due, because a caller is about to read it.
+    /// Makes the members and the status due, because a caller is about to read them.
     pub(super) fn flush(&mut self, now: Instant) {
-        (self.next_changes, self.next_status) = (now, now);
+        (self.next_members, self.next_status) = (now, now);
     }
 
     /// Keeps the status fresh while a caller waits for the replies to a ping.
@@ -51,18 +55,19 @@ impl Publishing {
 
     /// Publishes the members and the votes if they have changed.
     pub(super) fn publish_changes(&mut self, now: Instant, agent: &Agent, machine: &GossipMachine) {
-        if !(self.members_changed || self.votes_changed) || now < self.next_changes {
-            return;
-        }
-        self.next_changes = now + machine.pace().without_lag().delay(CHANGE_PAUSE);
-        if std::mem::take(&mut self.members_changed) {
+        if self.members_changed && now >= self.next_members {
+            self.next_members = now + machine.pace().without_lag().delay(MEMBERS_PAUSE);
             *agent.status.address.lock() = machine.identity().address;
             agent.members.publish(machine.members());
             self.next_status = self.next_status.min(now + STATUS_INTERVAL);
+            (self.members_changed, self.votes_changed) = (false, true);
         }
-        self.votes_changed = false;
-        let checking_nodes = machine.checking_nodes().into();
-        agent.votes.publish(PublishedVotes { checking_nodes, votes: machine.votes() });
+        if self.votes_changed && now >= self.next_votes {
+            self.next_votes = now + machine.pace().without_lag().delay(VOTES_PAUSE);
+            self.votes_changed = false;
+            let checking_nodes = machine.checking_nodes().into();
+            agent.votes.publish(PublishedVotes { checking_nodes, votes: machine.votes() });
+        }
     }
 
     /// Publishes that the agent is running, and its progress at startup. Returns whether the metrics
@@ -95,7 +100,7 @@ impl Publishing {
             machine.pace().stretch(STATUS_INTERVAL).min(MAX_STATUS_INTERVAL)
         };
         // The margin keeps a wakeup that comes slightly early from being skipped.
-        self.next_status = now + interval - GRID_STEP / 10;
+        self.next_status = now + interval - GRID_STEP / 20;
         status.peer_responded.store(machine.has_peer_responded(), Ordering::Relaxed);
         status.impaired.store(machine.is_impaired(), Ordering::Relaxed);
         *status.join_error.lock() = machine.join_error().map(str::to_owned);

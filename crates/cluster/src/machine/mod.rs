@@ -281,6 +281,7 @@ impl GossipMachine {
     /// How much this node stretches the timers of its background work.
     pub fn pace(&self) -> Pace {
         Pace::new(self.driver.active_count(), self.driver.slowdown())
+            .growing(self.schedule.is_growing())
     }
 
     /// Tells the agent that the member list has changed, and makes reviews frequent.

@@ -62,7 +62,11 @@ impl GossipMachine {
         payload: &[u8],
     ) -> Result<(), Reason> {
         // A non-member is ignored until it is known to belong to this cluster.
-        if !self.roster.is_active(sender) && !self.deps.quarantine.check(sender.node, from) {
+        if !self.roster.is_active(sender) && !self.deps.quarantine.is_admitted(sender.node, from) {
+            // A check takes a TLS handshake, which is wasted if gossip introduces the sender anyway.
+            if kind == Kind::Join || !self.schedule.has_recent_join() {
+                self.deps.quarantine.request_check(sender.node, from);
+            }
             return Ok(());
         }
         self.ownership.unresponsive.record_contact(sender);

@@ -55,11 +55,7 @@ impl GossipMachine {
             keys: self.key_ids(),
             since: self.schedule.started_at,
         };
-        self.roster.views(
-            self.schedule.last_input_at,
-            local,
-            self.setup.profile.failure_detection_time(),
-        )
+        self.roster.views(self.schedule.last_input_at, local, self.driver.failure_detection_time())
     }
 
     /// Returns the connectivity to each active peer.

@@ -98,7 +98,9 @@ impl GossipMachine {
         self.refresh_roster_if_due(now);
         self.request_missing_names(now);
         self.check_for_duplicates(now);
-        self.challenge_members(now);
+        if !self.pace().is_growing() {
+            self.challenge_members(now);
+        }
         self.ownership.paths.retain(|peer| self.roster.is_active(peer));
         self.for_each_protocol(now, |protocol, cx| protocol.review(cx));
     }
@@ -116,10 +118,8 @@ impl GossipMachine {
         if !std::mem::take(&mut self.schedule.roster_stale) {
             return;
         }
-        let (local, detection_time) = (
-            (&*self.setup.name.0, self.schedule.started_at),
-            self.setup.profile.failure_detection_time(),
-        );
+        let (local, detection_time) =
+            ((&*self.setup.name.0, self.schedule.started_at), self.driver.failure_detection_time());
         let events = self.roster.refresh(now, local, detection_time, self.driver.membership());
         for (previous, address) in self.roster.take_moves() {
             self.rejoin.remove_peer(previous);
@@ -161,6 +161,9 @@ impl GossipMachine {
     /// Handles a change in a member's state: saves, reports and logs it, and updates the list of
     /// lost peers that this node tries to contact.
     fn apply_member_event(&mut self, now: Instant, event: &MemberChange) {
+        if event.is_new {
+            self.schedule.record_join();
+        }
         self.remember_peer(now, event);
         self.emit_member_event(now, event);
         let MemberChange { identity, name, state, rejoined, .. } = event;
@@ -342,7 +345,7 @@ impl GossipMachine {
         self.detect_plaintext_duplicate(now);
         let (local, identity) =
             ((&*self.setup.name.0, self.schedule.started_at), self.driver.identity());
-        let detection_time = self.setup.profile.failure_detection_time();
+        let detection_time = self.driver.failure_detection_time();
         if self.roster.check_duplicate_names(now, local, identity, detection_time) {
             self.report_members_changed();
         }

@@ -58,16 +58,21 @@ impl Quarantine {
     }
 
     /// Whether datagrams from `node` at `from` may be processed, which is always true if no
-    /// quarantine is in force. A sender that is not admitted is queued for a check, if there is
-    /// room.
-    pub(crate) fn check(&self, node: NodeId, from: SocketAddr) -> bool {
-        let mut guard = self.senders.lock();
-        let Some(senders) = guard.as_mut() else { return true };
-        let is_admitted = senders.nodes.contains(&node) || senders.addresses.contains(&from);
-        if !is_admitted && senders.waiting.len() < MAX_WAITING {
+    /// quarantine is in force.
+    pub(crate) fn is_admitted(&self, node: NodeId, from: SocketAddr) -> bool {
+        let senders = self.senders.lock();
+        let admits =
+            |senders: &Senders| senders.nodes.contains(&node) || senders.addresses.contains(&from);
+        senders.as_ref().is_none_or(admits)
+    }
+
+    /// Queues a sender that is not admitted for a check, if there is room.
+    pub(crate) fn request_check(&self, node: NodeId, from: SocketAddr) {
+        if let Some(senders) = self.senders.lock().as_mut()
+            && senders.waiting.len() < MAX_WAITING
+        {
             senders.waiting.insert(node, from);
             self.arrival.notify_one();
         }
-        is_admitted
     }
 }

@@ -78,7 +78,7 @@ impl VerdictSender {
         }
         let is_urgent = !down_backends(&rows).eq(down_backends(&self.rows));
         let pause = pace.delay(if is_urgent { URGENT_VERSION_PAUSE } else { VERSION_PAUSE });
-        if self.sent_at.is_some_and(|at| now < at + pause) {
+        if self.sent_at.is_some_and(|at| now < at + pause) || (pace.is_growing() && !is_urgent) {
             return false;
         }
         self.rows = rows;
@@ -89,7 +89,10 @@ impl VerdictSender {
         // A peer expires the first version unless a digest soon announces a longer interval.
         let pause = pace.delay(EXTRA_DIGEST_PAUSE).min(MIN_DIGEST_INTERVAL);
         let [first, second] = EXTRA_DIGEST_DELAYS;
-        self.digest_times = vec![now + first + pause, now + second + 2 * pause];
+        self.digest_times = vec![now + second + 2 * pause];
+        if pace.is_full() || is_urgent {
+            self.digest_times.push(now + first + pause);
+        }
         true
     }
 
@@ -285,6 +288,11 @@ impl VerdictReceiver {
             keep(*actor) && observer.expires_at > now
         });
         self.0.len() != previous_len
+    }
+
+    /// Returns each peer with its votes by backend ID.
+    pub(super) fn by_observer(&self) -> impl Iterator<Item = (Actor, &HashMap<u64, HealthReport>)> {
+        self.0.iter().map(|(actor, observer)| (*actor, &observer.rows))
     }
 
     /// Returns all votes by backend ID.

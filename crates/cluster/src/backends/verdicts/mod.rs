@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use tidegate_base::common::{Actor, NodeId};
+use tidegate_base::common::NodeId;
 use tidegate_base::health::{LocalVerdicts, Vote};
 
 use self::exchange::{SelfDiagnosis, VerdictReceiver, VerdictSender, diagnose, is_mostly_down};
@@ -91,6 +91,9 @@ impl Protocol for VerdictProtocol {
         if std::mem::replace(&mut self.shares_checks, shares_checks) != shares_checks {
             cx.outbox.emit(Output::VotesChanged);
         }
+        if cx.pace.is_growing() && !changed {
+            return;
+        }
         let newcomers = self.sender.take_greetings(cx.now);
         if cx.local.has_left || !self.sender.has_published() {
             return;
@@ -126,13 +129,15 @@ impl Protocol for VerdictProtocol {
 impl VerdictProtocol {
     /// Returns the peers' unexpired votes by backend ID.
     pub(crate) fn votes(&self, members: &Roster) -> HashMap<u64, Vec<Vote>> {
-        let to_vote = |(actor, report): (Actor, _)| {
-            Some(Vote { observer: members.row(actor)?.name(), node: actor.node, report })
-        };
-        let by_backend = self.receiver.votes().into_iter();
-        by_backend
-            .map(|(backend, votes)| (backend, votes.into_iter().filter_map(to_vote).collect()))
-            .collect()
+        let mut votes: HashMap<u64, Vec<Vote>> = HashMap::new();
+        for (actor, reports) in self.receiver.by_observer() {
+            let Some(name) = members.row(actor).map(|row| row.name()) else { continue };
+            for (backend, report) in reports {
+                let vote = Vote { observer: name.clone(), node: actor.node, report: *report };
+                votes.entry(*backend).or_default().push(vote);
+            }
+        }
+        votes
     }
 
     /// Whether most backends are down only from this node, so that the node itself is likely the
