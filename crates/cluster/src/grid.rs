@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 /// The distance between two points of a grid.
-pub(crate) const GRID_STEP: Duration = Duration::from_millis(50);
+pub(crate) const GRID_STEP: Duration = Duration::from_millis(100);
 
 /// The points in time at which a machine's periodic timers fire.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ impl Grid {
         Grid { origin }
     }
 
-    /// Returns the first multiple of `period` after `now`. The period is a multiple of the step.
+    /// Returns the first multiple of `period` after `now`. The period is a multiple or a fraction of the step.
     pub(crate) fn next(self, now: Instant, period: Duration) -> Instant {
         let elapsed = now.saturating_duration_since(self.origin).as_nanos();
         now + period - Duration::from_nanos((elapsed % period.as_nanos()) as u64)
@@ -47,6 +47,6 @@ mod tests {
             |ms| [grid.floor(at(ms)), grid.nearest(at(ms)), grid.next(at(ms), 2 * GRID_STEP)];
         assert_eq!(rounded(100), [100, 100, 200].map(at));
         assert_eq!(rounded(124), [100, 100, 200].map(at));
-        assert_eq!(rounded(176), [150, 200, 200].map(at));
+        assert_eq!(rounded(176), [100, 200, 200].map(at));
     }
 }

@@ -39,6 +39,11 @@ impl ProbeTimer {
         rtt > timeout
     }
 
+    /// Whether a probe has been acknowledged since the last measurement was taken.
+    pub fn has_sample(&self) -> bool {
+        self.last_sample.is_some()
+    }
+
     /// Takes the last measurement: the peer and its round-trip time.
     pub fn take(&mut self) -> Option<(Actor, Duration)> {
         self.last_sample.take()

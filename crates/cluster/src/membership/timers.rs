@@ -58,6 +58,15 @@ impl<T: Ord> Timers<T> {
         self.heap.pop().map(|Reverse(entry)| entry)
     }
 
+    /// Removes and returns the timers that `predicate` accepts, whether or not they are due.
+    pub fn remove(&mut self, predicate: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut entries = std::mem::take(&mut self.heap).into_vec();
+        let removed = entries.extract_if(.., |Reverse(entry)| predicate(&entry.timer));
+        let removed = removed.map(|Reverse(entry)| entry.timer).collect();
+        self.heap = entries.into();
+        removed
+    }
+
     /// When the first timer is due.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.heap.peek().map(|Reverse(entry)| entry.deadline)

@@ -76,7 +76,8 @@ impl Profile {
     /// The suspicion timeout of `cluster_size` nodes. It grows with the logarithm of the size, like the
     /// time that gossip takes, and is twice as long with 100 nodes as with 10.
     pub fn suspicion_timeout_for(self, cluster_size: usize) -> Duration {
-        self.suspicion_timeout().mul_f64((cluster_size as f64).log10().max(1.0))
+        let extra = ((cluster_size as f64).log10() - 1.0).max(0.0);
+        self.suspicion_timeout() + self.suspicion_timeout().mul_f64(extra)
     }
 
     /// Failed probes further apart than this do not accumulate in the local health score.
@@ -84,7 +85,7 @@ impl Profile {
         10 * self.probe_period()
     }
 
-    /// Time until all peers know that a node has failed, allowing for packet loss.
+    /// Time until all peers of a small cluster know that a node has failed, allowing for packet loss.
     pub fn failure_detection_time(self) -> Duration {
         4 * self.probe_period() + 4 * self.suspicion_timeout()
     }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use crate::pace::Pace;
 
 /// The sustained interval between requests.
-const INTERVAL: Duration = Duration::from_millis(20);
+const INTERVAL: Duration = Duration::from_millis(50);
 /// How far the requests may run ahead of that interval.
-const BURST: Duration = Duration::from_millis(200);
+const BURST: Duration = Duration::from_millis(500);
 /// The minimum interval between passes. It is slightly shorter than the heartbeat that drives them.
 const PASS_INTERVAL: Duration = Duration::from_millis(45);
 
@@ -33,7 +33,7 @@ impl Background {
         self.paced_until = self.paced_until.max(now);
         self.allowance = match (now + BURST).checked_duration_since(self.paced_until) {
             _ if pace.is_full() => usize::MAX,
-            Some(spare) if now >= self.next_pass => {
+            Some(spare) if now >= self.next_pass && !pace.is_growing() => {
                 self.next_pass = now + PASS_INTERVAL;
                 1 + spare.div_duration_f32(self.interval()) as usize
             }
@@ -89,6 +89,6 @@ mod tests {
     #[test]
     fn rate_does_not_depend_on_the_size_and_falls_with_lag() {
         let paces = [Pace::new(29, 1), Pace::new(999, 1), Pace::new(99, 5)];
-        assert_eq!(paces.map(requests_per_second), [50, 50, 10]);
+        assert_eq!(paces.map(requests_per_second), [20, 20, 4]);
     }
 }

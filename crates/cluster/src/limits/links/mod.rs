@@ -202,6 +202,11 @@ impl Links {
         self.start_request(now, to, request, urgency, false)
     }
 
+    /// Whether background requests are limited, because the cluster is large.
+    pub(super) fn is_paced(&self) -> bool {
+        !self.pace.is_full()
+    }
+
     /// Prepares a run of the usage protocol, in which requests are sent.
     pub(super) fn start_run(&mut self, now: Instant) {
         self.background.start_run(now, self.pace);
@@ -213,11 +218,13 @@ impl Links {
         self.start_request(now, to, request, Urgency::Immediate, true)
     }
 
-    /// Gives the background request `seq` the timers of an ordinary request.
-    pub(super) fn hasten(&mut self, now: Instant, to: Actor, seq: u32) {
-        let Some(link) = self.peers.get_mut(&to) else { return };
-        link.prepare_urgent_request(now, self.pace);
-        link.pending.entry(seq).and_modify(|pending| pending.is_background = false);
+    /// Gives the background requests to each peer that `is_urgent` the timers of ordinary requests.
+    pub(super) fn hasten(&mut self, now: Instant, is_urgent: impl Fn(Actor) -> bool) {
+        for peer in self.waiting.iter().filter(|peer| is_urgent(**peer)) {
+            let Some(link) = self.peers.get_mut(peer) else { continue };
+            link.prepare_urgent_request(now, self.pace);
+            link.pending.values_mut().for_each(|pending| pending.is_background = false);
+        }
     }
 
     fn start_request(
@@ -521,6 +528,21 @@ mod tests {
         let urgent = attempts_until_timeout(Pace::new(99, 1), false);
         assert!((5..=7).contains(&urgent.0) && urgent.1 == 250, "{urgent:?}");
         assert_eq!(attempts_until_timeout(Pace::new(99, 1), true), (4, 2750));
+    }
+
+    #[test]
+    fn hastened_request_is_retransmitted_like_an_ordinary_one() {
+        let [local, peer] = [1, 2].map(|n| Actor { node: NodeId(n), boot: BootId::new(1) });
+        let now = time::now();
+        let mut links = Links::new(local, now);
+        links.set_pace(Pace::new(99, 1));
+        links.set_peers(&BTreeMap::from([(peer, false)]));
+        links.send_background(now, peer, Request::Status);
+        links.take_output(now);
+        let is_soon = |links: &Links| links.next_deadline().unwrap() < now + INITIAL_TIMEOUT;
+        assert!(!is_soon(&links));
+        links.hasten(now, |_| true);
+        assert!(is_soon(&links));
     }
 
     #[test]

@@ -29,6 +29,8 @@ const FETCH_TTL: Duration = Duration::from_millis(50);
 const STAND_INS: usize = 3;
 /// Interval between the status requests to different peers after a stall.
 const STATUS_SPACING: Duration = Duration::from_millis(20);
+/// A node counts as idle if it has decided no claim for this long.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 
 /// The keys of which a peer may have usage that this node lacks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +52,8 @@ pub(super) struct CatchUp {
     fetches: BTreeMap<LimitedKey, Fetch>,
     /// Keys to request, by peer and limit.
     unsent: BTreeMap<(Actor, LimitId), Vec<[u8; 8]>>,
+    /// When a claim last needed to know whether its key must be fetched.
+    last_claim: Option<Instant>,
     /// When this node last went from having no peers to having some.
     joined_at: Option<Instant>,
 }
@@ -282,10 +286,10 @@ impl CatchUp {
         self.joined_at.is_none_or(|at| now < at + Duration::from_secs(2))
     }
 
-    /// Returns when the next status request is due. Requests that wait for the rate of background
-    /// requests are left to the next heartbeat.
+    /// Returns when the next status request is due. The background requests of a large cluster
+    /// are left to the next heartbeat.
     pub(super) fn next_deadline(&self, links: &Links) -> Option<Instant> {
-        let has_allowance = links.background.allowance() > 0;
+        let has_allowance = !links.is_paced();
         if self.is_settled || !(has_allowance || self.has_urgent) {
             return None;
         }
@@ -327,11 +331,11 @@ impl PeerStatus {
         if self.was_legacy && links.support(peer) != ProtocolSupport::Legacy {
             (self.was_legacy, self.next_request_at) = (false, Some(now));
         }
-        let Some((seq, _)) = self.request else {
+        if self.request.is_none() {
             return self.next_request_at.is_some_and(|request_at| now >= request_at);
-        };
+        }
         if self.is_urgent {
-            links.hasten(now, peer, seq);
+            links.hasten(now, |other| other == peer);
         }
         false
     }
@@ -372,6 +376,7 @@ impl CatchUp {
         if self.is_settled && self.fetches.is_empty() {
             return Some(FetchResult::default());
         }
+        self.last_claim = Some(now);
         let ttl = self.fetch_ttl(links);
         let CatchUp { peers, fetches, unsent, .. } = self;
         match fetches.get(&key) {
@@ -422,17 +427,26 @@ impl CatchUp {
         links: &mut Links,
         now: Instant,
         is_active: bool,
-        owners_digest: u32,
+        tables: &OwnerTables,
     ) {
         let has_work = (is_active && !self.is_settled) || !links.unresponsive_peers().is_empty();
         if !has_work || (links.background.allowance() == 0 && !self.has_urgent) {
             return;
         }
+        // An idle node of a large cluster can wait: its next claim only has to ask the stand-ins.
+        let may_wait = links.is_paced()
+            && !tables.has_slow_leases()
+            && self.last_claim.is_none_or(|at| now >= at + IDLE_AFTER);
         let mut due = Vec::new();
         for (peer, status) in &mut self.peers {
             if status.prepare_request(links, now, *peer, is_active) {
                 // Readiness and the term wait for the peers that are new or have other owners.
-                let agreement = status.owners_digest.map(|digest| digest == owners_digest);
+                let agreement =
+                    status.owners_digest.map(|digest| digest == tables.owners().digest());
+                let is_routine = status.missing == Missing::StandInKeys && !status.is_urgent;
+                if may_wait && is_routine && agreement == Some(true) && links.is_responsive(*peer) {
+                    continue;
+                }
                 due.push((agreement, status.next_request_at, *peer));
             }
         }

@@ -7,7 +7,6 @@ use tidegate_base::common::Actor;
 use tidegate_limits::{LevelSink, UsageSource};
 
 use super::LimitSync;
-use crate::grid::GRID_STEP;
 use crate::limits::links::{Incoming, Requester, SentRequest};
 use crate::wire::pack;
 use crate::wire::records::Record;
@@ -59,6 +58,7 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         self.detect_stall(now);
+        self.schedule.record_message(now);
         message.unpack_rows();
         let origin = match message.relay {
             None => Some(sender),
@@ -119,7 +119,7 @@ impl LimitSync {
         let (holder, owner, cx) = &mut self.roles(levels);
         // The leases end before the peers can regard a stalled node as unresponsive.
         holder.update_leases(cx, owner, now, now + STALL_THRESHOLD, usage);
-        holder.defer_collection(now + GRID_STEP, usage);
+        holder.defer_collection(cx.schedule.next_heartbeat(), usage);
         payloads
     }
 
@@ -145,8 +145,8 @@ impl LimitSync {
         holder.advance_claims(cx, owner, now);
         self.send_recalls(now, usage, levels);
         self.catch_up.send_fetches(&mut self.transport.links, now);
-        let (is_active, digest) = (self.is_active(), self.tables.owners().digest());
-        self.catch_up.send_status_requests(&mut self.transport.links, now, is_active, digest);
+        let is_active = self.is_active();
+        self.catch_up.send_status_requests(&mut self.transport.links, now, is_active, &self.tables);
         self.queue_forwards(now);
         let payloads = self.pack_messages(now);
         self.schedule.record_sent(now, payloads.len());

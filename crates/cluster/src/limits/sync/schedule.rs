@@ -10,6 +10,12 @@ pub(super) const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) const RESERVATION_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// After this long without traffic, usage is polled only once per interval, or when it is urgent.
 pub(super) const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// The maximum time between two runs while messages arrive, so that a longer gap indicates a stall.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
+/// After a heartbeat that is this late, the node uses that interval for `ALERT_TIME` even if it is
+/// idle. An idle node otherwise runs only on the grid, which leaves less margin before a stall.
+const LATE_HEARTBEAT: Duration = Duration::from_millis(15);
+const ALERT_TIME: Duration = Duration::from_secs(5);
 /// Sustained interval between datagrams. Under more load, messages are batched instead.
 const DATAGRAM_INTERVAL: Duration = Duration::from_micros(160);
 /// How far sending may run ahead of that interval.
@@ -25,6 +31,7 @@ pub(super) struct Schedule {
     next_interval: Instant,
     last_traffic: Option<Instant>,
     last_run: Instant,
+    alert_until: Instant,
     /// When the datagrams sent so far would have been sent at the sustained rate.
     paced_until: Instant,
 }
@@ -39,6 +46,7 @@ impl Schedule {
             next_interval: now,
             last_traffic: None,
             last_run: now,
+            alert_until: now,
             paced_until: now,
         }
     }
@@ -102,11 +110,20 @@ impl Schedule {
 
     /// The latest time for the next run, so that a longer gap indicates a stall.
     pub(super) fn next_heartbeat(&self) -> Instant {
-        self.grid.next(self.last_run, GRID_STEP)
+        let is_alert = self.last_run < self.alert_until;
+        self.grid.next(self.last_run, if is_alert { HEARTBEAT_INTERVAL } else { GRID_STEP })
+    }
+
+    /// Keeps the heartbeats frequent for a while.
+    pub(super) fn record_message(&mut self, now: Instant) {
+        self.alert_until = self.alert_until.max(now + IDLE_AFTER);
     }
 
     /// Records that this node is running, and returns the time since its previous run.
     pub(super) fn record_run(&mut self, now: Instant) -> Duration {
+        if now > self.next_heartbeat() + LATE_HEARTBEAT {
+            self.alert_until = now + ALERT_TIME;
+        }
         now.saturating_duration_since(std::mem::replace(&mut self.last_run, now))
     }
 

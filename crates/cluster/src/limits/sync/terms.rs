@@ -76,6 +76,22 @@ impl LimitSync {
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) {
+        let (log, links) = (self.owner.recall_log(), &mut self.transport.links);
+        if links.is_paced() && log.may_be_urgent() {
+            // A recall has to wait for the announcement that is in flight.
+            links.hasten(now, |peer| log.is_urgent_for(now, peer));
+        }
+        if log.is_term_urgent() {
+            // Only a status message shows whether a peer understands recalls.
+            let is_unknown = |peer: &Actor| {
+                links.supports_recalls(*peer).is_none() && links.is_responsive(*peer)
+            };
+            for peer in
+                links.peers().filter(is_unknown).filter(|peer| log.is_urgent_for(now, *peer))
+            {
+                self.catch_up.ping(now, peer);
+            }
+        }
         let (_, owner, cx) = &mut self.roles(levels);
         for (to, mut recalls) in owner.take_recalls(cx, now) {
             recalls.basis = self.tables.lease_basis();

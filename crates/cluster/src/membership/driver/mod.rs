@@ -121,6 +121,7 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
                 }
             }
             Timer::RemoveDown(_) => {}
+            Timer::SendIndirectProbe { .. } => deadline = now + after * self.lag.slowdown(),
             // The other timers belong to periodic probes and gossip.
             _ => {
                 deadline = now + after * self.lag.slowdown();
@@ -190,6 +191,12 @@ impl Driver {
         self.effects.lag.slowdown()
     }
 
+    /// The time until all peers know that a node has failed, at the current size and slowdown.
+    pub fn failure_detection_time(&self) -> Duration {
+        let growth = self.config.suspect_to_down_after - self.profile.suspicion_timeout();
+        (self.profile.failure_detection_time() + 4 * growth) * self.slowdown()
+    }
+
     /// Number of pending timers.
     pub fn timer_count(&self) -> usize {
         self.effects.timers.len()
@@ -226,12 +233,28 @@ impl Driver {
         }
         self.is_digest_outdated = true;
         self.apply_effects(now);
+        self.skip_indirect_probe();
         result.map_err(|error| match error {
             foca::Error::DataFromOurselves => Reason::FromSelf,
             foca::Error::DataTooBig => Reason::TooLong,
             _ if self.observed.lock().rejected_member.is_some() => Reason::FutureGeneration,
             _ => Reason::Undecodable,
         })
+    }
+
+    /// Fires the timer for indirect probes once the direct probe has succeeded. foca then sends nothing,
+    /// and the thread need not wake up for it.
+    fn skip_indirect_probe(&mut self) {
+        if !self.probe_timer.has_sample() {
+            return;
+        }
+        let is_indirect =
+            |timer: &Timer<Identity>| matches!(timer, Timer::SendIndirectProbe { .. });
+        for timer in self.effects.timers.remove(is_indirect) {
+            if let Err(error) = self.foca.handle_timer(timer, &mut self.effects) {
+                tracing::debug!(target: LOG, %error, "membership timer failed");
+            }
+        }
     }
 
     /// Returns the members that `message` declares dead but that this node believes may be alive,
