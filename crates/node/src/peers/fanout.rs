@@ -10,6 +10,7 @@ pub(crate) const MAX_DIRECT_PEERS: usize = 9;
 const BRANCHES: usize = 10;
 /// The time that one group of nodes gets for a task before the next group starts it too.
 const TURN: Duration = Duration::from_secs(5);
+const MAX_RETRY_INTERVAL_PER_PEER: Duration = Duration::from_millis(50);
 
 pub(crate) fn is_large(peer_count: usize) -> bool {
     peer_count > MAX_DIRECT_PEERS
@@ -32,6 +33,15 @@ pub(crate) fn turn_delay(position: usize) -> Duration {
     position.checked_ilog2().map_or(Duration::ZERO, |group| TURN * (group + 1))
 }
 
+/// The interval between the attempts of a node that has waited for `elapsed`. In a large cluster, it
+/// grows beyond `base`, because all nodes may be waiting for the same result.
+pub(crate) fn retry_interval(base: Duration, peer_count: usize, elapsed: Duration) -> Duration {
+    if !is_large(peer_count) {
+        return base;
+    }
+    (elapsed / 3).min(MAX_RETRY_INTERVAL_PER_PEER * peer_count as u32).max(base)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -46,6 +56,14 @@ mod tests {
         let parent_of = |local| parent(NodeId(local), (1..=100).rev().map(NodeId)).map(|id| id.0);
         let parents = [1, 2, 11, 12, 100].map(parent_of);
         assert_eq!(parents, [None, Some(1), Some(1), Some(2), Some(10)]);
+    }
+
+    #[test]
+    fn only_a_large_cluster_retries_less_often_over_time() {
+        let intervals = [(9, 60), (100, 0), (100, 6), (100, 60)].map(|(peers, elapsed)| {
+            retry_interval(Duration::from_secs(1), peers, Duration::from_secs(elapsed)).as_secs()
+        });
+        assert_eq!(intervals, [1, 1, 2, 5]);
     }
 
     #[test]

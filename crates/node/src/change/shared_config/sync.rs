@@ -116,7 +116,8 @@ impl Replicator {
         } else if replica.is_confirmed() {
             None
         } else {
-            Some(BUSY_INTERVAL)
+            let uptime = time::now().saturating_duration_since(self.node.phase.started);
+            Some(fanout::retry_interval(BUSY_INTERVAL, members.saturating_sub(1) as usize, uptime))
         }
     }
 

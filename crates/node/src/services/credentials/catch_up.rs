@@ -172,7 +172,9 @@ impl CredentialService {
         let is_round_due = now >= search.next_round || self.is_searching_quickly(search, now);
         if is_round_due && !self.is_confirmed.load(Relaxed) {
             let interval = if search.is_over(now) { UNCONFIRMED_INTERVAL } else { TICK };
-            search.next_round = self.node.ticks.next_multiple(now, interval);
+            let uptime = now.saturating_duration_since(self.node.phase.started);
+            let backoff = fanout::retry_interval(interval, peers.len(), uptime) - interval;
+            search.next_round = self.node.ticks.next_multiple(now + backoff, interval);
             self.mark_confirmation_sources(&peers);
         }
         peers.retain(|peer| peer.has_news.load(Relaxed));
