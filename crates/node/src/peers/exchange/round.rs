@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tidegate_base::common::NodeId;
 use tidegate_cluster::MemberView;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::{Exchange, Outcome};
 
@@ -20,16 +20,15 @@ pub(super) async fn run<S: Exchange>(weak: &Weak<S>, due: &[MemberView]) -> Vec<
     for peer in due {
         let Some(service) = weak.upgrade() else { break };
         in_flight.push(exchange(Arc::clone(&service), peer));
-        let mut deadline = Instant::now() + NEXT_PEER_DELAY;
         loop {
-            match timeout_at(deadline, in_flight.next()).await {
+            match timeout(NEXT_PEER_DELAY, in_flight.next()).await {
                 Ok(Some((node, outcome))) => {
                     outcomes.push((node, outcome));
                     if node == peer.node_id {
                         break;
                     }
                 }
-                Err(_) if service.is_receiving_backlog(peer) => deadline += NEXT_PEER_DELAY,
+                Err(_) if service.is_receiving_backlog(peer) => {}
                 Ok(None) | Err(_) => break,
             }
         }
