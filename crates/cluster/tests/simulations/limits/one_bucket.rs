@@ -103,9 +103,15 @@ impl Case {
             }
         };
         let mut world = self.world();
-        compare("burst", self.batch(&mut world, 2.0), 0.10);
+        let burst = self.batch(&mut world, 2.0);
+        let excess = burst.central_rejected.saturating_sub(burst.rejected);
+        compare("burst", burst, 0.10);
         self.send(&mut world, self.overload * self.rate, 10 * SECOND);
-        compare("exhausted", finish(&mut world), 0.02);
+        let mut exhausted = finish(&mut world);
+        // The client repays what the burst has exceeded.
+        exhausted.admitted +=
+            excess.min(exhausted.rejected.saturating_sub(exhausted.central_rejected));
+        compare("exhausted", exhausted, 0.02);
 
         let mut world = self.world();
         self.send(&mut world, self.overload * self.rate, 10 * SECOND);
