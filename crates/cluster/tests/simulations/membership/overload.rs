@@ -1,7 +1,7 @@
 //! Clusters whose nodes share a small CPU budget. The nodes have a quota and health checks.
 //!
 //! `cargo test --profile sim --test simulations -- --ignored --nocapture measure_cluster_sizes`
-//! prints the table in `docs/internals/cluster.md`.
+//! prints their costs at several sizes.
 
 use std::time::Duration;
 
