@@ -16,6 +16,7 @@ RUN if [ "$BUILD_PROFILE" = dist ] && command -v rustup; then rustup component a
 
 # Build the dependencies with an empty program, so that this layer stays cached when only the sources change.
 COPY Cargo.toml Cargo.lock ./
+COPY .cargo/config.toml .cargo/
 COPY crates/acme/Cargo.toml crates/acme/
 COPY crates/admin/Cargo.toml crates/admin/
 COPY crates/base/Cargo.toml crates/base/
