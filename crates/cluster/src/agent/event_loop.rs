@@ -11,10 +11,10 @@ use tidegate_limits::{OwnerReply, OwnerRequest};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
-use tokio::time::sleep_until;
 
 use super::priority::PriorityControl;
 use super::publishing::Publishing;
+use super::timer::DeadlineTimer;
 use super::usage_saver::UsageSaver;
 use super::{Agent, AgentCommand, HANDOVER_TIMEOUT, LOG, SuspendedState};
 use crate::agent::seeds::{RESOLVE_TIMEOUT, SLOW_RESOLVE_TIMEOUT, Seeds, resolve_seeds};
@@ -66,6 +66,7 @@ pub(super) struct AgentLoop<'a> {
     suspending: Option<(Instant, oneshot::Sender<SuspendedState>)>,
     publishing: Publishing,
     priority: PriorityControl,
+    timer: DeadlineTimer,
 }
 
 /// Why the event loop ended.
@@ -118,6 +119,7 @@ impl<'a> AgentLoop<'a> {
             suspending: None,
             publishing: Publishing::new(time::now()),
             priority: PriorityControl::new(time::now()),
+            timer: DeadlineTimer::new()?,
         })
     }
 
@@ -162,7 +164,7 @@ impl<'a> AgentLoop<'a> {
                 () = self.agent.queued_work.notified() => LoopEvent::QueuedWork,
                 (stream, event) = self.streams.next() => LoopEvent::Stream(stream, event),
                 () = self.agent.urgent.notified() => LoopEvent::Urgent,
-                () = sleep_until(deadline.into()) => LoopEvent::Tick,
+                () = self.timer.sleep_until(deadline) => LoopEvent::Tick,
             };
             // Workers can keep their signals ready, and the runtime polls only while this task waits.
             wakeups += u32::from(matches!(event, LoopEvent::QueuedWork | LoopEvent::Urgent));

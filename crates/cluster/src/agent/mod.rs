@@ -9,6 +9,7 @@ mod publishing;
 pub(crate) mod seeds;
 pub(crate) mod status;
 mod suspension;
+mod timer;
 mod usage_saver;
 
 use std::io;
