@@ -39,8 +39,9 @@ use crate::transport::streams::connect;
 
 const LOG_TARGET: &str = "tidegate::cluster::replication::channel";
 
-/// Maximum number of unauthenticated connections. A new connection evicts the oldest.
-const MAX_HANDSHAKES: usize = 64;
+/// Maximum number of unauthenticated connections. A new connection evicts the oldest. All peers of the
+/// largest supported cluster can connect at the same time.
+const MAX_HANDSHAKES: usize = 256;
 /// Maximum number of requests in progress. Further connections are closed.
 const MAX_REQUESTS: usize = 256;
 /// Time limit for connecting and for the handshake.
@@ -181,15 +182,7 @@ impl Channel {
 
     /// Runs only the handshake with the node at `to`.
     pub async fn test_keys(&self, to: SocketAddr) -> Authentication {
-        let mut result = self.open(to.ip().into(), to, TEST_CONNECT_TIMEOUT).await;
-        // On a busy host, a starting process can send its ClientHello so late that the peer no
-        // longer expects TLS. A frozen peer causes a timeout instead, and gets no second attempt.
-        let was_interrupted = matches!(&result, Err(Error::Handshake(error))
-            if !is_unknown_key(error) && error.kind() != io::ErrorKind::TimedOut);
-        if was_interrupted {
-            result = self.open(to.ip().into(), to, TEST_CONNECT_TIMEOUT).await;
-        }
-        let mut stream = match result {
+        let mut stream = match self.open(to.ip().into(), to, TEST_CONNECT_TIMEOUT).await {
             Ok(stream) => stream,
             Err(Error::Handshake(error)) if is_unknown_key(&error) => {
                 return Authentication::Failed;
@@ -235,6 +228,24 @@ impl Channel {
     }
 
     async fn open(
+        &self,
+        name: ServerName<'static>,
+        to: SocketAddr,
+        connect_timeout: Duration,
+    ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Error> {
+        match self.open_once(name.clone(), to, connect_timeout).await {
+            // On a busy host, the ClientHello can be so late that the peer no longer expects TLS. A
+            // frozen peer causes a timeout instead, and gets no second attempt.
+            Err(Error::Handshake(error))
+                if !is_unknown_key(&error) && error.kind() != io::ErrorKind::TimedOut =>
+            {
+                self.open_once(name, to, connect_timeout).await
+            }
+            result => result,
+        }
+    }
+
+    async fn open_once(
         &self,
         name: ServerName<'static>,
         to: SocketAddr,

@@ -55,3 +55,24 @@ async fn only_a_peer_with_the_same_key_label_protocol_and_node_id_is_served() {
     let intended = client.request_node::<u8>(Some(NodeId(7)), address, &5, &[], timeout).await;
     assert_eq!(intended.unwrap().0, 5);
 }
+
+#[tokio::test]
+async fn interrupted_handshake_is_repeated() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (sender, incoming) = tokio::sync::mpsc::channel(1);
+    tokio::spawn(async move {
+        drop(listener.accept().await.unwrap());
+        let (socket, _) = listener.accept().await.unwrap();
+        sender.send(socket.into_std().unwrap()).await.unwrap();
+        // A closed queue would cancel the handshake.
+        sender.closed().await;
+    });
+    let server = Arc::new(channel("a", 1));
+    let echo = |request: Option<u8>, payload| std::future::ready((request, payload));
+    tokio::spawn(accept(incoming, [Arc::clone(&server)].into(), NodeId(7), None));
+    tokio::spawn(async move { server.serve(echo).await });
+
+    let response = channel("a", 1).request::<u8>(address, &5, &[], Duration::from_secs(60)).await;
+    assert_eq!(response.unwrap().0, 5);
+}
