@@ -28,7 +28,7 @@ impl Reloadable for Arc<CredentialSync> {
             _ if !is_running || !has_api_keys(plan) => {}
             Reload::Load if has_api_keys(&self.node.config.plan()) => {}
             // The node may not have polled its peers while it had no API keys.
-            Reload::Load => return Box::pin(self.catch_up()),
+            Reload::Load => return Box::pin(self.catch_up(has_keys_file(plan))),
             Reload::Release => return Box::pin(self.log.file.flush()),
         }
         done()
@@ -40,7 +40,7 @@ impl Service for Arc<CredentialSync> {
         match step {
             Startup::Created => self.log.load(),
             Startup::Joined if has_api_keys(&self.node.config.plan()) => {
-                return Box::pin(self.catch_up());
+                return Box::pin(self.catch_up(has_keys_file(&self.node.config.plan())));
             }
             Startup::Complete => exchange::spawn(tasks, &self.node, self),
             _ => {}
@@ -107,5 +107,9 @@ impl CredentialSync {
 
 /// A store needs the revocations too, because it may have imported a revoked key.
 fn has_api_keys(plan: &Plan) -> bool {
-    uses_store(plan) || plan.credential_files().iter().any(|(_, file)| file.keys().is_some())
+    uses_store(plan) || has_keys_file(plan)
+}
+
+fn has_keys_file(plan: &Plan) -> bool {
+    plan.credential_files().iter().any(|(_, file)| file.keys().is_some())
 }

@@ -77,8 +77,8 @@ impl CredentialSync {
     }
 
     /// Fetches the revocations of all peers that respond, or of a few peers in a large cluster if
-    /// those have any. Only a node with API keys needs to call this.
-    pub(super) async fn catch_up(&self) {
+    /// that is sufficient. Only a node with API keys needs to call this.
+    pub(super) async fn catch_up(&self, has_keys_file: bool) {
         if !self.shares_marks() {
             return;
         }
@@ -91,8 +91,7 @@ impl CredentialSync {
         for response in self.node.peers.call_representatives(&query, select).await {
             reports.extend(self.handle_report(&response).await);
         }
-        // The sampled peers may all be unreachable, or as new as this node.
-        if is_sample && !has_received_marks(&reports, self.marks_checksum()) {
+        if is_sample && !is_sample_sufficient(&reports, self.marks_checksum(), has_keys_file) {
             for response in self.node.peers.call_peers(None, &query).await {
                 self.handle_report(&response).await;
             }
@@ -199,10 +198,20 @@ impl Exchange for CredentialSync {
     }
 }
 
-/// Whether a peer has reported marks, and this node has marks after the fetch. `local` is their
-/// checksum, which differs from that of the peer if this node has further marks.
-fn has_received_marks(reports: &[CredentialReport], local: Option<u64>) -> bool {
-    local.is_some() && reports.iter().any(|report| report.marks.is_some())
+/// Whether the `reports` of a few peers make those of the others unnecessary. `local` is the checksum
+/// of this node's marks after the fetch.
+///
+/// The sampled peers may all be as new as this node. An outdated keys file would then admit revoked
+/// keys, so its node needs marks. A store has its own revocations, and usually there are no marks.
+fn is_sample_sufficient(
+    reports: &[CredentialReport],
+    local: Option<u64>,
+    has_keys_file: bool,
+) -> bool {
+    if reports.iter().any(|report| report.marks.is_some()) {
+        return local.is_some();
+    }
+    !has_keys_file && !reports.is_empty()
 }
 
 #[cfg(test)]
@@ -212,9 +221,14 @@ mod tests {
     #[test]
     fn sample_suffices_only_if_it_has_provided_marks() {
         let report = |marks| CredentialReport { files: FileChecksums::default(), marks };
-        assert!(!has_received_marks(&[], Some(1)));
-        assert!(!has_received_marks(&[report(None), report(None)], Some(1)));
-        assert!(!has_received_marks(&[report(Some(2))], None));
-        assert!(has_received_marks(&[report(None), report(Some(2))], Some(1)));
+        for has_keys_file in [false, true] {
+            let (without_marks, with_marks) = ([report(None)], [report(None), report(Some(2))]);
+            let is_sufficient =
+                |reports, local| is_sample_sufficient(reports, local, has_keys_file);
+            assert!(!is_sufficient(&[], Some(1)));
+            assert_eq!(is_sufficient(&without_marks, Some(1)), !has_keys_file);
+            assert!(!is_sufficient(&with_marks, None));
+            assert!(is_sufficient(&with_marks, Some(1)));
+        }
     }
 }
