@@ -10,6 +10,7 @@ use rand::{Rng, RngExt};
 
 /// The number of peers for which the timers are designed.
 const PEERS_PER_STEP: usize = 9;
+const GROWTH_SLOWDOWN: u32 = 4;
 
 /// The factors by which a node stretches the timers of its background work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +53,11 @@ impl Pace {
         self.slowdown
     }
 
+    /// The factor for the periodic work of the node's services, which also yields to joins.
+    pub(crate) fn service_slowdown(self) -> u32 {
+        self.slowdown.max(if self.is_growing { GROWTH_SLOWDOWN } else { 1 })
+    }
+
     /// Returns the pace that depends only on the cluster's size.
     pub(crate) fn without_lag(self) -> Self {
         Pace { slowdown: 1, ..self }
@@ -71,6 +77,11 @@ impl Pace {
     pub(crate) fn volunteers(self, rng: &mut impl Rng) -> bool {
         self.is_full() || rng.random_ratio(1, self.steps)
     }
+
+    /// Like [`Pace::volunteers`], but always has the same result for the same `hash`.
+    pub(crate) fn volunteers_for(self, hash: u64) -> bool {
+        hash.is_multiple_of(u64::from(self.steps))
+    }
 }
 
 #[cfg(test)]
@@ -86,5 +97,13 @@ mod tests {
             (pace.stretch(SECOND).as_secs(), pace.delay(SECOND).as_secs())
         });
         assert_eq!(timers, [(1, 0), (1, 0), (2, 1), (11, 10), (44, 40)]);
+    }
+
+    #[test]
+    fn services_slow_down_only_while_a_large_cluster_lags_or_grows() {
+        let factors = [(9, 8, true), (99, 1, false), (99, 1, true), (99, 8, true)].map(
+            |(peers, slowdown, grows)| Pace::new(peers, slowdown).growing(grows).service_slowdown(),
+        );
+        assert_eq!(factors, [1, 1, 4, 8]);
     }
 }

@@ -69,7 +69,8 @@ impl Joining {
 impl GossipMachine {
     /// Sends a join to `addresses`, skipping this node and live members.
     pub(super) fn request_join(&mut self, now: Instant, addresses: &[SocketAddr]) {
-        if self.has_left() {
+        // The joins of a whole large cluster would keep a slow node from ever catching up.
+        if self.has_left() || !self.pace().volunteers(&mut self.rng) {
             return;
         }
         let local_address = self.driver.identity().address;

@@ -485,6 +485,7 @@ impl Driver {
             return;
         }
         self.last_suspect_scan = Some(now);
+        let (local, pace) = (self.identity().actor, Pace::new(self.active_count(), 1));
         let previous = std::mem::take(&mut self.suspicions);
         for member in self.foca.iter_members().filter(|member| member.state() == State::Suspect) {
             let key = (*member.id(), member.incarnation());
@@ -492,7 +493,9 @@ impl Driver {
             let new_suspicion =
                 || Suspicion { since: now, next_warning: now + self.config.suspect_to_down_after };
             let mut suspicion = existing.unwrap_or_else(new_suspicion);
-            if suspicion.next_warning <= now {
+            // Warnings from all nodes of a large cluster would delay a slow suspect even more.
+            let hash = stable_hash(local.boot.bits(), &member.id().generation.to_le_bytes());
+            if suspicion.next_warning <= now && pace.volunteers_for(hash) {
                 suspicion.next_warning = now + SUSPECT_WARNING_INTERVAL * self.slowdown();
                 self.effects.suspects_to_warn.push(member.clone());
             }

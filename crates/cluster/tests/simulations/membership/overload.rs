@@ -118,6 +118,22 @@ fn idle_cost_does_not_grow_with_the_cluster() {
     }
 }
 
+#[test]
+fn few_nodes_of_a_large_cluster_contact_a_lost_peer() {
+    let mut sim = start(8, 29, 2.0);
+    wait(&mut sim, 15 * SECOND, Fabric::has_converged);
+    sim.fabric.kill(28);
+    wait(&mut sim, 15 * SECOND, Fabric::has_converged);
+    let joins = |fabric: &Fabric| -> u64 {
+        (0..28).map(|host| fabric.machine(host).traffic().sent_by_kind(Kind::Join).0).sum()
+    };
+    let before = joins(&sim.fabric);
+    sim.run(6 * SECOND);
+    // Each of the 28 nodes has an attempt every 2 s, and uses one in three.
+    let sent = joins(&sim.fabric) - before;
+    assert!((10..56).contains(&sent), "{sent}");
+}
+
 /// Prints the cost per node of a start, of idling and of one failure. Each node has 10% of a core.
 #[test]
 #[ignore = "release: measures for minutes"]
