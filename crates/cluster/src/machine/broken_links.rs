@@ -50,10 +50,15 @@ impl GossipMachine {
 
     /// Expires the peers' reports, and sends this node's report if it has a broken link.
     pub(super) fn report_broken_links(&mut self, now: Instant) {
+        // While a large cluster lags, links only appear broken, and the reports would add to its load.
+        let is_lagging = self.pace().slowdown() > 1;
         let reports = &mut self.diagnostics.link_reports;
         reports.received.retain(|_, (received_at, _)| now < *received_at + REPORT_TTL);
         let peers: Vec<Actor> = self.ownership.paths.broken().take(MAX_REPORTED_LINKS).collect();
-        if peers.is_empty() || reports.last_sent.is_some_and(|at| now < at + REPORT_INTERVAL) {
+        if peers.is_empty()
+            || is_lagging
+            || reports.last_sent.is_some_and(|at| now < at + REPORT_INTERVAL)
+        {
             return;
         }
         reports.last_sent = Some(now);

@@ -71,6 +71,7 @@ impl GossipMachine {
     fn maintain(&mut self, now: Instant) {
         let pace = self.pace();
         self.limit_sync.set_pace(pace);
+        self.ownership.paths.set_slowdown(pace.slowdown());
         self.schedule.roster_stale |= self.driver.take_states_changed();
         self.refresh_roster_if_due(now);
         self.update_address(now);

@@ -23,6 +23,8 @@ pub(crate) struct Paths {
     last_rtt: Duration,
     /// No ping is due before this time.
     next_deadline: Option<Instant>,
+    /// Is added to the times between pings, because late responses are normal while the cluster lags.
+    lag_allowance: Duration,
     outbox: BTreeSet<Ping>,
 }
 
@@ -65,9 +67,13 @@ impl Paths {
         self.last_rtt = rtt;
     }
 
+    pub(crate) fn set_slowdown(&mut self, slowdown: u32) {
+        self.lag_allowance = DIRECT_RETRY_INTERVAL * (slowdown - 1);
+    }
+
     /// Tests the routes to `peer` unless it sends a message in time.
     pub(crate) fn expect_response(&mut self, now: Instant, peer: Actor) {
-        self.schedule_ping(peer, now + MIN_RETRANSMIT.max(2 * self.rtt(peer)));
+        self.schedule_ping(peer, now + MIN_RETRANSMIT.max(2 * self.rtt(peer)) + self.lag_allowance);
     }
 
     /// Records a permit or bandwidth datagram that came directly from `peer`. It does not end a
@@ -156,13 +162,32 @@ impl Paths {
             if path.next_ping.is_none_or(|at| now < at) {
                 continue;
             }
-            path.next_ping = Some(now + DIRECT_RETRY_INTERVAL);
+            path.next_ping = Some(now + DIRECT_RETRY_INTERVAL + self.lag_allowance);
             path.failing_since.get_or_insert(now);
             self.outbox.insert(Ping { to, via: None, is_reply: false });
             let candidates = relays.iter().copied().filter(|relay| *relay != to);
             if let Some(relay) = path.relays.pick(path.route.relay(), candidates) {
                 self.outbox.insert(Ping { to, via: Some(relay), is_reply: false });
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_base::common::{BootId, NodeId, time};
+
+    use super::*;
+
+    #[test]
+    fn silent_peer_is_pinged_less_often_while_the_cluster_lags() {
+        for (slowdown, expected) in [(1, 40), (8, 5)] {
+            let (start, mut paths) = (time::now(), Paths::default());
+            paths.set_slowdown(slowdown);
+            paths.expect_response(start, Actor { node: NodeId(1), boot: BootId::new(1) });
+            let times = (0..4000).map(|ms| start + Duration::from_millis(ms));
+            let pings: usize = times.map(|now| paths.take_pings(now, [].into_iter()).len()).sum();
+            assert_eq!(pings, expected);
         }
     }
 }
