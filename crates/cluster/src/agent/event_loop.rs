@@ -146,7 +146,8 @@ impl<'a> AgentLoop<'a> {
             self.start_requests(requests);
             self.apply_outputs();
             self.publish_status();
-            self.priority.update(time::now(), self.machine.limit_sync().totals().claimed);
+            let admissions = self.machine.limit_sync().totals().claimed;
+            self.priority.update(time::now(), admissions, self.machine.pace());
             self.poll_leave();
             if self.poll_suspend() {
                 return LoopExit::Suspended;
