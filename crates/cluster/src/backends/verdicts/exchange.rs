@@ -97,14 +97,16 @@ impl VerdictSender {
     }
 
     /// Returns whether it is time to announce the current version number (the digest) to peers. If
-    /// so, it consumes the due send times and makes sure that another is scheduled.
+    /// so, it consumes the due send times and schedules another if the version must stay valid.
     pub(super) fn take_due_digest(&mut self, now: Instant, peer_count: usize) -> bool {
         let previous_len = self.digest_times.len();
         self.digest_times.retain(|at| *at > now);
         if self.digest_times.len() == previous_len {
             return false;
         }
-        if self.digest_times.is_empty() {
+        // A version without verdicts may expire, which saves a large cluster a datagram per peer.
+        let may_expire = self.rows.is_empty() && !Pace::new(peer_count, 1).is_full();
+        if self.digest_times.is_empty() && !may_expire {
             self.digest_times.push(now + digest_interval(peer_count));
         }
         true
@@ -452,6 +454,16 @@ mod tests {
         assert!(sends(0, 1, Verdict::Up));
         assert!(!sends(4900, 2, Verdict::Up) && sends(5000, 2, Verdict::Up));
         assert!(!sends(5400, 1, Verdict::Down) && sends(5500, 1, Verdict::Down));
+    }
+
+    #[test]
+    fn large_cluster_lets_a_version_without_verdicts_expire() {
+        for (peers, expected) in [(9, 40), (99, 1)] {
+            let (start, mut sender) = (time::now(), VerdictSender::default());
+            assert!(sender.update(start, &LocalVerdicts::default(), true, Pace::new(peers, 1)));
+            let times = (1..=120).map(|seconds| start + Duration::from_secs(seconds));
+            assert_eq!(times.filter(|now| sender.take_due_digest(*now, peers)).count(), expected);
+        }
     }
 
     /// Only this node finds its backend down. It blames itself only once the peers have had time to
