@@ -71,7 +71,6 @@ impl Connectivity {
         let Some(cluster) = &self.node.cluster else { return ConnectivityReport::default() };
         let contacts = cluster.contacts();
         let caller = contacts.iter().find(|contact| contact.node.to_string() == id);
-        let heard_s = caller.and_then(|caller| caller.last_received).map(seconds_since);
         let Ok(query) = serde_json::to_vec(&PeerQuery::Time) else {
             return ConnectivityReport::default();
         };
@@ -85,8 +84,12 @@ impl Connectivity {
             if let Some(caller) = caller {
                 ping(cluster, Some(caller.node)).await;
             }
+            // A large cluster publishes its contacts promptly only after a ping.
+            let contacts = cluster.contacts();
+            let contact = contacts.iter().find(|contact| contact.node.to_string() == id)?;
+            contact.last_received.map(seconds_since)
         };
-        let ((responses, midpoint_ms), ()) = tokio::join!(callback, pinging);
+        let ((responses, midpoint_ms), heard_s) = tokio::join!(callback, pinging);
         let response =
             responses.map(|responses| responses.into_iter().next().map(|peer| peer.result));
         let (ahead_ms, callback_error) = match response {
