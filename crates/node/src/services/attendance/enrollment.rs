@@ -14,8 +14,6 @@ use tidegate_cluster::{Contact, MemberView};
 
 use crate::peers::fanout::MAX_DIRECT_PEERS;
 
-/// Older datagrams do not count, because they may precede a partition.
-const MAX_DATAGRAM_AGE: Duration = Duration::from_secs(2);
 /// How long a peer counts as reached. An idle node of a 100-node cluster receives datagrams from only
 /// about five peers per second, so it needs much of this time to collect a majority.
 const REACHED_LIFETIME: Duration = Duration::from_secs(30);
@@ -31,12 +29,13 @@ pub(super) struct Enrollment {
 impl Enrollment {
     /// Also drops the peers that were reached too long ago, because a partition may have followed.
     pub(super) fn record_datagrams(&mut self, now: Instant, contacts: &[Contact]) {
-        self.reached.retain(|_, reached_at| now < *reached_at + REACHED_LIFETIME);
         for contact in contacts {
-            if contact.last_received.is_some_and(|received| now < received + MAX_DATAGRAM_AGE) {
-                self.reached.insert(contact.node, now);
+            if let Some(received) = contact.last_received {
+                let reached_at = self.reached.entry(contact.node).or_insert(received);
+                *reached_at = received.max(*reached_at);
             }
         }
+        self.reached.retain(|_, reached_at| now < *reached_at + REACHED_LIFETIME);
     }
 
     pub(super) fn record_response(&mut self, now: Instant, peer: NodeId) {
@@ -82,11 +81,11 @@ mod tests {
     #[test]
     fn only_peers_without_a_recent_datagram_or_a_response_are_queried() {
         let (start, mut rng) = (time::now(), StdRng::seed_from_u64(1));
-        let (now, running) = (start + MAX_DATAGRAM_AGE, Vec::from_iter((1..=20).map(member)));
+        let (now, running) = (start + REACHED_LIFETIME, Vec::from_iter((1..=20).map(member)));
         let contact =
             |node, last_received| Contact { node: NodeId(node), last_received, round_trip: None };
         let mut contacts = vec![contact(1, None), contact(2, Some(start))];
-        contacts.extend((4..=20).map(|node| contact(node, Some(now))));
+        contacts.extend((4..=20).map(|node| contact(node, Some(start + REACHED_LIFETIME / 2))));
         let mut enrollment = Enrollment::default();
         enrollment.record_datagrams(now, &contacts);
         assert_eq!(enrollment.select_peers(&running, &mut rng).len(), MAX_DIRECT_PEERS);
