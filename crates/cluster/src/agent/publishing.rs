@@ -103,6 +103,7 @@ impl Publishing {
         self.next_status = now + interval - GRID_STEP / 20;
         status.peer_responded.store(machine.has_peer_responded(), Ordering::Relaxed);
         status.impaired.store(machine.is_impaired(), Ordering::Relaxed);
+        status.slowdown.store(machine.pace().service_slowdown(), Ordering::Relaxed);
         *status.join_error.lock() = machine.join_error().map(str::to_owned);
         *status.duplicate_id_error.lock() = machine.duplicate_id_error();
         *status.isolation_reason.lock() = machine.isolation_reason();

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -36,6 +36,7 @@ pub(crate) struct AgentStatus {
     pub(crate) peer_responded: AtomicBool,
     pub(crate) startup_sync: Mutex<StartupSync>,
     pub(crate) impaired: AtomicBool,
+    pub(crate) slowdown: AtomicU32,
     pub(crate) restarts: AtomicU64,
     /// Status of state writes, if there is a state directory.
     pub(crate) state_writer: Option<Arc<WriterStatus>>,

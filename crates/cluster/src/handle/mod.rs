@@ -121,6 +121,12 @@ impl Cluster {
         self.status.ms_since_last_run() <= MAX_AGENT_STALL_MS
     }
 
+    /// The factor by which background work should slow down, because a large cluster is growing or is
+    /// short of CPU time. It is always 1 in a small cluster.
+    pub fn slowdown(&self) -> u32 {
+        self.status.slowdown.load(Ordering::Relaxed)
+    }
+
     /// Whether this node is unhealthy rather than its backends: it sees most backends as down while
     /// most peers disagree.
     pub fn is_impaired(&self) -> bool {

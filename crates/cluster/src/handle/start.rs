@@ -89,6 +89,7 @@ impl Cluster {
             peer_responded: AtomicBool::new(plan.peers.is_empty()),
             startup_sync: Mutex::default(),
             impaired: AtomicBool::new(false),
+            slowdown: 1.into(),
             restarts: AtomicU64::new(0),
             state_writer: state_writer.as_ref().map(StateWriter::status),
             override_saver: state_writer.as_ref().map(StateWriter::override_saver),

@@ -10,6 +10,7 @@ pub(crate) const MAX_DIRECT_PEERS: usize = 9;
 const BRANCHES: usize = 10;
 /// The time that one group of nodes gets for a task before the next group starts it too.
 const TURN: Duration = Duration::from_secs(5);
+const EXCLUSIVE_TURN_PER_PEER: Duration = Duration::from_millis(200);
 const MAX_RETRY_INTERVAL_PER_PEER: Duration = Duration::from_millis(50);
 
 pub(crate) fn is_large(peer_count: usize) -> bool {
@@ -31,6 +32,14 @@ pub(crate) fn parent(local: NodeId, peers: impl Iterator<Item = NodeId>) -> Opti
 /// candidates that never act cause only a short delay.
 pub(crate) fn turn_delay(position: usize) -> Duration {
     position.checked_ilog2().map_or(Duration::ZERO, |group| TURN * (group + 1))
+}
+
+/// Like [`turn_delay`], for a task that makes several requests to each of `peer_count` peers, so that
+/// concurrent attempts would make each other fail. The candidates start one at a time, and even the
+/// first one yields while the cluster has a `slowdown`.
+pub(crate) fn exclusive_turn_delay(position: usize, peer_count: usize, slowdown: u32) -> Duration {
+    let turn = TURN.max(EXCLUSIVE_TURN_PER_PEER * peer_count as u32);
+    turn * position as u32 + TURN * (slowdown - 1)
 }
 
 /// The interval between the attempts of a node that has waited for `elapsed`. In a large cluster, it
@@ -70,5 +79,12 @@ mod tests {
     fn first_candidate_acts_alone_and_immediately() {
         let delays = [0, 1, 2, 3, 4, 99].map(|position| turn_delay(position).as_secs());
         assert_eq!(delays, [0, 5, 10, 10, 15, 35]);
+    }
+
+    #[test]
+    fn candidates_for_an_expensive_task_start_one_at_a_time() {
+        let delays = [(0, 100, 1), (0, 100, 4), (1, 10, 1), (2, 10, 1), (3, 100, 1)]
+            .map(|(position, peers, slowdown)| exclusive_turn_delay(position, peers, slowdown));
+        assert_eq!(delays.map(|delay| delay.as_secs()), [0, 15, 5, 10, 60]);
     }
 }

@@ -109,7 +109,8 @@ impl Replicator {
 
     /// The interval between comparisons while the node is busy. `None` if gossip alone selects them.
     fn comparison_interval(&self) -> Option<Duration> {
-        let members = self.node.cluster.as_deref()?.members().len() as u32;
+        let cluster = self.node.cluster.as_deref()?;
+        let members = cluster.members().len() as u32;
         let replica = self.shared.replica.lock();
         if replica.pending().is_some() {
             Some((RENEWAL_INTERVAL_PER_MEMBER * members).clamp(BUSY_INTERVAL, MAX_RENEWAL_INTERVAL))
@@ -117,7 +118,8 @@ impl Replicator {
             None
         } else {
             let uptime = time::now().saturating_duration_since(self.node.phase.started);
-            Some(fanout::retry_interval(BUSY_INTERVAL, members.saturating_sub(1) as usize, uptime))
+            let base = BUSY_INTERVAL * cluster.slowdown();
+            Some(fanout::retry_interval(base, members.saturating_sub(1) as usize, uptime))
         }
     }
 

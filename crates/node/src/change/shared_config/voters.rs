@@ -42,12 +42,13 @@ pub(super) async fn run(replicator: Weak<Replicator>) {
             if inputs == settled_inputs { None } else { replicator.unsettled_situation() };
         settled_inputs = if situation.is_none() { inputs } else { None };
         // A new decision shows that another node is making progress.
-        if situation.is_none() || decision != known_decision {
+        if situation.is_none() || decision != known_decision || replicator.awaits_confirmation() {
             (waiting_since, known_decision) = (time::now(), decision);
         }
         if situation.is_some()
             && (situation != attempted || time::now() >= retry_at)
-            && time::now() >= waiting_since + replicator.turn_delay()
+            && !replicator.awaits_confirmation()
+            && time::now() >= waiting_since + replicator.turn_delay(cluster.slowdown())
         {
             let max_delay = DELAY_PER_MEMBER * replicator.known_members().len() as u32;
             sleep(max_delay.mul_f64(rand::random())).await;
@@ -72,9 +73,18 @@ impl Replicator {
         self.owns_votes() && !self.node.phase.is_draining()
     }
 
+    /// Whether an attempt would only poll all members of a large cluster, because an unconfirmed node
+    /// cannot propose the first voters.
+    fn awaits_confirmation(&self) -> bool {
+        let members = self.node.cluster.as_deref().map_or(0, |cluster| cluster.members().len());
+        fanout::is_large(members.saturating_sub(1))
+            && self.shared.acceptor.current().decision.is_none()
+            && !self.shared.replica.lock().is_confirmed()
+    }
+
     /// How long this node leaves an attempt to other nodes. An attempt sends several requests to
     /// every member, so concurrent attempts would overload a large cluster and defeat each other.
-    fn turn_delay(&self) -> Duration {
+    fn turn_delay(&self, slowdown: u32) -> Duration {
         let (acceptor, mut members) = (self.shared.acceptor.current(), self.replicating_members());
         members.retain(|member| member.is_local || member.state.is_active());
         let Some((local, peers)) = members.split_first() else { return Duration::ZERO };
@@ -87,7 +97,8 @@ impl Replicator {
         // A voter does not notice that another node wants to vote, so it is no candidate for that.
         let candidates =
             peers.iter().filter(|peer| is_voter || !voting_nodes.contains(&peer.node_id));
-        fanout::turn_delay(candidates.filter(|peer| peer.node_id < local.node_id).count())
+        let position = candidates.filter(|peer| peer.node_id < local.node_id).count();
+        fanout::exclusive_turn_delay(position, peers.len(), slowdown)
     }
 
     /// Returns `None` if this node has no change of voters to propose: it may not vote, or it is a

@@ -95,7 +95,7 @@ async fn run<S: Exchange>(node: Weak<NodeHandles>, weak: Weak<S>, digest: Arc<Se
 
         // During an upgrade, the other process owns the state.
         let owns_state = !node.phase.is_superseded() && !node.phase.is_taking_over();
-        let may_start = owns_state && schedule.may_start_round(time::now());
+        let may_start = owns_state && schedule.may_start_round(time::now(), cluster.slowdown());
         let mut due = Vec::new();
         if may_start {
             let hints = Hints {

@@ -78,8 +78,10 @@ impl Schedule {
         }
     }
 
-    pub(super) fn may_start_round(&self, now: Instant) -> bool {
-        self.digest.is_some() && self.last_round.is_none_or(|last| now >= last + ROUND_INTERVAL)
+    /// `slowdown` is the cluster's current factor for background work.
+    pub(super) fn may_start_round(&self, now: Instant, slowdown: u32) -> bool {
+        let interval = ROUND_INTERVAL * slowdown;
+        self.digest.is_some() && self.last_round.is_none_or(|last| now >= last + interval)
     }
 
     /// Returns the peers to contact now, in that order.
@@ -187,9 +189,9 @@ mod tests {
 
         fn next(&mut self, hints: &Hints) -> Vec<u64> {
             self.1 += SECOND;
-            assert!(self.0.may_start_round(self.1));
+            assert!(self.0.may_start_round(self.1, 1));
             let due = self.0.start_round(self.1, hints);
-            assert_eq!(self.0.may_start_round(self.1), due.is_empty());
+            assert_eq!(self.0.may_start_round(self.1, 1), due.is_empty());
             due.iter().map(|peer| peer.node_id.0).collect()
         }
     }
@@ -208,7 +210,16 @@ mod tests {
         rounds.0.set_peers((1..=3).map(member).collect());
         assert_eq!([rounds.next(&none), rounds.next(&none)], [vec![3], vec![]]);
         rounds.0.set_digest(None);
-        assert!(!rounds.0.may_start_round(rounds.1));
+        assert!(!rounds.0.may_start_round(rounds.1, 1));
+    }
+
+    #[test]
+    fn slowdown_delays_the_next_round() {
+        let mut rounds = Rounds::new(2);
+        rounds.next(&Hints::default());
+        let may_start =
+            [3, 4].map(|seconds| rounds.0.may_start_round(rounds.1 + seconds * SECOND, 4));
+        assert_eq!(may_start, [false, true]);
     }
 
     #[test]

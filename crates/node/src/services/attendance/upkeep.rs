@@ -27,11 +27,13 @@ pub(super) async fn run(attendance: Weak<Attendance>, ticks: Ticks, mut turnover
     let mut enrollment = Enrollment::default();
     // The inputs of the last round, if that round left nothing to do.
     let mut idle_inputs = None;
+    let mut slowdown = 1;
     loop {
-        ticks.sleep(INTERVAL).await;
+        ticks.sleep(INTERVAL * slowdown).await;
         let Some(attendance) = attendance.upgrade() else { return };
         let node = &attendance.deps.node;
         let Some(cluster) = &node.cluster else { return };
+        slowdown = cluster.slowdown();
         let inputs = Some((
             ByAddress(cluster.members()),
             attendance.edits.load(Relaxed),

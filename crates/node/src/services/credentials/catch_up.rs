@@ -30,6 +30,8 @@ const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(2);
 const OLD_PROCESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a silent peer delays the pull from the next peer.
 const NEXT_PEER_DELAY: Duration = Duration::from_millis(250);
+/// The same after the first few peers. Only the root of a large cluster has that many.
+const FURTHER_PEER_DELAY: Duration = Duration::from_millis(40);
 
 impl Exchange for CredentialService {
     const TOPIC: Topic = Topic::CredentialStore;
@@ -134,10 +136,11 @@ pub(super) async fn follow_file(weak: Weak<CredentialService>) {
 /// a pull has succeeded, and no interrupted pull has left entries behind.
 async fn pull_all(peers: &[Arc<Peer>]) -> bool {
     let (mut pulls, mut failed) = (FuturesUnordered::new(), Vec::<Arc<Peer>>::new());
-    for peer in peers {
+    for (index, peer) in peers.iter().enumerate() {
         pulls.push(pull_from(Arc::clone(peer)));
+        let delay = if fanout::is_large(index) { FURTHER_PEER_DELAY } else { NEXT_PEER_DELAY };
         loop {
-            match timeout(NEXT_PEER_DELAY, pulls.next()).await {
+            match timeout(delay, pulls.next()).await {
                 Ok(Some(result)) => failed.extend(result.err()),
                 // The peer is sending a long backlog.
                 Err(_) if peer.is_ahead() => {}
@@ -173,7 +176,9 @@ impl CredentialService {
         if is_round_due && !self.is_confirmed.load(Relaxed) {
             let interval = if search.is_over(now) { UNCONFIRMED_INTERVAL } else { TICK };
             let uptime = now.saturating_duration_since(self.node.phase.started);
-            let backoff = fanout::retry_interval(interval, peers.len(), uptime) - interval;
+            let slowdown = self.node.cluster.as_ref().map_or(1, |cluster| cluster.slowdown());
+            let backoff =
+                fanout::retry_interval(interval * slowdown, peers.len(), uptime) - interval;
             search.next_round = self.node.ticks.next_multiple(now + backoff, interval);
             self.mark_confirmation_sources(&peers);
         }
