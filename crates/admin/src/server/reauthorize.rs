@@ -18,8 +18,10 @@ use crate::node_api::NodeApi;
 use crate::routes::{self, AuthorizedRequest, Body, HttpResponse};
 use crate::server::response;
 
-/// Interval at which the configured token is read again and open streams are reauthorized.
+/// Interval at which open streams are reauthorized.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval at which an idle listener reads the configured token again. Each request also reads it.
+const IDLE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 const UNUSABLE_TOKEN_FILE: &str = "the node cannot read a valid token from admin.token_file, so a new token has not \
     taken effect; check the file's owner, permissions and content";
@@ -75,7 +77,7 @@ impl Credentials {
     /// Tracks the token while no requests arrive, so that its grace period starts on time.
     pub(super) async fn watch_token(&self) -> Infallible {
         loop {
-            sleep(RECHECK_INTERVAL).await;
+            sleep(IDLE_REFRESH_INTERVAL).await;
             self.refresh_token();
         }
     }
