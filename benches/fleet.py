@@ -13,6 +13,7 @@ Requires root, nginx and an idle host. Every node gets a network namespace on a 
 
 import asyncio
 import json
+import os
 import re
 import subprocess
 import time
@@ -30,9 +31,14 @@ BACKEND_PORT, PROXY_PORT, ADMIN_PORT = 8081, 8080, 9900
 HTTP_CHECK, NO_CHECK = "{ type: http, path: /healthz }", "{ type: none }"
 AUTHORIZATION = f"Authorization: Bearer {TOKEN}"
 WAIT_SECONDS = 120
+POLL_SECONDS_PER_NODE = 0.02
 # The time after a change in which gossip still spreads it.
 SETTLE_SECONDS = 15
-IDLE_SECONDS = 10
+# In a cluster of 100 nodes, the rarest periodic messages are sent every 30 s.
+IDLE_SECONDS = 30
+# This script must not wait for the CPU while it takes measurements. Its children run as usual.
+SCRIPT_NICE = -20
+USUAL_NICE = ["nice", "-n", str(-SCRIPT_NICE)]
 WITHOUT_PRIORITY = ["prlimit", "--nice=0", "setpriv", "--bounding-set=-sys_nice"]
 
 
@@ -100,6 +106,8 @@ def start_fleet(bench: Bench, size: int, prefix: list[str]) -> list[Member]:
     bench.write("token", TOKEN).chmod(0o600)
     output(bench.binary, "keys", "generate", "--file", bench.directory / "cluster.keys")
     seeds = [f"{host.ip}:9090" for host in hosts[:3]]
+    bench.stack.callback(os.setpriority, os.PRIO_PROCESS, 0, os.getpriority(os.PRIO_PROCESS, 0))
+    os.setpriority(os.PRIO_PROCESS, 0, SCRIPT_NICE)
     members = []
     for number, host in enumerate(hosts):
         settings = f"""workers: 1
@@ -114,7 +122,7 @@ cluster:
 """
         file = bench.write(f"node{number}.yaml", settings + rules(200, HTTP_CHECK))
         log = file.with_suffix(".log")
-        command: list[str | Path] = [*host.prefix, *prefix, bench.binary, "run", file]
+        command: list[str | Path] = [*USUAL_NICE, *host.prefix, *prefix, bench.binary, "run", file]
         process = bench.stack.enter_context(run_server(log, *command, new_session=False)).process
         members.append(Member(process, host, log))
     # The nodes that are stopped last would otherwise work on the loss of all others.
@@ -124,14 +132,16 @@ cluster:
 
 
 async def time_until_whole(members: list[Member]) -> str:
-    start, pending = time.monotonic(), list(members)
-    while pending:
-        is_late = time.monotonic() > start + WAIT_SECONDS
-        require(not is_late, f"{len(pending)} nodes are not ready with {len(members)} members")
-        if await pending[-1].lists(len(members)) and await pending[-1].is_ready():
-            pending.pop()
-        else:
-            await asyncio.sleep(0.1)
+    """Polls the nodes concurrently, because a saturated host takes long over each response."""
+    start = time.monotonic()
+
+    async def wait_for(member: Member) -> None:
+        while not (await member.is_ready() and await member.lists(len(members))):
+            is_late = time.monotonic() > start + WAIT_SECONDS
+            require(not is_late, f"{member.host.ip} is not ready with {len(members)} members")
+            await asyncio.sleep(max(0.1, POLL_SECONDS_PER_NODE * len(members)))
+
+    await asyncio.gather(*map(wait_for, members))
     return f"{time.monotonic() - start:.1f} s"
 
 
@@ -153,7 +163,7 @@ async def offer(
 
 def time_command(bench: Bench, member: Member, *words: str) -> str:
     variables = [f"TIDEGATE_ADMIN=http://127.0.0.1:{ADMIN_PORT}", "TIDEGATE_TOKEN_FILE=token"]
-    command = [*member.host.prefix, "env", *variables, str(bench.binary), *words]
+    command = [*USUAL_NICE, *member.host.prefix, "env", *variables, str(bench.binary), *words]
     start = time.monotonic()
     with (bench.directory / f"{words[0]}.out").open("w") as log:
         result = subprocess.run(
