@@ -26,7 +26,7 @@ impl Reloadable for Arc<CredentialSync> {
         match step {
             Reload::Switch => self.record_marks(plan),
             _ if !is_running || !has_api_keys(plan) => {}
-            Reload::Load if has_api_keys(&self.node.config.plan()) => {}
+            Reload::Load if has_caught_up(&self.node.config.plan(), plan) => {}
             // The node may not have polled its peers while it had no API keys.
             Reload::Load => return Box::pin(self.catch_up(has_keys_file(plan))),
             Reload::Release => return Box::pin(self.log.file.flush()),
@@ -108,6 +108,12 @@ impl CredentialSync {
 /// A store needs the revocations too, because it may have imported a revoked key.
 fn has_api_keys(plan: &Plan) -> bool {
     uses_store(plan) || has_keys_file(plan)
+}
+
+/// Whether the revocations that were fetched for the `running` plan suffice for the `next` one. A node
+/// without a keys file may have queried only a few peers.
+fn has_caught_up(running: &Plan, next: &Plan) -> bool {
+    has_keys_file(running) || uses_store(running) && !has_keys_file(next)
 }
 
 fn has_keys_file(plan: &Plan) -> bool {

@@ -202,7 +202,8 @@ impl Exchange for CredentialSync {
 /// of this node's marks after the fetch.
 ///
 /// The sampled peers may all be as new as this node. An outdated keys file would then admit revoked
-/// keys, so its node needs marks. A store has its own revocations, and usually there are no marks.
+/// keys, so its node needs marks. Most clusters with only a store have no marks, so such a node would
+/// query all peers at each start. It gets any remaining marks through its first exchanges.
 fn is_sample_sufficient(
     reports: &[CredentialReport],
     local: Option<u64>,
@@ -219,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sample_suffices_only_if_it_has_provided_marks() {
+    fn sample_without_marks_suffices_only_without_a_keys_file() {
         let report = |marks| CredentialReport { files: FileChecksums::default(), marks };
         for has_keys_file in [false, true] {
             let (without_marks, with_marks) = ([report(None)], [report(None), report(Some(2))]);
