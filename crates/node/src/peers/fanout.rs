@@ -31,15 +31,15 @@ pub(crate) fn parent(local: NodeId, peers: impl Iterator<Item = NodeId>) -> Opti
 /// number of candidates with a lower ID. Each group is twice as large as the previous one, so a few
 /// candidates that never act cause only a short delay.
 pub(crate) fn turn_delay(position: usize) -> Duration {
-    position.checked_ilog2().map_or(Duration::ZERO, |group| TURN * (group + 1))
+    TURN * group(position)
 }
 
 /// Like [`turn_delay`], for a task that makes several requests to each of `peer_count` peers, so that
-/// concurrent attempts would make each other fail. The candidates start one at a time, and even the
-/// first one yields while the cluster has a `slowdown`.
+/// concurrent attempts would make each other fail. Each group gets more time, and even the first
+/// candidate yields while the cluster has a `slowdown`.
 pub(crate) fn exclusive_turn_delay(position: usize, peer_count: usize, slowdown: u32) -> Duration {
     let turn = TURN.max(EXCLUSIVE_TURN_PER_PEER * peer_count as u32);
-    turn * position as u32 + TURN * (slowdown - 1)
+    turn * group(position) + TURN * (slowdown - 1)
 }
 
 /// The interval between the attempts of a node that has waited for `elapsed`. In a large cluster, it
@@ -49,6 +49,10 @@ pub(crate) fn retry_interval(base: Duration, peer_count: usize, elapsed: Duratio
         return base;
     }
     (elapsed / 3).min(MAX_RETRY_INTERVAL_PER_PEER * peer_count as u32).max(base)
+}
+
+fn group(position: usize) -> u32 {
+    position.checked_ilog2().map_or(0, |group| group + 1)
 }
 
 #[cfg(test)]
@@ -82,9 +86,9 @@ mod tests {
     }
 
     #[test]
-    fn candidates_for_an_expensive_task_start_one_at_a_time() {
-        let delays = [(0, 100, 1), (0, 100, 4), (1, 10, 1), (2, 10, 1), (3, 100, 1)]
+    fn candidates_for_an_expensive_task_get_more_time() {
+        let delays = [(0, 100, 1), (0, 100, 4), (1, 10, 1), (2, 10, 1), (99, 100, 1)]
             .map(|(position, peers, slowdown)| exclusive_turn_delay(position, peers, slowdown));
-        assert_eq!(delays.map(|delay| delay.as_secs()), [0, 15, 5, 10, 60]);
+        assert_eq!(delays.map(|delay| delay.as_secs()), [0, 15, 5, 10, 140]);
     }
 }
