@@ -41,7 +41,7 @@ const LOG_TARGET: &str = "tidegate::cluster::replication::channel";
 
 /// Maximum number of unauthenticated connections. A new connection evicts the oldest. All peers of the
 /// largest supported cluster can connect at the same time.
-const MAX_HANDSHAKES: usize = 256;
+pub const MAX_HANDSHAKES: usize = 128;
 /// Maximum number of requests in progress. Further connections are closed.
 const MAX_REQUESTS: usize = 256;
 /// Time limit for connecting and for the handshake.

@@ -16,12 +16,9 @@ use crate::state::Tasks;
 
 const LOG_TARGET: &str = "tidegate::node::peer_channels";
 
-/// Capacity of the queue of accepted connections. It has room for one from each peer.
-const ACCEPT_QUEUE: usize = 256;
-
 /// Creates the queue through which the cluster thread passes TLS connections to the node.
 pub(crate) fn connection_queue() -> (TlsStreamSender, Receiver<TcpStream>) {
-    mpsc::channel(ACCEPT_QUEUE)
+    mpsc::channel(channel::MAX_HANDSHAKES)
 }
 
 /// Creates the channel for the ALPN name `protocol`, if the node has gossip keys.
