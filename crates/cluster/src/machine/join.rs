@@ -69,8 +69,7 @@ impl Joining {
 impl GossipMachine {
     /// Sends a join to `addresses`, skipping this node and live members.
     pub(super) fn request_join(&mut self, now: Instant, addresses: &[SocketAddr]) {
-        // The joins of a whole large cluster would keep a slow node from ever catching up.
-        if self.has_left() || !self.pace().volunteers(&mut self.rng) {
+        if self.has_left() {
             return;
         }
         let local_address = self.driver.identity().address;
@@ -91,6 +90,14 @@ impl GossipMachine {
             }
             self.joining.last_join_at = Some(now);
             self.send_join(now, None, address, 0);
+        }
+    }
+
+    /// Like [`GossipMachine::request_join`], for former members that all nodes have lost. The joins of a
+    /// whole large cluster would keep a slow node from ever catching up.
+    pub(super) fn request_rejoin(&mut self, now: Instant, addresses: &[SocketAddr]) {
+        if !addresses.is_empty() && self.pace().volunteers(&mut self.rng) {
+            self.request_join(now, addresses);
         }
     }
 

@@ -78,7 +78,7 @@ impl GossipMachine {
         self.send_view_digest(now);
         if self.setup.watches_seeds {
             let seeds = self.rejoin.due_former_seeds(now, self.diagnostics.isolation.seeds());
-            self.request_join(now, &seeds);
+            self.request_rejoin(now, &seeds);
         }
         self.check_for_problems(now);
         self.emit_join_events(now);
@@ -263,7 +263,7 @@ impl GossipMachine {
             self.outputs.push_back(Output::ResolveSeeds);
         }
         self.update_address(now);
-        self.request_join(now, &plan.lost_peers);
+        self.request_rejoin(now, &plan.lost_peers);
     }
 
     /// Returns the members that share limits and health check results: this node, then the active

@@ -485,7 +485,8 @@ impl Driver {
             return;
         }
         self.last_suspect_scan = Some(now);
-        let (local, pace) = (self.identity().actor, Pace::new(self.active_count(), 1));
+        let (local, pace) =
+            (self.identity().actor, Pace::new(self.active_count(), self.slowdown()));
         let previous = std::mem::take(&mut self.suspicions);
         for member in self.foca.iter_members().filter(|member| member.state() == State::Suspect) {
             let key = (*member.id(), member.incarnation());
@@ -495,7 +496,9 @@ impl Driver {
             let mut suspicion = existing.unwrap_or_else(new_suspicion);
             // Warnings from all nodes of a large cluster would delay a slow suspect even more.
             let hash = stable_hash(local.boot.bits(), &member.id().generation.to_le_bytes());
-            if suspicion.next_warning <= now && pace.volunteers_for(hash) {
+            // A suspicion that lasts much longer is stale, and this node may be the only one with it.
+            let is_stale = now >= suspicion.since + pace.stretch(self.config.suspect_to_down_after);
+            if suspicion.next_warning <= now && (is_stale || pace.volunteers_for(hash)) {
                 suspicion.next_warning = now + SUSPECT_WARNING_INTERVAL * self.slowdown();
                 self.effects.suspects_to_warn.push(member.clone());
             }

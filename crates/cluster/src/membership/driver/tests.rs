@@ -134,6 +134,20 @@ fn poor_local_health_extends_suspicion_timeout() {
     assert_eq!(member_state(&driver, 2), State::Down);
 }
 
+#[test]
+fn few_nodes_of_a_large_cluster_warn_a_merged_suspect() {
+    let (start, suspect) = (now(), member(100, 3, State::Suspect));
+    let warns = |node: &u64| {
+        let mut driver = driver(*node);
+        let peers = (1..100).filter(|peer| peer != node).map(|peer| member(peer, 0, State::Alive));
+        driver.merge_members(start, UNIX_MS, peers.chain([suspect.clone()]).collect());
+        (0..80).for_each(|step| driver.run_timers(start + step * Duration::from_millis(50)));
+        driver.take_suspects().contains(&suspect)
+    };
+    let count = (1..100).filter(warns).count();
+    assert!((2..30).contains(&count), "{count}");
+}
+
 /// The suspecting node may be gone, and foca would then keep the suspicion forever.
 #[test]
 fn merged_suspect_is_warned_after_suspicion_timeout() {
