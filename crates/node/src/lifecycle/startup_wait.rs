@@ -13,6 +13,7 @@ const CONTACT_TIMEOUT: Duration = Duration::from_millis(300);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first interval between polls. It grows by 25% each time, so that a long wait costs few wakeups.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Delays startup until the cluster state has arrived from a peer. Gives up after `CONTACT_TIMEOUT`
 /// if no peer has responded, and after `SYNC_TIMEOUT` in total if a transfer is in progress.
@@ -33,7 +34,7 @@ async fn poll_while(is_waiting: impl Fn() -> bool) {
     let mut interval = POLL_INTERVAL;
     while is_waiting() {
         sleep(interval).await;
-        interval += interval / 4;
+        interval = (interval + interval / 4).min(MAX_POLL_INTERVAL);
     }
 }
 
@@ -49,7 +50,7 @@ mod tests {
             StartupSync::Fetching
         })
         .await;
-        assert!(polls.get() < 50, "{polls:?}");
+        assert!(polls.get() < 70, "{polls:?}");
     }
 
     #[tokio::test(start_paused = true)]
