@@ -104,7 +104,8 @@ impl Case {
         };
         let mut world = self.world();
         let burst = self.batch(&mut world, 2.0);
-        let excess = burst.central_rejected.saturating_sub(burst.rejected);
+        let excess =
+            if is_slow { 0 } else { burst.central_rejected.saturating_sub(burst.rejected) };
         compare("burst", burst, 0.10);
         self.send(&mut world, self.overload * self.rate, 10 * SECOND);
         let mut exhausted = finish(&mut world);
