@@ -15,7 +15,7 @@ const BUSY_ADMISSIONS: u64 = 200;
 const PERIOD: Duration = Duration::from_millis(200);
 /// The high priority returns after this long without such a load.
 const HOLD_TIME: Duration = Duration::from_secs(1);
-/// The same after a large cluster has grown or lagged. Its work comes in waves.
+/// The high priority returns this long after a large cluster has grown or lagged. Its work comes in waves.
 const OVERLOAD_HOLD_TIME: Duration = Duration::from_secs(10);
 
 /// Sets the priority of the thread that owns it. Dropping it restores the high priority.

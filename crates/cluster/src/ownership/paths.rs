@@ -23,7 +23,7 @@ pub(crate) struct Paths {
     last_rtt: Duration,
     /// No ping is due before this time.
     next_deadline: Option<Instant>,
-    /// Is added to the times between pings, because late responses are normal while the cluster lags.
+    /// Extra time between pings, because late responses are normal while the cluster lags.
     lag_allowance: Duration,
     outbox: BTreeSet<Ping>,
 }
