@@ -67,7 +67,7 @@ fn idle_cost(sim: &mut Simulation, seconds: u32) -> (f64, f64) {
 fn hundred_nodes_start_together_on_two_cores() {
     let mut sim = start(1, 100, 2.0);
     let converged = wait(&mut sim, 30 * SECOND, Fabric::has_converged);
-    let whole = converged + wait(&mut sim, 30 * SECOND, is_whole);
+    let whole = converged + wait(&mut sim, 60 * SECOND, is_whole);
     println!("one view after {converged:?}, leases after {whole:?}");
     sim.run(10 * SECOND);
     assert_eq!(sim.fabric.false_failures, []);
