@@ -3,14 +3,16 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_base::common::events::EventSink;
-use tidegate_base::common::{BootId, KeyHash, LimitId, time};
+use tidegate_base::common::{Actor, BootId, KeyHash, LimitId, NodeId, time};
 use tidegate_limits::{CapKey, PermitStore};
 
 use super::*;
+use crate::membership::roster::MemberState;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -282,13 +284,15 @@ fn refuted_suspicion_emits_no_join_event() {
 
 #[test]
 fn floating_ip_heartbeat_in_plaintext_is_rejected() {
-    use crate::wire::Reason;
     use crate::wire::records::Heartbeat;
+    use crate::wire::{PlainCodec, Reason};
 
     let mut sim = Simulation::new(1, 2);
     let heartbeat = Heartbeat { seq: 1, name: "n1".to_owned(), upgrading: false, rows: Vec::new() };
     let payload = Record::Heartbeat(heartbeat).to_bytes();
-    let datagram = sim.nodes[1].plain_codec.encode(Kind::Meta, Some(NodeId(1)), &payload);
+    let setup = &sim.nodes[1].setup;
+    let codec = PlainCodec::new(&setup.label, setup.actor);
+    let datagram = codec.encode(Kind::Meta, Some(NodeId(1)), &payload);
     let received = sim.nodes[0].receive_datagram(sim.now, address(1), &datagram);
     assert_eq!(received, Err(Reason::Plaintext));
 }

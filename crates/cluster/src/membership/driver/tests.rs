@@ -3,6 +3,7 @@ use tidegate_base::common::time::now;
 use tidegate_base::common::{BootId, NodeId};
 
 use super::*;
+use crate::plan::profile::max_transmissions;
 
 const UNIX_MS: u64 = 1_800_000_000_000;
 
