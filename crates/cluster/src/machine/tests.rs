@@ -291,7 +291,7 @@ fn floating_ip_heartbeat_in_plaintext_is_rejected() {
     let heartbeat = Heartbeat { seq: 1, name: "n1".to_owned(), upgrading: false, rows: Vec::new() };
     let payload = Record::Heartbeat(heartbeat).to_bytes();
     let setup = &sim.nodes[1].setup;
-    let codec = PlainCodec::new(&setup.label, setup.actor);
+    let mut codec = PlainCodec::new(&setup.label, setup.actor);
     let datagram = codec.encode(Kind::Meta, Some(NodeId(1)), &payload);
     let received = sim.nodes[0].receive_datagram(sim.now, address(1), &datagram);
     assert_eq!(received, Err(Reason::Plaintext));
