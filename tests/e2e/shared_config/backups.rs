@@ -212,6 +212,34 @@ fn restore_neither_follows_nor_replaces_symbolic_links() {
     assert_eq!(fs::read_dir(outside).unwrap().count(), 1);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn hidden_file_is_saved_and_a_disabled_section_needs_no_file() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let extra =
+        "    error_pages: { 502: .page.html }\n    tls: { enabled: false, cert: old.pem }\n";
+    let old = site.add_configured_host();
+    fs::write(old.dir.path().join(".page.html"), "page").unwrap();
+    start_standalone(old, &rules(81, extra));
+    let output = old.run("backup backup.tar.gz").expect(true, &[]);
+    assert!(!output.contains("not included"), "{output}");
+    fs::remove_file(old.dir.path().join(".page.html")).unwrap();
+    old.run("backup incomplete.tar.gz").expect(false, &["is missing", ".page.html"]);
+
+    let new = site.add_host();
+    let output = restore(new, "--no-start").expect(true, &["instead of .page.html"]);
+    assert!(!output.contains("old.pem"), "{output}");
+    assert_eq!(fs::read_to_string(new.dir.path().join("restored/_page.html")).unwrap(), "page");
+}
+
+fn start_standalone(node: &mut Member, rules: &str) {
+    let config = format!("state_dir: state\nadmin: {{ token_file: token }}\n{rules}");
+    fs::write(node.dir.path().join("lb.yaml"), config).unwrap();
+    node.start();
+    node.wait_for(|status| status["ready"] == true);
+}
+
 fn restore(host: &Member, options: &str) -> Output {
     let dir = host.dir.path().display();
     host.run(&format!("restore backup.tar.gz --config {dir}/lb.yaml {options}"))

@@ -93,7 +93,7 @@ fn load_text(text: &str) -> Result<Loaded, String> {
 fn assert_backup_keeps_the_rules(loaded: &Loaded, dir: &Path) {
     let (saved, files) = SavedSettings::capture(&loaded.plan).unwrap();
     let saved = SavedSettings::parse(saved.to_yaml().as_bytes()).unwrap();
-    assert!(files.keys().eq(&saved.restorable_files()), "{files:?}");
+    assert!(files.keys().eq(&saved.restorable_files()), "{:?}", files.keys());
     let mut settings = vec![("state_dir", "state".into()), ("admin.token_file", "token".into())];
     if loaded.plan.cluster.is_some() {
         settings.push(("cluster.keys_file", "cluster.keys".into()));
@@ -101,7 +101,7 @@ fn assert_backup_keeps_the_rules(loaded: &Loaded, dir: &Path) {
     let (text, _) =
         saved.render(&NewHost { old_ip: None, ip: None, has_address: &|_| true, settings });
     // A file with a reserved name moves to another path.
-    if files.iter().all(|(path, location)| dir.join(path) == *location) {
+    if files.iter().all(|(path, file)| dir.join(path) == file.location) {
         let restored =
             parse(&text, "restored", dir).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
         assert!(restored.plan.rules == loaded.plan.rules, "{text}");

@@ -10,7 +10,7 @@ mod tests;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-pub use self::saved::{NewHost, SavedSettings};
+pub use self::saved::{NewHost, SavedFile, SavedSettings};
 use crate::bundle::shared_rules::is_shared_key;
 use crate::file::{File, Mapping, Yaml, syslog_address};
 use crate::guard::has_text;
@@ -167,6 +167,9 @@ fn export(plan: &Plan, is_wanted: fn(&SpannedNode) -> bool) -> Result<Yaml, Stri
 fn required_paths(settings: &Yaml) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for_each_text(settings, |value| {
+        if value.is_disabled {
+            return;
+        }
         let path = Path::new(value.text);
         if is_log_output(value.field) {
             // The node creates a log file, but not its directory.

@@ -16,9 +16,19 @@ use crate::written::is_log_output;
 
 /// The names that a restore uses for other purposes in the configuration's directory.
 const RESERVED_NAMES: [&str; 5] = ["lb.yaml", "cluster.keys", "token", "read-token", "state"];
+/// The directory for the referenced files whose names are reserved or hidden.
+const RENAMED_DIR: &str = "restored";
 
 /// Everything in a node's file, except for the paths of its state, keys and tokens.
 pub struct SavedSettings(Yaml);
+
+/// A referenced file in the configuration's directory.
+pub struct SavedFile {
+    /// Where the node reads the file.
+    pub location: PathBuf,
+    /// The path of the file within the directory.
+    pub original: PathBuf,
+}
 
 /// The host on which a backup is restored.
 pub struct NewHost<'a> {
@@ -34,13 +44,13 @@ pub struct NewHost<'a> {
 
 impl SavedSettings {
     /// Returns the settings that `plan` was loaded from, with the values of their variables. Also
-    /// returns the current location of each referenced file that belongs in a backup, by its path
-    /// in the returned settings. These are the files in the configuration's directory.
+    /// returns each referenced file that belongs in a backup, by its path in the returned
+    /// settings. These are the files in the configuration's directory.
     ///
     /// # Errors
     ///
     /// The plan was not loaded from a file.
-    pub fn capture(plan: &Plan) -> Result<(Self, BTreeMap<PathBuf, PathBuf>), String> {
+    pub fn capture(plan: &Plan) -> Result<(Self, BTreeMap<PathBuf, SavedFile>), String> {
         let mut saved = SavedSettings::new(export(plan, |_| true)?);
         // The directory is empty if the node was started with a plain file name.
         let dir = std::path::absolute(Path::new(".").join(plan.written.dir()));
@@ -48,10 +58,10 @@ impl SavedSettings {
         let (mut files, mut replacements) = (BTreeMap::new(), BTreeMap::new());
         for (field, path) in saved.data_files() {
             let location = resolve(&dir, &path);
-            if let Some(path) = location.strip_prefix(&dir).ok().and_then(restorable_path) {
-                replacements.insert(field, Some(path.clone()));
-                files.insert(path, location);
-            }
+            let Some(original) = path_within(&dir, &location) else { continue };
+            let path = archived_path(&original, &files);
+            replacements.insert(field, Some(path.clone()));
+            files.insert(path, SavedFile { location, original });
         }
         replace_paths(&replacements, &mut saved.0, "");
         Ok((saved, files))
@@ -75,7 +85,19 @@ impl SavedSettings {
     /// The relative paths at which a restore may create referenced files.
     pub fn restorable_files(&self) -> BTreeSet<PathBuf> {
         let paths = self.data_files().into_values();
-        paths.filter(|path| restorable_path(path).as_ref() == Some(path)).collect()
+        paths.filter(|path| is_unreserved(path) && !is_hidden(path)).collect()
+    }
+
+    /// Makes the settings refer to the file `path` by its `original` path. Returns `false` and
+    /// changes nothing if a restore must not create a file there.
+    pub fn rename_file(&mut self, path: &Path, original: &Path) -> bool {
+        if !is_unreserved(original) {
+            return false;
+        }
+        let fields = self.data_files().into_iter().filter(|(_, other)| other == path);
+        let replacements = fields.map(|(field, _)| (field, Some(original.to_owned()))).collect();
+        replace_paths(&replacements, &mut self.0, "");
+        true
     }
 
     /// The files and directories that the node needs, as the settings spell them.
@@ -150,18 +172,51 @@ impl NewHost<'_> {
     }
 }
 
-/// The path at which a restore creates the file `path`. Returns `None` for a path that leaves the
-/// directory or is hidden, because a restore into a home directory must not replace its dotfiles.
-fn restorable_path(path: &Path) -> Option<PathBuf> {
-    let is_plain = |part: Component<'_>| match part {
-        Component::Normal(name) => !name.as_encoded_bytes().starts_with(b"."),
-        _ => false,
-    };
-    if path.as_os_str().is_empty() || !path.components().all(is_plain) {
-        return None;
+/// The path of `location` relative to `dir`, or `None` if the file is outside of that directory.
+fn path_within(dir: &Path, location: &Path) -> Option<PathBuf> {
+    let path = normalize(location).strip_prefix(normalize(dir)).ok()?.to_owned();
+    (!path.as_os_str().is_empty()).then_some(path)
+}
+
+/// Resolves the `..` components of an absolute path, without following symbolic links.
+fn normalize(path: &Path) -> PathBuf {
+    let mut normalized = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::ParentDir => _ = normalized.pop(),
+            _ => normalized.push(part),
+        }
     }
-    let is_reserved = RESERVED_NAMES.iter().any(|name| path.starts_with(name));
-    Some(Path::new(if is_reserved { "restored" } else { "" }).join(path).components().collect())
+    normalized
+}
+
+/// Chooses the path of a file in a backup, such that it can be restored into any directory and
+/// differs from the paths of the other `files`.
+fn archived_path(original: &Path, files: &BTreeMap<PathBuf, SavedFile>) -> PathBuf {
+    let mut path = original.to_owned();
+    if is_hidden(original) || !is_unreserved(original) {
+        path = PathBuf::from(RENAMED_DIR);
+        for part in original {
+            let name = part.to_string_lossy();
+            path.push(name.strip_prefix('.').map_or(name.to_string(), |rest| format!("_{rest}")));
+        }
+    }
+    while files.get(&path).is_some_and(|file| file.original != original) {
+        path = Path::new(RENAMED_DIR).join(path);
+    }
+    path
+}
+
+/// Whether `path` stays within a directory, and avoids the names that a restore uses itself.
+fn is_unreserved(path: &Path) -> bool {
+    !path.as_os_str().is_empty()
+        && path.components().all(|part| matches!(part, Component::Normal(_)))
+        && !RESERVED_NAMES.iter().any(|name| path.starts_with(name))
+}
+
+/// A restore into a home directory must not replace its dotfiles.
+fn is_hidden(path: &Path) -> bool {
+    path.iter().any(|name| name.as_encoded_bytes().starts_with(b"."))
 }
 
 #[cfg(test)]
@@ -174,6 +229,47 @@ mod tests {
                     [pages/a.html, ../b, /c, .ssh/d, token, state/lock] } }]";
         let settings = SavedSettings::parse(text.as_bytes()).unwrap();
         assert_eq!(Vec::from_iter(settings.restorable_files()), [Path::new("pages/a.html")]);
+    }
+
+    #[test]
+    fn every_file_in_the_directory_gets_a_distinct_restorable_path() {
+        let mut files = BTreeMap::new();
+        for (written, expected) in [
+            (".htpasswd", Some("restored/_htpasswd")),
+            ("./.htpasswd", Some("restored/_htpasswd")),
+            ("restored/_htpasswd", Some("restored/restored/_htpasswd")),
+            ("token", Some("restored/token")),
+            ("../lb/pages/../a", Some("a")),
+            ("../other/a", None),
+        ] {
+            let location = Path::new("/etc/lb").join(written);
+            let path = path_within(Path::new("/etc/lb"), &location).map(|original| {
+                let path = archived_path(&original, &files);
+                files.insert(path.clone(), SavedFile { location, original });
+                path
+            });
+            assert_eq!(path.as_deref(), expected.map(Path::new), "{written}");
+        }
+    }
+
+    #[test]
+    fn file_is_renamed_only_within_the_directory() {
+        let mut settings = SavedSettings::parse(b"geoip: { asn: a }").unwrap();
+        for original in ["../b", "/b", "lb.yaml", ""] {
+            assert!(!settings.rename_file(Path::new("a"), Path::new(original)), "{original}");
+        }
+        assert!(settings.rename_file(Path::new("a"), Path::new(".b")));
+        assert_eq!(Vec::from_iter(settings.required_paths()), [Path::new(".b")]);
+    }
+
+    #[test]
+    fn files_of_disabled_sections_are_not_required() {
+        let text = "rules: [{ tls: { enabled: false, certificates: [{ cert: a }] }, \
+                    rate_limit: { type: none, overrides_file: b }, error_pages: { 5xx: [c] } }]";
+        let settings = SavedSettings::parse(text.as_bytes()).unwrap();
+        assert_eq!(Vec::from_iter(settings.required_paths()), [Path::new("c")]);
+        let enabled = text.replace("false", "true").replace("none", "token_bucket");
+        assert_eq!(SavedSettings::parse(enabled.as_bytes()).unwrap().required_paths().len(), 3);
     }
 
     #[test]

@@ -11,15 +11,22 @@ pub(crate) struct TextValue<'a> {
     pub(crate) keys: &'a [&'static str],
     pub(crate) kind: &'static Kind,
     pub(crate) text: &'a str,
+    /// Whether the value is in a section that is switched off, and thus has no effect.
+    pub(crate) is_disabled: bool,
 }
 
 /// Calls `visit` for each text in `file`, in schema order.
 pub(crate) fn for_each_text(file: &Yaml, mut visit: impl FnMut(TextValue<'_>)) {
-    Walker { keys: Vec::new(), visit: &mut visit }.section(File::KEYS, file, "");
+    Walker { keys: Vec::new(), is_disabled: false, visit: &mut visit }.section(
+        File::KEYS,
+        file,
+        "",
+    );
 }
 
 struct Walker<'v> {
     keys: Vec<&'static str>,
+    is_disabled: bool,
     visit: &'v mut dyn FnMut(TextValue<'_>),
 }
 
@@ -28,6 +35,8 @@ impl Walker<'_> {
     fn section(&mut self, keys: &'static [Key], section: &Yaml, field: &str) {
         // A section sets few of its keys, so a scan is faster than hashing each key.
         let entries = || section.as_mapping().into_iter().flatten();
+        let was_disabled = self.is_disabled;
+        self.is_disabled |= entries().any(|(name, value)| disables_section(name, value));
         for key in keys {
             let kind = key.kind();
             if let Some((_, value)) = entries().find(|(name, _)| name.as_str() == Some(key.name)) {
@@ -36,6 +45,7 @@ impl Walker<'_> {
                 self.keys.pop();
             }
         }
+        self.is_disabled = was_disabled;
     }
 
     /// Calls the visitor if `value` is a string, and otherwise descends into it. `field` is its
@@ -43,7 +53,8 @@ impl Walker<'_> {
     fn value(&mut self, kind: &'static Kind, value: &Yaml, field: &str) {
         match (kind, value) {
             (_, Yaml::String(text)) => {
-                (self.visit)(TextValue { field, keys: &self.keys, kind, text });
+                let is_disabled = self.is_disabled;
+                (self.visit)(TextValue { field, keys: &self.keys, kind, text, is_disabled });
             }
             (_, Yaml::Sequence(items)) => {
                 let kind = match kind {
@@ -75,4 +86,13 @@ impl Walker<'_> {
 /// The field of `key` within `field`.
 pub(crate) fn join(field: &str, key: &str) -> String {
     if field.is_empty() { key.to_owned() } else { [field, ".", key].concat() }
+}
+
+/// Whether an entry is `enabled: false`, or the `type: none` of a rate limit or a health check.
+fn disables_section(name: &Yaml, value: &Yaml) -> bool {
+    match name.as_str() {
+        Some("enabled") => value.as_bool() == Some(false),
+        Some("type") => value.as_str() == Some("none"),
+        _ => false,
+    }
 }

@@ -75,6 +75,20 @@ impl Contents {
         Ok(contents)
     }
 
+    /// Gives hidden files their original paths back. This is safe only in a directory that belongs
+    /// to tidegate alone.
+    pub fn use_original_paths(&mut self) {
+        self.manifest.original_paths.retain(|path, original| {
+            if self.files.contains_key(original) || !self.settings.rename_file(path, original) {
+                return true;
+            }
+            if let Some(bytes) = self.files.remove(path) {
+                self.files.insert(original.clone(), bytes);
+            }
+            false
+        });
+    }
+
     /// Moves the items of `state_dir` out of the backup, into the empty directory `dir`.
     ///
     /// # Errors
@@ -118,6 +132,21 @@ impl Contents {
 mod tests {
     use super::super::archive::Writer;
     use super::*;
+
+    #[test]
+    fn hidden_file_can_return_to_its_original_path() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let original_paths = [("restored/_asn".into(), ".asn".into())].into();
+        let manifest = Manifest { original_paths, ..Manifest::default() };
+        let mut writer = Writer::new(file.reopen().unwrap(), manifest).unwrap();
+        writer.add(SETTINGS, b"geoip: { asn: restored/_asn }").unwrap();
+        writer.add("files/restored/_asn", b"content").unwrap();
+        writer.finish().unwrap();
+        let mut contents = Contents::read(file).unwrap();
+        contents.use_original_paths();
+        assert_eq!(Vec::from_iter(contents.files.keys()), [Path::new(".asn")]);
+        assert_eq!(Vec::from_iter(contents.settings.required_paths()), [Path::new(".asn")]);
+    }
 
     #[test]
     fn only_declared_state_and_referenced_files_are_accepted() {

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use tidegate_base::common::file::open;
 use tidegate_config::Plan;
-use tidegate_config::node_template::SavedSettings;
+use tidegate_config::node_template::{SavedFile, SavedSettings};
 
 use super::archive::Writer;
 use super::manifest::{FILES_DIR, SETTINGS, STATE_DIR};
@@ -15,12 +15,18 @@ use crate::storage::registry::{self, Backup, Entry, Item};
 pub(super) fn add_settings(archive: &mut Writer, plan: &Plan) -> io::Result<()> {
     let (settings, files) = SavedSettings::capture(plan).map_err(io::Error::other)?;
     archive.add(SETTINGS, settings.to_yaml().as_bytes())?;
-    let external = settings.required_paths().into_iter().filter(|path| !files.contains_key(path));
+    let required = settings.required_paths();
+    let external = required.iter().filter(|path| !files.contains_key(*path));
     archive.manifest.external_paths = external.map(|path| path.display().to_string()).collect();
-    for (path, location) in files {
+    for (path, SavedFile { location, original }) in files {
         match open(&location) {
             Ok(file) => archive.add_file(&format!("{FILES_DIR}/{}", path.display()), &file)?,
+            // The file of a disabled section need not exist.
+            Err(_) if !required.contains(&path) => {}
             Err(error) => archive.manifest.missing.push(format!("{}: {error}", location.display())),
+        }
+        if path != original {
+            archive.manifest.original_paths.insert(path, original);
         }
     }
     Ok(())

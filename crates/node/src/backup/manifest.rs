@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,9 @@ pub struct Manifest {
     pub listen_ips: BTreeSet<IpAddr>,
     /// The referenced files and directories that the archive does not contain.
     pub external_paths: Vec<String>,
+    /// The original path of each referenced file that has another path in the archive.
+    #[serde(default)]
+    pub original_paths: BTreeMap<PathBuf, PathBuf>,
     /// The parts that could not be saved, each with the reason.
     pub missing: Vec<String>,
     /// Problems that do not make the backup incomplete.

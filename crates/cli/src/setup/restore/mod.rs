@@ -72,12 +72,22 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
     if destination.has_state() {
         running_nodes::check_local_node(&args.config)?;
     }
+    if service::is_default_file(&args.config) {
+        backup.use_original_paths();
+    }
     destination.write(&mut backup, host)?;
 
     print_note(format_args!(
         "warning: all changes since the backup are undone, including revocations; repeat any later \
          bans, and revoke API keys, tokens and certificates again"
     ));
+    for (path, original) in &backup.manifest.original_paths {
+        print_note(format_args!(
+            "warning: the configuration now refers to {} instead of {}",
+            path.display(),
+            original.display()
+        ));
+    }
     report_missing_paths(&backup, destination.dir);
     for ip in backup.manifest.listen_ips.iter().filter(|ip| !has_address((**ip, 0).into())) {
         print_note(format_args!(

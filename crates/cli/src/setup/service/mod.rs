@@ -34,8 +34,12 @@ pub(super) enum Goal {
 
 /// Whether systemd runs the service on this host, with `file` as its configuration.
 pub(super) fn runs(file: &Path) -> bool {
+    is_default_file(file) && Path::new(SYSTEMD_RUNTIME_DIR).is_dir()
+}
+
+/// Whether `file` is [`CONFIG_FILE`].
+pub(super) fn is_default_file(file: &Path) -> bool {
     std::path::absolute(file).is_ok_and(|file| file == Path::new(CONFIG_FILE))
-        && Path::new(SYSTEMD_RUNTIME_DIR).is_dir()
 }
 
 /// Whether `file` exists and differs from the placeholder that the package installs.
