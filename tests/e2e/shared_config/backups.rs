@@ -7,8 +7,10 @@ use std::process::Command;
 
 use super::count_private_files;
 use super::joining::{invite, join};
-use super::site::{Member, Output, REQUIREMENTS, Site, rules, runs};
-use crate::harness::{Requirement, acquire_permit, binary, report_skipped};
+use super::site::{Member, Output, REQUIREMENTS, Site, TIMEOUT, rules, runs};
+use crate::harness::{
+    Requirement, acquire_permit, binary, paced, report_skipped, wait_until_with_message,
+};
 use crate::protocols::jwt::status;
 
 /// Each user has three requests, and a month refills only a quarter of one.
@@ -103,6 +105,8 @@ fn former_member_joins_a_restored_cluster_without_its_later_state() {
 fn missing_usage_is_reported_and_a_complete_backup_is_kept() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);
+    site.write("api.yaml", &rules(81, QUOTA));
+    site.nodes[0].run("apply api.yaml").expect(true, &[]);
     site.nodes[2].kill();
     site.nodes[0].run("backup backup.tar.gz").expect(true, &["warning: lb3"]);
     site.nodes[1].kill();
@@ -231,6 +235,50 @@ fn hidden_file_is_saved_and_a_disabled_section_needs_no_file() {
     let output = restore(new, "--no-start").expect(true, &["instead of .page.html"]);
     assert!(!output.contains("old.pem"), "{output}");
     assert_eq!(fs::read_to_string(new.dir.path().join("restored/_page.html")).unwrap(), "page");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn backup_is_complete_if_the_absent_nodes_have_no_usage() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut without_limits = Site::start(3);
+    without_limits.nodes[1..].iter_mut().for_each(Member::kill);
+    without_limits.nodes[0].run("backup backup.tar.gz").expect(true, &[]);
+
+    // Two seeds have never joined, and lb3 and lb4 hand their usage over when they stop.
+    let mut site = Site::start(0);
+    let peers = [1, 2, 3, 4, 8, 9].map(|host| format!("10.0.0.{host}:9090")).join(", ");
+    for number in 1..=4 {
+        let node = site.add_configured_host();
+        if number == 1 {
+            node.edit_config("peers: []", &format!("peers: [{peers}]"));
+        }
+        node.start();
+    }
+    site.wait_for_voters(&[0, 1, 2, 3]);
+    site.write("api.yaml", &rules(81, QUOTA));
+    site.nodes[0].run("apply api.yaml").expect(true, &[]);
+    site.nodes[2..].iter_mut().for_each(Member::stop);
+    for absent in ["lb3", "lb4", "10.0.0.9:9090"] {
+        site.nodes[0].wait_for_output("members", &format!("{absent} is expected"));
+    }
+    let output = site.nodes[0].run("backup backup.tar.gz").expect(true, &[]);
+    assert!(!output.contains("warning"), "{output}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn standalone_node_warns_only_about_overrides_that_it_does_not_save() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let node = site.add_configured_host();
+    start_standalone(node, &rules(81, "    balance: active_standby\n"));
+    let is_saved = || node.state_path("active-backends.json").exists().then_some(());
+    wait_until_with_message(TIMEOUT, paced(is_saved), || "no backend is chosen".to_owned());
+    let warns = || node.run("backup backup.tar.gz").expect(true, &[]).contains("does not save");
+    assert!(!warns());
+    node.run("ban 203.0.113.1").expect(true, &[]);
+    assert!(warns());
 }
 
 fn start_standalone(node: &mut Member, rules: &str) {

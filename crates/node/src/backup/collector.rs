@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidegate_base::common::{Actor, NodeId, NodeName, time, version};
-use tidegate_cluster::overrides::Overrides;
+use tidegate_cluster::overrides::{OverrideStore, OverrideValue, Overrides};
 use tidegate_cluster::state::{SavedState, State};
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_cluster::{MemberState, MemberView};
@@ -159,7 +159,7 @@ impl Collector {
         if self.node.cluster.is_some() {
             let saved = SavedState { node: PLACEHOLDER_NODE, state: State::default(), overrides };
             output.write(move |archive| archive.add(OVERRIDES, &saved.encode()?)).await?;
-        } else if !overrides.is_empty() {
+        } else if self.overrides.with_store(has_operator_overrides) {
             output.warn("a standalone node does not save its bans and other overrides".to_owned());
         }
         Ok(())
@@ -197,9 +197,15 @@ impl Collector {
     }
 
     async fn add_usage_of_peers(&self, output: &Output) -> io::Result<()> {
+        // Peers have usage only for cluster-wide limits.
+        if self.limiters.limiters().is_empty() {
+            return Ok(());
+        }
         let mut errors = BTreeMap::new();
         for absent in self.attendance.absent_members() {
-            errors.insert(absent.name, "is absent".to_owned());
+            if self.attendance.may_have_usage(&absent) {
+                errors.insert(absent.name, "is absent".to_owned());
+            }
         }
         let mut members = self.members().to_vec();
         // A running node supersedes an earlier node of the same name.
@@ -281,4 +287,12 @@ impl Output {
     fn warn(&self, warning: String) {
         self.0.lock().manifest.warnings.push(warning);
     }
+}
+
+/// Whether `store` has an override other than the choice of an active backend, which a standalone
+/// node saves in a file of its own.
+fn has_operator_overrides(store: &OverrideStore) -> bool {
+    store.iter().any(|(key, register)| {
+        key.pool_of_choice().is_none() && !matches!(register.value.value, OverrideValue::Lifted)
+    })
 }

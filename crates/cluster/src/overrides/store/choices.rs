@@ -18,7 +18,7 @@ const PLACEHOLDER: &str = "active.invalid";
 
 impl OverrideKey {
     /// The pool whose active backend this key stores, or `None` for an operator's override.
-    pub(in crate::overrides) fn pool_of_choice(&self) -> Option<&RuleName> {
+    pub fn pool_of_choice(&self) -> Option<&RuleName> {
         let OverrideKey::Backend(BackendRef { rule, backend }) = self else { return None };
         matches!(&backend.host, Host::Name(name) if &**name == PLACEHOLDER).then_some(rule)
     }

@@ -98,6 +98,17 @@ impl Attendance {
         members
     }
 
+    /// Whether the `absent` node may have rate limit usage that it has not handed over.
+    pub(crate) fn may_have_usage(&self, absent: &AbsentMember) -> bool {
+        let address = absent.address.parse().ok();
+        let standing = address.and_then(|at| Some(self.register().get(at)?.standing.clone()));
+        match standing {
+            Some(standing) => standing == Standing::Member,
+            // The seed has never joined, unless this node has yet to receive the register.
+            None => self.deps.node.cluster.iter().any(|cluster| !cluster.has_active_peer()),
+        }
+    }
+
     /// Whether some peers are away, and all of them are in maintenance.
     pub(crate) fn is_absence_planned(&self) -> bool {
         let Counts { unplanned, planned } = *self.counts.lock();
