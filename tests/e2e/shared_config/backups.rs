@@ -281,6 +281,37 @@ fn standalone_node_warns_only_about_overrides_that_it_does_not_save() {
     assert!(warns());
 }
 
+#[test]
+#[ignore = "needs root"]
+fn private_listeners_stay_private_and_unfit_settings_are_named() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let old = site.add_configured_host();
+    let settings = "max_memory: 999999GiB\nfloating_ips: [{ address: 10.0.0.100, nodes: [lb9] }]\n\
+                    admin: { health_endpoint: \"10.0.0.1:9901\",";
+    old.edit_config("admin: {", settings);
+    old.start();
+    old.wait_for_output("backup backup.tar.gz", "wrote");
+    old.kill();
+
+    let new = site.add_host();
+    new.ip("address flush dev eth0");
+    new.ip("address add 198.51.100.1/24 dev eth0");
+    new.ip("address add 10.8.0.1/24 dev eth0");
+    new.ip("route add default via 198.51.100.254");
+    let config = || fs::read_to_string(new.dir.path().join("lb.yaml")).unwrap_or_default();
+    for options in ["--node-name lb2", "--node-name lb2 --advertise 198.51.100.1"] {
+        restore(new, options).expect(false, &["`cluster.bind_addr` was 10.0.0.1:9090", "--bind"]);
+        assert_eq!(config(), "");
+    }
+    let named = ["to 10.8.0.1:9090", "to 10.8.0.1:9901", "`max_memory`", "outside the", "`nodes`"];
+    restore(new, "--node-name lb2 --advertise 10.8.0.1").expect(true, &named);
+    assert!(!config().contains("198.51.100.1"), "{}", config());
+    restore(new, "--node-name lb2 --force --bind 198.51.100.1:9090")
+        .expect(true, &["`admin.health_endpoint` was not copied"]);
+    assert_eq!(config().matches("198.51.100.1").count(), 1, "{}", config());
+}
+
 fn start_standalone(node: &mut Member, rules: &str) {
     let config = format!("state_dir: state\nadmin: {{ token_file: token }}\n{rules}");
     fs::write(node.dir.path().join("lb.yaml"), config).unwrap();

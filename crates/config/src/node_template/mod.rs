@@ -3,6 +3,7 @@
 //! Every setting is copied, except for those that describe the member's host and for hooks. A hook
 //! runs a program, so only the administrator of a host may add one.
 
+mod new_host;
 mod saved;
 #[cfg(test)]
 mod tests;
@@ -10,7 +11,8 @@ mod tests;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-pub use self::saved::{NewHost, SavedFile, SavedSettings};
+pub use self::new_host::NewHost;
+pub use self::saved::{SavedFile, SavedSettings};
 use crate::bundle::shared_rules::is_shared_key;
 use crate::file::{File, Mapping, Yaml, syslog_address};
 use crate::guard::has_text;

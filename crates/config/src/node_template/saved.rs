@@ -1,14 +1,14 @@
 //! A node's configuration in a backup, and its adaptation to the host that restores it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 
-use super::{LISTENERS, LOCAL_PATHS, export, remove, required_paths, set, to_text};
+use super::new_host::{BIND_FIELD, NewHost, read_address};
+use super::{LOCAL_PATHS, export, remove, required_paths, to_text};
 use crate::file::Yaml;
 use crate::offline::replace_paths;
 use crate::plan::Plan;
-use crate::scalars::ConfigScalar;
 use crate::schema::Kind;
 use crate::schema::walk::for_each_text;
 use crate::validate::resolve;
@@ -28,18 +28,6 @@ pub struct SavedFile {
     pub location: PathBuf,
     /// The path of the file within the directory.
     pub original: PathBuf,
-}
-
-/// The host on which a backup is restored.
-pub struct NewHost<'a> {
-    /// The IP address of the saved node, if it was in a cluster.
-    pub old_ip: Option<IpAddr>,
-    /// The address that replaces `old_ip` in listeners, if one is known.
-    pub ip: Option<IpAddr>,
-    /// Tests whether the host can listen on an address.
-    pub has_address: &'a dyn Fn(SocketAddr) -> bool,
-    /// Further fields and their values, such as `state_dir`.
-    pub settings: Vec<(&'static str, String)>,
 }
 
 impl SavedSettings {
@@ -110,35 +98,18 @@ impl SavedSettings {
         self.0["floating_ips"].get(0).is_some()
     }
 
+    /// The address that gossip was bound to, unless it was the wildcard address.
+    pub fn bind_address(&self) -> Option<SocketAddr> {
+        read_address(&self.0, BIND_FIELD).filter(|address| !address.ip().is_unspecified())
+    }
+
     /// Returns the configuration of a node without peers on `host`, and a warning for each setting
-    /// that was left out.
+    /// that was changed or left out.
     pub fn render(&self, host: &NewHost<'_>) -> (String, Vec<String>) {
-        let (mut settings, mut omitted) = (self.0.clone(), BTreeSet::new());
+        let mut settings = self.0.clone();
         remove(&mut settings, "cluster.peers");
-        for field in LISTENERS.into_iter().chain(["cluster.bind_addr", "cluster.advertise_addr"]) {
-            let value = field.split('.').fold(&self.0, |section, key| &section[key]);
-            let Some(Ok(address)) = value.as_str().map(<SocketAddr as ConfigScalar>::read) else {
-                continue;
-            };
-            if let Some(address) = host.adapt_address(address) {
-                set(&mut settings, field, address.to_string().into());
-            } else {
-                remove(&mut settings, field);
-                omitted.insert(field);
-            }
-        }
-        if host.ip != host.old_ip
-            && let Some(Yaml::Sequence(entries)) = settings.get_mut("floating_ips")
-        {
-            for entry in entries {
-                omitted.extend(remove(entry, "interface").map(|_| "floating_ips.interface"));
-            }
-        }
-        for (field, value) in &host.settings {
-            set(&mut settings, field, value.as_str().into());
-            omitted.remove(field);
-        }
-        (to_text(&settings), omitted.into_iter().map(super::host_setting_warning).collect())
+        let warnings = host.adapt(&mut settings);
+        (to_text(&settings), warnings)
     }
 
     fn new(mut settings: Yaml) -> Self {
@@ -159,16 +130,6 @@ impl SavedSettings {
             }
         });
         files
-    }
-}
-
-impl NewHost<'_> {
-    /// This host's equivalent of an address of the saved node, if it is known.
-    fn adapt_address(&self, address: SocketAddr) -> Option<SocketAddr> {
-        match self.ip {
-            Some(ip) if Some(address.ip()) == self.old_ip => Some((ip, address.port()).into()),
-            _ => (self.has_address)(address).then_some(address),
-        }
     }
 }
 
@@ -286,6 +247,7 @@ mod tests {
         let expected = "\nworkers: 3\n\nadmin:\n  health_endpoint: 0.0.0.0:2\n\n\
                         cluster:\n  bind_addr: 10.0.0.9:3\n";
         assert_eq!(text, expected);
-        assert!(matches!(&warnings[..], [only] if only.contains("admin.listen")), "{warnings:?}");
+        assert!(warnings[0].contains("`admin.listen` was not copied"), "{warnings:?}");
+        assert_eq!(warnings[1..], ["`cluster.bind_addr` has moved from 10.0.0.1:3 to 10.0.0.9:3"]);
     }
 }

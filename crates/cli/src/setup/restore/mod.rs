@@ -3,9 +3,10 @@
 //! The command runs all checks before it writes anything, and writes the configuration last.
 
 mod files;
+mod host;
 mod running_nodes;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -13,11 +14,13 @@ use tidegate_admin::humanize;
 use tidegate_base::common::file::open_typed;
 use tidegate_base::common::text::masked_lines;
 use tidegate_base::common::time;
-use tidegate_config::node_template::{NewHost, parse_name};
+use tidegate_config::OfflinePlan;
+use tidegate_config::node_template::parse_name;
 use tidegate_net::has_address;
 use tidegate_node::backup::{Contents, Manifest};
 
 use self::files::Destination;
+use self::host::{find_mismatches, new_host};
 use super::advertise::Advertised;
 use super::backup::{print_problems, require_complete};
 use super::launch::launch;
@@ -66,7 +69,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
         report_missing_paths(&backup, tidegate_config::base_dir(&args.config));
         return require_complete(&backup.manifest);
     }
-    let host = new_host(args, &backup.manifest)?;
+    let host = new_host(args, &backup)?;
     let destination = Destination::check(&args.config, args.force)?;
     running_nodes::check_former_members(&backup.manifest, &args.ignore_member)?;
     if destination.has_state() {
@@ -94,6 +97,9 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
             "warning: a rule listens on {ip}, which this host lacks; add the address, or change \
              the rule"
         ));
+    }
+    if let Ok(OfflinePlan { plan, .. }) = OfflinePlan::load(&args.config) {
+        find_mismatches(&plan).iter().for_each(|text| print_note(format_args!("warning: {text}")));
     }
     let has_floating_ips = backup.settings.has_floating_ips();
     if let Err(errors) = tidegate_config::load(&args.config) {
@@ -136,43 +142,4 @@ fn report_missing_paths(backup: &Contents, dir: &Path) {
             ));
         }
     }
-}
-
-fn new_host(args: &RestoreArgs, manifest: &Manifest) -> Result<NewHost<'static>, CliError> {
-    for address in args.bind.into_iter().chain(args.admin_listen) {
-        if !has_address(address) {
-            return Err(failed(format!("{} is not an address of this host", address.ip())));
-        }
-    }
-    let mut settings = Vec::new();
-    settings.extend(args.admin_listen.map(|address| ("admin.listen", address.to_string())));
-    let Some(old_address) = manifest.address else {
-        if args.node_name.is_some() || args.bind.is_some() || args.advertise.is_some() {
-            print_note(format_args!(
-                "warning: the backup is from a standalone node, so the cluster options are ignored"
-            ));
-        }
-        return Ok(NewHost { old_ip: None, ip: None, has_address: &has_address, settings });
-    };
-    let name = args.node_name.clone().map_or_else(service::host_name, Ok)?;
-    settings.push(("cluster.node_name", name));
-    settings.extend(args.bind.map(|address| ("cluster.bind_addr", address.to_string())));
-    let port = args.bind.unwrap_or(old_address).port();
-    let advertised = args.advertise.map(|address| address.with_default_port(port));
-    settings.extend(advertised.map(|address| ("cluster.advertise_addr", address.to_string())));
-    let ip = match args.bind {
-        Some(bind) if !bind.ip().is_unspecified() => Some(bind.ip()),
-        _ if has_address(old_address) => Some(old_address.ip()),
-        _ => source_ip(old_address),
-    };
-    Ok(NewHost { old_ip: Some(old_address.ip()), ip, has_address: &has_address, settings })
-}
-
-/// The address of this host on the route to `peer`. Connecting a UDP socket sends nothing.
-fn source_ip(peer: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr =
-        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(peer).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
