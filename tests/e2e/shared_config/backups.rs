@@ -9,7 +9,7 @@ use super::count_private_files;
 use super::joining::{invite, join};
 use super::site::{Member, Output, REQUIREMENTS, Site, TIMEOUT, rules, runs};
 use crate::harness::{
-    Requirement, acquire_permit, binary, paced, report_skipped, wait_until_with_message,
+    Requirement, acquire_permit, binary, paced, report_skipped, try_run, wait_until_with_message,
 };
 use crate::protocols::jwt::status;
 
@@ -310,6 +310,28 @@ fn private_listeners_stay_private_and_unfit_settings_are_named() {
     restore(new, "--node-name lb2 --force --bind 198.51.100.1:9090")
         .expect(true, &["`admin.health_endpoint` was not copied"]);
     assert_eq!(config().matches("198.51.100.1").count(), 1, "{}", config());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn archive_passes_through_a_pipe() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let site = Site::start(3);
+    let lb1 = &site.nodes[0];
+    let pipe = shell(&site, lb1, "\"$0\" backup - | \"$0\" restore --verify -");
+    pipe.expect(true, &["wrote standard output", "verified the backup of lb1"]);
+    let cut = shell(&site, lb1, "\"$0\" backup - | head -c -1 | \"$0\" restore --verify -");
+    cut.expect(false, &["cannot use standard input", "truncated"]);
+    shell(&site, lb1, "\"$0\" backup - > /dev/full").expect(false, &["cannot write to standard"]);
+}
+
+/// Runs a shell command on the host of `node`. `$0` is the binary.
+fn shell(site: &Site, node: &Member, line: &str) -> Output {
+    let mut command = Command::new("sh");
+    command.args(["-c", line]).arg(binary()).env("TIDEGATE_TOKEN_FILE", site.path("token"));
+    let output = node.host().run_inside(|| try_run(&mut command, TIMEOUT)).expect("timed out");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    Output { succeeded: output.status.success(), text }
 }
 
 fn start_standalone(node: &mut Member, rules: &str) {

@@ -1,7 +1,7 @@
 //! `tidegate backup`: has the local node write an archive, and moves it out of `state_dir`.
 
 use std::fs::{self, File};
-use std::io::{self, Seek as _};
+use std::io::{self, IsTerminal as _, Seek as _, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BackupArgs {
-    /// Write the archive to this file. An earlier backup is replaced atomically
+    /// Write the archive to this file, or to standard output with `-`. An earlier backup is
+    /// replaced atomically
     #[arg(value_name = "FILE")]
     archive: PathBuf,
     #[command(flatten)]
@@ -32,8 +33,11 @@ pub(crate) struct BackupArgs {
 
 pub(crate) fn run(args: &BackupArgs) -> Result<(), CliError> {
     let destination = args.archive.as_path();
-    let write_error = |error| failed(format!("cannot write {}: {error}", destination.display()));
-    check_destination(destination).map_err(write_error)?;
+    let is_pipe = destination == Path::new("-");
+    let name = if is_pipe { "standard output".into() } else { destination.to_string_lossy() };
+    let write_error = |error| failed(format!("cannot write to {name}: {error}"));
+    let checked = if is_pipe { check_standard_output() } else { check_destination(destination) };
+    checked.map_err(write_error)?;
     let client = admin_client(&args.node)?.with_timeout(REQUEST_TIMEOUT);
     let (id, pending) = block_on(request_archive(&client))??;
     let (archive, manifest) = take_archive(&id, &pending).map_err(|error| {
@@ -43,17 +47,25 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), CliError> {
             pending.display()
         ))
     })?;
-    if !manifest.missing.is_empty() && is_complete_backup(destination) {
-        let kept = back_up(destination).map_err(failed)?;
-        print_note(format_args!("kept the previous, complete backup as {}", kept.display()));
+    if is_pipe {
+        copy_archive(&archive, &mut io::stdout().lock()).map_err(write_error)?;
+    } else {
+        if !manifest.missing.is_empty() && is_complete_backup(destination) {
+            let kept = back_up(destination).map_err(failed)?;
+            print_note(format_args!("kept the previous, complete backup as {}", kept.display()));
+        }
+        save_archive(&archive, destination).map_err(write_error)?;
     }
-    copy_archive(&archive, destination).map_err(write_error)?;
     let size = humanize::bytes(archive.metadata().map_err(failed)?.len());
-    let mut text = format!("wrote {} ({size}); it contains secrets\n", destination.display());
+    let mut text = format!("wrote {name} ({size}); it contains secrets\n");
     for path in &manifest.external_paths {
         text += &format!("not included: {path}\n");
     }
-    print(&masked_lines(&text))?;
+    if is_pipe {
+        text.lines().for_each(|line| print_note(format_args!("{line}")));
+    } else {
+        print(&masked_lines(&text))?;
+    }
     print_problems(&manifest);
     require_complete(&manifest)
 }
@@ -75,11 +87,15 @@ pub(super) fn require_complete(manifest: &Manifest) -> Result<(), CliError> {
     Err(failed("the backup is incomplete, but its other parts can be restored"))
 }
 
+fn check_standard_output() -> io::Result<()> {
+    if io::stdout().is_terminal() {
+        return Err(io::Error::other("it is a terminal; redirect it, or specify a file"));
+    }
+    Ok(())
+}
+
 /// Protects other files, because many commands take the configuration as their argument.
 fn check_destination(path: &Path) -> io::Result<()> {
-    if path == Path::new("-") {
-        return Err(io::Error::other("standard output is not supported; specify a file"));
-    }
     let existing = match open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         result => result?,
@@ -125,11 +141,13 @@ fn is_complete_backup(path: &Path) -> bool {
     read_manifest(file).is_ok_and(|manifest| manifest.missing.is_empty())
 }
 
-fn copy_archive(archive: &File, destination: &Path) -> io::Result<()> {
+fn save_archive(archive: &File, destination: &Path) -> io::Result<()> {
     let temp_path = destination.with_added_extension(format!("{}.new", std::process::id()));
-    replace_with(&temp_path, destination, Access::PRIVATE, |file| {
-        let mut source = archive;
-        source.rewind()?;
-        io::copy(&mut source, file).map(drop)
-    })
+    replace_with(&temp_path, destination, Access::PRIVATE, |file| copy_archive(archive, file))
+}
+
+fn copy_archive(mut archive: &File, output: &mut impl Write) -> io::Result<()> {
+    archive.rewind()?;
+    io::copy(&mut archive, output)?;
+    output.flush()
 }

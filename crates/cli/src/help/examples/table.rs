@@ -41,6 +41,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ]),
     ("tidegate backup", &[
         ("Back up the cluster", "tidegate backup /var/backups/tidegate.tar.gz"),
+        ("Write the archive to standard output", "tidegate backup -"),
         ("Use a node with another admin port", "tidegate backup backup.tar.gz --admin http://127.0.0.1:9901"),
     ]),
     ("tidegate restore", &[

@@ -6,6 +6,7 @@ mod files;
 mod host;
 mod running_nodes;
 
+use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -14,8 +15,8 @@ use tidegate_admin::humanize;
 use tidegate_base::common::file::open_typed;
 use tidegate_base::common::text::masked_lines;
 use tidegate_base::common::time;
-use tidegate_config::OfflinePlan;
 use tidegate_config::node_template::parse_name;
+use tidegate_config::{OfflinePlan, STANDARD_INPUT};
 use tidegate_net::has_address;
 use tidegate_node::backup::{Contents, Manifest};
 
@@ -29,7 +30,7 @@ use crate::console::{CliError, failed, print, print_note};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {
-    /// Read this archive from `tidegate backup`
+    /// Read this archive from `tidegate backup`, or standard input with `-`
     #[arg(value_name = "FILE")]
     archive: PathBuf,
     /// Only verify the archive. Exits 1 if it is damaged or incomplete
@@ -112,6 +113,14 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
 }
 
 fn read_archive(path: &Path) -> Result<Contents, CliError> {
+    if path == Path::new(STANDARD_INPUT) {
+        let input = io::stdin().lock();
+        if input.is_terminal() {
+            return Err(failed("standard input is a terminal; redirect it, or specify a file"));
+        }
+        return Contents::read(input)
+            .map_err(|error| failed(format!("cannot use standard input: {error}")));
+    }
     let contents = open_typed(path).map_err(|error| error.to_string()).and_then(Contents::read);
     contents.map_err(|error| failed(format!("cannot use {}: {error}", path.display())))
 }
