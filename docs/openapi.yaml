@@ -1405,6 +1405,10 @@ paths:
           in: query
           description: Waits up to 2 s for this backup, instead of starting one.
           schema: {type: string}
+        - name: stored
+          in: query
+          description: Reports that the archive of the backup `id` is stored, which updates the metric of the last backup.
+          schema: {type: boolean}
       responses:
         '200':
           description: Success.

@@ -1,7 +1,8 @@
 //! `backup` and `restore` without a service manager. acme/production covers the service.
 
 use std::fs;
-use std::net::TcpListener;
+use std::io::{self, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
@@ -16,6 +17,7 @@ use crate::protocols::jwt::status;
 /// Each user has three requests, and a month refills only a quarter of one.
 const QUOTA: &str = "    auth: { api_keys: { store: customers } }\n    \
                      rate_limit: { key: user, limit: 3, window: 365d }\n";
+const LAST_BACKUP: &str = "tidegate_last_backup_timestamp_seconds";
 
 #[test]
 #[ignore = "needs root and faketime"]
@@ -323,6 +325,40 @@ fn archive_passes_through_a_pipe() {
     let cut = shell(&site, lb1, "\"$0\" backup - | head -c -1 | \"$0\" restore --verify -");
     cut.expect(false, &["cannot use standard input", "truncated"]);
     shell(&site, lb1, "\"$0\" backup - > /dev/full").expect(false, &["cannot write to standard"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn metric_shows_only_complete_and_stored_backups_and_survives_a_restart() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let node = site.add_configured_host();
+    let page = node.dir.path().join("page.html");
+    fs::write(&page, "page").unwrap();
+    start_standalone(node, &rules(81, "    error_pages: { 502: page.html }\n"));
+    node.run("backup no-such-directory/backup.tar.gz").expect(false, &["cannot write"]);
+    fs::remove_file(&page).unwrap();
+    node.run("backup backup.tar.gz").expect(false, &["incomplete"]);
+    assert_eq!(metric(node, LAST_BACKUP), Some(0.0));
+
+    fs::write(&page, "page").unwrap();
+    node.run("backup backup.tar.gz").expect(true, &[]);
+    let time = metric(node, LAST_BACKUP);
+    assert!(time > Some(1e9), "{time:?}");
+    node.kill();
+    node.start();
+    node.wait_for(|status| status["ready"] == true);
+    assert_eq!(metric(node, LAST_BACKUP), time);
+}
+
+/// The value of the first series whose name starts with `name`.
+fn metric(node: &Member, name: &str) -> Option<f64> {
+    let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer secret\r\n\
+                   Connection: close\r\n\r\n";
+    let mut stream = node.host().run_inside(|| TcpStream::connect("127.0.0.1:9900").unwrap());
+    stream.write_all(request.as_bytes()).unwrap();
+    let text = io::read_to_string(stream).unwrap();
+    text.lines().find(|line| line.starts_with(name))?.rsplit(' ').next()?.parse().ok()
 }
 
 /// Runs a shell command on the host of `node`. `$0` is the binary.

@@ -13,7 +13,7 @@ use tidegate_http::cache::Purge;
 
 use self::declare::operations;
 pub use self::declare::{Effect, Handler, Input, Operation, Reply, Spec};
-use crate::api::backup::BackupProgress;
+use crate::api::backup::{BackupProgress, BackupQuery};
 use crate::api::certificates::names::{MAX_ORDER_BYTES, NameReport, OrderRequest, OrderedNames};
 use crate::api::commands::{
     Command, CommandError, CommandKind, parse_body, parse_certificate_name,
@@ -260,10 +260,12 @@ operations! {
         |_| Ok(());
 
     /// Write a backup into the state directory of this node
-    CreateBackup(Option<String>) -> BackupProgress: Change "/api/v1/backup"
+    CreateBackup(BackupQuery) -> BackupProgress: Change "/api/v1/backup"
         { unsupported: Some("it runs a version without `tidegate backup`; upgrade it") }
-        |input| input.query.reject_unknown(&["id"])
-            .map(|()| input.query.get("id").map(str::to_owned));
+        |input| input.query.reject_unknown(&["id", "stored"]).map(|()| BackupQuery {
+            id: input.query.get("id").map(str::to_owned),
+            is_stored: input.query.get("stored") == Some("true"),
+        });
 
     /// Make the cluster stop expecting a node that is gone
     ForgetNode(Command) -> Done: Change "/api/v1/members/forget" { body: Some("ForgetRequest") }

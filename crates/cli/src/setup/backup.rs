@@ -67,7 +67,8 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), CliError> {
         print(&masked_lines(&text))?;
     }
     print_problems(&manifest);
-    require_complete(&manifest)
+    require_complete(&manifest)?;
+    block_on(report_stored(&client, &id))
 }
 
 /// Prints the warnings and the missing parts of a backup to standard error.
@@ -121,6 +122,14 @@ async fn request_archive(client: &Client) -> Result<(String, PathBuf), CliError>
             return Ok((progress.id, PENDING_BACKUP.path(Path::new(&state_dir))));
         }
         query = with_query("", &[("id", Some(&progress.id))]);
+    }
+}
+
+/// Lets the node update its metric. The backup is valid even if this fails.
+async fn report_stored(client: &Client, id: &str) {
+    let query = with_query("", &[("id", Some(id)), ("stored", Some("true"))]);
+    if let Err(error) = client.call_with::<CreateBackup>(&query, &()).await {
+        print_note(format_args!("warning: the node's metrics do not show this backup: {error}"));
     }
 }
 

@@ -136,7 +136,7 @@ serve! {
         let receipt = api.credentials.change(change).await?;
         Ok(NewApiKey { id: KeyHash::of(key.as_bytes()).id(), key, receipt })
     };
-    CreateBackup => |api, id| api.backups.poll(id).await;
+    CreateBackup => |api, query| api.backups.poll(query).await;
     CreateInvitation => |api, ()| api.invitations.invite();
     GetTokens => |api, page| api.credentials.list_tokens(&page);
     CreateToken => |api, (change, token)| {

@@ -45,6 +45,13 @@ pub(crate) struct Collector {
     pub(crate) services: Arc<Services>,
 }
 
+/// Describes a finished archive.
+#[derive(Clone, Copy)]
+pub(super) struct Written {
+    pub(super) created_ms: u64,
+    pub(super) is_complete: bool,
+}
+
 /// The facts that must stay the same for the parts of a backup to fit together.
 #[derive(PartialEq)]
 struct Baseline {
@@ -59,7 +66,7 @@ struct Output(Arc<Mutex<Writer>>);
 
 impl Collector {
     /// Writes the backup `id` to [`registry::PENDING_BACKUP`].
-    pub(super) async fn write(&self, id: &str, state_dir: &Path) -> io::Result<()> {
+    pub(super) async fn write(&self, id: &str, state_dir: &Path) -> io::Result<Written> {
         for _ in 0..MAX_ATTEMPTS {
             let baseline = self.baseline();
             let output = Output::create(state_dir, self.manifest(id)).await?;
@@ -68,7 +75,10 @@ impl Collector {
             self.add_credentials(&output).await?;
             self.add_usage(&output).await?;
             if self.baseline() == baseline {
-                return output.write(Writer::finish).await;
+                output.write(Writer::finish).await?;
+                let manifest = &output.0.lock().manifest;
+                let (created_ms, is_complete) = (manifest.created_ms, manifest.missing.is_empty());
+                return Ok(Written { created_ms, is_complete });
             }
         }
         Err(io::Error::other("the rules, the gossip keys or the members keep changing; try again"))

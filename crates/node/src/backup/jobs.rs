@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidegate_admin::api::backup::BackupProgress;
+use tidegate_admin::api::backup::{BackupProgress, BackupQuery};
 use tidegate_admin::api::commands::CommandError::{self, Conflict};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use super::collector::Collector;
+use super::collector::{Collector, Written};
+use super::last_backup::LastBackup;
 use crate::state::Phase;
 use crate::storage::registry::PENDING_BACKUP;
 
@@ -25,11 +26,12 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(1800);
 const RETENTION: Duration = Duration::from_secs(60);
 
 /// `None` while the backup is running.
-type Outcome = Option<Result<(), String>>;
+type Outcome = Option<Result<Written, String>>;
 
 pub(crate) struct BackupJobs {
     phase: Arc<Phase>,
     collector: Arc<Collector>,
+    last_backup: Arc<LastBackup>,
     latest: Mutex<Option<Job>>,
 }
 
@@ -41,18 +43,28 @@ struct Job {
 }
 
 impl BackupJobs {
-    pub(crate) fn new(phase: Arc<Phase>, collector: Collector) -> Self {
-        BackupJobs { phase, collector: Arc::new(collector), latest: Mutex::default() }
+    pub(crate) fn new(
+        phase: Arc<Phase>,
+        collector: Collector,
+        last_backup: Arc<LastBackup>,
+    ) -> Self {
+        BackupJobs { phase, collector: Arc::new(collector), last_backup, latest: Mutex::default() }
     }
 
-    /// Waits briefly for the backup `id`. Without an ID, starts a backup first.
-    pub(crate) async fn poll(&self, id: Option<String>) -> Result<BackupProgress, CommandError> {
+    /// Waits briefly for the backup in `query`. Without an ID, starts a backup first.
+    pub(crate) async fn poll(&self, query: BackupQuery) -> Result<BackupProgress, CommandError> {
         let state_dir = self.state_dir().map_err(Conflict)?;
-        let id = id.map_or_else(|| self.start(&state_dir), Ok).map_err(Conflict)?;
+        let id = query.id.map_or_else(|| self.start(&state_dir), Ok).map_err(Conflict)?;
         let mut receiver = self.find(&id).map_err(Conflict)?;
         let _ = timeout(POLL_TIMEOUT, receiver.wait_for(Option::is_some)).await;
         let outcome = receiver.borrow().clone().transpose().map_err(Conflict)?;
-        Ok(BackupProgress { id, state_dir: outcome.map(|()| state_dir.display().to_string()) })
+        // Until the client has stored the archive, a full disk or a closed pipe can still lose it.
+        if let Some(Written { created_ms, is_complete: true }) = outcome
+            && query.is_stored
+        {
+            self.last_backup.record(created_ms).await;
+        }
+        Ok(BackupProgress { id, state_dir: outcome.map(|_| state_dir.display().to_string()) })
     }
 
     fn state_dir(&self) -> Result<PathBuf, String> {
@@ -112,9 +124,9 @@ async fn run(
     let result = timeout(BACKUP_TIMEOUT, Box::pin(collector.write(&id, &state_dir))).await;
     drop(collector);
     match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(()) => {
+        Ok(written) => {
             tracing::info!(target: LOG_TARGET, id, "backup written");
-            outcome.send_replace(Some(Ok(())));
+            outcome.send_replace(Some(Ok(written)));
             sleep(RETENTION).await;
         }
         Err(error) => {

@@ -206,7 +206,11 @@ impl Admin {
         };
         let api = Arc::new(AdminApi {
             node: core.node.clone(),
-            backups: BackupJobs::new(core.node.phase.clone(), collector),
+            backups: BackupJobs::new(
+                core.node.phase.clone(),
+                collector,
+                stores.last_backup.clone(),
+            ),
             key_rotation,
             gate: core.gate.clone(),
             auth_failures: core.auth_failures.clone(),

@@ -113,6 +113,7 @@ pub(super) fn services(
         Box::new(features.owner_service.clone()),
         Box::new(features.quic_resets.clone()),
         Box::new(stores.lockouts.clone()),
+        Box::new(stores.last_backup.clone()),
     ]);
     if let Some(dir) = &core.node.config.boot_plan.acme.state_dir {
         let monitor = StateMonitor::new(&core.node, dir, services.state_files());

@@ -8,6 +8,7 @@ use tidegate_config::Plan;
 use tidegate_discovery::Watches;
 
 use crate::admin::tail::Tails;
+use crate::backup::LastBackup;
 use crate::change::build::RuleDeps;
 use crate::change::moved_pools::LayoutStore;
 use crate::change::shared_config::SharedConfig;
@@ -48,6 +49,7 @@ pub(crate) struct Stores {
     pub(crate) spans: Arc<SpanExport>,
     pub(crate) channels: PeerChannels,
     pub(crate) lockouts: Arc<Lockouts>,
+    pub(crate) last_backup: Arc<LastBackup>,
 }
 
 impl Stores {
@@ -99,6 +101,7 @@ impl Stores {
             spans: Arc::new(SpanExport::new(plan, deps.resolver.clone())),
             channels: PeerChannels(channels.into_iter().flatten().collect()),
             lockouts: Arc::default(),
+            last_backup: Arc::new(LastBackup::new(plan)),
         })
     }
 }

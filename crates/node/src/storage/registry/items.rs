@@ -30,6 +30,7 @@ pub const ITEMS: &[Item] = &[
     LOCK,
     LAST_GOOD,
     PENDING_BACKUP,
+    LAST_BACKUP,
     BEFORE_RESTORE,
 ];
 
@@ -285,6 +286,16 @@ pub const PENDING_BACKUP: Item = Item {
     name: "pending-backup",
     contents: "the backup in progress",
     scope: Scope::Host,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
+};
+
+/// Exists only on a node that has made a complete backup.
+pub const LAST_BACKUP: Item = Item {
+    name: "last-backup.json",
+    contents: "the time of the last backup",
+    scope: Scope::Cluster,
     repair: Repair::Never,
     damage: Damage::Discard,
     backup: Backup::Omit,
