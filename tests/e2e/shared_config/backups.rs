@@ -351,6 +351,52 @@ fn metric_shows_only_complete_and_stored_backups_and_survives_a_restart() {
     assert_eq!(metric(node, LAST_BACKUP), time);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn drill_has_no_floating_ips_webhooks_or_orders_until_the_key_is_removed() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let old = site.add_configured_host();
+    old.edit_config("cluster:\n", "floating_ips: [10.0.0.100]\ncluster:\n");
+    old.start();
+    let acme = "    tls: { acme: { domains: [a.test], directory: \"https://10.0.0.254:84/\" } }\n";
+    site.write("api.yaml", &(rules(81, acme) + "notify: [\"http://10.0.0.254:83/\"]\n"));
+    site.wait_for_cluster();
+    for command in ["apply api.yaml", "backup backup.tar.gz"] {
+        site.nodes[0].run(command).expect(true, &[]);
+    }
+    site.nodes[0].kill();
+    site.nodes[0].ip("link set eth0 down");
+    let ca = site.gateway().run_inside(|| TcpListener::bind("10.0.0.254:84").unwrap());
+    ca.set_nonblocking(true).unwrap();
+
+    let lb2 = site.add_host();
+    restore(lb2, "--drill --node-name lb2").expect(true, &["this is a drill"]);
+    lb2.start();
+    lb2.wait_for(|status| runs(status, 1));
+    let invitation = invite(lb2);
+    let lb3 = site.add_host();
+    join(lb3, &invitation, "lb3").expect(true, &[]);
+    lb3.start();
+    site.wait_for_voters(&[1, 2]);
+    for node in &site.nodes[1..] {
+        // A node with a peer places its first order after 2 s.
+        let has_waited = || metric(node, "tidegate_uptime_seconds").filter(|time| *time > 5.0);
+        wait_until_with_message(TIMEOUT, paced(has_waited), String::new);
+        assert!(!node.run("ips").text.contains("10.0.0.100"));
+        assert_eq!(metric(node, "tidegate_webhook_"), None);
+    }
+    assert!(ca.accept().is_err());
+
+    for node in &site.nodes[1..] {
+        node.edit_config("drill: true", "");
+        node.run("reload").expect(true, &[]);
+        node.wait_for_output("ips", "10.0.0.100");
+        assert!(metric(node, "tidegate_webhook_").is_some());
+    }
+    wait_until_with_message(TIMEOUT, paced(|| ca.accept().ok()), || "no order".to_owned());
+}
+
 /// The value of the first series whose name starts with `name`.
 fn metric(node: &Member, name: &str) -> Option<f64> {
     let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer secret\r\n\

@@ -169,6 +169,7 @@ section! {
         state_dir: Option<PathBuf>
             => guard(PATH, "no state persists across restarts").node_specific(),
             omit_if "Option::is_none";
+        drill: bool => optional(Bool).node_specific(), omit_if "is_false";
         log: Log => optional(Section(Log::KEYS)).node_specific();
         access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS)).node_specific();
         admin: Admin => optional(Section(Admin::KEYS)).node_specific();

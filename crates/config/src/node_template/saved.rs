@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 
 use super::new_host::{BIND_FIELD, NewHost, read_address};
-use super::{LOCAL_PATHS, export, remove, required_paths, to_text};
+use super::{LOCAL_PATHS, export, remove, required_paths, set, to_text};
 use crate::file::Yaml;
 use crate::offline::replace_paths;
 use crate::plan::Plan;
@@ -96,6 +96,14 @@ impl SavedSettings {
     /// Whether the node has a floating IP.
     pub fn has_floating_ips(&self) -> bool {
         self.0["floating_ips"].get(0).is_some()
+    }
+
+    /// Makes the node a drill or a real node, whatever the saved node was.
+    pub fn set_drill(&mut self, is_drill: bool) {
+        remove(&mut self.0, "drill");
+        if is_drill {
+            set(&mut self.0, "drill", true.into());
+        }
     }
 
     /// The address that gossip was bound to, unless it was the wildcard address.

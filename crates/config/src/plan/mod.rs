@@ -56,9 +56,11 @@ impl Deref for Plan {
 }
 
 impl Plan {
-    /// The webhooks of the shared rules, followed by the webhooks of the node's own file.
+    /// The webhooks of the shared rules, followed by the webhooks of the node's own file. A drill
+    /// has none.
     pub fn webhooks(&self) -> impl Iterator<Item = &WebhookPlan> {
-        self.rules.notify.iter().chain(&self.node.notify)
+        let count = if self.node.drill { 0 } else { usize::MAX };
+        self.rules.notify.iter().chain(&self.node.notify).take(count)
     }
 
     /// Removes the rules, and with them the names that need certificates.
@@ -81,6 +83,8 @@ pub struct NodeSettings {
     pub drain_delay: Duration,
     /// How long the old process keeps its connections after a binary upgrade.
     pub upgrade_timeout: Duration,
+    /// Whether the node rehearses a restore, and thus has no floating IPs, webhooks or ACME orders.
+    pub drill: bool,
     /// Log settings.
     pub log: LogPlan,
     /// Access log settings; `None` if disabled.

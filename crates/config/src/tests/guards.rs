@@ -6,7 +6,7 @@ use crate::schema::{Key, Kind, Presence};
 /// Keys that protect nothing, by section. A new key must be listed here or be a guard in the
 /// schema.
 const UNGUARDED: &str = "
-workers shutdown_timeout drain_delay upgrade_timeout max_memory log log.level log.format access_log access_log.output access_log.format
+workers shutdown_timeout drain_delay upgrade_timeout drill max_memory log log.level log.format access_log access_log.output access_log.format
 admin.read_token_file access_log.only.slower_than
 access_log.add_fields access_log.skip access_log.unmask rule.response_headers.replace
 admin admin.listen admin.health_endpoint admin.trusted_origins admin.tls.cert admin.tls.key trusted_proxies tcp tcp.nodelay tcp.keepalive tcp.keepalive.idle tcp.keepalive.interval

@@ -221,12 +221,19 @@ pub(crate) fn plan(
     if !trusted.is_unset() {
         check_trusted_proxies_are_used(&rules, &mut diagnostics);
     }
+    let mut floating_ips = floating_ips::plans(file, &mut diagnostics);
+    if file.drill {
+        floating_ips.clear();
+        let message = "disables floating IPs, webhooks and ACME orders";
+        diagnostics.warn("drill", message, "remove the key before this node serves real clients");
+    }
     let node = NodeSettings {
         workers: file.workers.map_or_else(workers::default_count, |count| count as usize),
         max_memory: file.max_memory.0,
         shutdown_timeout: file.shutdown_timeout.0,
         drain_delay: file.drain_delay.0,
         upgrade_timeout: file.upgrade_timeout.0,
+        drill: file.drill,
         log: LogPlan {
             level: file.log.level.clone(),
             format: match file.log.format {
@@ -245,7 +252,7 @@ pub(crate) fn plan(
         cluster,
         geoip: diagnostics.geoip.clone(),
         geoip_files,
-        floating_ips: floating_ips::plans(file, &mut diagnostics),
+        floating_ips,
         discovery: discovery::plan(file, &rules, &mut diagnostics),
         tracing,
         notify: webhooks.local,

@@ -36,6 +36,9 @@ pub(crate) struct RestoreArgs {
     /// Only verify the archive. Exits 1 if it is damaged or incomplete
     #[arg(long)]
     verify: bool,
+    /// Rehearse a restore: run the node without floating IPs, webhooks and ACME orders
+    #[arg(long, conflicts_with = "verify")]
+    drill: bool,
     /// Write the configuration to this file, and the keys and tokens next to it. The service is
     /// restarted only for the default file
     #[arg(short, long, value_name = "FILE", default_value = service::CONFIG_FILE)]
@@ -79,12 +82,20 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
     if service::is_default_file(&args.config) {
         backup.use_original_paths();
     }
+    backup.settings.set_drill(args.drill);
     destination.write(&mut backup, host)?;
 
     print_note(format_args!(
         "warning: all changes since the backup are undone, including revocations; repeat any later \
          bans, and revoke API keys, tokens and certificates again"
     ));
+    if args.drill {
+        print_note(format_args!(
+            "this is a drill, so the node has no floating IPs, webhooks or ACME orders until you \
+             remove `drill` from {}",
+            args.config.display()
+        ));
+    }
     for (path, original) in &backup.manifest.original_paths {
         print_note(format_args!(
             "warning: the configuration now refers to {} instead of {}",

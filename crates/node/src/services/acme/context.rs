@@ -57,7 +57,7 @@ pub(super) struct Context {
 pub(super) enum Role {
     /// Another process owns `state_dir`, or the node is gone.
     Detached,
-    /// The node is starting or takes part in an apply, and will start tasks soon.
+    /// The node starts no task yet, because it is starting, or takes part in an apply or a drill.
     Waiting,
     /// The node runs tasks.
     Active,
@@ -98,6 +98,8 @@ impl Context {
             service.shared_config.as_deref().is_some_and(SharedConfig::is_on_probation);
         if service.node.phase.is_draining() {
             Role::Stopping
+        } else if service.node.config.plan().drill {
+            Role::Waiting
         } else if has_waited && !is_on_probation && service.node.phase.is_serving() {
             Role::Active
         } else {
