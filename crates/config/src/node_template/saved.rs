@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn files_of_disabled_sections_are_not_required() {
         let text = "rules: [{ tls: { enabled: false, certificates: [{ cert: a }] }, \
-                    rate_limit: { type: none, overrides_file: b }, error_pages: { 5xx: [c] } }]";
+                    rate_limit: [{ type: none, overrides_file: b }], error_pages: { 5xx: [c] } }]";
         let settings = SavedSettings::parse(text.as_bytes()).unwrap();
         assert_eq!(Vec::from_iter(settings.required_paths()), [Path::new("c")]);
         let enabled = text.replace("false", "true").replace("none", "token_bucket");
