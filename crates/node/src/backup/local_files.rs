@@ -22,7 +22,7 @@ pub(super) fn add_settings(archive: &mut Writer, plan: &Plan) -> io::Result<()> 
         match open(&location) {
             Ok(file) => archive.add_file(&format!("{FILES_DIR}/{}", path.display()), &file)?,
             // The file of a disabled section need not exist.
-            Err(_) if !required.contains(&path) => {}
+            Err(_) if !required.contains(&path) => continue,
             Err(error) => archive.manifest.missing.push(format!("{}: {error}", location.display())),
         }
         if path != original {
