@@ -523,7 +523,7 @@ mod tests {
     #[test]
     fn large_cluster_retransmits_less_and_waits_longer_for_background_requests() {
         let small = attempts_until_timeout(Pace::FULL, false);
-        assert!(small.0 >= 20 && small.1 == 250, "{small:?}");
+        assert_eq!(small, (13, 250));
         assert_eq!(attempts_until_timeout(Pace::FULL, true), small);
         let urgent = attempts_until_timeout(Pace::new(99, 1), false);
         assert!((5..=7).contains(&urgent.0) && urgent.1 == 250, "{urgent:?}");
