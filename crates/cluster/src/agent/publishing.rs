@@ -10,6 +10,7 @@ use super::Agent;
 use super::status::PublishedVotes;
 use crate::grid::GRID_STEP;
 use crate::machine::{GossipMachine, StartupSync};
+use crate::pace::Pace;
 
 /// The interval at which a small cluster publishes its metrics and diagnostics.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
@@ -85,7 +86,11 @@ impl Publishing {
         let published = *status.startup_sync.lock();
         if is_due || published != StartupSync::Complete || machine.pace().is_full() {
             *status.startup_sync.lock() = match machine.startup_sync() {
-                StartupSync::Complete if !machine.limit_sync().is_ready() => StartupSync::Fetching,
+                StartupSync::Complete
+                    if awaits_limits(machine.pace(), machine.limit_sync().is_ready()) =>
+                {
+                    StartupSync::Fetching
+                }
                 // The caller goes on to read the members.
                 StartupSync::Complete if self.members_changed => published,
                 progress => progress,
@@ -113,5 +118,23 @@ impl Publishing {
         *status.saved_peers.lock() = machine.saved_peers();
         *status.metrics.lock() = machine.metrics();
         true
+    }
+}
+
+/// Whether the startup waits for the peers' usage. A node that has just met the members of a large
+/// cluster postpones those requests, and meanwhile fetches each key before it grants a token.
+fn awaits_limits(pace: Pace, is_ready: bool) -> bool {
+    !is_ready && !pace.is_growing()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn startup_does_not_wait_for_postponed_requests() {
+        let waits = [(9, true), (99, false), (99, true)]
+            .map(|(peers, grows)| awaits_limits(Pace::new(peers, 1).growing(grows), false));
+        assert_eq!(waits, [true, true, false]);
     }
 }
