@@ -28,6 +28,8 @@ use crate::state::NodeHandles;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the datagrams and handshakes in flight to arrive before the next step.
 const STEP_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of further surveys while the nodes disagree whether any node is away.
+const MAX_SURVEY_RETRIES: usize = 6;
 
 /// Takes all members through the steps of a rotation.
 pub(crate) struct KeyRotation {
@@ -89,7 +91,15 @@ impl KeyRotation {
 
     /// Checks that all nodes can take part, and that `members` is the whole cluster.
     async fn survey(&self, members: &[MemberView]) -> Result<Vec<KeyReport>, String> {
-        let reports = self.send_to_all(members, |_| Request::Report).await?;
+        let mut reports = self.send_to_all(members, |_| Request::Report).await?;
+        // A `forget` that has just returned may not have reached all nodes yet.
+        for _ in 0..MAX_SURVEY_RETRIES {
+            if reports.iter().all(|report| report.away.is_empty() == reports[0].away.is_empty()) {
+                break;
+            }
+            sleep(STEP_DELAY).await;
+            reports = self.send_to_all(members, |_| Request::Report).await?;
+        }
         let away: BTreeSet<_> = reports.iter().flat_map(|report| &report.away).collect();
         if !away.is_empty() {
             let names = humanize::short_list(away.into_iter().map(String::as_str));
