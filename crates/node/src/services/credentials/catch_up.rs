@@ -30,7 +30,7 @@ const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(2);
 const OLD_PROCESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a silent peer delays the pull from the next peer.
 const NEXT_PEER_DELAY: Duration = Duration::from_millis(250);
-/// That delay is shorter after the first few peers. Only the root of a large cluster has that many.
+/// The delay after the first few peers. Only the root of a large cluster pulls from that many.
 const FURTHER_PEER_DELAY: Duration = Duration::from_millis(40);
 
 impl Exchange for CredentialService {
