@@ -12,10 +12,11 @@
 //! - Nodes that disagree about the membership briefly check too often, never too rarely.
 //!
 //! The member list only determines which nodes are next in rank, so that a missing check is not
-//! taken over by all nodes.
+//! taken over by all nodes. In a cluster with zones, `checker_zones` reorders the ranks.
 
 use std::sync::Arc;
 
+use super::checker_zones::Predecessors;
 use super::votes::Vote;
 use crate::common::{NodeId, stable_hash};
 
@@ -58,11 +59,24 @@ impl CheckSharing {
     /// check results in `votes`. It stops once `CHECKERS` higher-ranked peers have voted, and is
     /// a spare if enough higher-ranked peers exist but some have not voted.
     pub fn duty(&self, backend: u64, votes: &[Vote]) -> CheckDuty {
+        self.duty_after(None, backend, votes)
+    }
+
+    /// Like [`CheckSharing::duty`]. In a cluster with zones, the `predecessors` replace the ranks.
+    pub(super) fn duty_after(
+        &self,
+        predecessors: Option<&Predecessors>,
+        backend: u64,
+        votes: &[Vote],
+    ) -> CheckDuty {
         if self.nodes.len() <= self.all_below {
             return CheckDuty::On;
         }
         let local_rank = rank(backend, self.own);
-        let outranks_local = |node: NodeId| rank(backend, node) < local_rank;
+        let outranks_local = |node: NodeId| match predecessors {
+            Some(predecessors) => predecessors.contains(node),
+            None => rank(backend, node) < local_rank,
+        };
         let higher_ranked_votes = votes.iter().filter(|vote| outranks_local(vote.node)).count();
         if higher_ranked_votes >= CHECKERS {
             return CheckDuty::Off;
@@ -82,7 +96,7 @@ impl CheckSharing {
 
 /// A node's rank for a backend; lower values come first. It depends on the node ID and not the boot
 /// ID, so a node keeps its rank across restarts.
-fn rank(backend: u64, node: NodeId) -> (u64, NodeId) {
+pub(super) fn rank(backend: u64, node: NodeId) -> (u64, NodeId) {
     (stable_hash(backend, &node.0.to_le_bytes()), node)
 }
 

@@ -18,6 +18,7 @@ pub mod active;
 mod backups;
 mod breaker;
 mod check_sharing;
+mod checker_zones;
 mod circuit;
 mod circuit_table;
 mod datagram;
@@ -39,6 +40,8 @@ mod votes;
 pub use backups::BackupPolicy;
 pub use breaker::{AnswerFault, BreakerPlan};
 pub use check_sharing::{ALL_BELOW, CHECKERS, CheckDuty, CheckSharing};
+#[doc(hidden)]
+pub use checker_zones::CheckerZones;
 pub use circuit::{Circuit, CircuitState, Stance};
 pub use circuit_table::{CircuitTable, SharedCircuit};
 pub use datagram::DatagramCheck;

@@ -1,6 +1,9 @@
 //! Combines this node's verdict on a backend with its peers' votes.
 
+use std::sync::Arc;
+
 use super::check_sharing::CheckSharing;
+use super::checker_zones::CheckerZones;
 use super::verdicts::Verdict;
 use super::votes::{Vote, majority};
 use crate::common::BackendKey;
@@ -13,6 +16,13 @@ pub trait VoteSource: Send + Sync {
     /// How checks are currently distributed among the nodes.
     fn check_sharing(&self) -> CheckSharing {
         CheckSharing::alone()
+    }
+
+    /// The zones of those nodes, if they affect the distribution. The source returns the same
+    /// allocation until the nodes or their zones change.
+    #[doc(hidden)]
+    fn checker_zones(&self) -> Option<Arc<CheckerZones>> {
+        None
     }
 
     /// Whether this node can never have peers, so that polling for votes is unnecessary.

@@ -1,9 +1,11 @@
 //! Tracks one backend's health from local checks and peer votes, and decides whether this node has
 //! to check it.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::check_sharing::{CheckDuty, CheckSharing};
+use super::checker_zones::{CheckerZones, Predecessors};
 use super::peers::{CombinedVerdict, join};
 use super::plan::CheckPlan;
 use super::rise_fall::RiseFall;
@@ -28,6 +30,8 @@ pub struct HealthTracker {
     delegated: bool,
     /// Since when too few nodes have been checking it.
     underchecked_since: Option<Instant>,
+    /// Set while zones determine the order of the checkers.
+    predecessors: Option<Predecessors>,
 }
 
 /// A change of the verdict.
@@ -91,6 +95,16 @@ impl HealthTracker {
         CheckEffect { transition, result }
     }
 
+    /// Sets the zones over which [`HealthTracker::apply_votes`] spreads the checkers of `backend`.
+    /// The nodes are sorted only if `zones` is another allocation than in the previous call.
+    #[doc(hidden)]
+    pub fn set_zones(&mut self, backend: u64, zones: Option<&Arc<CheckerZones>>) {
+        match (zones, &self.predecessors) {
+            (Some(zones), Some(known)) if known.is_for(zones) => {}
+            _ => self.predecessors = zones.map(|zones| Predecessors::new(zones, backend)),
+        }
+    }
+
     /// Applies the peers' check results (`votes`) for `backend`, a `BackendKey::id`. Adopts their
     /// majority if there is no local verdict, and decides whether this node runs the checks or
     /// leaves them to peers. Call it periodically, because results expire.
@@ -128,7 +142,7 @@ impl HealthTracker {
     /// Returns whether this node has to check `backend`. If too few nodes check it, higher-ranked
     /// nodes get `TAKEOVER_GRACE` to start before this node does.
     fn update_duty(&mut self, backend: u64, sharing: &CheckSharing, now: Instant) -> bool {
-        let duty = sharing.duty(backend, &self.votes);
+        let duty = sharing.duty_after(self.predecessors.as_ref(), backend, &self.votes);
         if duty != CheckDuty::Spare {
             self.underchecked_since = None;
             return duty == CheckDuty::On;

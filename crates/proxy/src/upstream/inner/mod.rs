@@ -231,6 +231,7 @@ impl PoolInner {
         } else {
             self.deps.peers.check_sharing()
         };
+        let zones = if self.plan.has_standbys() { None } else { self.deps.peers.checker_zones() };
         // On another node, the same socket path is another server.
         let is_shared = |entry: &&BackendEntry| entry.backend.name.unix_path().is_none();
         let verdicts: Vec<_> = self
@@ -248,6 +249,7 @@ impl PoolInner {
                 continue;
             };
             let previous = entry.health.tracker.combined();
+            entry.health.tracker.set_zones(verdict.id, zones.as_ref());
             let effect = entry.health.tracker.apply_votes(verdict.id, votes, &sharing, now);
             has_changed |=
                 effect.transition.is_some() || entry.health.tracker.combined() != previous;
