@@ -53,6 +53,8 @@ pub struct Setup {
     pub version: String,
     /// Digest of the node's configuration.
     pub config_digest: String,
+    /// The node's availability zone.
+    pub zone: Option<Arc<str>>,
     /// Whether seeds are configured.
     pub has_seeds: bool,
     /// Whether seeds that have left or failed are contacted every second. A seed that returns with
@@ -93,6 +95,7 @@ impl Setup {
             cache_address: None,
             version: tidegate_base::common::version::version().to_owned(),
             config_digest: String::new(),
+            zone: None,
             has_seeds: false,
             watches_seeds: false,
             profile: Profile::Lan,
@@ -233,6 +236,8 @@ pub enum Input<'a> {
     Clock(u64),
     /// The configuration changed.
     ConfigDigest(String),
+    /// The configured zone changed.
+    Zone(Option<Arc<str>>),
     /// The keys changed. Ignored by a node that started without keys.
     Keys(Arc<Keyring>),
     /// An operator wants the cluster to stop expecting this failed or departed node.

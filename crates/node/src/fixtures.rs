@@ -58,6 +58,8 @@ pub(crate) fn member(number: u8) -> MemberView {
         boot_id: BootId::new(0),
         version: String::new(),
         keys: Vec::new(),
+        zone: None,
+        ignores_zones: false,
         since: time::now(),
     }
 }

@@ -333,6 +333,9 @@ impl<'a> AgentLoop<'a> {
         if !Arc::ptr_eq(&config_digest, &self.config_digest) {
             self.config_digest = Arc::clone(&config_digest);
             self.machine.handle(time::now(), Input::ConfigDigest(config_digest.to_string()));
+            // Every reload publishes a digest, even an equal one, and it does so after the zone.
+            let zone = Option::clone(&self.agent.deps.zone.load());
+            self.machine.handle(time::now(), Input::Zone(zone));
         }
         let keyring = self.agent.status.keyring.lock().clone();
         if let Some(keyring) = keyring

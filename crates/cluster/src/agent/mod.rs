@@ -235,6 +235,7 @@ impl Agent {
         let setup = Setup {
             label: self.plan.label.clone(),
             config_digest: self.deps.config_digest.load().to_string(),
+            zone: Option::clone(&self.deps.zone.load()),
             has_seeds: !self.plan.peers.is_empty(),
             watches_seeds: self.plan.shared_config,
             profile: self.plan.profile,

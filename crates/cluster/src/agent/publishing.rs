@@ -67,7 +67,11 @@ impl Publishing {
             self.next_votes = now + machine.pace().without_lag().delay(VOTES_PAUSE);
             self.votes_changed = false;
             let checking_nodes = machine.checking_nodes().into();
-            agent.votes.publish(PublishedVotes { checking_nodes, votes: machine.votes() });
+            agent.votes.publish(PublishedVotes {
+                checking_nodes,
+                checker_zones: machine.checker_zones(),
+                votes: machine.votes(),
+            });
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use tidegate_base::common::{NodeId, NodeName, View, time};
-use tidegate_base::health::Vote;
+use tidegate_base::health::{CheckerZones, Vote};
 
 use crate::machine::{AbsentPeer, StartupSync};
 use crate::membership::roster::{Contact, MemberView};
@@ -63,6 +63,7 @@ impl AgentStatus {
 pub(crate) struct PublishedVotes {
     /// Nodes that share the checks, this one first.
     pub(crate) checking_nodes: Arc<[NodeId]>,
+    pub(crate) checker_zones: Option<Arc<CheckerZones>>,
     /// Votes by backend ID.
     pub(crate) votes: HashMap<u64, Vec<Vote>>,
 }

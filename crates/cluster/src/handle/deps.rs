@@ -1,8 +1,9 @@
 //! Parts of the node that the cluster reads and updates.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use tidegate_base::common::View;
+use tidegate_base::common::{View, publish_and_view};
 use tidegate_net::Resolver;
 use tidegate_net::socket_registry::SocketRegistry;
 
@@ -23,6 +24,8 @@ pub struct ClusterDeps {
     pub tls_streams: Option<TlsStreamSender>,
     /// Digest of the running configuration.
     pub config_digest: View<String>,
+    /// The zone in the running configuration.
+    pub zone: View<Option<Arc<str>>>,
     /// Resolves seeds.
     pub resolver: Resolver,
     /// Binds the gossip and push/pull sockets.
@@ -38,6 +41,7 @@ impl ClusterDeps {
             queries: PeerRequestSender::closed(),
             tls_streams: None,
             config_digest,
+            zone: publish_and_view(None).1,
             resolver,
             sockets: SocketRegistry::default(),
         }

@@ -71,7 +71,11 @@ impl Cluster {
 
         let started_at = time::now();
         let (members_publisher, members) = publish_and_view(Vec::new());
-        let no_votes = PublishedVotes { checking_nodes: Arc::new([]), votes: HashMap::new() };
+        let no_votes = PublishedVotes {
+            checking_nodes: Arc::new([]),
+            checker_zones: None,
+            votes: HashMap::new(),
+        };
         let (votes_publisher, votes) = publish_and_view(no_votes);
         let status = Arc::new(AgentStatus {
             members,

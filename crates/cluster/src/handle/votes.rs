@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tidegate_base::common::BackendKey;
-use tidegate_base::health::{CheckSharing, Vote, VoteSource};
+use tidegate_base::health::{CheckSharing, CheckerZones, Vote, VoteSource};
 
 use super::MAX_AGENT_STALL_MS;
 use crate::agent::status::AgentStatus;
@@ -42,5 +42,9 @@ impl VoteSource for PeerVotes {
             Some(&local) => CheckSharing { own: local, nodes, all_below: self.probe_all_below },
             None => CheckSharing::alone(),
         }
+    }
+
+    fn checker_zones(&self) -> Option<Arc<CheckerZones>> {
+        self.status.votes.load().checker_zones.clone()
     }
 }

@@ -24,6 +24,7 @@ mod supply;
 pub mod sync;
 pub mod usage_file;
 pub mod usage_store;
+pub mod zones;
 
 use std::collections::HashMap;
 use std::hash::Hash;

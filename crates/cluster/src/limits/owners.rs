@@ -1,11 +1,17 @@
 //! Assigns keys to the members that share limits, by rendezvous hashing (Thaler, Ravishankar 1998).
 //! Keys are spread evenly, and a member that joins or leaves moves only its own share.
+//!
+//! The member with the highest score owns a key, and the next one is its backup. If both are in one
+//! zone, the backup is the member with the highest score outside that zone instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidegate_base::common::id::stable_hash;
 use tidegate_base::common::{Actor, KeyHash, LimitId};
+
+use super::LimitedKey;
+use super::zones::{ZoneLayout, ZoneNames};
 
 /// The members that share limits. Nodes with the same members and placement select the same owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +26,8 @@ pub struct Owners {
     parents: Arc<BTreeMap<LimitId, LimitId>>,
     /// Each tier selects its own owners instead of its parent's, as older nodes require.
     separates_tiers: bool,
+    /// Set if the members' zones affect the backups.
+    zones: Option<Arc<ZoneLayout>>,
 }
 
 /// A key's owner (the primary) and its backup.
@@ -44,11 +52,23 @@ impl Owners {
         Owners { placement: Arc::new(placement), ..self.clone() }
     }
 
-    /// Returns a copy with other members, keeping the limit IDs that are hashed to select owners.
+    /// Returns a copy with other members and without zones, keeping the limit IDs that are hashed to
+    /// select owners.
     pub fn with_members(&self, members: impl IntoIterator<Item = Actor>) -> Self {
         let members: Vec<Actor> = members.into_iter().collect();
         let hashes = members.iter().map(|member| mix(member.node.0 ^ mix(member.boot.bits())));
-        Owners { members_hash: hashes.fold(0, u64::wrapping_add), members, ..self.clone() }
+        let members_hash = hashes.fold(0, u64::wrapping_add);
+        Owners { members_hash, members, zones: None, ..self.clone() }
+    }
+
+    /// Assigns zones to the members.
+    pub fn with_zones(self, names: &ZoneNames) -> Self {
+        Owners { zones: ZoneLayout::new(&self.members, names).map(Arc::new), ..self }
+    }
+
+    /// Whether zones affect the backups.
+    pub fn has_zones(&self) -> bool {
+        self.zones.is_some()
     }
 
     pub(super) fn with_separate_tiers(&self, separates_tiers: bool) -> Self {
@@ -69,9 +89,10 @@ impl Owners {
     }
 
     /// Returns a hash that nodes compare to check that they select the same owners. It covers the
-    /// members, and whether any limit IDs are remapped for older nodes.
+    /// members, their zones, and whether any limit IDs are remapped for older nodes.
     pub fn digest(&self) -> u32 {
-        self.members_hash.wrapping_add(self.placement.is_empty().into()) as u32
+        let zones = self.zones.as_ref().map_or(0, |layout| layout.digest());
+        (self.members_hash ^ zones).wrapping_add(self.placement.is_empty().into()) as u32
     }
 
     /// Returns the usable member with the highest rank for `key`.
@@ -81,13 +102,19 @@ impl Owners {
         key: KeyHash,
         is_usable: impl Fn(Actor) -> bool,
     ) -> Option<Actor> {
+        if self.has_zones()
+            && let Some(owner) = self.for_key(limit, key)?.iter().find(|owner| is_usable(*owner))
+        {
+            return Some(owner);
+        }
         self.scores(limit, key)
             .filter(|(_, member)| is_usable(*member))
             .max()
             .map(|(_, member)| member)
     }
 
-    /// All members, in the order in which they would take over `key`.
+    /// All members, in the order in which they stand in for each other: the owner of `key`, its
+    /// backup, and then the others by score.
     pub(super) fn ranked(
         &self,
         limit: LimitId,
@@ -95,20 +122,58 @@ impl Owners {
     ) -> impl Iterator<Item = Actor> + use<> {
         let mut scores: Vec<_> = self.scores(limit, key).collect();
         scores.sort_unstable();
+        if self.has_zones()
+            && let Some(owners) = self.for_key(limit, key)
+        {
+            // The sort is stable, and the owner has the highest score.
+            scores.sort_by_key(|(_, member)| owners.contains(*member));
+        }
         scores.into_iter().rev().map(|(_, member)| member)
+    }
+
+    /// The usable members that may recently have been the owner or the backup of a key: the `count`
+    /// members with the highest scores, and the first member of each of the first `count` zones.
+    pub(super) fn stand_ins(
+        &self,
+        (limit, key): LimitedKey,
+        count: usize,
+        is_usable: impl Fn(Actor) -> bool,
+    ) -> Vec<Actor> {
+        let scores = self.scores(limit, key).zip(0..);
+        let mut usable: Vec<_> = scores.filter(|((_, member), _)| is_usable(*member)).collect();
+        usable.sort_unstable();
+        let (mut stand_ins, mut seen_zones) = (Vec::new(), Vec::new());
+        for ((_, member), index) in usable.into_iter().rev() {
+            let zone = self.zones.as_ref().map(|layout| layout.zones()[index]);
+            let leads_zone = seen_zones.len() < count && !seen_zones.contains(&zone);
+            if leads_zone {
+                seen_zones.push(zone);
+            }
+            if leads_zone || stand_ins.len() < count {
+                stand_ins.push(member);
+            }
+        }
+        stand_ins
     }
 
     /// Returns each member's rendezvous hash score for `key`. The highest score owns the key.
     fn scores(&self, limit: LimitId, key: KeyHash) -> impl Iterator<Item = (u64, Actor)> {
-        let limit = if self.separates_tiers { limit } else { self.family(limit) };
-        let limit = self.placement.get(&limit).unwrap_or(&limit);
-        let key = stable_hash(limit.0, &key.0.to_le_bytes());
+        let key = self.placement_hash(limit, key);
         // The score ignores the boot ID, so a node that restarts gets its own keys back.
         self.members.iter().map(move |member| (mix(key ^ mix(member.node.0)), *member))
     }
 
+    fn placement_hash(&self, limit: LimitId, key: KeyHash) -> u64 {
+        let limit = if self.separates_tiers { limit } else { self.family(limit) };
+        let limit = self.placement.get(&limit).unwrap_or(&limit);
+        stable_hash(limit.0, &key.0.to_le_bytes())
+    }
+
     /// The owners of `key`; `None` without members. Linear in the number of members.
     pub fn for_key(&self, limit: LimitId, key: KeyHash) -> Option<KeyOwners> {
+        if let Some(layout) = &self.zones {
+            return self.for_key_in_zones(layout, (limit, key));
+        }
         let mut best: Option<(u64, Actor)> = None;
         let mut second: Option<(u64, Actor)> = None;
         for scored in self.scores(limit, key).map(Some) {
@@ -119,6 +184,16 @@ impl Owners {
             }
         }
         best.map(|(_, primary)| KeyOwners { primary, backup: second.map(|(_, backup)| backup) })
+    }
+
+    fn for_key_in_zones(&self, layout: &ZoneLayout, (limit, key): LimitedKey) -> Option<KeyOwners> {
+        let candidates = || self.scores(limit, key).zip(layout.zones());
+        let ((_, primary), owner_zone) = candidates().max()?;
+        let is_separated = layout.separates(*owner_zone, mix(self.placement_hash(limit, key)));
+        let backups = candidates().filter(|((_, member), zone)| {
+            if is_separated { *zone != owner_zone } else { *member != primary }
+        });
+        Some(KeyOwners { primary, backup: backups.max().map(|((_, backup), _)| backup) })
     }
 
     /// The members.

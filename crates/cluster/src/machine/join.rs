@@ -23,7 +23,7 @@ use crate::membership::identity::{Identity, max_generation};
 use crate::membership::roster::MemberState;
 use crate::transport::budget::Priority;
 use crate::wire::encoding::encode;
-use crate::wire::records::{Challenge, Join, JoinRejection, Record};
+use crate::wire::records::{Challenge, Join, JoinRejection, Record, Zone};
 use crate::wire::{Kind, Reason};
 
 const LOG_TARGET: &str = "tidegate::cluster::machine::join";
@@ -111,7 +111,7 @@ impl GossipMachine {
         nonce: u64,
     ) {
         let join = Join { identity: self.driver.identity(), nonce, meta: self.local_meta() };
-        let payload = Record::Join(join).to_bytes();
+        let payload = Record::Join(join).to_bytes_with_zone(Some(self.local_zone()));
         self.datagrams.send(now, Kind::Join, to, address, &payload, Priority::Membership);
     }
 
@@ -122,6 +122,7 @@ impl GossipMachine {
         from: SocketAddr,
         sender: Actor,
         join: Join,
+        zone: Option<Zone>,
     ) -> Result<(), Reason> {
         let joiner = join.identity;
         if joiner.actor != sender || !joiner.is_valid() {
@@ -159,8 +160,8 @@ impl GossipMachine {
         self.schedule.roster_stale = true;
         self.joining.peer_responded = true;
         // Other members learn of the joiner by gossip, so gossip its name as well.
-        self.driver.broadcast(&Record::Meta(join.meta).to_bytes());
-        let local_meta = Record::Meta(self.local_meta()).to_bytes();
+        self.driver.broadcast(&Record::Meta(join.meta).to_bytes_with_zone(zone));
+        let local_meta = self.encoded_metadata();
         self.send(now, Kind::Meta, joiner, &local_meta, Priority::Membership);
         Ok(())
     }

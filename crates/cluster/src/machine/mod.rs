@@ -24,12 +24,15 @@ mod schedule;
 mod startup;
 mod status;
 mod tick;
+mod zones;
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tidegate_base::health::CheckerZones;
 use tidegate_limits::{ClusterSize, OwnerRequest, TokenTerms};
 
 use crate::calls::pending::PendingCalls;
@@ -91,6 +94,7 @@ pub struct GossipMachine {
     requests: PendingRequests,
     protocols: protocols::Protocols,
     ownership: Ownership,
+    checker_zones: Option<Arc<CheckerZones>>,
 
     diagnostics: status::Diagnostics,
 }
@@ -149,6 +153,7 @@ impl GossipMachine {
             requests: PendingRequests::default(),
             protocols: protocols::Protocols::new(&setup, &deps, now),
             ownership: Ownership::new(now, setup.actor),
+            checker_zones: None,
             diagnostics: status::Diagnostics::new(now),
             rng,
             deps,
@@ -217,6 +222,7 @@ impl GossipMachine {
                     self.announce_meta(now);
                 }
             }
+            Input::Zone(zone) => self.set_zone(now, zone),
             Input::Keys(keyring) => {
                 if let Some(sessions) = &mut self.datagrams.sessions {
                     sessions.rekey(keyring);
@@ -324,7 +330,7 @@ impl GossipMachine {
     /// Broadcasts this node's changed metadata.
     fn announce_meta(&mut self, now: Instant) {
         self.meta_seq += 1;
-        let item = Record::Meta(self.local_meta()).to_bytes();
+        let item = self.encoded_metadata();
         self.driver.broadcast(&item);
         self.driver.gossip(now);
         self.report_members_changed();

@@ -19,7 +19,7 @@ use crate::metrics::PushPullMetrics;
 use crate::transport::budget::Priority;
 use crate::transport::push_pull::{PushPullSession, StreamId};
 use crate::wire::records::{
-    InactiveDigest, Meta, Query, Record, StateDigest, ViewPart, decode_records,
+    InactiveDigest, Query, Record, StateDigest, ViewPart, decode_records, with_zones,
 };
 use crate::wire::stream::{FRAME_OVERHEAD, HELLO_LEN, StreamHello};
 use crate::wire::{Kind, PLAINTEXT, Reason};
@@ -455,11 +455,11 @@ impl GossipMachine {
         }
     }
 
-    /// Returns the metadata of all active members, this node first.
-    fn active_metadata(&self) -> Vec<Meta> {
+    /// Encodes the metadata of all active members, this node first.
+    fn active_metadata(&self) -> Vec<Vec<u8>> {
         let active = self.roster.rows().filter(|row| row.state.is_active());
-        let peers = active.filter_map(|row| row.meta.clone());
-        std::iter::once(self.local_meta()).chain(peers).collect()
+        let peers = active.filter_map(|row| row.encoded_metadata());
+        std::iter::once(self.encoded_metadata()).chain(peers).collect()
     }
 
     /// Returns the records that the peer lacks, judging by its digests.
@@ -476,9 +476,7 @@ impl GossipMachine {
             records.extend(self.view_parts());
         }
         if local.meta_hash != remote.meta_hash {
-            records.extend(
-                self.active_metadata().into_iter().map(|meta| Record::Meta(meta).to_bytes()),
-            );
+            records.extend(self.active_metadata());
         }
         records.extend(self.inactive_diff(now, state.inactive_digest()));
         self.for_each_protocol(now, |protocol, cx| {
@@ -497,7 +495,7 @@ impl GossipMachine {
         records: Vec<Record>,
     ) -> Result<(), Reason> {
         let (mut members, mut inactive, mut updates) = (Vec::new(), Vec::new(), Vec::new());
-        for record in records {
+        for (record, zone) in with_zones(records) {
             match record {
                 Record::Query(Query { payload: query }) => state.query = Some(query),
                 Record::ResponsePart(part) => {
@@ -506,7 +504,8 @@ impl GossipMachine {
                 Record::InactiveMember(member) => inactive.push(member),
                 Record::ViewPart(part) => members.extend(part.members),
                 Record::Meta(meta) => {
-                    if meta.actor != self.setup.actor && self.roster.receive_meta(meta) {
+                    if meta.actor != self.setup.actor && self.receive_metadata(meta, zone.as_ref())
+                    {
                         self.report_members_changed();
                     }
                 }

@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use tidegate_base::common::Actor;
 
-use super::{GossipMachine, Output};
+use super::GossipMachine;
 use crate::MAX_MEMBERS;
 use crate::membership::identity::Identity;
 use crate::transport::budget::Priority;
-use crate::wire::records::{Record, decode_records};
+use crate::wire::records::{Record, Zone, decode_records, with_zones};
 use crate::wire::{DatagramHeader, Kind, PLAINTEXT, PlainDatagram, Reason};
 
 impl GossipMachine {
@@ -87,7 +87,7 @@ impl GossipMachine {
         }
         let mut requested = HashSet::new();
         let mut result = Ok(());
-        for record in records {
+        for (record, zone) in with_zones(records) {
             // Replies can be larger than requests, so one request per type limits amplification.
             if record.is_request() && !requested.insert(mem::discriminant(&record)) {
                 return Err(Reason::Undecodable);
@@ -97,7 +97,7 @@ impl GossipMachine {
             if unaddressed && has_nonce {
                 return Err(Reason::Unaddressed);
             }
-            match self.receive_record(now, from, sender, kind, record) {
+            match self.receive_record(now, from, sender, kind, record, zone) {
                 // One record from a node with a wrong clock must not block the others.
                 Err(Reason::FutureGeneration) => result = Err(Reason::FutureGeneration),
                 other => other?,
@@ -150,9 +150,10 @@ impl GossipMachine {
         sender: Actor,
         kind: Kind,
         record: Record,
+        zone: Option<Zone>,
     ) -> Result<(), Reason> {
         match (kind, record) {
-            (Kind::Join, Record::Join(join)) => self.receive_join(now, from, sender, join),
+            (Kind::Join, Record::Join(join)) => self.receive_join(now, from, sender, join, zone),
             (Kind::Join, Record::Challenge(challenge)) => {
                 self.receive_challenge(now, from, sender, challenge);
                 Ok(())
@@ -181,7 +182,7 @@ impl GossipMachine {
                 if record.is_secret() != (kind == Kind::Tickets) {
                     return Err(Reason::Undecodable);
                 }
-                self.receive_from_peer(now, peer, record)
+                self.receive_from_peer(now, peer, record, zone)
             }
         }
     }
@@ -199,13 +200,11 @@ impl GossipMachine {
         now: Instant,
         peer: Identity,
         record: Record,
+        zone: Option<Zone>,
     ) -> Result<(), Reason> {
         match record {
             Record::Meta(meta) if meta.actor == peer.actor => {
-                if self.roster.receive_meta(meta) {
-                    self.report_members_changed();
-                    self.outputs.push_back(Output::VotesChanged);
-                }
+                self.receive_direct_metadata(meta, zone.as_ref());
             }
             Record::Leaving(leaving) if leaving.actor == peer.actor => {
                 self.record_leaving(peer.actor);
@@ -213,7 +212,7 @@ impl GossipMachine {
                 self.schedule.roster_stale = true;
             }
             Record::PullMeta => {
-                let meta = Record::Meta(self.local_meta()).to_bytes();
+                let meta = self.encoded_metadata();
                 self.send(now, Kind::Meta, peer, &meta, Priority::Membership);
             }
             Record::Reports(reports) => {

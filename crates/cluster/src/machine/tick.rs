@@ -11,7 +11,7 @@ use crate::membership::roster::{MemberChange, MemberState};
 use crate::protocol::MemberEvent;
 use crate::transport::budget::Priority;
 use crate::wire::Kind;
-use crate::wire::records::Record;
+use crate::wire::records::{Record, with_zones};
 
 /// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::machine::upkeep";
@@ -211,8 +211,8 @@ impl GossipMachine {
         }
     }
 
-    /// Updates the members that own rate limit keys. A leaving node hands over its keys while it is
-    /// still serving.
+    /// Updates the members that own rate limit keys, and their zones. A leaving node hands over its
+    /// keys while it is still serving.
     pub(super) fn update_limit_owners(&mut self, now: Instant) {
         let local = self.driver.identity();
         let peers = self.roster.rows().filter(|row| row.is_participant()).map(|row| row.identity);
@@ -223,7 +223,9 @@ impl GossipMachine {
             owners.push((local.actor, local.generation));
         }
         self.limit_sync.set_pace(self.pace());
-        self.limit_sync.set_members(now, &owners, &*self.deps.levels);
+        let zones = self.zone_names();
+        self.update_checker_zones(&zones);
+        self.limit_sync.set_members(now, &owners, &zones, &*self.deps.levels);
         let running = self.roster.rows().filter(|row| row.state.is_active());
         let running = running.map(|row| (row.identity.actor, row.last_contact.is_some()));
         self.limit_sync.set_peers(now, &running.collect(), &*self.deps.levels);
@@ -231,10 +233,10 @@ impl GossipMachine {
 
     /// Applies the node metadata and leave announcements that arrived as membership broadcasts.
     fn apply_broadcasts(&mut self) {
-        for record in self.driver.inbox.take() {
+        for (record, zone) in with_zones(self.driver.inbox.take()) {
             let changed = match record {
                 Record::Meta(meta) if meta.actor != self.setup.actor => {
-                    self.roster.receive_meta(meta)
+                    self.receive_metadata(meta, zone.as_ref())
                 }
                 Record::Leaving(leaving) => {
                     self.schedule.roster_stale = true;
@@ -303,8 +305,8 @@ impl GossipMachine {
         }
     }
 
-    /// Requests the metadata of active members whose names are still unknown, a limited number at a
-    /// time.
+    /// Requests the metadata of active members whose names or zones are still unknown, a limited
+    /// number at a time.
     fn request_missing_names(&mut self, now: Instant) {
         let pace = self.pace();
         let nameless = self.roster.rows().filter(|row| {
@@ -312,13 +314,18 @@ impl GossipMachine {
                 .meta_requested
                 .is_none_or(|at| now.saturating_duration_since(at) >= NAME_REQUEST_INTERVAL)
                 && now >= row.since + pace.delay(NAME_REQUEST_DELAY);
-            row.state.is_active() && row.meta.is_none() && may_request
+            row.state.is_active() && row.lacks_metadata() && may_request
         });
         let mut nameless: Vec<Identity> =
             nameless.map(|row| row.identity).take(MAX_NAME_REQUESTS_PER_PASS).collect();
         if !pace.is_full() && nameless.len() > MAX_NAME_REQUESTS_IN_LARGE_CLUSTER {
-            // One exchange brings all the names that a peer knows.
-            self.push_pulls.schedule_soon(now);
+            // One exchange brings all the names that a peer knows, but no zones that go with known
+            // names.
+            let lacks_name =
+                |peer: &Identity| self.roster.row(peer.actor).is_some_and(|row| row.meta.is_none());
+            if nameless.iter().any(lacks_name) {
+                self.push_pulls.schedule_soon(now);
+            }
             nameless.truncate(MAX_NAME_REQUESTS_IN_LARGE_CLUSTER);
         }
         for identity in nameless {
@@ -326,7 +333,7 @@ impl GossipMachine {
                 row.meta_requested = Some(now);
             }
             // Include this node's name, which the peer may also lack.
-            let mut payload = Record::Meta(self.local_meta()).to_bytes();
+            let mut payload = self.encoded_metadata();
             Record::PullMeta.encode_into(&mut payload);
             self.send(now, Kind::Meta, identity, &payload, Priority::Membership);
         }

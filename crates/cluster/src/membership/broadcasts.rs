@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tidegate_base::common::Actor;
 
 use super::identity::Identity;
-use crate::wire::records::{Record, decode_records};
+use crate::wire::records::{Record, decode_records, with_zones};
 
 /// Maximum number of remembered writers. Beyond it (after years of restarts, or with forged
 /// writers), all are forgotten. Items in flight are then rebroadcast once, which is harmless.
@@ -85,9 +85,10 @@ impl foca::BroadcastHandler<Identity> for BroadcastFilter {
         data: &[u8],
         _: Option<&Identity>,
     ) -> Result<Option<BroadcastKey>, Infallible> {
-        // An item is one record. An undecodable item is not forwarded, but does not invalidate the
-        // rest of the message.
-        let Ok(Some(record)) = decode_records(data).map(|all| all.into_iter().next()) else {
+        // An item is one record, or metadata with its zone. An undecodable item is not forwarded,
+        // but does not invalidate the rest of the message.
+        let Ok(Some((record, zone))) = decode_records(data).map(|all| with_zones(all).next())
+        else {
             return Ok(None);
         };
         // `kind` only keeps the two record types apart. A process leaves only once, so its
@@ -100,7 +101,7 @@ impl foca::BroadcastHandler<Identity> for BroadcastFilter {
         if !self.record_if_newer(key, seq) {
             return Ok(None);
         }
-        self.inbox.0.lock().push(record);
+        self.inbox.0.lock().extend(std::iter::once(record).chain(zone.map(Record::Zone)));
         Ok(Some(key))
     }
 }

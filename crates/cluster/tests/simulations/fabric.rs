@@ -129,6 +129,8 @@ pub(crate) struct Host {
     pub(crate) purges: Arc<Purges>,
     /// The cache address that the host's next process advertises.
     pub(crate) cache_address: Option<SocketAddr>,
+    /// The zone that the host's next process advertises.
+    pub(crate) zone: Option<Arc<str>>,
     /// The process's session ticket encryption keys.
     pub(crate) tickets: Arc<TicketKeys>,
     /// The number of ticket keys that its processes have generated.
@@ -397,6 +399,7 @@ impl Fabric {
             cache_owners: Arc::default(),
             purges: Purges::empty(),
             cache_address: None,
+            zone: None,
             tickets: TicketKeys::new(),
             ticket_keys_generated: Arc::default(),
             call_handler: <[u8]>::to_vec,
@@ -447,6 +450,7 @@ impl Fabric {
             has_seeds: true,
             sync_address: Some(SyncAddress::SameAsGossip),
             cache_address: host.cache_address,
+            zone: host.zone.clone(),
             traffic_cap: self.traffic_cap,
             profile: self.profile,
             keys: self.keys.clone(),
@@ -1056,6 +1060,12 @@ impl Fabric {
             return;
         }
         self.input(index, Input::Datagram { from: source, bytes: &bytes });
+    }
+
+    /// Changes the zone of a host, as a reload does.
+    pub(crate) fn set_zone(&mut self, index: usize, zone: Option<&str>) {
+        self.hosts[index].zone = zone.map(Arc::from);
+        self.input(index, Input::Zone(zone.map(Arc::from)));
     }
 
     /// The machine of a running host.

@@ -15,6 +15,8 @@ use tidegate_cluster::wire::{Kind, MAX_PAYLOAD};
 pub(crate) enum NodeVersion {
     /// Exactly the format of c80ac89.
     Released,
+    /// The current format without the zone record, like 0.6.0.
+    WithoutZones,
     /// The current code.
     #[default]
     Current,
@@ -83,10 +85,34 @@ pub(crate) fn translate(
 ) -> Vec<u8> {
     let sent = match sender {
         NodeVersion::Released => as_released(kind, payload),
+        NodeVersion::WithoutZones => without_zones(kind, payload),
         NodeVersion::Current => payload.to_vec(),
         NodeVersion::Future => as_future(kind, payload),
     };
-    if receiver == NodeVersion::Released { as_released(kind, &sent) } else { sent }
+    match receiver {
+        NodeVersion::Released => as_released(kind, &sent),
+        NodeVersion::WithoutZones => without_zones(kind, &sent),
+        NodeVersion::Current | NodeVersion::Future => sent,
+    }
+}
+
+/// Strips the zone records.
+fn without_zones(kind: Kind, payload: &[u8]) -> Vec<u8> {
+    const ZONE_RECORD_TYPE: u8 = 19;
+    let strip = |records: &[u8]| {
+        let mut out = Vec::new();
+        for (record_type, body) in split_records(records)? {
+            if record_type != ZONE_RECORD_TYPE {
+                put_record(&mut out, record_type, body);
+            }
+        }
+        Some(out)
+    };
+    let stripped = match kind {
+        Kind::Swim => transform_swim_message(payload, &|part, _| Some(part.to_vec()), &strip),
+        _ => strip(payload),
+    };
+    stripped.expect("a valid payload")
 }
 
 /// Strips the records and fields that the first release does not know. Panics if that release could

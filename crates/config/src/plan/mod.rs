@@ -99,6 +99,8 @@ pub struct NodeSettings {
     pub state_dir_key: &'static str,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
+    /// The value of `cluster.zone`. Unlike most cluster settings, a reload can change it.
+    pub zone: Option<Arc<str>>,
     /// The GeoIP databases.
     pub geoip: GeoIp,
     /// The files of those databases.

@@ -250,6 +250,7 @@ pub(crate) fn plan(
         tcp,
         state_dir_key: if file.state_dir.is_some() { "state_dir" } else { "cluster.state_dir" },
         cluster,
+        zone: diagnostics.zone.clone(),
         geoip: diagnostics.geoip.clone(),
         geoip_files,
         floating_ips,

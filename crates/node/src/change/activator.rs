@@ -102,7 +102,7 @@ impl PlanActivator {
 
         // Connections in the accept queue of a closing listener are still served by its old rule.
         listeners.close_removed(&mut pending, &self.workers).await;
-        self.config.advertise_digest(plan.digest.clone());
+        self.config.advertise(&plan);
         self.memory.configure(plan.max_memory);
         // A command may have arrived during the first health checks.
         self.moved_pools.copy_overrides_of_moved_backends(&plan);

@@ -85,6 +85,7 @@ pub(super) async fn assemble(
             queries: query_sender,
             tls_streams: cluster.keys.is_some().then_some(tls_stream_sender),
             config_digest: config.digest_view(),
+            zone: config.zone_view(),
             resolver: rule_deps.resolver.clone(),
             sockets: sockets.clone(),
         };

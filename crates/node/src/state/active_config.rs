@@ -18,6 +18,7 @@ pub(crate) struct ActiveConfig {
     plan: ArcSwap<Plan>,
     snapshot: Publisher<Snapshot>,
     digest: Publisher<String>,
+    zone: Publisher<Option<Arc<str>>>,
 }
 
 impl ActiveConfig {
@@ -26,6 +27,7 @@ impl ActiveConfig {
         ActiveConfig {
             boot_plan: plan.clone().without_rules(),
             digest: publish_and_view(plan.digest.clone()).0,
+            zone: publish_and_view(plan.zone.clone()).0,
             snapshot: publish_and_view(Snapshot::empty()).0,
             plan: ArcSwap::from_pointee(plan),
         }
@@ -49,6 +51,11 @@ impl ActiveConfig {
         self.digest.view()
     }
 
+    /// The handle through which gossip reads the zone that it advertises.
+    pub(crate) fn zone_view(&self) -> View<Option<Arc<str>>> {
+        self.zone.view()
+    }
+
     pub(crate) fn set_plan(&self, plan: Arc<Plan>) {
         self.plan.store(plan);
     }
@@ -57,7 +64,10 @@ impl ActiveConfig {
         self.snapshot.publish_shared(snapshot);
     }
 
-    pub(crate) fn advertise_digest(&self, digest: String) {
-        self.digest.publish(digest);
+    /// Passes the zone and the digest of `plan` to gossip.
+    pub(crate) fn advertise(&self, plan: &Plan) {
+        // Gossip reads the zone when it sees a new digest, so the zone must come first.
+        self.zone.publish(plan.zone.clone());
+        self.digest.publish(plan.digest.clone());
     }
 }

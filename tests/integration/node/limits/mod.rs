@@ -7,3 +7,4 @@ pub(super) mod queuing;
 mod quotas;
 mod rejections;
 mod user_limits;
+mod zones;

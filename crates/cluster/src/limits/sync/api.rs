@@ -119,6 +119,11 @@ impl LimitSync {
         &mut self.tables
     }
 
+    /// Whether all keys that have new owners have been copied to them.
+    pub fn has_handed_over(&self) -> bool {
+        self.handover.is_done() && !self.tables.has_forwards()
+    }
+
     /// Counters since start.
     pub fn totals(&self) -> LimitSyncCounts {
         self.transport.totals

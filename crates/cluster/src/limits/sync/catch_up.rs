@@ -167,6 +167,13 @@ impl CatchUp {
         }
     }
 
+    /// Assumes that `peer` has usage that this node lacks, of the keys for which it ranks high.
+    pub(super) fn mark_stand_in(&mut self, now: Instant, peer: Actor) {
+        if let Some(status) = self.peers_mut().get_mut(&peer) {
+            status.mark_out_of_sync(Missing::StandInKeys, now);
+        }
+    }
+
     fn abandon_fetches(&mut self) {
         self.fetches.clear();
         self.unsent.clear();
@@ -386,8 +393,7 @@ impl CatchUp {
         }
         let mut stand_ins = Vec::new();
         if peers.values().any(|status| status.missing == Missing::StandInKeys) {
-            let ranked = tables.owners().ranked(key.0, key.1);
-            stand_ins.extend(ranked.filter(|peer| links.is_responsive(*peer)).take(STAND_INS));
+            stand_ins = tables.owners().stand_ins(key, STAND_INS, |peer| links.is_responsive(peer));
         }
         let sources = peers.iter().filter(|(peer, status)| match status.missing {
             Missing::Nothing => false,

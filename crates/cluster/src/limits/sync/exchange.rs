@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use tidegate_base::common::Actor;
+use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::{LevelSink, UsageSource};
 
 use super::LimitSync;
@@ -276,6 +276,10 @@ impl LimitSync {
                     self.tables.merge_records(now, &records, Some(to), levels);
                 }
                 self.catch_up.record_fetched(now, (to, seq), limit, &keys, &rows);
+                let (_, owner, cx) = &mut self.roles(levels);
+                for key in keys {
+                    owner.release_reports(cx, now, (LimitId(limit), KeyHash::from_be_bytes(key)));
+                }
             }
             (Request::Store(_), Response::Stored) => self.handover.record_stored(now, to),
             (Request::Recalls(recalls), Response::Recalled(progress)) => {

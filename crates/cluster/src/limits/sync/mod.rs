@@ -56,6 +56,7 @@ pub use self::tables::records::{Snapshot, UsageCursor};
 pub use self::transport::LimitSyncCounts;
 use self::transport::Transport;
 use crate::limits::owners::Owners;
+use crate::limits::zones::ZoneNames;
 use crate::pace::Pace;
 
 /// Every changed key is reported at least this often (T in `docs/internals/limits.md`).
@@ -126,14 +127,25 @@ impl LimitSync {
     }
 
     /// Sets the members that share the limits, each with its start time in Unix milliseconds. The
-    /// list includes this node unless it is leaving. A change starts a handover of keys to their
-    /// new owners.
-    pub fn set_members(&mut self, now: Instant, members: &[(Actor, u64)], levels: &dyn LevelSink) {
+    /// list includes this node unless it is leaving. A change of the members or their `zones` starts a
+    /// handover of keys to their new owners.
+    pub fn set_members(
+        &mut self,
+        now: Instant,
+        members: &[(Actor, u64)],
+        zones: &ZoneNames,
+        levels: &dyn LevelSink,
+    ) {
         let owners = self.tables.owners().with_members(members.iter().map(|(actor, _)| *actor));
+        let owners = owners.with_zones(zones);
         if owners == *self.tables.owners() {
             return;
         }
         self.transport.set_members(now, members);
+        // Without the zones, the ranks no longer show which peers were backups.
+        if self.tables.owners().has_zones() && !owners.has_zones() {
+            self.catch_up.mark_all_out_of_sync(now);
+        }
         self.hand_over_to(now, owners);
         self.catch_up.record_member_change(now, self.tables.owners());
         if !self.tables.has_peers() {
@@ -159,6 +171,7 @@ impl LimitSync {
     /// Starts handing keys over to new owners, and reports all local usage immediately.
     fn hand_over_to(&mut self, now: Instant, owners: Owners) {
         let former = self.tables.replace_owners(owners);
+        self.owner.record_former_owners(now, &former, self.tables.owners());
         self.handover.start_scan(former, self.tables.limits());
         self.owner.start_term(now);
         self.schedule_full_report(now);
@@ -170,6 +183,7 @@ impl LimitSync {
         !self.tables.has_peers()
             || self.holder.has_reported_all()
                 && !self.holder.has_open_leases()
+                && !self.owner.has_held_reports()
                 && !self.tables.has_forwards()
                 && self.handover.is_done()
                 && self.peers_agree()
@@ -205,6 +219,7 @@ impl LimitSync {
         let (holder, owner, cx) = &mut self.roles(levels);
         owner.expire_reservations(cx, now);
         cx.tables.advance(now, levels);
+        owner.review_held_reports(cx, now);
         let has_more = holder.report_usage(cx, owner, now, usage, budget_bytes);
         self.handover.queue_forwards(&mut self.tables);
         // The handover and the recalls leave half of the send budget, so that reports never have to wait.
@@ -232,6 +247,7 @@ impl LimitSync {
         let is_busy = self.transport.awaits_levels()
             || !self.handover.is_done()
             || self.tables.has_pending_moves()
+            || self.owner.has_held_reports()
             || self.owner.is_scanning();
         self.schedule.finish_poll(now, is_busy);
         if self.owner.has_reservations() {

@@ -90,7 +90,12 @@ impl Node {
     fn new(node: u64, now: Instant) -> Node {
         let mut sync = LimitSync::new(actor(node), now, 0, node, REPORT_INTERVAL);
         let limiter = MockLimiter::default();
-        sync.set_members(now, &[1, 2, 3].map(|node| (actor(node), 0)), &limiter);
+        sync.set_members(
+            now,
+            &[1, 2, 3].map(|node| (actor(node), 0)),
+            &Default::default(),
+            &limiter,
+        );
         // Make all members established rather than new.
         sync.transport = Transport::new(actor(node), now);
         sync.handover = Handover::default();
@@ -458,5 +463,72 @@ fn nodes_with_different_shares_agree_on_usage() {
         assert_eq!(used.round(), 30.0);
         reporter.receive(now, 2, payload_to(&owner.sync.take_payloads(now), 1).unwrap());
         assert_eq!(reporter.limiter.levels.lock()[0].1.level.round(), level);
+    }
+}
+
+/// Node 1 dies. Its successor, node 2, is in the same zone, so only node 3 has the key's usage. The
+/// reporter can learn of the death before or after the successor.
+#[test]
+fn successor_fetches_a_key_before_it_responds_to_reports() {
+    let zones = [(1, "a"), (2, "a"), (3, "b"), (4, "b")];
+    let zones: ZoneNames = zones.into_iter().map(|(id, zone)| (actor(id), zone.into())).collect();
+    let all = Owners::new((1..=4).map(actor));
+    let ranks = |key: &u64| all.ranked(LIMIT, KeyHash(*key)).eq((1..=4).map(actor));
+    let key = (1..).find(ranks).unwrap().to_be_bytes();
+    let report = |seq, total| {
+        let rows = vec![ReportRow { key, total, tenure: total, recent: total, level: None }];
+        Reports { seq, limit: LIMIT.0, algorithm: ALGORITHM.into(), rows, withheld: None }
+    };
+    for members in [&[2, 3, 4][..], &[1, 2, 3, 4]] {
+        let (start, limiter) = (time::now(), MockLimiter::default());
+        let mut now = start;
+        let [mut successor, mut backup] = [2, 3].map(|id| {
+            let mut sync = LimitSync::new(actor(id), now, 0, id, REPORT_INTERVAL);
+            sync.set_members(now, &[1, 2, 3, 4].map(|id| (actor(id), 0)), &zones, &limiter);
+            sync.poll(now, &limiter, &limiter, 100_000);
+            // The other nodes never respond, so they are left out.
+            sync.set_peers(now, &[(actor(5 - id), true)].into(), &limiter);
+            sync
+        });
+        while !successor.catch_up.has_caught_up(&successor.transport.links) {
+            now += MS;
+            let LimitSync { catch_up, transport, tables, .. } = &mut successor;
+            catch_up.send_status_requests(&mut transport.links, now, true, tables);
+            deliver_usage(now, (&mut successor, &mut backup), &limiter);
+            deliver_usage(now, (&mut backup, &mut successor), &limiter);
+            assert!(now < start + 200 * MS, "the nodes are not in sync");
+        }
+        backup.receive_reports(now, actor(1), &report(0, 150), &limiter);
+        let members: Vec<_> = members.iter().map(|id| (actor(*id), 0)).collect();
+        successor.set_members(now, &members, &zones, &limiter);
+        successor.receive_reports(now, actor(4), &report(7, 10), &limiter);
+        let mut levels = Vec::new();
+        for _ in 0..20 {
+            now += MS;
+            deliver_usage(now, (&mut successor, &mut backup), &limiter);
+            deliver_usage(now, (&mut backup, &mut successor), &limiter);
+            for (_, payload) in successor.take_payloads(now) {
+                for record in decode_records(&payload).unwrap() {
+                    if let Record::Levels(response) = record {
+                        levels.push((response.seq, response.rows[0].level.round()));
+                    }
+                }
+            }
+        }
+        assert_eq!(levels, [(7, 40.0)], "{members:?}");
+    }
+}
+
+fn deliver_usage(
+    now: Instant,
+    (from, to): (&mut LimitSync, &mut LimitSync),
+    limiter: &MockLimiter,
+) {
+    for (_, payload) in from.run_exchange(now, limiter, limiter) {
+        for record in decode_records(&payload).unwrap() {
+            if let Record::Usage(message) = record {
+                to.receive_usage(now, from.tables.local(), message, limiter, limiter);
+            }
+        }
     }
 }

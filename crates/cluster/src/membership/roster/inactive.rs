@@ -73,6 +73,7 @@ impl Roster {
             since,
             leaving: member.left,
             meta: Some(member.meta),
+            zone: Default::default(),
             meta_requested: None,
             first_seen: since,
             last_contact: None,

@@ -7,14 +7,17 @@
 //! share a name, so nodes that ran concurrently are never merged.
 
 mod inactive;
+mod zones;
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foca::{Member, State};
 use tidegate_base::common::{Actor, GossipAddr, NodeId, NodeName};
 
+pub use self::zones::PeerZone;
 use super::identity::Identity;
 use super::round_trips::RoundTrips;
 use crate::wire::records::Meta;
@@ -89,6 +92,10 @@ pub struct MemberView {
     pub version: String,
     /// IDs of the member's keys, primary key first. Empty until known, or if gossip is plaintext.
     pub keys: Vec<u8>,
+    /// The member's last known zone.
+    pub zone: Option<Arc<str>>,
+    /// Whether the member is known to run a version that does not place keys by zone.
+    pub ignores_zones: bool,
     /// When `state` last changed.
     pub since: Instant,
 }
@@ -132,6 +139,8 @@ pub struct MemberRecord {
     pub leaving: bool,
     /// The metadata that it reported.
     pub meta: Option<Meta>,
+    /// The peer's zone.
+    pub zone: PeerZone,
     /// When its metadata was last requested.
     pub meta_requested: Option<Instant>,
     first_seen: Instant,
@@ -192,12 +201,20 @@ pub type LocalNameAndStart<'a> = (&'a str, Instant);
 /// The most recently arrived active peer for each name.
 type NewestByName<'a> = HashMap<&'a str, (Instant, u64, Actor)>;
 
+/// The reports about a node that is not a member yet.
+#[derive(Debug, Default)]
+struct EarlyReport {
+    meta: Option<Meta>,
+    zone: PeerZone,
+    leaving: bool,
+}
+
 /// All peers.
 #[derive(Debug, Default)]
 pub struct Roster {
     rows: BTreeMap<Actor, MemberRecord>,
     /// Metadata and leave announcements that arrived before their sender was a known member.
-    early_reports: HashMap<Actor, (Option<Meta>, bool)>,
+    early_reports: HashMap<Actor, EarlyReport>,
     /// Pairs of live nodes with the same name.
     pub duplicates: Vec<(Identity, Identity)>,
     /// How many rows were shown at the last [`Roster::check_duplicate_names`].
@@ -295,7 +312,9 @@ impl Roster {
             if !state.is_active() {
                 return;
             }
-            let (meta, leaving) = self.early_reports.remove(&actor).unwrap_or_default();
+            let EarlyReport { meta, zone, leaving } =
+                self.early_reports.remove(&actor).unwrap_or_default();
+            let zone = self.initial_zone(actor.node, zone);
             let since = now;
             let same_address =
                 self.rows.values().filter(|old| old.identity.address == identity.address);
@@ -310,6 +329,7 @@ impl Roster {
                 since,
                 leaving,
                 meta,
+                zone,
                 meta_requested,
                 first_seen,
                 last_contact,
@@ -414,7 +434,7 @@ impl Roster {
             }
             // Metadata can arrive before its node is a member, so keep it until then.
             None => {
-                let (known, _) = self.early_report_mut(meta.actor);
+                let known = &mut self.early_report_mut(meta.actor).meta;
                 if known.as_ref().is_none_or(|known| known.seq < meta.seq) {
                     *known = Some(meta);
                 }
@@ -440,15 +460,15 @@ impl Roster {
                 !std::mem::replace(&mut row.leaving, true)
             }
             None => {
-                self.early_report_mut(actor).1 = true;
+                self.early_report_mut(actor).leaving = true;
                 false
             }
         }
     }
 
-    /// Returns the metadata and the "is leaving" flag received for `actor` before it became a
-    /// member, creating an empty entry if there is none.
-    fn early_report_mut(&mut self, actor: Actor) -> &mut (Option<Meta>, bool) {
+    /// Returns the reports received for `actor` before it became a member, creating an empty entry
+    /// if there is none.
+    fn early_report_mut(&mut self, actor: Actor) -> &mut EarlyReport {
         // Early reports can be dropped safely, because missing metadata is requested again.
         if self.early_reports.len() >= crate::MAX_MEMBERS {
             self.early_reports.clear();
@@ -545,6 +565,8 @@ fn member_view(row: &MemberRecord) -> MemberView {
         boot_id: row.identity.actor.boot,
         version: meta_field(|meta| &meta.version),
         keys: row.meta.as_ref().map(|meta| meta.keys.clone()).unwrap_or_default(),
+        zone: row.zone.name.clone(),
+        ignores_zones: row.zone.is_unsupported,
         since: row.since,
     }
 }

@@ -56,6 +56,8 @@ impl Fixture {
             boot_id: BootId::new(99),
             version: String::new(),
             keys: Vec::new(),
+            zone: None,
+            ignores_zones: false,
             since: self.started_at,
         };
         let views = self.roster.views(now, local, DETECTION_TIME).into_iter().skip(1);

@@ -68,6 +68,13 @@ pub struct Meta {
     pub sync: Option<SocketAddr>,
 }
 
+/// The availability zone of the node that the preceding [`Meta`] or [`Join`] record describes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Zone {
+    /// The node's `cluster.zone`.
+    pub name: Option<String>,
+}
+
 /// Notice before a node drains and leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leaving {
@@ -159,6 +166,17 @@ impl Meta {
             .all(|text| is_safe_to_display(text))
             && self.keys.len() <= MAX_KEYS;
         if valid { Ok(self) } else { Err(Undecodable) }
+    }
+}
+
+impl Zone {
+    /// Rejects a decoded zone whose name is unsafe to log.
+    pub(super) fn checked(self) -> Result<Zone, Undecodable> {
+        if self.name.as_deref().is_none_or(is_safe_to_display) {
+            Ok(self)
+        } else {
+            Err(Undecodable)
+        }
     }
 }
 

@@ -36,7 +36,7 @@ pub use links::{BrokenLinks, MAX_RELAYED_PAYLOAD, Relayed};
 pub use load::LoadRows;
 pub use members::{
     Challenge, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, Meta,
-    ServiceDigestRows, StateDigest, ViewDigest, ViewPart,
+    ServiceDigestRows, StateDigest, ViewDigest, ViewPart, Zone,
 };
 pub use sessions::{DuplicateId, SessionChallenge};
 pub use tickets::{TicketRow, TicketsDigest};
@@ -129,6 +129,8 @@ table! {
         16 = InactiveMember(InactiveMember, checked);
         /// Digests of the sender's services.
         17 = ServiceDigests(ServiceDigestRows);
+        /// The zone that belongs to the preceding metadata.
+        19 = Zone(Zone, checked);
         /// Usage of one limit.
         20 = Reports(Reports);
         /// Token levels of one limit.
@@ -301,6 +303,30 @@ impl Record {
         self.encode_into(&mut out);
         out
     }
+
+    /// Encodes a record with metadata, followed by the `zone` of its node.
+    pub fn to_bytes_with_zone(&self, zone: Option<Zone>) -> Vec<u8> {
+        let mut out = self.to_bytes();
+        if let Some(zone) = zone {
+            Record::Zone(zone).encode_into(&mut out);
+        }
+        out
+    }
+}
+
+/// Pairs each record that contains metadata with the zone record that follows it.
+pub fn with_zones(records: Vec<Record>) -> impl Iterator<Item = (Record, Option<Zone>)> {
+    let mut records = records.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let record = records.next()?;
+        if matches!(record, Record::Meta(_) | Record::Join(_))
+            && let Some(Record::Zone(zone)) =
+                records.next_if(|next| matches!(next, Record::Zone(_)))
+        {
+            return Some((record, Some(zone)));
+        }
+        Some((record, None))
+    })
 }
 
 /// Decodes the records in a payload, skipping unknown types.

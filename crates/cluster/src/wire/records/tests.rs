@@ -43,6 +43,7 @@ fn sample_records() -> Vec<Record> {
         Record::JoinRejection(JoinRejection { to: actor(), holder: "n2".to_owned() }),
         Record::ClockSkew(ClockSkew { to: actor(), unix_ms: 7, sender_name: "n2".to_owned() }),
         Record::Meta(meta()),
+        Record::Zone(Zone { name: Some("eu-1a".to_owned()) }),
         Record::PullMeta,
         Record::HealthDigest(HealthDigest { version: 3, interval_ms: 3000 }),
         Record::HealthPart(HealthPart {

@@ -5,6 +5,7 @@
 //! table in `docs/internals/cluster.md`.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -13,8 +14,10 @@ use tidegate_base::health::{
     ALL_BELOW, CHECKERS, CheckPlan, CheckSharing, CombinedVerdict, HealthTracker, Transition,
     Verdict,
 };
+use tidegate_cluster::machine::Input;
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
+use crate::versions::without_first_release;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The interval at which pools read the votes.
@@ -125,8 +128,10 @@ impl Simulation {
         let nodes = machine.checking_nodes();
         let sharing =
             CheckSharing { own: nodes[0], nodes: nodes.into(), all_below: self.all_below };
+        let zones = machine.checker_zones();
         for (backend, key) in self.backends.iter().enumerate() {
             let node_tracker = &mut self.trackers[node][backend];
+            node_tracker.tracker.set_zones(key.id(), zones.as_ref());
             let backend_votes = votes.remove(&key.id()).unwrap_or_default();
             let effect = node_tracker.tracker.apply_votes(key.id(), backend_votes, &sharing, now);
             if effect.check_now {
@@ -411,4 +416,28 @@ fn one_broken_route_impairs_no_node() {
         transition.1 != 0 || ![checker, non_checker].contains(&transition.0)
     };
     assert_eq!(sim.transitions.iter().find(is_unexpected), None);
+}
+
+#[test]
+fn each_zone_has_one_checker() {
+    let mut fabric = without_first_release(|| Fabric::cluster(66, LAN, 9));
+    (0..9).for_each(|node| fabric.set_zone(node, Some(["a", "b", "c"][node % 3])));
+    let mut sim = Simulation::on(fabric, 6, ALL_BELOW);
+    let is_spread = |sim: &Simulation| {
+        (0..6).all(|backend| {
+            let mut zones: Vec<_> = sim.checkers(backend).iter().map(|node| node % 3).collect();
+            zones.sort_unstable();
+            zones == [0, 1, 2]
+        })
+    };
+    sim.run_until("the checkers are spread", 30 * SECOND, is_spread);
+    let zones = sim.fabric.machine(0).checker_zones().unwrap();
+    sim.fabric.input(1, Input::ConfigDigest("other".to_owned()));
+    sim.run(10 * SECOND);
+    assert!(is_spread(&sim));
+    let current = sim.fabric.machine(0).checker_zones().unwrap();
+    assert!(Arc::ptr_eq(&zones, &current), "the nodes would be sorted again");
+    sim.fabric.kill(sim.checkers(0)[0]);
+    sim.run_until("the checker is replaced within its zone", 30 * SECOND, is_spread);
+    assert_eq!(sim.transitions, []);
 }

@@ -24,7 +24,7 @@ use tidegate_cluster::wire::records::{
     Leaving, LoadRows, Meta, Offer, OriginRow, PoolReport, PullPurgeSummary, PullPurges,
     PurgeBatch, PurgeDigest, PurgeOrigin, PurgeRange, PurgeRow, PurgeSummary, Query, Reach, Record,
     Relayed, ResponsePart, RetiredOrigins, ServiceDigestRows, SessionChallenge, StateDigest,
-    TicketRow, TicketsDigest, ViewDigest, ViewPart,
+    TicketRow, TicketsDigest, ViewDigest, ViewPart, Zone,
 };
 use tidegate_cluster::wire::usage::{
     BatchFields, BatchGrant, Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, Holdings, LimitInfo,
@@ -138,6 +138,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         ("refused", Record::JoinRejection(JoinRejection { to: LOCAL, holder: "n2".to_owned() })),
         ("meta", Record::Meta(meta(vec![2, 1], Some("10.0.0.1:9091")))),
         ("meta-plaintext", Record::Meta(meta(Vec::new(), None))),
+        ("zone", Record::Zone(Zone { name: Some("eu-1a".to_owned()) })),
         ("ask-meta", Record::PullMeta),
         ("health-beat", Record::HealthDigest(HealthDigest { version: 3, interval_ms: 3000 })),
         (

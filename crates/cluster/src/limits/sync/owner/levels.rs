@@ -10,15 +10,27 @@ use tidegate_limits::{LevelUpdate, UsageReport};
 use super::Owner;
 use super::leases::LeasedKey;
 use crate::crdt::CounterReport;
+use crate::limits::LimitedKey;
 use crate::limits::owner_table::{KeySlot, LevelMessage, LowLevelCheck, Reporter};
 use crate::limits::sync::context::Context;
 use crate::wire::limits::{LevelRow, LowKeyRow, MAX_REPORT_ROWS, Reports};
 
 /// The sender of a report, and whether it requires a response.
-struct ReportSource {
-    actor: Actor,
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReportSource {
+    pub(super) actor: Actor,
     seq: u32,
-    wants_response: bool,
+    pub(super) wants_response: bool,
+}
+
+/// One node's report of one key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyReport {
+    pub(super) source: ReportSource,
+    pub(super) key: LimitedKey,
+    counter: CounterReport,
+    /// The level in the reporter's local table.
+    level: Option<f32>,
 }
 
 /// The members that are warned when a key runs low.
@@ -46,19 +58,31 @@ impl Owner {
         let Some(meter) = cx.tables.ensure_table(now, limit, None, cx.levels) else { return };
         let source = ReportSource { actor: cx.tables.local(), seq: 0, wants_response };
         let counter = CounterReport { total: total as u32, tenure, recent };
-        self.apply_report(cx, now, limit, &meter, &source, (key, counter, level));
+        self.apply_report(cx, now, &meter, KeyReport { source, key: (limit, key), counter, level });
     }
 
-    /// Merges a report into the owner table, responds to it, and updates other reporters as needed.
+    /// Merges a report, unless it has to wait for the usage of its key.
     fn apply_report(
         &mut self,
         cx: &mut Context<'_>,
         now: Instant,
-        limit: LimitId,
         meter: &Meter,
-        source: &ReportSource,
-        (key, counter, reporter_level): (KeyHash, CounterReport, Option<f32>),
+        report: KeyReport,
     ) {
+        if !self.held.hold(cx, now, report) {
+            self.merge_report(cx, now, meter, report);
+        }
+    }
+
+    /// Merges a report into the owner table, responds to it, and updates other reporters as needed.
+    pub(super) fn merge_report(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        meter: &Meter,
+        report: KeyReport,
+    ) {
+        let KeyReport { source, key: (limit, key), counter, level: reporter_level } = report;
         cx.tables.merge_siblings(now, (limit, key), cx.levels);
         let has_plans = cx.tables.prepare_plans(now, (limit, key), cx.levels);
         let leased =
@@ -299,7 +323,8 @@ impl Owner {
             // A peer that has missed a reset of the key would bring the old usage back.
             if !cx.is_outdated(from, key) {
                 let level = row.level.map(|level| level + offset);
-                self.apply_report(cx, now, limit, &meter, &source, (key, counter, level));
+                let report = KeyReport { source, key: (limit, key), counter, level };
+                self.apply_report(cx, now, &meter, report);
             }
         }
         cx.schedule.poll_soon(now);

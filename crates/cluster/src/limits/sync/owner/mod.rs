@@ -1,6 +1,7 @@
 //! The owner's role: counts the usage that all nodes report, and grants the tokens of its keys.
 
 mod grants;
+mod held_reports;
 mod leases;
 mod levels;
 mod recalls;
@@ -11,6 +12,7 @@ use std::time::Instant;
 
 use tidegate_base::common::{Actor, LimitId};
 
+use self::held_reports::HeldReports;
 use self::levels::Audience;
 use self::recalls::SlowLeases;
 use super::context::Context;
@@ -27,6 +29,7 @@ pub(super) struct Owner {
     next_expiry: Instant,
     announcements: BTreeMap<LimitedKey, Announcement>,
     slow_leases: SlowLeases,
+    held: HeldReports,
     /// Keys with an outdated reporter whose next level is delayed, because it just received one.
     delayed: BTreeSet<(LimitId, KeySlot)>,
     /// Low keys that kept falling after a warning.
@@ -44,6 +47,7 @@ impl Owner {
             next_expiry: now,
             announcements: BTreeMap::new(),
             slow_leases: SlowLeases::new(now, local, hash_seed),
+            held: HeldReports::new(now),
             delayed: BTreeSet::new(),
             falling: BTreeMap::new(),
             resumed_at: None,

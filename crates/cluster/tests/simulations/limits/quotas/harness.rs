@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{KeyHash, LimitId};
+use tidegate_cluster::limits::owners::Owners;
 use tidegate_cluster::limits::requests::RequestId;
 use tidegate_cluster::limits::sync::Snapshot;
 use tidegate_cluster::limits::usage_file::{UsageFile, restore_locally};
@@ -157,6 +158,13 @@ impl Harness {
         node
     }
 
+    pub(super) fn add_node_in(&mut self, zone: &str) {
+        self.nodes.push(Node::default());
+        let node = self.fabric.add_host();
+        self.fabric.hosts[node].zone = Some(zone.into());
+        self.start(node);
+    }
+
     /// Starts a process, which restores the usage file that its predecessor saved.
     pub(super) fn start(&mut self, node: usize) {
         self.start_without_limits(node);
@@ -297,6 +305,22 @@ impl Harness {
         let owner = owners.for_key(limit, key).expect("there are members").primary;
         let is_owner = |node: &usize| self.fabric.machine(*node).identity().actor == owner;
         running.into_iter().find(is_owner).expect("the owner is running")
+    }
+
+    /// The usage of `client` in the table of its [owner](Harness::owner).
+    pub(super) fn owner_usage(&mut self, client: Client) -> f64 {
+        let (key, owner) = (self.first_key(client), self.owner(client));
+        let machine = self.fabric.hosts[owner].machine.as_mut().expect("a running node");
+        machine.key_usage(self.fabric.now, &[key], false)[0]
+    }
+
+    /// The owner of `client`, and the node that would become the owner after its failure.
+    pub(super) fn first_ranks(&self, client: Client) -> [usize; 2] {
+        let ((limit, key), running) = (self.first_key(client), self.fabric.running_hosts());
+        let actor = |node: &usize| self.fabric.machine(*node).identity().actor;
+        let pair = Owners::new(running.iter().map(actor)).for_key(limit, key).expect("members");
+        [pair.primary, pair.backup.expect("several members")]
+            .map(|member| *running.iter().find(|node| actor(node) == member).expect("a member"))
     }
 
     fn first_key(&self, client: Client) -> (LimitId, KeyHash) {

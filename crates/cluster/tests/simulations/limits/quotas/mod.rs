@@ -20,6 +20,7 @@ mod resets;
 mod resizes;
 mod restarts;
 mod rollouts;
+mod zones;
 
 use std::num::NonZeroU32;
 use std::time::Duration;

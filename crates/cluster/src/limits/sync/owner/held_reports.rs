@@ -1,0 +1,150 @@
+//! Holds reports back until this node has the usage of their keys.
+//!
+//! Without zones, a key's backup succeeds its owner, and already has the usage. With zones, the
+//! successor can be another node of the owner's zone, whose table lacks the key. A level from that
+//! table would refill the reporter's bucket. The successor therefore fetches the key first, as it
+//! does before it grants a claim.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::Owner;
+use super::levels::KeyReport;
+use crate::limits::LimitedKey;
+use crate::limits::owners::Owners;
+use crate::limits::sync::context::Context;
+
+/// Further reports are dropped. Their senders repeat them, and then switch to the backup.
+const MAX_HELD_REPORTS: usize = 16_384;
+/// Maximum number of earlier owner sets that are remembered.
+const MAX_FORMER_OWNERS: usize = 8;
+/// A node without limits never learns that it has caught up, so it assumes that after this time.
+const MAX_HANDOVER_TIME: Duration = Duration::from_secs(60);
+/// Interval at which failed fetches are started again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(super) struct HeldReports {
+    /// The owners before each change since this node last had all of its keys. Empty without zones.
+    former_owners: Vec<Owners>,
+    changed_at: Instant,
+    reports: BTreeMap<LimitedKey, Vec<KeyReport>>,
+    count: usize,
+    next_retry: Instant,
+}
+
+impl HeldReports {
+    pub(super) fn new(now: Instant) -> Self {
+        HeldReports {
+            former_owners: Vec::new(),
+            changed_at: now,
+            reports: BTreeMap::new(),
+            count: 0,
+            next_retry: now,
+        }
+    }
+
+    /// Holds `report` and returns `true` if its key must be fetched first.
+    pub(super) fn hold(&mut self, cx: &mut Context<'_>, now: Instant, report: KeyReport) -> bool {
+        if self.former_owners.is_empty() && !cx.tables.owners().has_zones() {
+            return false;
+        }
+        if !self.may_lack_usage(cx, now, &report) || cx.fetch(now, report.key).is_some() {
+            return false;
+        }
+        if self.count < MAX_HELD_REPORTS {
+            self.count += 1;
+            self.reports.entry(report.key).or_default().push(report);
+        }
+        true
+    }
+
+    /// Whether `report` could make this node send a level of a key that it has not stored all along.
+    fn may_lack_usage(&self, cx: &mut Context<'_>, now: Instant, report: &KeyReport) -> bool {
+        let (local, (limit, key)) = (cx.tables.local(), report.key);
+        let is_settled = self.former_owners.is_empty();
+        if is_settled && !report.source.wants_response {
+            return false;
+        }
+        let was_stored =
+            |owners: &Owners| owners.for_key(limit, key).is_some_and(|pair| pair.contains(local));
+        if !is_settled && self.former_owners.iter().all(was_stored) {
+            return false;
+        }
+        let Some(current) = cx.tables.owners().for_key(limit, key) else { return false };
+        if current.contains(local) {
+            return !is_settled && (report.source.wants_response || current.primary == local);
+        }
+        // The reporter has learned of a change before this node.
+        if report.source.wants_response {
+            current.iter().for_each(|peer| cx.catch_up.mark_stand_in(now, peer));
+        }
+        report.source.wants_response
+    }
+}
+
+impl Owner {
+    /// Records that the owners have changed from `former` to `current`.
+    pub(in crate::limits::sync) fn record_former_owners(
+        &mut self,
+        now: Instant,
+        former: &Owners,
+        current: &Owners,
+    ) {
+        let held = &mut self.held;
+        if held.former_owners.is_empty() && !former.has_zones() && !current.has_zones() {
+            return;
+        }
+        if held.former_owners.len() == MAX_FORMER_OWNERS {
+            // Without any members, this entry makes every key count as new to this node.
+            held.former_owners = vec![Owners::default()];
+        }
+        held.former_owners.push(former.clone());
+        held.changed_at = now;
+    }
+
+    pub(in crate::limits::sync) fn has_held_reports(&self) -> bool {
+        self.held.count > 0
+    }
+
+    /// Applies the held reports of `key`, unless its usage is still being fetched.
+    pub(in crate::limits::sync) fn release_reports(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+        key: LimitedKey,
+    ) {
+        if !self.held.reports.contains_key(&key) || cx.fetch(now, key).is_none() {
+            return;
+        }
+        let reports = self.held.reports.remove(&key).unwrap_or_default();
+        self.held.count -= reports.len();
+        let Some(meter) = cx.tables.meter(key.0, cx.levels) else { return };
+        for report in reports {
+            // The key may have been reset in the meantime.
+            let reporter = report.source.actor;
+            if reporter == cx.tables.local() || !cx.is_outdated(reporter, key.1) {
+                self.merge_report(cx, now, &meter, report);
+            }
+        }
+    }
+
+    /// Repeats the fetches that have failed, and ends the wait once the handover is complete.
+    pub(in crate::limits::sync) fn review_held_reports(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Instant,
+    ) {
+        let is_idle = self.held.former_owners.is_empty() && !self.has_held_reports();
+        if is_idle || now < self.held.next_retry {
+            return;
+        }
+        self.held.next_retry = now + RETRY_INTERVAL;
+        if cx.has_caught_up() || now >= self.held.changed_at + MAX_HANDOVER_TIME {
+            self.held.former_owners.clear();
+        }
+        for key in Vec::from_iter(self.held.reports.keys().copied()) {
+            self.release_reports(cx, now, key);
+        }
+    }
+}
