@@ -91,6 +91,12 @@ pub struct Member {
     pub boot_id: String,
     /// The node's version; empty until received.
     pub version: String,
+    /// The node's zone; omitted if it has none or has not reported it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// Whether the node runs a version that does not place keys by zone; omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_zones: bool,
     /// The IDs of the node's gossip keys, primary first; empty with plaintext gossip.
     #[serde(default)]
     pub keys: Vec<u8>,

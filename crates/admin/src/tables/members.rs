@@ -14,6 +14,10 @@ pub fn render_members(view: &Members, width: Width) -> String {
     let local = view.members.iter().find(|member| member.own);
     let local_digest = local.map(|local| local.config_digest.as_str());
     let mut header = vec!["", "NAME", "ADDRESS", "STATE", ">FOR", ">RTT ms", "VERSION", "CONFIG"];
+    let show_zones = view.members.iter().any(|member| member.zone.is_some());
+    if show_zones {
+        header.push("ZONE");
+    }
     // Omit the column if no node has keys.
     let show_keys = view.members.iter().any(|member| !member.keys.is_empty());
     // Members with a single key must have the same key, or they could not communicate.
@@ -41,6 +45,9 @@ pub fn render_members(view: &Members, width: Width) -> String {
             member.version.clone(),
             if differs { format!("{config} differs") } else { config.to_owned() },
         ];
+        if show_zones {
+            row.push(member.zone.as_deref().unwrap_or("-").to_owned());
+        }
         if show_fingerprints {
             row.push(fingerprints_cell(member));
         }

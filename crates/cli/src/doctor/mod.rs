@@ -20,6 +20,7 @@ mod network;
 mod resources;
 mod running;
 mod udp;
+mod zones;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -154,6 +155,7 @@ const CHECKS: &[Check] = &[
     ("members", Feature::Cluster, cluster::check_members),
     ("config_drift", Feature::Cluster, cluster::check_config_drift),
     ("node_settings", Feature::Cluster, cluster::check_node_settings),
+    ("zones", Feature::Cluster, zones::check),
     ("peers", Feature::Cluster, cluster::check_peers),
     ("peer_clocks", Feature::Cluster, cluster::check_peer_clocks),
     ("floating_ips", Feature::FloatingIps, floating_ips::check),

@@ -87,6 +87,8 @@ fn member(name: &str) -> Member {
         node_id: String::new(),
         boot_id: String::new(),
         version: String::new(),
+        zone: None,
+        ignores_zones: false,
         keys: Vec::new(),
         key_fingerprints: Vec::new(),
         since_s: 3600.0,
@@ -409,6 +411,7 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "node_settings",
             "tidegate config show --changed",
         ),
+        (|f| node_mut(f).members.members[1].zone = Some("a".into()), "zones", "tidegate members"),
         (|f| node_mut(f).members.members[1].duplicate_name = true, "members", "tidegate members"),
         (
             |f| node_mut(f).members.members[1].config_digest = "ab12".to_owned(),

@@ -67,6 +67,8 @@ impl MemberList {
             node_id: member.node_id.to_string(),
             boot_id: member.boot_id.to_string(),
             version: member.version.clone(),
+            zone: member.zone.as_deref().map(str::to_owned),
+            ignores_zones: member.ignores_zones,
             keys: member.keys.clone(),
             key_fingerprints: self.keys.fingerprints_of(member),
             since_s: now.saturating_duration_since(member.since).as_secs_f64(),
