@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 
@@ -165,6 +165,11 @@ impl Machine {
     pub(super) fn has_state_files(&self) -> bool {
         let files = ["state.json", "shared-config/history.json", "acme"];
         files.iter().all(|file| self.dir.join("disk/state").join(file).exists())
+    }
+
+    /// When the node last wrote its usage file.
+    pub(super) fn usage_saved_at(&self) -> Option<SystemTime> {
+        fs::metadata(self.dir.join("disk/state/usage.bin")).ok()?.modified().ok()
     }
 
     pub(super) fn log(&self) -> String {

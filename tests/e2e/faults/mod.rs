@@ -17,6 +17,7 @@ mod step;
 mod testbed;
 mod timeline;
 mod tokens;
+mod zone_loss;
 
 use std::thread;
 use std::time::Duration;
@@ -63,6 +64,20 @@ fn cluster_keeps_its_invariants() {
             }
         }
     });
+}
+
+#[test]
+#[ignore = "needs root, Pebble and faketime, and takes a minute"]
+fn replacing_a_zone_loses_no_usage() {
+    let requirements = [
+        Requirement::Root,
+        Requirement::Tool("ip", "iproute2"),
+        Requirement::Tool("pebble", "pebble"),
+        Requirement::Tool("faketime", "faketime"),
+        Requirement::IdleHost,
+    ];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    isolated(zone_loss::run);
 }
 
 fn setting(name: &str) -> Option<u64> {
