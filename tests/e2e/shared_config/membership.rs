@@ -160,3 +160,15 @@ fn node_without_an_access_log_is_pointed_out() {
         status["gossip"]["alive"] == 3 && status["gossip"]["setting_differences"].is_null()
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn last_node_forgets_a_departed_node_that_it_never_listed() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(3);
+    wait_until_complete(&site, &[0, 1, 2]);
+    set_forget_after(&site.nodes[2], "1s");
+    // No node lists lb2 in its `cluster.peers`.
+    site.nodes[..2].iter_mut().for_each(Member::stop);
+    site.nodes[2].wait_for_output("api-keys add acme --store customers", "tg_");
+}

@@ -218,7 +218,9 @@ impl Turnover {
             return away.is_empty() || present.len() > away.len();
         }
         // Older versions and seeds that never joined have no record, but may be running elsewhere.
-        let unregistered = census.vacancies.keys().filter(|key| register.get(**key).is_none());
+        let unregistered = census.vacancies.iter().filter(|(address, vacancy)| {
+            vacancy.cause != Cause::Left && register.get(**address).is_none()
+        });
         present.len() > away.len() + unregistered.count()
     }
 }

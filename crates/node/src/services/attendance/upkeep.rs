@@ -139,14 +139,19 @@ impl Attendance {
             unix_ms: time::unix_ms(),
             local: cluster.address().0,
             name: self.deps.node.name.to_string(),
-            vacancies: self.vacancies(&members),
+            vacancies: self.vacancies(&members, forget_after.is_some()),
             forget_after: forget_after
                 .map(|limit| limit.saturating_add(expiry_delay(cluster.node_id(), &members))),
         }
     }
 
-    /// The failed members, the absent peers, and the registered members that are not running.
-    fn vacancies(&self, members: &[MemberView]) -> BTreeMap<SocketAddr, Vacancy> {
+    /// The failed members, the absent peers, and the registered members that are not running. With
+    /// `includes_left`, also the members that have left without being expected back.
+    fn vacancies(
+        &self,
+        members: &[MemberView],
+        includes_left: bool,
+    ) -> BTreeMap<SocketAddr, Vacancy> {
         let vacancy = |name: &str, cause| Vacancy {
             name: name.to_owned(),
             cause,
@@ -168,7 +173,12 @@ impl Attendance {
                 let unregistered = || vacancy(&member.name.0, Cause::Failed);
                 vacancies.entry(address).or_insert_with(unregistered).cause = Cause::Failed;
             } else if member.state == MemberState::Left {
-                vacancies.entry(address).and_modify(|vacancy| vacancy.cause = Cause::Left);
+                let entry =
+                    vacancies.entry(address).and_modify(|vacancy| vacancy.cause = Cause::Left);
+                // The nodes whose `cluster.peers` listed it may have left too.
+                if includes_left {
+                    entry.or_insert_with(|| vacancy(&member.name.0, Cause::Left));
+                }
             }
         }
         for member in members.iter().filter(|member| member.state.is_active()) {
