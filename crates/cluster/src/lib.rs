@@ -42,6 +42,7 @@ pub mod tickets;
 pub mod transport;
 pub mod wire;
 
+pub use agent::interfaces::route_source_address;
 pub use agent::seeds::{Seeds, resolve_seeds};
 pub use agent::{InheritedIdentity, RECEIVE_BUFFER_SIZE, SuspendedState};
 pub use calls::{CallError, PeerRequest, PeerRequestSender, PeerResponse};

@@ -112,3 +112,26 @@ fn host_from_another_cluster_brings_no_rules_or_tokens_to_a_new_cluster() {
     site.wait_for_revision(1, "green");
     assert!(!site.nodes[0].run("tokens list").expect(true, &[]).contains("staging"));
 }
+
+#[test]
+#[ignore = "needs root and iproute2"]
+fn host_that_joins_at_a_second_address_lists_its_gossip_address() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let member = site.add_configured_host();
+    member.edit_config("bind_addr: \"10.0.0.1", "bind_addr: \"0.0.0.0");
+    member.start();
+    site.add_configured_host().start();
+    site.wait_for_cluster();
+    site.nodes[0].ip("address add 10.1.0.1/24 dev eth0");
+
+    let command = invite(&site.nodes[0]).replace("10.0.0.1", "10.1.0.1");
+    let host = site.add_host();
+    host.ip("address add 10.1.0.3/24 dev eth0");
+    join(host, &command, "lb3").expect(true, &[]);
+    let config = fs::read_to_string(host.dir.path().join("lb.yaml")).unwrap();
+    assert!(config.contains("10.0.0.3:9090") && !config.contains("10.1.0.3"), "{config}");
+    host.start();
+    site.wait_for_cluster();
+    site.nodes[0].wait_for_output("keys rotate", "rotated to gossip key");
+}

@@ -10,7 +10,7 @@ pub(crate) const DEFAULT_ROUTE_PROBE: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 255, 255, 255)), 9);
 
 /// Returns the source address of the route to `peer`.
-pub(super) fn route_source_address(peer: SocketAddr) -> Option<IpAddr> {
+pub fn route_source_address(peer: SocketAddr) -> Option<IpAddr> {
     let unspecified: IpAddr = match peer {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

@@ -13,6 +13,7 @@ use clap::Args;
 use tidegate_base::common::Endpoint;
 use tidegate_base::common::file::{open_typed, read_text};
 use tidegate_cluster::replication::join::{Admission, JoinRequest, JoinResponse, JoinToken};
+use tidegate_cluster::route_source_address;
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_config::STANDARD_INPUT;
 use tidegate_config::node_template::{NewNode, NodeTemplate, parse_name};
@@ -89,9 +90,10 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), CliError> {
         return Err(member::rejection(&args.member, response));
     };
     destination.check_paths(&paths)?;
-    let local = LocalNode::new(args, bind, source_ip)?;
+    let mut local = LocalNode::new(args, bind, source_ip)?;
 
     let (admission, keyring) = redeem(&args.member, &token, &local)?;
+    local.follow_route(args, admission.member);
     let template = NodeTemplate::parse(&admission.settings).map_err(failed)?;
     destination.write(&template, local.into_settings(args, &admission), &admission, &keyring)?;
     if admission.has_local_rules {
@@ -122,6 +124,19 @@ impl LocalNode {
             args.advertise.unwrap_or(Advertised::Ip(ip)).with_default_port(bind.port());
         let name = args.node_name.clone().map_or_else(service::host_name, Ok)?;
         Ok(LocalNode { name, bind, ip, advertised })
+    }
+
+    /// Selects the address that the running node will detect, which is on the route to the gossip
+    /// address of the `member`. The command may have reached the member on another network.
+    fn follow_route(&mut self, args: &JoinArgs, member: SocketAddr) {
+        if self.bind.ip().is_unspecified()
+            && args.advertise.is_none()
+            && let Some(ip) = route_source_address(member)
+            && !ip.is_loopback()
+        {
+            self.ip = ip;
+            self.advertised.set_ip(ip);
+        }
     }
 
     fn into_settings(self, args: &JoinArgs, admission: &Admission) -> NewNode {

@@ -1,8 +1,9 @@
 //! Chooses the addresses of a restored node, and finds the settings that do not fit its host.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::num::NonZero;
 
+use tidegate_cluster::route_source_address;
 use tidegate_config::node_template::NewHost;
 use tidegate_config::{MaxMemory, Plan};
 use tidegate_net::has_address;
@@ -45,7 +46,7 @@ pub(super) fn new_host(
     let old_address = old_bind.unwrap_or(old_address);
     let is_local = |address: &SocketAddr| !address.ip().is_unspecified() && has_address(*address);
     let local = [args.bind, advertised, Some(old_address)].into_iter().flatten().find(is_local);
-    let ip = local.map(|address| address.ip()).or_else(|| source_ip(old_address));
+    let ip = local.map(|address| address.ip()).or_else(|| route_source_address(old_address));
     let host = NewHost { old_ip: Some(old_address.ip()), ip, has_address: &has_address, settings };
     // Without `cluster.bind_addr`, the node would listen on all interfaces.
     if let Some(bind) = old_bind
@@ -82,15 +83,6 @@ pub(super) fn find_mismatches(plan: &Plan) -> Vec<String> {
         }
     }
     mismatches
-}
-
-/// The address of this host on the route to `peer`. Connecting a UDP socket sends nothing.
-fn source_ip(peer: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr =
-        if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(peer).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 /// The size of this host's memory in bytes.
