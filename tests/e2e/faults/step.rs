@@ -29,7 +29,7 @@ pub(super) enum Fault {
     Wipe,
     /// Like `Kill`, but the node restarts with a copy of its state from an earlier round.
     Restore,
-    /// SIGKILL. When the fault ends, a new host joins at the same address.
+    /// SIGKILL. When the fault ends, a new host with the same address joins under a new name.
     Replace,
     /// Like `Replace`, but the node stops gracefully, and the operator forgets it.
     Retire,

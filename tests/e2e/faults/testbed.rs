@@ -130,7 +130,7 @@ impl Testbed {
         command
     }
 
-    /// The node's name in the cluster, which changes when its host is first replaced.
+    /// The node's name in the cluster, which changes when its host is replaced.
     pub(super) fn name(&self, node: usize) -> String {
         self.history.lock().lifecycle.names[node].clone()
     }

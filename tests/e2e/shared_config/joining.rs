@@ -135,3 +135,27 @@ fn host_that_joins_at_a_second_address_lists_its_gossip_address() {
     site.wait_for_cluster();
     site.nodes[0].wait_for_output("keys rotate", "rotated to gossip key");
 }
+
+#[test]
+#[ignore = "needs root and iproute2"]
+fn rotation_does_not_wait_for_invited_nodes_that_are_forgotten() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(2);
+    site.add_host();
+    // The second node overwrites the record of the first one, because they share an address.
+    for name in ["first", "second"] {
+        let command = invite(&site.nodes[0]) + " --force";
+        join(&site.nodes[2], &command, name).expect(true, &[]);
+        site.nodes[0].run("keys rotate").expect(false, &[name, "has not started yet"]);
+        site.nodes[2].start();
+        site.wait_for_cluster();
+        let register = site.nodes[0].state_path("members.json");
+        site.nodes[0]
+            .wait_for(|_| fs::read_to_string(&register).unwrap_or_default().contains(name));
+        site.nodes[2].stop();
+        fs::remove_dir_all(site.nodes[2].state_path("")).unwrap();
+        site.nodes[0].wait_for_output(&format!("forget {name}"), "is forgotten");
+    }
+    // The last `forget` may not have reached lb2 yet.
+    site.nodes[0].run("keys rotate").expect(true, &["rotated to gossip key"]);
+}

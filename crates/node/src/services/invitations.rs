@@ -1,7 +1,7 @@
 //! Issues invitations, and gives an invited host the keys and settings of this node.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -16,12 +16,16 @@ use tidegate_cluster::replication::join::{
 use tidegate_cluster::transport::keyring::Keyring;
 use tidegate_cluster::{Cluster, ClusterPlan, MemberView};
 use tidegate_config::node_template::{NodeTemplate, export_settings};
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
-use super::{Hook, InheritedState, Service, Upgrade, done};
-use crate::state::NodeHandles;
+use super::{Hook, InheritedState, Service, Startup, Upgrade, done};
+use crate::state::{NodeHandles, Tasks};
 
 /// How long a key rotation waits for an admitted node to start.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(300);
+/// Interval between checks whether an admitted node has started.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Serves `tidegate invite` and `tidegate join`. Tokens never reach the disk, so restoring a backup
 /// cannot make a used token valid again.
@@ -30,6 +34,8 @@ pub(crate) struct InvitationService {
     pub(crate) invitations: Mutex<Invitations>,
     /// The names of the nodes that have received the keys, and the deadlines for their start.
     pub(crate) admissions: Mutex<Vec<(String, Instant)>>,
+    /// Wakes the task that follows the `admissions`.
+    pub(crate) admitted: Arc<Notify>,
 }
 
 impl InvitationService {
@@ -52,11 +58,25 @@ impl InvitationService {
         })
     }
 
-    /// The names of the nodes that have received the keys within [`START_TIMEOUT`].
+    /// The names of the nodes that have received the keys within [`START_TIMEOUT`], and have not
+    /// been seen running since.
     pub(crate) fn recently_admitted(&self) -> Vec<String> {
         let admissions = self.admissions.lock();
         let recent = admissions.iter().filter(|(_, deadline)| time::now() < *deadline);
         recent.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Drops the admissions that have expired, or whose node has started. Returns whether any remain.
+    fn prune_admissions(&self) -> bool {
+        let members =
+            self.node.cluster.as_ref().map(|cluster| cluster.members()).unwrap_or_default();
+        let mut admissions = self.admissions.lock();
+        admissions.retain(|(name, deadline)| {
+            let is_running =
+                members.iter().any(|member| *member.name.0 == **name && member.state.is_active());
+            !is_running && time::now() < *deadline
+        });
+        !admissions.is_empty()
     }
 
     /// The cluster, its settings and the keys in use, if a new node can get its rules from it.
@@ -115,9 +135,8 @@ impl InvitationService {
             return Err("the token is no longer valid; run `tidegate invite` again".to_owned());
         }
         self.record_event(token, &format!("was used by {}", ips.client));
-        let mut admissions = self.admissions.lock();
-        admissions.retain(|(_, deadline)| time::now() < *deadline);
-        admissions.push((name.to_owned(), time::now() + START_TIMEOUT));
+        self.admissions.lock().push((name.to_owned(), time::now() + START_TIMEOUT));
+        self.admitted.notify_one();
         Ok(JoinResponse::Admission(admission))
     }
 
@@ -143,6 +162,16 @@ impl Inviter for InvitationService {
 }
 
 impl Service for Arc<InvitationService> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+        if step == Startup::Complete && self.node.cluster.is_some() {
+            tasks.spawn(
+                "admissions",
+                follow_admissions(Arc::downgrade(self), self.admitted.clone()),
+            );
+        }
+        done()
+    }
+
     fn export(&self, state: &mut InheritedState) {
         state.invitations = self.invitations.lock().export(time::now());
         for (name, deadline) in self.admissions.lock().iter() {
@@ -160,6 +189,17 @@ impl Service for Arc<InvitationService> {
             }
         }
         done()
+    }
+}
+
+/// Notices each admitted node while it runs, because the cluster may keep no trace of it later.
+async fn follow_admissions(service: Weak<InvitationService>, admitted: Arc<Notify>) {
+    while let Some(has_admissions) = service.upgrade().map(|service| service.prune_admissions()) {
+        if has_admissions {
+            sleep(START_POLL_INTERVAL).await;
+        } else {
+            admitted.notified().await;
+        }
     }
 }
 

@@ -39,12 +39,10 @@ pub(in crate::faults) fn forget(bed: &Testbed, node: usize) {
     peers(bed, node).find_map(|peer| cli(bed, peer, &line));
 }
 
-/// Turns the host of a stopped node into a new host, which joins the cluster.
+/// Turns the host of a stopped node into a new host, which joins under a new name.
 pub(in crate::faults) fn join(bed: &Testbed, node: usize) {
     let (machine, old_name) = (&bed.machines[node], bed.name(node));
-    // Later hosts keep this name. Otherwise, `keys rotate` would wait for up to 5 minutes for an
-    // invited node that has already come and gone, because its address now has another name.
-    let name = format!("n{node}-new");
+    let name = format!("n{node}-{:.0}", bed.now());
     let ip = bind_ip(bed.gossip_network, node);
     machine.reinstall();
     let join_through = |peer| {

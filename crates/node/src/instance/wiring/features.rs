@@ -112,6 +112,7 @@ impl Features {
             node: core.node.clone(),
             invitations: Default::default(),
             admissions: Default::default(),
+            admitted: Default::default(),
         });
         let tail_service = Arc::new(TailService::new(
             core.node.clone(),
