@@ -84,6 +84,20 @@ fn wiped_nodes_with_a_retired_key_do_not_confirm_each_other() {
     }
 }
 
+#[test]
+#[ignore = "needs root"]
+fn retired_key_is_detected_if_the_network_comes_up_late() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_and_rotate(3);
+    site.nodes[2].kill();
+    site.set_connected(2, false);
+    fs::remove_file(site.nodes[2].state_path("rotated.keys")).unwrap();
+    site.nodes[2].start();
+    site.nodes[2].wait_for(|status| runs(status, 1));
+    site.set_connected(2, true);
+    site.nodes[2].wait_for_output("health", "not ready: locked out: most peers reject");
+}
+
 /// Starts a cluster with rules, and retires the key that is in the key files.
 fn start_and_rotate(size: usize) -> Site {
     let site = Site::start(size);

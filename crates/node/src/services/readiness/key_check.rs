@@ -134,7 +134,7 @@ impl KeyCheck {
             (self.node.cluster.as_ref()?, self.node.config.boot_plan.cluster.as_ref()?);
         let now = time::now();
         let is_confirmed = self.is_confirmed_by_peer(cluster);
-        if self.status(now) == KeyStatus::Untested && !is_confirmed {
+        if !is_confirmed && self.evidence.lock().start_full_round(now) {
             return Some(self.known_peers(cluster, plan).await);
         }
         let has_rules = !self.node.config.plan().rules.is_empty();

@@ -9,6 +9,13 @@ use tidegate_cluster::replication::channel::Authentication;
 const RETEST_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many rounds without a response, the node presumes that it is the last one running.
 const MAX_SILENT_ROUNDS: u32 = 3;
+/// How long the test continues if no peer responds at startup. The limit protects the last survivor
+/// of a cluster from peers that return much later with retired keys.
+const LATE_TEST_DURATION: Duration = Duration::from_secs(15 * 60);
+const LATE_TEST_INTERVAL: Duration = Duration::from_secs(3);
+/// A late test must fail this many times in a row. A peer that starts with a retired key locks itself
+/// out sooner, and then stops responding.
+const LATE_TEST_FAILURES: u32 = 3;
 /// How long an undecryptable datagram counts. Nodes contact a missing seed at least once a minute.
 pub(super) const DATAGRAM_TTL: Duration = Duration::from_secs(90);
 
@@ -26,6 +33,7 @@ pub(super) enum KeyStatus {
 #[derive(Default)]
 pub(super) struct KeyEvidence {
     needs_test: bool,
+    late_test: Option<LateTest>,
     /// The peers that locked this node out at startup.
     rejecting_peers: Vec<SocketAddr>,
     /// The peers of a startup test that has had failures, but too few to lock out a node with rules.
@@ -34,6 +42,13 @@ pub(super) struct KeyEvidence {
     silent_rounds: u32,
     undecryptable_count: u64,
     undecryptable_at: Option<Instant>,
+}
+
+/// The continuation of a startup test to which no peer has responded.
+struct LateTest {
+    ends_at: Instant,
+    next_round: Instant,
+    failed_rounds: u32,
 }
 
 impl KeyEvidence {
@@ -64,12 +79,24 @@ impl KeyEvidence {
 
     /// Whether further handshakes can change the status.
     pub(super) fn needs_handshakes(&self) -> bool {
-        self.needs_test || !self.rejecting_peers.is_empty() || !self.undecided_peers.is_empty()
+        self.needs_test || self.late_test.is_some() || self.has_failures()
     }
 
     /// Whether neither handshakes nor datagrams leave any doubt about the keys.
     pub(super) fn is_clear(&self) -> bool {
-        !self.needs_handshakes() && self.undecryptable_at.is_none()
+        !self.needs_test && !self.has_failures() && self.undecryptable_at.is_none()
+    }
+
+    /// Returns whether to test all known peers now. Also ends a late test whose time is up.
+    pub(super) fn start_full_round(&mut self, now: Instant) -> bool {
+        self.late_test.take_if(|test| now >= test.ends_at);
+        match &mut self.late_test {
+            Some(test) if now >= test.next_round => {
+                test.next_round = now + LATE_TEST_INTERVAL;
+                true
+            }
+            _ => self.needs_test,
+        }
     }
 
     /// The peers to test again now.
@@ -85,15 +112,19 @@ impl KeyEvidence {
         }
     }
 
-    /// Records one round of handshakes. A later round can lock the node out only if the first round
-    /// had a failure, and no handshake has succeeded since.
+    /// Records one round of handshakes. A later round can lock the node out only if no handshake
+    /// has succeeded since the start.
     pub(super) fn record_handshakes(
         &mut self,
         results: &[(SocketAddr, Authentication)],
         awaits_rules: bool,
         now: Instant,
     ) {
-        let is_first_round = std::mem::take(&mut self.needs_test);
+        let mut is_first_round = std::mem::take(&mut self.needs_test);
+        if is_first_round && results.iter().all(|(_, result)| *result == Authentication::Unknown) {
+            let (ends_at, next_round) = (now + LATE_TEST_DURATION, now + RETEST_INTERVAL);
+            self.late_test = Some(LateTest { ends_at, next_round, failed_rounds: 0 });
+        }
         if results.is_empty() {
             return;
         }
@@ -104,14 +135,30 @@ impl KeyEvidence {
             if failed.is_empty() { self.silent_rounds.saturating_add(1) } else { 0 };
         let successes =
             results.iter().filter(|(_, result)| *result == Authentication::Succeeded).count();
+        let has_most_failed = successes == 0 && failed.len() * 2 > results.len();
+        let has_half_failed = !failed.is_empty() && failed.len() >= successes;
+        if let Some(test) = &mut self.late_test {
+            if has_most_failed || awaits_rules && has_half_failed {
+                test.failed_rounds += 1;
+                test.next_round = now + RETEST_INTERVAL;
+                if test.failed_rounds < LATE_TEST_FAILURES {
+                    return;
+                }
+                is_first_round = true;
+            } else if successes == 0 {
+                test.failed_rounds = 0;
+                return;
+            }
+            self.late_test = None;
+        }
         if is_first_round && !failed.is_empty() {
             self.undecided_peers = results.iter().map(|(peer, _)| *peer).collect();
         }
         let is_undecided = !self.undecided_peers.is_empty();
-        if is_undecided && successes == 0 && failed.len() * 2 > results.len() {
+        if is_undecided && has_most_failed {
             self.rejecting_peers = failed;
             self.undecided_peers.clear();
-        } else if awaits_rules && !failed.is_empty() && failed.len() >= successes {
+        } else if awaits_rules && has_half_failed {
             // The peers that accept the keys may have been wiped together with this node. The test
             // stays undecided, because the node may still activate its stored rules.
             if is_undecided {
@@ -131,6 +178,10 @@ impl KeyEvidence {
             self.undecryptable_at = Some(now);
         }
         self.undecryptable_count = count;
+    }
+
+    fn has_failures(&self) -> bool {
+        !self.rejecting_peers.is_empty() || !self.undecided_peers.is_empty()
     }
 }
 
@@ -161,8 +212,27 @@ mod tests {
         assert_eq!(status_after(&[&[Failed, Failed, Unknown]]), Rejected);
         assert_eq!(status_after(&[&[Failed, Failed, Succeeded]]), Usable);
         assert_eq!(status_after(&[&[Failed, Unknown]]), Usable);
-        assert_eq!(status_after(&[&[Unknown], &[Failed]]), Usable);
         assert_eq!(status_after(&[&[]]), Usable);
+    }
+
+    #[test]
+    fn repeated_failures_after_a_silent_start_lock_the_node_out() {
+        let (silent, failed): (&[_], &[_]) = (&[Unknown], &[Failed]);
+        assert_eq!(status_after(&[silent, failed, failed, failed]), Rejected);
+        assert_eq!(status_after(&[&[], silent, failed, failed, failed]), Rejected);
+        assert_eq!(status_after(&[silent, failed, failed, silent, failed]), Usable);
+        assert_eq!(status_after(&[silent, &[Succeeded], failed, failed, failed]), Usable);
+    }
+
+    #[test]
+    fn test_continues_for_a_limited_time_after_a_silent_start() {
+        let mut evidence = evidence_after(&[&[Unknown]], false);
+        let now = time::now() + RETEST_INTERVAL;
+        assert!(evidence.needs_handshakes() && evidence.start_full_round(now));
+        assert!(!evidence.start_full_round(now));
+        assert!(evidence.start_full_round(now + LATE_TEST_INTERVAL));
+        assert!(!evidence.start_full_round(now + LATE_TEST_DURATION));
+        assert!(!evidence.needs_handshakes());
     }
 
     #[test]
