@@ -19,6 +19,7 @@ mod moves;
 mod overrides;
 mod quorum;
 mod quotas;
+mod readiness;
 mod site;
 mod state_items;
 mod storage;

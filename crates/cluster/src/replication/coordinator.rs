@@ -20,6 +20,8 @@ pub struct Mode {
     pub allow_missing: bool,
     /// Continue without a majority, and without nodes that are unavailable or unsupported.
     pub force: bool,
+    /// Start a first revision although the members are no majority of the expected nodes.
+    pub starts_cluster: bool,
     /// Commit only what the voters have decided.
     pub needs_decision: bool,
 }
@@ -131,7 +133,7 @@ impl Coordinator {
             phase: None,
             failure: None,
         };
-        if !mode.force && !coordinator.proposal.head().has_majority {
+        if !mode.force && !mode.starts_cluster && !coordinator.proposal.head().has_majority {
             coordinator.failure = Some(Failure::NoMajority);
         } else if coordinator.is_blocked() {
             coordinator.failure = Some(Failure::Objection(Phase::Reserve));

@@ -149,6 +149,12 @@ impl Collector {
         Ok(match spawn_blocking(move || store.load()).await? {
             Err(error) => Some(error.to_string()),
             Ok(None) if has_revision => Some("the revision is not stored".to_owned()),
+            Ok(None)
+                if shared.lacks_rules()
+                    && (!shared.is_confirmed() || self.node.phase.is_awaiting_state()) =>
+            {
+                Some("no rules: no peer has provided the shared configuration yet".to_owned())
+            }
             Ok(_) => shared.not_ready_reason(&self.node.config.plan()),
         })
     }

@@ -33,6 +33,7 @@ use crate::peers::peer_channels;
 use crate::services::cache::{self, PeerListener};
 use crate::services::gossip_keys::KeyStore;
 use crate::services::memory::{MemoryMonitor, MemorySource};
+use crate::services::readiness::begin_wait;
 use crate::state::{ActiveConfig, NodeHandles, Phase, Ticks};
 use crate::storage::state_owner::{Predecessor, StateOwner};
 
@@ -72,6 +73,8 @@ pub(super) async fn assemble(
     let owner = Box::pin(StateOwner::claim(&plan, &rule_deps.resolver, predecessor)).await;
     let owner = owner.map_err(BootError::ForeignState)?;
     let stores = Stores::open(&plan, &name, &rule_deps, key_store, owner, phase.is_successor)?;
+    // The new process of an upgrade inherits the wait.
+    phase.set_awaiting_state(!phase.is_successor && begin_wait(&plan));
     rule_deps.discovery = Some(stores.discovery.clone());
 
     let config = Arc::new(ActiveConfig::new(plan));

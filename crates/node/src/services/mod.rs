@@ -102,6 +102,9 @@ pub(crate) struct InheritedState {
     /// The peers that have locked this node out.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rejecting_peers: Vec<SocketAddr>,
+    /// Whether the node still waits for its cluster's state.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_awaiting_state: bool,
     /// The traffic rate of each pool with `prefer_zone`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) zone_rates: BTreeMap<String, u32>,

@@ -18,6 +18,7 @@ pub(crate) struct Phase {
     pub(crate) is_successor: bool,
     is_taking_over: AtomicBool,
     is_serving: AtomicBool,
+    is_awaiting_state: AtomicBool,
     is_upgrading: AtomicBool,
     superseded: watch::Sender<bool>,
     draining: watch::Sender<bool>,
@@ -30,6 +31,7 @@ impl Phase {
             is_successor,
             is_taking_over: AtomicBool::new(is_successor),
             is_serving: AtomicBool::new(false),
+            is_awaiting_state: AtomicBool::new(false),
             is_upgrading: AtomicBool::new(false),
             superseded: watch::Sender::new(false),
             draining: watch::Sender::new(false),
@@ -39,6 +41,11 @@ impl Phase {
     /// Whether the first health checks are done and the listeners have been opened.
     pub(crate) fn is_serving(&self) -> bool {
         self.is_serving.load(SeqCst)
+    }
+
+    /// Whether the node has started with an empty disk, and its cluster may have state that it lacks.
+    pub(crate) fn is_awaiting_state(&self) -> bool {
+        self.is_awaiting_state.load(SeqCst)
     }
 
     /// Whether shutdown has started.
@@ -94,6 +101,10 @@ impl Phase {
 
     pub(crate) fn start_serving(&self) {
         self.is_serving.store(true, SeqCst);
+    }
+
+    pub(crate) fn set_awaiting_state(&self, is_awaiting: bool) {
+        self.is_awaiting_state.store(is_awaiting, SeqCst);
     }
 
     /// Returns false if another upgrade is in progress.

@@ -23,6 +23,7 @@ use super::activation::{Replicator, run_blocking};
 use super::peers::MAX_CONCURRENT_REQUESTS;
 use super::proposer::{Poll, Proposal};
 use super::report::{self, Recorder};
+use crate::services::readiness::{FirstChange, Need};
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::apply";
 
@@ -59,7 +60,11 @@ impl Replicator {
         let reachability: Vec<_> =
             statuses.iter().map(|(m, status)| (m.node_id, status.clone().map(drop))).collect();
         let members: Vec<_> = statuses.into_iter().map(|(member, _)| member).collect();
-        let history = self.check_parent(options, &survey)?;
+        let first_warning = self.check_first_apply(options)?;
+        // Without voters, no majority could approve the first revision of a new cluster.
+        let starts_cluster = first_warning.is_some() && survey.base.is_none();
+        recorder.add_warnings(local, Vec::from_iter(first_warning));
+        let history = self.check_parent(options, &survey, starts_cluster)?;
         let (payload, restores) = match change {
             ConfigChange::Apply(bundle) => (normalize(bundle).await?, None),
             ConfigChange::Rollback(number) => {
@@ -119,12 +124,18 @@ impl Replicator {
         let revision = proposal.head().clone();
         // Repeating an apply only checks that all nodes are reachable and accept the bundle.
         let ChangeOptions { allow_missing, force, .. } = options;
-        let mode =
-            Mode { dry_run: options.dry_run || is_unchanged, allow_missing, force, needs_decision };
+        let mode = Mode {
+            dry_run: options.dry_run || is_unchanged,
+            allow_missing,
+            force,
+            starts_cluster,
+            needs_decision,
+        };
+        let may_impose = force || starts_cluster;
         let mut coordinator = Coordinator::new(proposal, reachability, mode);
         self.shared.replica.lock().set_coordinating(Some(revision.id));
         let mut result =
-            self.drive(&mut coordinator, force, &members, &payload, &mut recorder).await;
+            self.drive(&mut coordinator, may_impose, &members, &payload, &mut recorder).await;
         self.shared.replica.lock().set_coordinating(None);
         if is_unchanged
             && needs_decision
@@ -188,17 +199,34 @@ impl Replicator {
         poll
     }
 
+    /// Returns a warning if the change ends the node's wait for its seeds. Fails if the cluster
+    /// probably has rules that this node lacks, and the change is not forced.
+    fn check_first_apply(&self, options: ChangeOptions) -> Result<Option<String>, CommandError> {
+        // A revision that the node cannot activate is corrected by an ordinary apply.
+        if !self.shared.revision_ids().is_empty() {
+            return Ok(None);
+        }
+        match self.readiness.state_wait.check_first_change(Need::Rules) {
+            FirstChange::Accepted(warning) => Ok(Some(warning)),
+            FirstChange::Rejected(reason) if !options.force => Err(CommandError::Conflict(
+                format!("{reason}; `--force` starts a separate history on this node"),
+            )),
+            FirstChange::Rejected(_) | FirstChange::Ordinary => Ok(None),
+        }
+    }
+
     /// Returns the newest known history, which the change will extend, or `None` before the first
     /// revision. Fails if its revision is not the one in `options.expect`, or if this node's
-    /// revision may be outdated and the change is not forced.
+    /// revision may be outdated and the change neither is forced nor `starts_cluster`.
     fn check_parent(
         &self,
         options: ChangeOptions,
         survey: &Survey,
+        starts_cluster: bool,
     ) -> Result<Option<History>, CommandError> {
         let decided = self.shared.decided_history();
         let replica = self.shared.replica.lock();
-        if !replica.is_confirmed() && !options.force {
+        if !replica.is_confirmed() && !options.force && !starts_cluster {
             let responding = survey.responders.values().map(|(voter, _)| &voter.name);
             if let Some(error) = report::explain_lost_votes(&survey.absent_voters(), responding) {
                 return Err(CommandError::Conflict(error));

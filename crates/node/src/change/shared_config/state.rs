@@ -274,8 +274,7 @@ impl SharedConfig {
         Some(format!("outdated rules: {reason}"))
     }
 
-    /// Why the node must not report ready while it runs `plan`, or `None` if it may. A node without
-    /// rules is ready only once it has confirmed that the cluster has no revision either.
+    /// Why the node must not report ready while it runs `plan`, or `None` if it may.
     pub(crate) fn not_ready_reason(&self, plan: &Plan) -> Option<String> {
         if !plan.rules.is_empty() {
             return self.outdated_reason();
@@ -284,15 +283,26 @@ impl SharedConfig {
             return Some("no rules: cannot store the shared configuration".to_owned());
         }
         let is_unusable = matches!(*self.active.lock(), ActiveRules::Nothing);
+        (is_unusable || self.replica.lock().head().is_some())
+            .then(|| "no rules: the shared configuration is not active".to_owned())
+    }
+
+    /// Whether the node's file has no rules, and it has not activated a committed revision either.
+    pub(crate) fn lacks_rules(&self) -> bool {
+        let is_active = self.active.lock().revision().is_some();
+        let has_revision = is_active && self.replica.lock().head().is_some();
+        !has_revision && self.file_plan.load().rules.is_empty()
+    }
+
+    /// Whether the node has compared its revision with the cluster since it started.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.replica.lock().is_confirmed()
+    }
+
+    /// Whether that comparison has found no revision.
+    pub(crate) fn is_confirmed_empty(&self) -> bool {
         let replica = self.replica.lock();
-        let reason = if is_unusable || replica.head().is_some() {
-            "no rules: the shared configuration is not active"
-        } else if !replica.is_confirmed() {
-            "no rules: no peer has provided the shared configuration yet"
-        } else {
-            return None;
-        };
-        Some(reason.to_owned())
+        replica.is_confirmed() && replica.head().is_none()
     }
 
     /// Whether the node runs the revision that it should.

@@ -18,6 +18,7 @@ use crate::services::invitations::InvitationService;
 use crate::services::maintenance::MaintenanceControl;
 use crate::services::purges::PurgeService;
 use crate::services::quic::QuicResets;
+use crate::services::readiness::SeedPoll;
 use crate::services::webhooks::Notifier;
 use crate::storage::state_owner::OwnerService;
 
@@ -29,6 +30,7 @@ pub(crate) struct Features {
     pub(crate) floating_ip_monitor: Arc<FloatingIpMonitor>,
     pub(crate) acme_service: Arc<AcmeService>,
     pub(crate) credentials: Arc<CredentialService>,
+    pub(crate) seed_poll: Arc<SeedPoll>,
     pub(crate) credential_files: Arc<CredentialSync>,
     pub(crate) preflight: Arc<Preflight>,
     pub(crate) discovery_service: Arc<DiscoveryService>,
@@ -85,7 +87,14 @@ impl Features {
             core.node.clone(),
             attendance.clone(),
             stores.credentials.clone(),
+            serving.readiness.state_wait.clone(),
         ));
+        let seed_poll = Arc::new(SeedPoll {
+            wait: serving.readiness.state_wait.clone(),
+            attendance: attendance.clone(),
+            credentials: credentials.clone(),
+            resolver: core.rule_deps.resolver.clone(),
+        });
         let credential_files =
             Arc::new(CredentialSync::new(core.node.clone(), stores.revocations.clone()));
         let preflight = Arc::new(Preflight::new(
@@ -150,6 +159,7 @@ impl Features {
             floating_ip_monitor,
             acme_service,
             credentials,
+            seed_poll,
             credential_files,
             preflight,
             discovery_service,

@@ -102,6 +102,7 @@ pub(super) fn services(
         Box::new(changes.gossip_keys.clone()),
         Box::new(changes.key_comparison.clone()),
         Box::new(serving.readiness.key_check.clone()),
+        Box::new(features.seed_poll.clone()),
         Box::new(changes.rotation_participant.clone()),
         Box::new(features.invitations.clone()),
         Box::new(features.tail_service.clone()),

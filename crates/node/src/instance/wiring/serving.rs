@@ -12,7 +12,7 @@ use crate::overrides::pools::PoolOverrides;
 use crate::overrides::updates::OverrideUpdates;
 use crate::services::auto_bans::AutoBans;
 use crate::services::certificate_fallbacks::CertificateFallbacks;
-use crate::services::readiness::{KeyCheck, Readiness};
+use crate::services::readiness::{KeyCheck, Readiness, StateWait};
 
 pub(crate) struct Serving {
     pub(crate) readiness: Arc<Readiness>,
@@ -28,6 +28,19 @@ pub(crate) struct Serving {
 
 impl Serving {
     pub(crate) fn connect(core: &Core, stores: &Stores) -> Self {
+        let key_check = Arc::new(KeyCheck::new(
+            core.node.clone(),
+            stores.keys.channel.clone(),
+            stores.state_owner.as_deref(),
+            core.rule_deps.resolver.clone(),
+            core.node.phase.is_successor,
+        ));
+        let state_wait = Arc::new(StateWait::new(
+            core.node.clone(),
+            stores.shared_config.clone(),
+            stores.credentials.clone(),
+            key_check.clone(),
+        ));
         let readiness = Arc::new(Readiness {
             node: core.node.clone(),
             state_owner: stores.state_owner.clone(),
@@ -37,13 +50,8 @@ impl Serving {
             credentials: stores.credentials.clone(),
             active_backend_error: Default::default(),
             has_replacement: Default::default(),
-            key_check: Arc::new(KeyCheck::new(
-                core.node.clone(),
-                stores.keys.channel.clone(),
-                stores.state_owner.as_deref(),
-                core.rule_deps.resolver.clone(),
-                core.node.phase.is_successor,
-            )),
+            key_check,
+            state_wait,
         });
         let bans = Arc::new(BanEnforcer::new(core.overrides.clone(), core.workers.clone()));
         let pool_overrides =

@@ -135,7 +135,7 @@ impl Attendance {
         self.file.flush().await;
     }
 
-    fn is_forgotten(&self, address: SocketAddr) -> bool {
+    pub(crate) fn is_forgotten(&self, address: SocketAddr) -> bool {
         self.register().get(address).is_some_and(NodeRecord::is_forgotten)
     }
 

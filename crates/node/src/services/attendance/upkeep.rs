@@ -133,7 +133,11 @@ impl Attendance {
 
     fn census(&self, cluster: &Cluster) -> Census {
         let (members, plan) = (cluster.members(), self.deps.node.config.plan());
-        let forget_after = plan.cluster.as_ref().and_then(|plan| plan.forget_after);
+        let mut forget_after = plan.cluster.as_ref().and_then(|plan| plan.forget_after);
+        // New nodes that reach only each other must not forget the seeds that they are waiting for.
+        if self.deps.node.phase.is_awaiting_state() {
+            forget_after = None;
+        }
         Census {
             now: time::now(),
             unix_ms: time::unix_ms(),

@@ -19,6 +19,7 @@ use super::peers::{Peer, within};
 use super::service::CredentialService;
 use super::store::DISK_TIMEOUT;
 use super::uses::warnings;
+use crate::services::readiness::{FirstChange, Need};
 
 /// How long a command waits for the state of a peer. It then continues without that peer.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,13 +51,18 @@ impl CredentialService {
             let latest = self.store.file_revocations.current().with(marks);
             marks.retain(|mark| latest.is_revoked(mark.hash));
         }
-        let min_copies = min_copies.unwrap_or(if self.expects_peers() { 2 } else { 1 });
         let peers = self.live_peers();
         let mut missing = self.absent_nodes(&peers);
 
         // The command must see the earlier changes, to revoke all keys of a user or replace a claim.
         let pulls = join_all(peers.iter().map(|peer| within(PULL_TIMEOUT, peer.pull()))).await;
         let responding = succeeded(&peers, pulls, &mut missing);
+        let first_warning = self.check_first_credential(&command, min_copies)?;
+        let required = min_copies.unwrap_or(if self.expects_peers() { 2 } else { 1 });
+        let accepts_single_copy = required <= 1 && !command.is_revocation();
+        // A lone node that is waiting for its seeds cannot make a second copy.
+        let is_alone = first_warning.is_some() && peers.is_empty();
+        let min_copies = if is_alone { min_copies.unwrap_or(1) } else { required };
         let has_too_few = responding.len() + 1 < min_copies;
         if !command.is_revocation() {
             check_versions(&peers)?;
@@ -65,8 +71,9 @@ impl CredentialService {
             }
         }
 
-        let accepts_single_copy = min_copies <= 1 && !command.is_revocation();
         let mut warnings = warnings(&command, &self.node.config.snapshot());
+        warnings.extend(first_warning);
+        let is_revocation = command.is_revocation();
         let outcome = match self.execute(command).await {
             // An unreachable node may have the credential, so the caller must try again.
             Err(CommandError::NotFound(_)) if has_too_few => {
@@ -86,6 +93,9 @@ impl CredentialService {
         }
         missing.sort_by(|a, b| a.node.cmp(&b.node));
         if copies >= min_copies {
+            if !is_revocation {
+                self.store.mark_filled();
+            }
             // This is how an operator starts a store without the absent nodes.
             if accepts_single_copy && !self.has_copy.swap(true, Relaxed) {
                 self.wake.notify_one();
@@ -109,6 +119,27 @@ impl CredentialService {
             }
         };
         Err(too_few_copies(&summary, min_copies, &missing))
+    }
+
+    /// Returns a warning if `command` ends the node's wait for its seeds. Fails if the cluster probably
+    /// has entries that this node lacks, unless the caller allows a single copy.
+    fn check_first_credential(
+        &self,
+        command: &Command,
+        min_copies: Option<usize>,
+    ) -> Result<Option<String>, CommandError> {
+        if command.is_revocation() {
+            return Ok(None);
+        }
+        match self.state_wait.check_first_change(Need::Credentials) {
+            FirstChange::Accepted(warning) => Ok(Some(warning)),
+            FirstChange::Rejected(reason) if min_copies.is_none_or(|copies| copies > 1) => {
+                Err(CommandError::Unavailable(format!(
+                    "{reason}; `--min-copies 1` (API: `min_copies`) starts the store on this node"
+                )))
+            }
+            FirstChange::Rejected(_) | FirstChange::Ordinary => Ok(None),
+        }
     }
 
     /// Applies `command` in memory, and emits its event.

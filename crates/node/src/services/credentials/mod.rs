@@ -15,7 +15,7 @@ mod store;
 mod uses;
 
 pub(crate) use service::CredentialService;
-pub(crate) use store::CredentialStore;
+pub(crate) use store::{CredentialStore, MISSING_SETTING};
 pub(crate) use uses::{StoreLimit, limits_of_store, uses_store};
 
 const LOG_TARGET: &str = "tidegate::node::credentials";

@@ -95,8 +95,18 @@ impl Peer {
                 Err(error) if self.is_too_old() || error.starts_with(MISSING_SETTING) => {
                     Confirmation::default()
                 }
-                Err(_) => return result.map(drop),
+                Err(_) => {
+                    self.store.has_interrupted_pull.fetch_or(self.is_ahead(), Relaxed);
+                    return result.map(drop);
+                }
             };
+            // After an interrupted pull, another new node may have the same part of the entries.
+            let is_reliable = confirmation.confirmed
+                || confirmation.has_copy
+                || !self.store.has_interrupted_pull.load(Relaxed);
+            if is_reliable && result.as_ref().is_ok_and(|response| response.heads.count() > 0) {
+                self.store.mark_filled();
+            }
             *self.confirmation.lock() = Some(confirmation);
             result.map(drop)
         };

@@ -16,6 +16,7 @@ use super::peers::{BEING_UPGRADED, Peer};
 use super::store::CredentialStore;
 use crate::peers::fanout;
 use crate::services::attendance::Attendance;
+use crate::services::readiness::StateWait;
 use crate::state::NodeHandles;
 
 /// Runs the commands of the credential store, and replicates their results.
@@ -30,6 +31,7 @@ pub(crate) struct CredentialService {
     pub(super) has_copy: AtomicBool,
     /// Wakes the task that follows the peers.
     pub(super) wake: Arc<Notify>,
+    pub(super) state_wait: Arc<StateWait>,
     attendance: Arc<Attendance>,
     peers: Mutex<HashMap<Actor, Arc<Peer>>>,
 }
@@ -39,6 +41,7 @@ impl CredentialService {
         node: Arc<NodeHandles>,
         attendance: Arc<Attendance>,
         store: Arc<CredentialStore>,
+        state_wait: Arc<StateWait>,
     ) -> Self {
         let (is_needed, wake, peers) = Default::default();
         CredentialService {
@@ -48,9 +51,15 @@ impl CredentialService {
             store,
             is_needed,
             wake,
+            state_wait,
             attendance,
             peers,
         }
+    }
+
+    /// Whether the peers have confirmed that the store has no entries.
+    pub(crate) fn is_confirmed_empty(&self) -> bool {
+        self.is_confirmed.load(Relaxed) && self.store.entry_count() == 0
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -151,8 +160,10 @@ impl CredentialService {
         let mut response = self.store.with_replica(|replica| request.respond(replica)).await?;
         response.confirmation = Some(confirmation);
         if is_push {
-            // The entries can change how an unconfirmed replica treats unknown keys.
-            if !confirmation.confirmed {
+            if confirmation.confirmed {
+                self.store.mark_filled();
+            } else {
+                // The entries can change how an unconfirmed replica treats unknown keys.
                 self.wake.notify_one();
             }
             response.disk_error = self.store.save_pushed().await.err();

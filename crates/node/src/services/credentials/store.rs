@@ -2,6 +2,8 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -19,7 +21,7 @@ use crate::peers::peer_channels;
 
 const PROTOCOL: &[u8] = b"tidegate-credentials/1";
 /// The start of the response of a node without a store. Peers compare it, so it must not change.
-pub(super) const MISSING_SETTING: &str = "has no";
+pub(crate) const MISSING_SETTING: &str = "has no";
 /// A disk counts as hanging after this time, which is below the timeout of a peer's request.
 pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -36,6 +38,9 @@ pub(crate) struct CredentialStore {
     pub(super) file_revocations: Arc<Revocations>,
     pub(super) summary: Arc<Mutex<Summary>>,
     pub(super) freshness: watch::Sender<Freshness>,
+    is_filled: AtomicBool,
+    /// Whether a pull has ended before the replica had all entries of that peer.
+    pub(super) has_interrupted_pull: AtomicBool,
     /// Why the file was set aside at startup, if it was.
     pub(super) damage: Option<String>,
 }
@@ -87,6 +92,7 @@ impl CredentialStore {
         let may_be_behind = plan.cluster.is_some() && replica.is_ok() && !is_successor;
         let freshness = if may_be_behind { Freshness::CatchingUp } else { Freshness::Current };
         tables.set_incomplete(may_be_behind);
+        let summary = replica.as_ref().map(Summary::of).unwrap_or_default();
         Ok(CredentialStore {
             channel,
             tables: Arc::clone(tables),
@@ -94,7 +100,9 @@ impl CredentialStore {
                 .as_ref()
                 .map(|replica| replica.state().tokens.clone())
                 .unwrap_or_default(),
-            summary: Arc::new(Mutex::new(replica.as_ref().map(Summary::of).unwrap_or_default())),
+            is_filled: AtomicBool::new(summary.heads.count() > 0),
+            has_interrupted_pull: AtomicBool::new(false),
+            summary: Arc::new(Mutex::new(summary)),
             replica: replica.map(Arc::new),
             disk: DiskQueue::default(),
             summary_order: Arc::default(),
@@ -122,6 +130,16 @@ impl CredentialStore {
 
     pub(crate) fn is_catching_up(&self) -> bool {
         *self.freshness.borrow() == Freshness::CatchingUp
+    }
+
+    /// Whether the replica has entries, other than the first batches of an unfinished transfer.
+    pub(crate) fn is_filled(&self) -> bool {
+        self.is_filled.load(Relaxed)
+    }
+
+    /// Records that the replica's entries, if it has any, are not just a part of a transfer.
+    pub(super) fn mark_filled(&self) {
+        self.is_filled.fetch_or(self.entry_count() > 0, Relaxed);
     }
 
     pub(super) fn entry_count(&self) -> u64 {

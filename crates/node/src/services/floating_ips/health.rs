@@ -45,8 +45,7 @@ pub(super) async fn monitor_health(monitor: Weak<FloatingIpMonitor>) {
             continue;
         }
         let previous = monitor.floating_ips.context.inputs.lock().health;
-        let health = if monitor.readiness.key_check.not_ready_reason().is_some() {
-            // A locked-out node cannot read the holder's heartbeats, so it would elect itself.
+        let health = if monitor.readiness.may_be_cut_off() {
             Fitness::Ineligible
         } else if monitor.maintenance.is_enabled() {
             Fitness::Leaving

@@ -18,12 +18,11 @@ use tidegate_net::Resolver;
 use tidegate_net::resolver::interface_addresses;
 use tokio::time::sleep;
 
+use super::LOG_TARGET;
 use super::key_evidence::{DATAGRAM_TTL, KeyEvidence, KeyStatus};
 use crate::services::{Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_owner::StateOwner;
-
-const LOG_TARGET: &str = "tidegate::node::readiness";
 
 /// Also the delay before the first handshakes, which a node that joins in this time does not need.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,7 +1,15 @@
 //! Decides whether the node should receive new traffic.
+//!
+//! Two checks establish that a starting node belongs to its cluster: `key_check` tests its gossip
+//! keys, and `state_wait` requires the cluster's state. `seed_poll` collects the reports for the latter.
 
 mod key_check;
 mod key_evidence;
+mod marker;
+mod seed_poll;
+mod seed_query;
+mod seed_reports;
+mod state_wait;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -12,12 +20,18 @@ use tidegate_admin::overview::summary::DRAINING_REASON;
 use tidegate_discovery::Watches;
 
 pub(crate) use self::key_check::KeyCheck;
+pub(crate) use self::marker::begin_wait;
+pub(crate) use self::seed_poll::SeedPoll;
+pub(crate) use self::seed_reports::Need;
+pub(crate) use self::state_wait::{FirstChange, StateWait};
 use super::credentials::CredentialStore;
 use super::maintenance::Maintenance;
 use crate::change::shared_config::SharedConfig;
 use crate::overrides::choices::active_standby_pools;
 use crate::state::NodeHandles;
 use crate::storage::state_owner::StateOwner;
+
+const LOG_TARGET: &str = "tidegate::node::readiness";
 
 /// Combines the conditions behind `/readyz`.
 pub(crate) struct Readiness {
@@ -28,6 +42,7 @@ pub(crate) struct Readiness {
     pub(crate) discovery: Arc<Watches>,
     pub(crate) credentials: Arc<CredentialStore>,
     pub(crate) key_check: Arc<KeyCheck>,
+    pub(crate) state_wait: Arc<StateWait>,
     /// Set while this node cannot use an active backend, and a peer can replace it.
     pub(crate) active_backend_error: Mutex<Option<String>>,
     /// Whether a peer has recently reported that it serves everything that this node serves.
@@ -66,8 +81,15 @@ impl Readiness {
         reasons.extend(self.credentials.not_ready_reason(&self.node.config.plan()));
         let shared = self.shared_config.as_deref();
         reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.node.config.plan())));
+        reasons.extend(self.state_wait.not_ready_reason());
         reasons.extend(self.state_owner.as_deref().and_then(StateOwner::not_ready_reason));
         if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+    }
+
+    /// Whether the node may be cut off from its cluster. It would then miss the heartbeats of the
+    /// holder of a floating IP, and elect itself.
+    pub(crate) fn may_be_cut_off(&self) -> bool {
+        self.key_check.not_ready_reason().is_some() || self.state_wait.not_ready_reason().is_some()
     }
 
     /// Whether most backends are down only from this node.
@@ -98,20 +120,19 @@ mod tests {
         let watches = Arc::new(Watches::new(&config.plan(), fixtures::resolver(), || {}));
         let credentials =
             CredentialStore::open(&config.plan(), &Arc::default(), Arc::default(), false).unwrap();
+        let credentials = Arc::new(credentials);
+        let key_check =
+            Arc::new(KeyCheck::new(node.clone(), None, None, fixtures::resolver(), false));
+        let state_wait = StateWait::new(node.clone(), None, credentials.clone(), key_check.clone());
         let readiness = Readiness {
             node: node.clone(),
-            key_check: Arc::new(KeyCheck::new(
-                node.clone(),
-                None,
-                None,
-                fixtures::resolver(),
-                false,
-            )),
+            key_check,
+            state_wait: Arc::new(state_wait),
             state_owner: None,
             shared_config: None,
             maintenance,
             discovery: watches,
-            credentials: Arc::new(credentials),
+            credentials,
             active_backend_error: Mutex::default(),
             has_replacement: AtomicBool::default(),
         };

@@ -15,6 +15,7 @@ pub const ITEMS: &[Item] = &[
     WEBHOOKS,
     REVISIONS,
     REVISION_MARKER,
+    AWAITING_STATE,
     ACME,
     FALLBACK_CERTIFICATES,
     CREDENTIALS,
@@ -144,6 +145,16 @@ pub const REVISION_MARKER: Item = Item {
     repair: Repair::Store,
     damage: Damage::Discard,
     backup: COPY,
+};
+
+/// An empty file that exists while a new node waits for its cluster's rules or credentials.
+pub const AWAITING_STATE: Item = Item {
+    name: "awaiting-state",
+    contents: "the marker of a new node",
+    scope: Scope::Cluster,
+    repair: Repair::Never,
+    damage: Damage::Discard,
+    backup: Backup::Omit,
 };
 
 /// A damaged record is fetched from a peer or ordered again.

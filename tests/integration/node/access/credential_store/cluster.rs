@@ -102,10 +102,13 @@ async fn empty_node_responds_to_keys_with_503_until_it_reaches_a_peer() {
         site.stop_node(node).await;
     }
     fs::remove_dir_all(site.path("state2")).unwrap();
-    site.start_node(2).await;
+    site.launch_node(2).await;
+    site.wait_for(2, "GET status", "no API keys: waiting for a response").await;
     assert_eq!(site.statuses(&key).await, [503]);
 
+    // The other seed stays silent.
     site.start_node(0).await;
+    site.wait_until_ready(2).await;
     wait_until("both nodes have the keys", async || {
         site.statuses("unknown").await == [401; 2] && site.statuses(&key).await == [200; 2]
     })
@@ -193,10 +196,17 @@ async fn empty_replacements_do_not_confirm_each_other() {
     }
     for node in [1, 2] {
         fs::remove_dir_all(site.path(&format!("state{node}"))).unwrap();
-        site.start_node(node).await;
+        site.launch_node(node).await;
     }
-    let new_key = site.sign_up(2, "globex").await;
     for node in [1, 2] {
+        site.wait_for(node, "GET status", "may be outdated").await;
+        site.wait_for(node, "GET status", "no API keys: waiting for a response").await;
+    }
+    let added = site.ok(2, ADD, json!({ "user": "globex" })).await;
+    assert!(added["warnings"].to_string().contains("stopped waiting for"), "{added}");
+    let new_key = added["key"].as_str().unwrap().to_owned();
+    for node in [1, 2] {
+        site.wait_until_ready(node).await;
         site.wait_for(node, "GET status", "may be outdated").await;
     }
     assert_eq!(site.statuses(&new_key).await, [200; 2]);
@@ -232,4 +242,33 @@ async fn outdated_node_and_its_empty_peer_are_no_majority() {
         site.wait_until_resolved(node, "may be outdated").await;
     }
     assert_eq!(site.statuses(&key).await, [401; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a node searches for its peers"]
+async fn node_that_has_found_no_keys_does_not_wait_again() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    for node in 0..3 {
+        site.stop_node(node).await;
+    }
+    site.start_node(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a node searches for its peers"]
+async fn first_key_ends_the_wait_of_a_lone_node_for_good() {
+    let mut site = Site::start(2, KEY_RULE).await;
+    site.stop_node(0).await;
+    site.stop_node(1).await;
+    fs::remove_dir_all(site.path("state1")).unwrap();
+    site.launch_node(1).await;
+    site.wait_for(1, "GET status", "no API keys: waiting for a response").await;
+    let key = site.sign_up(1, "acme").await;
+    site.wait_until_ready(1).await;
+
+    // A rollback to an older version can leave the marker behind.
+    site.stop_node(1).await;
+    fs::write(site.path("state1/awaiting-state"), "").unwrap();
+    site.start_node(1).await;
+    assert_eq!(site.statuses(&key).await, [200]);
 }

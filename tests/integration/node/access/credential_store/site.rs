@@ -75,10 +75,20 @@ impl Site {
     }
 
     pub(super) async fn start_node(&mut self, index: usize) {
+        self.launch_node(index).await;
+        self.wait_until_ready(index).await;
+    }
+
+    pub(super) async fn wait_until_ready(&self, index: usize) {
+        let node = self.nodes[index].as_ref().unwrap();
+        wait_until("the node is ready", async || node.check_ready().is_ok()).await;
+    }
+
+    /// Starts a node without waiting until it is ready.
+    pub(super) async fn launch_node(&mut self, index: usize) {
         let loaded = config::load(&self.path(&format!("n{index}.yaml")));
         let node =
             Node::start(loaded.unwrap_or_else(|errors| panic!("{errors}")).plan).await.unwrap();
-        wait_until("the node is ready", async || node.check_ready().is_ok()).await;
         self.nodes[index] = Some(node);
     }
 

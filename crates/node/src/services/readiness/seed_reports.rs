@@ -1,0 +1,152 @@
+//! Decides from the reports of the seeds whether the cluster has the state that this node needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+/// The state that a node lacks. Rules come first, because they determine whether it needs a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Rules,
+    Credentials,
+}
+
+/// A seed's report on one [`Need`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Report {
+    Silent,
+    Empty,
+    HasState,
+}
+
+/// The result of resolving `cluster.peers`.
+#[derive(Debug, Default)]
+pub(super) struct SeedList {
+    pub(super) addresses: BTreeSet<SocketAddr>,
+    /// The names whose lookup has failed. Names that do not exist are omitted.
+    pub(super) unresolved: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The seeds are not resolved yet.
+    Pending,
+    /// These seeds have state, so only receiving it ends the wait.
+    HasState(Vec<String>),
+    /// These seeds have not reported, and the others have no state.
+    Silent(Vec<String>),
+    /// Every seed has reported that it has no state.
+    Empty,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SeedReports {
+    /// The subject of the reports. It is `None` until the seeds are resolved.
+    need: Option<Need>,
+    reports: BTreeMap<SocketAddr, Report>,
+    unresolved: Vec<String>,
+}
+
+impl SeedReports {
+    /// Replaces the seeds. A seed with state stays even if DNS drops it, but not if it is forgotten.
+    pub(super) fn set_seeds(
+        &mut self,
+        need: Need,
+        seeds: SeedList,
+        is_forgotten: impl Fn(SocketAddr) -> bool,
+    ) {
+        if self.need.replace(need) != Some(need) {
+            self.reports.clear();
+        }
+        self.reports
+            .retain(|seed, report| *report == Report::HasState || seeds.addresses.contains(seed));
+        for seed in seeds.addresses {
+            self.reports.entry(seed).or_insert(Report::Silent);
+        }
+        self.reports.retain(|seed, _| !is_forgotten(*seed));
+        self.unresolved = seeds.unresolved;
+    }
+
+    /// Records a report. A later report cannot withdraw an earlier one.
+    pub(super) fn record(&mut self, seed: SocketAddr, report: Report) {
+        self.reports.entry(seed).and_modify(|known| *known = report.max(*known));
+    }
+
+    pub(super) fn seeds_with(&self, report: Report) -> Vec<SocketAddr> {
+        let matching = self.reports.iter().filter(|(_, known)| **known == report);
+        matching.map(|(seed, _)| *seed).collect()
+    }
+
+    pub(super) fn verdict(&self, need: Need) -> Verdict {
+        if self.need != Some(need) {
+            return Verdict::Pending;
+        }
+        let names =
+            |report| Vec::from_iter(self.seeds_with(report).iter().map(ToString::to_string));
+        let holders = names(Report::HasState);
+        if !holders.is_empty() {
+            return Verdict::HasState(holders);
+        }
+        let mut silent = names(Report::Silent);
+        silent.extend(self.unresolved.iter().cloned());
+        if silent.is_empty() { Verdict::Empty } else { Verdict::Silent(silent) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(host: u8) -> SocketAddr {
+        SocketAddr::from(([10, 0, 0, host], 9090))
+    }
+
+    fn seeds(hosts: &[u8]) -> SeedList {
+        SeedList { addresses: hosts.iter().copied().map(address).collect(), ..SeedList::default() }
+    }
+
+    fn reports(hosts: &[u8]) -> SeedReports {
+        let mut reports = SeedReports::default();
+        reports.set_seeds(Need::Rules, seeds(hosts), |_| false);
+        reports
+    }
+
+    #[test]
+    fn every_seed_must_report_unless_it_is_forgotten() {
+        let mut reports = reports(&[1, 2, 3]);
+        reports.record(address(1), Report::Empty);
+        reports.record(address(2), Report::Empty);
+        assert_eq!(reports.verdict(Need::Rules), Verdict::Silent(vec![address(3).to_string()]));
+        reports.set_seeds(Need::Rules, seeds(&[1, 2, 3]), |seed| seed == address(3));
+        assert_eq!(reports.verdict(Need::Rules), Verdict::Empty);
+    }
+
+    #[test]
+    fn reported_state_outlasts_silence_and_dns_changes() {
+        let mut reports = reports(&[1, 2]);
+        reports.record(address(1), Report::HasState);
+        reports.record(address(1), Report::Silent);
+        reports.record(address(2), Report::Empty);
+        reports.set_seeds(Need::Rules, seeds(&[2]), |_| false);
+        assert_eq!(reports.verdict(Need::Rules), Verdict::HasState(vec![address(1).to_string()]));
+    }
+
+    #[test]
+    fn failed_lookup_is_a_silent_seed() {
+        let (mut reports, names) = (SeedReports::default(), vec!["lb.test:9090".to_owned()]);
+        reports.set_seeds(
+            Need::Rules,
+            SeedList { unresolved: names.clone(), ..seeds(&[]) },
+            |_| false,
+        );
+        assert_eq!(reports.verdict(Need::Rules), Verdict::Silent(names));
+    }
+
+    #[test]
+    fn reports_on_rules_do_not_apply_to_credentials() {
+        let mut reports = reports(&[1]);
+        reports.record(address(1), Report::Empty);
+        assert_eq!(reports.verdict(Need::Credentials), Verdict::Pending);
+        reports.set_seeds(Need::Credentials, seeds(&[1]), |_| false);
+        assert_eq!(reports.seeds_with(Report::Silent), [address(1)]);
+    }
+}

@@ -1,0 +1,113 @@
+//! New nodes wait for the cluster's rules, or for the reports of all their seeds.
+
+use std::fs;
+
+use super::site::{Member, REQUIREMENTS, Site, rules, runs};
+use crate::harness::acquire_permit;
+
+const WAITING: &str = "no rules: waiting for a response from 10.0.0.1:9090;";
+
+/// Adds lb2 and lb3, which reach only each other, and waits until they have elected voters.
+fn start_isolated_pair(site: &mut Site) {
+    site.add_configured_host();
+    site.add_configured_host().edit_config("\"10.0.0.1:9090\"", "10.0.0.1:9090, 10.0.0.2:9090");
+    site.set_connected(0, false);
+    site.nodes[1..].iter_mut().for_each(Member::start);
+    site.wait_for_voters(&[1, 2]);
+    site.nodes[1..].iter().for_each(|node| node.wait_for_output("health", WAITING));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn new_nodes_wait_across_restarts_and_upgrades_until_they_have_the_rules() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    start_isolated_pair(&mut site);
+    for node in &site.nodes[1..] {
+        node.edit_config("cluster:\n", "cluster:\n  forget_after: 1s\n");
+        node.run("reload").expect(true, &[]);
+    }
+    assert_eq!(site.nodes[1].upgrade()["ready"], false);
+    // The pair has a majority of its own voters, but must not forget the seed.
+    site.nodes[2].wait_for(|status| status["gossip"]["absent"][0]["since_s"].as_f64() > Some(4.0));
+    site.nodes[2].kill();
+    site.nodes[2].start();
+    site.nodes[1..].iter().for_each(|node| node.wait_for_output("health", WAITING));
+
+    site.set_connected(0, true);
+    for node in &site.nodes[1..] {
+        let status = node.wait_for(|status| status["ready"] == true);
+        assert!(runs(&status, 1), "{status:#}");
+        assert_eq!(node.backend().as_deref(), Ok("blue"));
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn removing_or_forgetting_the_silent_seed_ends_the_wait_for_good() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    start_isolated_pair(&mut site);
+    let [_, lb2, lb3] = &mut site.nodes[..] else { unreachable!() };
+    lb3.edit_config("10.0.0.1:9090, ", "");
+    lb3.run("reload").expect(true, &[]);
+    lb3.wait_for(|status| status["ready"] == true);
+    lb2.run("health").expect(false, &[WAITING]);
+    lb2.wait_for_output("forget 10.0.0.1:9090", "is forgotten");
+    lb2.wait_for(|status| status["ready"] == true);
+
+    lb2.kill();
+    lb3.kill();
+    lb3.start();
+    lb3.wait_for(|status| status["ready"] == true);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn first_apply_ends_the_wait_with_a_warning() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    site.write("api.yaml", &rules(81, "    auth: { api_keys: { store: customers } }\n"));
+    site.add_configured_host();
+    let lb2 = site.add_configured_host();
+    lb2.start();
+    lb2.wait_for_output("health", &format!("not ready: {WAITING}"));
+    lb2.run("apply api.yaml --dry-run").expect(true, &[]);
+    lb2.run("health").expect(false, &[WAITING]);
+    lb2.run("apply api.yaml").expect(true, &["stopped waiting for 10.0.0.1:9090", "revision 1"]);
+    lb2.wait_for(|status| runs(status, 1));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn node_rejects_a_first_apply_if_a_seed_has_rules_or_rejects_its_key() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(1);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    let lb2 = site.add_configured_host();
+    // The seed responds over TCP, but the node cannot join it.
+    lb2.ip("rule add ipproto udp dport 9090 blackhole");
+    lb2.start();
+    lb2.wait_for_output("health", "not ready: no rules: waiting to receive them from 10.0.0.1");
+    lb2.run("apply green.yaml").expect(false, &["has not received the existing state"]);
+    lb2.kill();
+    fs::remove_dir_all(lb2.state_path("")).unwrap();
+
+    site.nodes[0].wait_for_output("keys rotate", "rotated to gossip key");
+    site.nodes[1].start();
+    site.nodes[1].wait_for_output("health", "not ready: locked out");
+    site.nodes[1].run("apply green.yaml").expect(false, &["locked out"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn seed_without_shared_configuration_counts_as_empty() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(0);
+    let seed = site.add_configured_host();
+    seed.edit_config("  shared_config: true\n", &rules(81, ""));
+    seed.start();
+    site.add_configured_host().start();
+    site.wait_for_cluster();
+}
