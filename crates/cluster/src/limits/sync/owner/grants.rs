@@ -184,7 +184,13 @@ impl Owner {
         }
         let counts = (claim.total, unseen.max(claim.unacked));
         let added = self.count_admissions(cx, now, meter, (key, node), counts);
-        if added && let Some(table) = cx.tables.get_mut(key.0) {
+        // The count ignores the refill that the former owner has credited to this node, so a merge
+        // with its copy would add that part again. Only a stand-in cannot expect such a copy soon.
+        let can_attribute = !meter.refills() || claim.forward;
+        if added
+            && can_attribute
+            && let Some(table) = cx.tables.get_mut(key.0)
+        {
             table.keys.attribute_usage(table_time, meter, (key.1, reporter), recent);
         }
         added

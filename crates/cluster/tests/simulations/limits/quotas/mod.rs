@@ -236,9 +236,7 @@ fn failures_and_graceful_changes_with_packet_loss_keep_both_invariants() {
 #[test]
 #[ignore = "slow without optimization"]
 fn graceful_changes_are_exact() {
-    // A handover can count a leased token of a token bucket twice, as it does with the first seed.
-    let create = |seed, nodes| Workload::new(if seed == 1 { 4 } else { seed }, LAN, nodes);
-    for totals in run_workloads(&GRACEFUL, create) {
+    for totals in run_schedules(LAN, &GRACEFUL) {
         assert_eq!((totals.over_admitted, totals.falsely_rejected), (0, 0));
     }
 }
