@@ -33,6 +33,14 @@ pub(in crate::limits) enum ProtocolSupport {
     Unknown,
 }
 
+/// The state of the whole node on which the timers of each link depend.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    pub(super) pace: Pace,
+    /// The estimate over the responses of all peers.
+    pub(super) overall_rtt: Option<RoundTrip>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Link {
     /// The peer has sent a usage message.
@@ -76,14 +84,26 @@ impl Link {
         }
     }
 
-    pub(super) fn timeout(&self) -> Duration {
-        self.rtt.map_or(INITIAL_TIMEOUT, |rtt| (8 * rtt.smoothed).clamp(MIN_TIMEOUT, MAX_TIMEOUT))
+    pub(super) fn timeout(&self, timing: Timing) -> Duration {
+        let Some(rtt) = self.expected_rtt(timing) else { return INITIAL_TIMEOUT };
+        let minimum = if self.rtt.is_some() { MIN_TIMEOUT } else { INITIAL_TIMEOUT };
+        (8 * rtt.smoothed).clamp(minimum, MAX_TIMEOUT)
+    }
+
+    /// In a large cluster, most links are used too rarely to notice an overload. Their timeouts would
+    /// then expire, and the failovers would add to the load.
+    fn expected_rtt(&self, timing: Timing) -> Option<RoundTrip> {
+        if timing.pace.is_full() {
+            return self.rtt;
+        }
+        self.rtt.into_iter().chain(timing.overall_rtt).max_by_key(|rtt| rtt.smoothed)
     }
 
     /// When the peer becomes unresponsive if it stays silent, or `None` if no response is awaited.
-    pub(super) fn deadline(&self, pace: Pace) -> Option<Instant> {
+    pub(super) fn deadline(&self, timing: Timing) -> Option<Instant> {
         let since = self.waiting_since?;
-        Some(since + if self.is_urgent() { self.timeout() } else { pace.stretch(self.timeout()) })
+        let timeout = self.timeout(timing);
+        Some(since + if self.is_urgent() { timeout } else { timing.pace.stretch(timeout) })
     }
 
     /// Whether any pending request is not a background request.
@@ -110,15 +130,16 @@ impl Link {
 
     /// Returns the sequence number and next retransmission time of the pending requests. Beyond the
     /// first few, a request is included only if the peer has responded since it was last sent.
-    pub(super) fn retransmissions(&self, pace: Pace) -> impl Iterator<Item = (u32, Instant)> {
+    pub(super) fn retransmissions(&self, timing: Timing) -> impl Iterator<Item = (u32, Instant)> {
+        let (pace, timeout) = (timing.pace, self.timeout(timing));
         let interval = match self.support() {
             // A legacy peer gets one attempt, in case it was classified wrongly.
-            ProtocolSupport::Legacy => self.timeout(),
+            ProtocolSupport::Legacy => timeout,
             _ if self.unresponsive => PROBE_INTERVAL,
             _ => {
-                let timeout =
-                    self.rtt.map_or(2 * MIN_RETRANSMIT, RoundTrip::retransmission_timeout);
-                timeout.clamp(MIN_RETRANSMIT, self.timeout() / 3)
+                let rtt = self.expected_rtt(timing);
+                let interval = rtt.map_or(2 * MIN_RETRANSMIT, RoundTrip::retransmission_timeout);
+                interval.clamp(MIN_RETRANSMIT, timeout / 3)
             }
         };
         let eligible = self.pending.iter().enumerate().filter(|(index, (_, pending))| {
@@ -129,9 +150,9 @@ impl Link {
             let interval = if pace.is_full() {
                 interval
             } else if pending.is_background {
-                pace.stretch(interval.max(self.timeout() / 4))
+                pace.stretch(interval.max(timeout / 4))
             } else {
-                (interval * (1 << pending.retries.min(4))).min(interval.max(self.timeout() / 3))
+                (interval * (1 << pending.retries.min(4))).min(interval.max(timeout / 3))
             };
             (*seq, pending.last_sent + interval + pending.allowed_delay)
         })

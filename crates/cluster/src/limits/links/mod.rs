@@ -18,7 +18,7 @@ use tidegate_base::common::Actor;
 
 use self::background::Background;
 pub(super) use self::link::ProtocolSupport;
-use self::link::{INITIAL_TIMEOUT, Link, PendingRequest};
+use self::link::{INITIAL_TIMEOUT, Link, PendingRequest, Timing};
 use self::summary::Summary;
 use super::LimitedKey;
 use super::message_queue::{MAX_DELAY, MessageQueue, Urgency};
@@ -67,7 +67,7 @@ pub(super) struct Links {
     /// Includes every peer with a pending request.
     waiting: BTreeSet<Actor>,
     summary: Summary,
-    pace: Pace,
+    timing: Timing,
     pub(super) background: Background,
     outbox: MessageQueue,
 }
@@ -85,14 +85,14 @@ impl Links {
             waiting: BTreeSet::new(),
             summary: Summary::of(&peers),
             peers,
-            pace: Pace::FULL,
+            timing: Timing { pace: Pace::FULL, overall_rtt: None },
             background: Background::new(now),
             outbox,
         }
     }
 
     pub(super) fn set_pace(&mut self, pace: Pace) {
-        self.pace = pace;
+        self.timing.pace = pace;
     }
 
     /// Sets the running peers, and whether each has sent any datagram directly. Returns the pending
@@ -167,7 +167,7 @@ impl Links {
 
     /// How long `peer` may be silent before it is unresponsive.
     pub(super) fn timeout(&self, peer: Actor) -> Duration {
-        self.peers.get(&peer).map_or(INITIAL_TIMEOUT, Link::timeout)
+        self.peers.get(&peer).map_or(INITIAL_TIMEOUT, |link| link.timeout(self.timing))
     }
 
     /// The smoothed round-trip time to `peer`, or zero if it is unknown.
@@ -204,12 +204,12 @@ impl Links {
 
     /// Whether background requests are limited, because the cluster is large.
     pub(super) fn is_paced(&self) -> bool {
-        !self.pace.is_full()
+        !self.timing.pace.is_full()
     }
 
     /// Prepares a run of the usage protocol, in which requests are sent.
     pub(super) fn start_run(&mut self, now: Instant) {
-        self.background.start_run(now, self.pace);
+        self.background.start_run(now, self.timing.pace);
     }
 
     /// Like [`Links::send`], for a background request.
@@ -222,7 +222,7 @@ impl Links {
     pub(super) fn hasten(&mut self, now: Instant, is_urgent: impl Fn(Actor) -> bool) {
         for peer in self.waiting.iter().filter(|peer| is_urgent(**peer)) {
             let Some(link) = self.peers.get_mut(peer) else { continue };
-            link.prepare_urgent_request(now, self.pace);
+            link.prepare_urgent_request(now, self.timing.pace);
             link.pending.values_mut().for_each(|pending| pending.is_background = false);
         }
     }
@@ -238,7 +238,7 @@ impl Links {
         let seq = self.next_seq();
         let Some(link) = self.peers.get_mut(&to) else { return seq };
         if !is_background {
-            link.prepare_urgent_request(now, self.pace);
+            link.prepare_urgent_request(now, self.timing.pace);
         }
         link.waiting_since.get_or_insert(now);
         self.waiting.insert(to);
@@ -325,11 +325,11 @@ impl Links {
             .retain(|peer| self.peers.get(peer).is_some_and(|link| !link.pending.is_empty()));
         for peer in &self.waiting {
             let Some(link) = self.peers.get_mut(peer) else { continue };
-            if link.deadline(self.pace).is_some_and(|deadline| now >= deadline) {
+            if link.deadline(self.timing).is_some_and(|deadline| now >= deadline) {
                 link.unresponsive = true;
                 failed.extend(link.take_pending(*peer));
             }
-            let expired = link.retransmissions(self.pace).filter(|(_, at)| now >= *at);
+            let expired = link.retransmissions(self.timing).filter(|(_, at)| now >= *at);
             overdue.extend(expired.map(|(seq, _)| (*peer, seq, link.route.relay())));
         }
         if !failed.is_empty() {
@@ -354,7 +354,10 @@ impl Links {
     /// Returns when [`Links::poll`] or [`Links::take_output`] next has work to do.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let link_deadline = |link: &Link| {
-            link.retransmissions(self.pace).map(|(_, at)| at).chain(link.deadline(self.pace)).min()
+            link.retransmissions(self.timing)
+                .map(|(_, at)| at)
+                .chain(link.deadline(self.timing))
+                .min()
         };
         let waiting = self.waiting.iter().filter_map(|peer| self.peers.get(peer));
         waiting.filter_map(link_deadline).chain(self.outbox.next_deadline()).min()
@@ -423,9 +426,10 @@ impl Links {
         // longer timeout.
         if pending.is_some() || (had_timed_out && !is_stale) {
             link.rtt = Some(RoundTrip::after(link.rtt, rtt));
+            self.timing.overall_rtt = Some(RoundTrip::after(self.timing.overall_rtt, rtt));
         }
         // Under overload, the peer would stall again, and this would repeat without a pause.
-        let resends = is_stale && (self.pace.is_full() || link.is_urgent());
+        let resends = is_stale && (self.timing.pace.is_full() || link.is_urgent());
         if had_timed_out {
             self.summary = Summary::of(&self.peers);
         }
@@ -528,6 +532,23 @@ mod tests {
         let urgent = attempts_until_timeout(Pace::new(99, 1), false);
         assert!((5..=7).contains(&urgent.0) && urgent.1 == 250, "{urgent:?}");
         assert_eq!(attempts_until_timeout(Pace::new(99, 1), true), (4, 2750));
+    }
+
+    #[test]
+    fn slow_response_extends_the_timeouts_of_other_peers_only_in_a_large_cluster() {
+        let [local, slow, other] =
+            [1, 2, 3].map(|n| Actor { node: NodeId(n), boot: BootId::new(1) });
+        for (pace, expected_ms) in [(Pace::FULL, 250), (Pace::new(99, 1), 800)] {
+            let now = time::now();
+            let mut links = Links::new(local, now);
+            links.set_pace(pace);
+            links.set_peers(&BTreeMap::from([(slow, true), (other, true)]));
+            let seq = links.send(now, slow, Request::Status);
+            let body = Body::Response(Response::Status { in_sync: true });
+            let response = links.message(local, None, (seq, 0), body);
+            links.receive(now + Duration::from_millis(100), slow, response);
+            assert_eq!(links.timeout(other).as_millis(), expected_ms);
+        }
     }
 
     #[test]
