@@ -179,6 +179,16 @@ impl CatchUp {
         self.unsent.clear();
     }
 
+    /// Assumes that nodes with other owners have granted tokens too. A large cluster queries only
+    /// the stand-ins, because a fetch from all peers for each claim would overload it.
+    pub(super) fn record_disagreement(&mut self, links: &Links, now: Instant) {
+        if links.is_paced() {
+            self.mark_stand_ins(now);
+        } else {
+            self.mark_peers_out_of_sync(now);
+        }
+    }
+
     /// Like [`CatchUp::mark_all_out_of_sync`], but lets the fetches in progress complete.
     pub(super) fn mark_peers_out_of_sync(&mut self, now: Instant) {
         self.peers_mut()

@@ -245,7 +245,7 @@ impl Owner {
         }
         // While nodes disagree about the owners, another node may have granted tokens too.
         if force && !same_view {
-            cx.catch_up.mark_peers_out_of_sync(now);
+            cx.catch_up.record_disagreement(&cx.transport.links, now);
         }
         cx.fetch(now, key)
             .filter(|fetched| force || !fetched.contested)

@@ -9,6 +9,7 @@ mod full_load;
 mod harness;
 mod leases;
 mod many_limits;
+mod mass_failure;
 mod messages;
 mod metered;
 mod overrides;
