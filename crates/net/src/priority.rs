@@ -25,6 +25,15 @@ pub fn moderate_thread_priority() {
     let _ = set_nice(MODERATE_PRIORITY_NICE);
 }
 
+/// Gives the calling thread the priority of the process's main thread, which the workers have too.
+#[doc(hidden)]
+pub fn reset_thread_priority() {
+    // SAFETY: `getpriority` takes no pointers, and cannot fail for this process. On Linux, the
+    // process ID selects the main thread.
+    let nice = unsafe { libc::getpriority(libc::PRIO_PROCESS, std::process::id()) };
+    let _ = set_nice(nice);
+}
+
 /// Lowers the priority of the calling thread, so that background work does not delay traffic.
 #[doc(hidden)]
 pub fn lower_thread_priority() {
@@ -65,6 +74,12 @@ mod tests {
                 assert_eq!(nice, before);
             }
         }
+        let reset = std::thread::spawn(|| {
+            let _ = raise_thread_priority();
+            reset_thread_priority();
+            current_nice()
+        });
+        assert_eq!(reset.join().unwrap(), before);
         std::thread::spawn(|| {
             lower_thread_priority();
             assert_eq!(current_nice(), LOW_PRIORITY_NICE);

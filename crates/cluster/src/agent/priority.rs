@@ -1,4 +1,4 @@
-//! Moderates the gossip thread's priority while exact limits or a large cluster keep the thread busy.
+//! Lowers the gossip thread's priority while exact limits or a large cluster keep the thread busy.
 //!
 //! Linux divides the CPU share of a cgroup or session among the CPUs by the weight of the threads
 //! that run there. A busy thread at nice -19 would thus starve the workers on other CPUs. In
@@ -6,7 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate_net::priority::{moderate_thread_priority, raise_thread_priority};
+use tidegate_net::priority::{
+    moderate_thread_priority, raise_thread_priority, reset_thread_priority,
+};
 
 use crate::pace::Pace;
 
@@ -22,61 +24,82 @@ const OVERLOAD_HOLD_TIME: Duration = Duration::from_secs(10);
 pub(super) struct PriorityControl {
     /// Without the permission, a lower priority could not be raised again.
     is_permitted: bool,
-    is_moderate: bool,
+    priority: Priority,
     load: Load,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Priority {
+    High,
+    Moderate,
+    Normal,
 }
 
 struct Load {
     since: Instant,
     admissions: u64,
     busy_until: Instant,
+    overloaded_until: Instant,
 }
 
 impl PriorityControl {
     pub(super) fn new(now: Instant) -> Self {
-        let load = Load { since: now, admissions: 0, busy_until: now };
-        PriorityControl { is_permitted: raise_thread_priority().is_ok(), is_moderate: false, load }
+        let is_permitted = raise_thread_priority().is_ok();
+        PriorityControl { is_permitted, priority: Priority::High, load: Load::new(now) }
     }
 
     /// Adjusts the priority to the cumulative `admissions` that have passed through the thread.
     pub(super) fn update(&mut self, now: Instant, admissions: u64, pace: Pace) {
-        self.load.record_pace(now, pace);
-        let is_busy = self.load.is_busy(now, admissions);
-        self.set_moderate(is_busy && self.is_permitted);
+        self.load.record(now, admissions, pace);
+        self.set(self.load.priority(now));
     }
 
-    fn set_moderate(&mut self, is_moderate: bool) {
-        match (std::mem::replace(&mut self.is_moderate, is_moderate), is_moderate) {
-            (false, true) => moderate_thread_priority(),
-            (true, false) => _ = raise_thread_priority(),
-            _ => {}
+    fn set(&mut self, priority: Priority) {
+        if !self.is_permitted || priority == self.priority {
+            return;
+        }
+        self.priority = priority;
+        match priority {
+            Priority::High => _ = raise_thread_priority(),
+            Priority::Moderate => moderate_thread_priority(),
+            Priority::Normal => reset_thread_priority(),
         }
     }
 }
 
 impl Drop for PriorityControl {
     fn drop(&mut self) {
-        self.set_moderate(false);
+        self.set(Priority::High);
     }
 }
 
 impl Load {
-    fn record_pace(&mut self, now: Instant, pace: Pace) {
-        if pace.service_slowdown() > 1 {
-            self.busy_until = now + OVERLOAD_HOLD_TIME;
-        }
+    fn new(now: Instant) -> Self {
+        Load { since: now, admissions: 0, busy_until: now, overloaded_until: now }
     }
 
-    fn is_busy(&mut self, now: Instant, admissions: u64) -> bool {
+    fn record(&mut self, now: Instant, admissions: u64, pace: Pace) {
+        if pace.service_slowdown() > 1 {
+            self.overloaded_until = now + OVERLOAD_HOLD_TIME;
+        }
         let is_reached = admissions - self.admissions >= BUSY_ADMISSIONS;
         if is_reached {
-            self.busy_until = self.busy_until.max(now + HOLD_TIME);
+            self.busy_until = now + HOLD_TIME;
         }
         if is_reached || now >= self.since + PERIOD {
             self.since = now;
             self.admissions = admissions;
         }
-        now < self.busy_until
+    }
+
+    fn priority(&self, now: Instant) -> Priority {
+        if now < self.busy_until {
+            Priority::Moderate
+        } else if now < self.overloaded_until {
+            Priority::Normal
+        } else {
+            Priority::High
+        }
     }
 }
 
@@ -84,26 +107,31 @@ impl Load {
 mod tests {
     use tidegate_base::common::time;
 
+    use super::Priority::{High, Moderate, Normal};
     use super::*;
 
     #[test]
     fn thread_is_busy_until_a_second_after_a_high_rate() {
         let start = time::now();
-        let mut load = Load { since: start, admissions: 0, busy_until: start };
+        let mut load = Load::new(start);
         let samples = [(20, 100), (200, 150), (220, 300), (230, 350), (1200, 360), (1230, 370)];
-        let busy =
-            samples.map(|(ms, total)| load.is_busy(start + Duration::from_millis(ms), total));
-        assert_eq!(busy, [false, false, false, true, true, false]);
+        let priorities = samples.map(|(ms, total)| {
+            let now = start + Duration::from_millis(ms);
+            load.record(now, total, Pace::FULL);
+            load.priority(now)
+        });
+        assert_eq!(priorities, [High, High, High, Moderate, Moderate, High]);
     }
 
     #[test]
-    fn thread_is_busy_for_ten_seconds_after_a_large_cluster_has_lagged() {
-        for (peers, slowdown, expected) in [(9, 8, false), (99, 1, false), (99, 2, true)] {
+    fn priority_is_normal_for_ten_seconds_after_a_large_cluster_has_lagged() {
+        for (peers, slowdown, expected) in [(9, 8, High), (99, 1, High), (99, 2, Normal)] {
             let start = time::now();
-            let mut load = Load { since: start, admissions: 0, busy_until: start };
-            load.record_pace(start, Pace::new(peers, slowdown));
-            let busy = [9, 10].map(|seconds| load.is_busy(start + Duration::from_secs(seconds), 0));
-            assert_eq!(busy, [expected, false]);
+            let mut load = Load::new(start);
+            load.record(start, 0, Pace::new(peers, slowdown));
+            let priorities =
+                [9, 10].map(|seconds| load.priority(start + Duration::from_secs(seconds)));
+            assert_eq!(priorities, [expected, High]);
         }
     }
 }
