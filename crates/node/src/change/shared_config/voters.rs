@@ -41,13 +41,13 @@ pub(super) async fn run(replicator: Weak<Replicator>) {
         let situation =
             if inputs == settled_inputs { None } else { replicator.unsettled_situation() };
         settled_inputs = if situation.is_none() { inputs } else { None };
+        let can_attempt = situation.is_some() && !replicator.awaits_confirmation();
         // A new decision shows that another node is making progress.
-        if situation.is_none() || decision != known_decision || replicator.awaits_confirmation() {
+        if !can_attempt || decision != known_decision {
             (waiting_since, known_decision) = (time::now(), decision);
         }
-        if situation.is_some()
+        if can_attempt
             && (situation != attempted || time::now() >= retry_at)
-            && !replicator.awaits_confirmation()
             && time::now() >= waiting_since + replicator.turn_delay(cluster.slowdown())
         {
             let max_delay = DELAY_PER_MEMBER * replicator.known_members().len() as u32;
