@@ -159,3 +159,26 @@ fn rotation_does_not_wait_for_invited_nodes_that_are_forgotten() {
     // The last `forget` may not have reached lb2 yet.
     site.nodes[0].run("keys rotate").expect(true, &["rotated to gossip key"]);
 }
+
+#[test]
+#[ignore = "needs root and iproute2"]
+fn forced_join_sets_the_state_aside_even_in_the_same_cluster() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(3);
+    site.nodes[0].run("apply blue.yaml").expect(true, &[]);
+    site.set_connected(2, false);
+    site.nodes[2].run("ban 203.0.113.1");
+    site.nodes[2].stop();
+    site.set_connected(2, true);
+    let [lb1, _, lb3] = &mut site.nodes[..] else { unreachable!() };
+    assert!(fs::read_to_string(lb3.state_path("state.json")).unwrap().contains("203.0.113.1"));
+    lb1.wait_for(|status| status["gossip"]["alive"] == 2);
+    join(lb3, &format!("{} --force", invite(lb1)), "lb3").expect(true, &[]);
+    lb3.start();
+    site.wait_for_cluster();
+    site.wait_for_revision(1, "blue");
+    assert_eq!(fs::read_dir(site.nodes[2].state_path("other-clusters")).unwrap().count(), 1);
+    for node in &site.nodes {
+        assert!(!node.run("bans").expect(true, &[]).contains("203.0.113.1"));
+    }
+}

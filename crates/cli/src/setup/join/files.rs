@@ -26,6 +26,7 @@ pub(super) struct Destination<'a> {
     dir: &'a Path,
     /// Contains the secrets during validation. It is removed on drop.
     staging_dir: PathBuf,
+    force: bool,
 }
 
 /// A file that only the node's user may read.
@@ -51,7 +52,7 @@ impl<'a> Destination<'a> {
                 dir.display()
             ))
         })?;
-        Ok(Destination { file, dir, staging_dir })
+        Ok(Destination { file, dir, staging_dir, force })
     }
 
     /// Checks that the `paths` in the member's settings exist on this host.
@@ -86,7 +87,9 @@ impl<'a> Destination<'a> {
         // Without the marker, the state of a previous cluster could spread to the new one.
         if self.dir.join(state_dir).is_dir() {
             let marker = self.dir.join(state_dir).join(INVITED_MARKER);
-            replace(&marker, &[], Access::PRIVATE).map_err(|error| write_error(&marker, error))?;
+            let contents: &[u8] = if self.force { b"force\n" } else { b"" };
+            replace(&marker, contents, Access::PRIVATE)
+                .map_err(|error| write_error(&marker, error))?;
         }
         for Secret { field, name, text } in secrets {
             install(&self.dir.join(name), text.as_bytes(), Access { owner, ..Access::PRIVATE })?;

@@ -62,7 +62,7 @@ pub(crate) struct JoinArgs {
     /// Write the files without restarting the service
     #[arg(long)]
     no_start: bool,
-    /// Overwrite an edited configuration and keep a backup of it
+    /// Replace an edited configuration and existing state, and keep copies of them
     #[arg(long)]
     force: bool,
     /// Change nothing and succeed if the host is already set up

@@ -262,7 +262,7 @@ pub const OTHER_CLUSTERS: Item = Item {
     backup: Backup::Omit,
 };
 
-/// `tidegate join` creates this empty file, and the next start removes it.
+/// `tidegate join` creates this file, and the next start removes it. It is empty without `--force`.
 pub const INVITED: Item = Item {
     name: "invited",
     contents: "the marker of an invitation",

@@ -17,6 +17,11 @@ pub(super) fn has_state(dir: &Path) -> bool {
     ITEMS.iter().any(|item| item.scope == Scope::Membership && item.path(dir).exists())
 }
 
+/// Whether `dir` has anything that [`set_aside`] would move.
+pub(super) fn has_cluster_items(dir: &Path) -> bool {
+    cluster_items().any(|item| item.path(dir).exists())
+}
+
 /// Estimates when a node first used `dir`, in Unix milliseconds. The lock file is never modified.
 pub(super) fn first_use_ms(dir: &Path) -> Option<u64> {
     let files = cluster_items().chain([&LOCK]).filter_map(|item| item.path(dir).metadata().ok());
@@ -67,6 +72,13 @@ pub(super) fn restore(dir: &Path, owner: &OwnerRecord) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Renames the archive of `owner`, so that it is never restored automatically.
+pub(super) fn abandon(dir: &Path, owner: &OwnerRecord) -> io::Result<()> {
+    let abandoned = OTHER_CLUSTERS.path(dir).join(format!("abandoned-{}", owner.since_ms));
+    fs::rename(path(dir, owner), abandoned)?;
+    File::open(OTHER_CLUSTERS.path(dir))?.sync_all()
 }
 
 /// How [`move_state`] treats a name that the destination already has.

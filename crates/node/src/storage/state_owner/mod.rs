@@ -30,7 +30,8 @@ use crate::change::shared_config::stored_revisions;
 use crate::storage::registry::INVITED;
 
 /// The file that `tidegate join` leaves in `state_dir`. It shows that new keys belong to another
-/// cluster, rather than replacing a leaked key file.
+/// cluster, rather than replacing a leaked key file. If the file is not empty, the node sets its
+/// state aside in any case.
 pub const INVITED_MARKER: &str = INVITED.name;
 
 /// Time limit for resolving the seeds.
@@ -97,11 +98,16 @@ impl StateOwner {
             None => first_record(dir, &fresh),
         };
         let addresses = dir.map(|dir| recall_peers(dir, &mut record)).unwrap_or_default();
-        let has_archive = dir.is_some_and(|dir| archive::path(dir, &fresh).exists());
+        let mut has_archive = dir.is_some_and(|dir| archive::path(dir, &fresh).exists());
         let marker = dir.map(|dir| dir.join(INVITED_MARKER)).filter(|marker| marker.exists());
         let is_invited = marker.is_some();
+        // The marker may belong to root, so only its size is readable.
+        let is_forced = marker
+            .as_ref()
+            .is_some_and(|marker| marker.metadata().is_ok_and(|file| file.len() > 0));
 
         let mut is_foreign = has_foreign_dir || record.is_foreign;
+        is_foreign |= is_forced && (has_archive || dir.is_some_and(archive::has_cluster_items));
         if let Some(previous) = &previous {
             // New keys alone may be a rotation. An archive for them shows that the node is
             // returning to an earlier cluster.
@@ -141,6 +147,10 @@ impl StateOwner {
                     dir.display()
                 )
             };
+            if is_forced && has_archive {
+                archive::abandon(dir, &fresh).map_err(describe)?;
+                has_archive = false;
+            }
             if is_foreign {
                 // An invited node starts like a new one, and its cluster may have no rules yet.
                 let needs_revision = plan.rules.is_empty() && !is_invited;
