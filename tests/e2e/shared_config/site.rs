@@ -46,6 +46,8 @@ pub(super) struct Member {
     pub(super) dir: TempDir,
     /// Shifts the clock of the node and its commands, such as `+31d`. It requires libfaketime.
     pub(super) clock_offset: Option<&'static str>,
+    /// Replaces the binary under test for the node and its commands.
+    pub(super) binary: Option<PathBuf>,
     /// The working directory of commands, which no node reads.
     operator_dir: PathBuf,
     process: Option<Child>,
@@ -65,7 +67,10 @@ impl Member {
     }
 
     fn tidegate(&self) -> Command {
-        let mut command = Command::new(binary());
+        let mut command = match &self.binary {
+            Some(path) => Command::new(path),
+            None => Command::new(binary()),
+        };
         if let Some(offset) = self.clock_offset {
             command.env("LD_PRELOAD", FAKETIME_LIBRARY);
             command.env("FAKETIME", offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -243,6 +248,7 @@ impl Site {
         self.nodes.push(Member {
             dir: temp_dir(),
             clock_offset: None,
+            binary: None,
             operator_dir,
             process: None,
             successor: None,

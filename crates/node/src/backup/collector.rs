@@ -120,6 +120,7 @@ impl Collector {
             address: self.node.cluster.as_ref().map(|cluster| cluster.address().0),
             members,
             listen_ips,
+            node_ids: self.members().iter().map(|member| member.node_id).collect(),
             ..Manifest::default()
         }
     }

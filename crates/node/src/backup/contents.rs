@@ -1,12 +1,12 @@
 //! Parses a backup, and turns it into the state of a new node. That node has a new ID, and neither
-//! peers nor votes, so it forms a cluster of one.
+//! peers nor votes, so it forms a cluster of one. Its origin keeps the former members out.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use tidegate_base::common::NodeId;
 use tidegate_base::common::whole_file::{Access, create};
+use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::limits::usage_file::UsageFile;
 use tidegate_cluster::overrides::OverrideRow;
 use tidegate_cluster::state::{SavedState, State};
@@ -19,8 +19,9 @@ use super::manifest::{
     CREDENTIALS_DIR, FILES_DIR, Manifest, OVERRIDES, SECRETS_DIR, SETTINGS, STATE_DIR, Secret,
     USAGE_DIR,
 };
-use crate::storage::registry::{CREDENTIALS, NODE_STATE, USAGE};
+use crate::storage::registry::{CREDENTIALS, NODE_STATE, OWNER, USAGE};
 use crate::storage::state_file::create_dir;
+use crate::storage::state_owner::Origin;
 
 const UNEXPECTED: &str = "this version does not restore such an entry";
 
@@ -100,6 +101,11 @@ impl Contents {
             let node = NodeId(rand::random::<u64>().max(1));
             let saved = SavedState { node, state: State::default(), overrides };
             files.insert(NODE_STATE.name.into(), saved.encode()?);
+            let Manifest { id, created_ms, node_ids, .. } = &self.manifest;
+            // The restore must rank after any that the backup descends from, even with a slow clock.
+            let restored_ms = time::unix_ms().max(*created_ms);
+            let origin = Origin::new(id.clone(), restored_ms, node_ids.clone());
+            files.insert(OWNER.name.into(), origin.into_initial_record()?);
         }
         for (path, bytes) in files {
             let path = dir.join(path);

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use tidegate_base::common::NodeId;
 
 /// The node's configuration.
 pub(super) const SETTINGS: &str = "settings.yaml";
@@ -47,6 +48,9 @@ pub struct Manifest {
     pub missing: Vec<String>,
     /// Problems that do not make the backup incomplete.
     pub warnings: Vec<String>,
+    /// The IDs of the members, which a restored cluster rejects.
+    #[serde(default)]
+    pub(super) node_ids: BTreeSet<NodeId>,
     /// The size of every other entry, by name.
     pub(super) entries: BTreeMap<String, u64>,
 }

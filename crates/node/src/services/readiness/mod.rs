@@ -78,6 +78,7 @@ impl Readiness {
         reasons.extend(self.active_backend_error.lock().clone());
         reasons.extend(self.key_check.not_ready_reason());
         reasons.extend(self.discovery.not_ready_reason());
+        reasons.extend(self.replaced_reason());
         reasons.extend(self.credentials.not_ready_reason(&self.node.config.plan()));
         let shared = self.shared_config.as_deref();
         reasons.extend(shared.and_then(|shared| shared.not_ready_reason(&self.node.config.plan())));
@@ -89,7 +90,14 @@ impl Readiness {
     /// Whether the node may be cut off from its cluster. It would then miss the heartbeats of the
     /// holder of a floating IP, and elect itself.
     pub(crate) fn may_be_cut_off(&self) -> bool {
-        self.key_check.not_ready_reason().is_some() || self.state_wait.not_ready_reason().is_some()
+        self.key_check.not_ready_reason().is_some()
+            || self.state_wait.not_ready_reason().is_some()
+            || self.replaced_reason().is_some()
+    }
+
+    /// Why a restored cluster keeps this node out of service.
+    fn replaced_reason(&self) -> Option<String> {
+        self.state_owner.as_ref()?.replaced_reason(&self.node.config.plan())
     }
 
     /// Whether most backends are down only from this node.

@@ -243,6 +243,7 @@ pub const QUIC_SECRET: Item = Item {
 };
 
 /// Identifies the cluster that the other items belong to. Without it, the node consults its peers.
+/// A restore writes a new one.
 pub const OWNER: Item = Item {
     name: "cluster.json",
     contents: "the owner of the state",

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::common::NodeId;
 use tidegate_cluster::replication::RevisionId;
 
+use super::origin::Origin;
+
 /// The settings that have changed since the state was last known to belong to the node's cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Doubt {
@@ -31,7 +33,8 @@ pub(super) struct Evidence {
     pub(super) node: Option<NodeId>,
     /// The advertised gossip address.
     pub(super) address: Option<SocketAddr>,
-    /// Identifies the key file with which the state was used before the current one.
+    /// Identifies the key file with which the state was used before the current one, or is an
+    /// [`Origin::marker`].
     pub(super) previous_keys: Option<String>,
     /// The node itself, and its current and former peers.
     pub(super) nodes: BTreeSet<NodeId>,
@@ -44,6 +47,12 @@ pub(super) struct Evidence {
     /// Whether the node is still looking for one of its seeds.
     pub(super) awaits_seed: bool,
     pub(super) doubt: Option<Doubt>,
+    /// An older version reports only a marker; see [`Evidence::origin`].
+    pub(super) origin: Option<Origin>,
+    pub(super) is_drill: bool,
+    /// Whether the node has rules, and no restore can take it out of service. `None` for an older
+    /// version.
+    pub(super) is_serving: Option<bool>,
 }
 
 /// The action that a node takes toward a peer.
@@ -108,7 +117,13 @@ impl Evidence {
     /// it still lists a running member of its own cluster. Otherwise the oldest seed decides, because
     /// the others may have moved together with this node.
     pub(super) fn destination<'a>(&self, seeds: &'a [Evidence]) -> Option<&'a Evidence> {
+        // Ages say nothing across a restore, so only a new key file can then show a move.
+        let is_comparable = |seed: &Evidence| {
+            seed.is_drill == self.is_drill
+                && (self.has_new_keys() || !self.is_restored() && !seed.is_restored())
+        };
         let others = seeds.iter().filter(|seed| seed.node.is_none() || seed.node != self.node);
+        let others = others.filter(|seed| is_comparable(seed));
         if others.clone().any(|seed| self.is_related(seed) && !seed.has_new_keys()) {
             return None;
         }
@@ -137,6 +152,21 @@ impl Evidence {
             && peer.doubt.is_none()
             && peer.revisions.is_empty()
             && !self.is_related(peer)
+    }
+
+    /// The restore from which the node's state descends.
+    pub(super) fn origin(&self) -> Option<Origin> {
+        self.origin.clone().or_else(|| Origin::from_marker(self.previous_keys.as_deref()?))
+    }
+
+    /// Whether the node's version keeps restored clusters and drills apart from others.
+    pub(super) fn knows_restores(&self) -> bool {
+        self.is_serving.is_some()
+    }
+
+    /// Whether the node belongs to a restored cluster or to a drill.
+    pub(super) fn is_restored(&self) -> bool {
+        self.is_drill || self.origin().is_some()
     }
 
     /// Whether `previous_keys` is reliable. It is not for an older version, which reports no node
@@ -173,7 +203,7 @@ impl Evidence {
         self.nodes.len() > 1 && !self.awaits_seed
     }
 
-    fn total_age_ms(&self) -> u64 {
+    pub(super) fn total_age_ms(&self) -> u64 {
         self.age_ms.saturating_add(self.earlier_ms)
     }
 
@@ -265,6 +295,18 @@ mod tests {
     fn node_that_still_lists_its_own_cluster_stays_in_it() {
         let seeds = [node(2, Some(1), None), node(3, Some(3), None)];
         assert!(node(1, Some(1), NEW_SEEDS).destination(&seeds).is_none());
+    }
+
+    #[test]
+    fn only_new_keys_move_a_node_across_a_restore() {
+        let origin = Some(Origin::new("a".to_owned(), 1, BTreeSet::new()));
+        let restored = Evidence { origin, ..node(2, Some(2), NEW_SEEDS) };
+        assert!(restored.destination(&[node(3, Some(3), None)]).is_none());
+        let seeds = [Evidence { doubt: None, ..restored }];
+        assert!(node(1, Some(1), NEW_SEEDS).destination(&seeds).is_none());
+        assert!(node(1, Some(1), MOVED).destination(&seeds).is_some());
+        let drill = [Evidence { is_drill: true, ..seeds[0].clone() }];
+        assert!(node(1, Some(1), MOVED).destination(&drill).is_none());
     }
 
     #[test]

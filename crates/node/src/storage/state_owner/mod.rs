@@ -4,8 +4,11 @@
 mod archive;
 mod evidence;
 mod monitor;
+mod origin;
 mod query;
 mod record;
+mod relation;
+mod standing;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,7 +28,9 @@ use tidegate_net::Resolver;
 
 use self::evidence::{Doubt, Evidence};
 pub(crate) use self::monitor::OwnerService;
+pub(crate) use self::origin::Origin;
 pub(crate) use self::record::OwnerRecord;
+use self::standing::Standing;
 use crate::change::shared_config::stored_revisions;
 use crate::storage::registry::INVITED;
 
@@ -55,6 +60,7 @@ pub(crate) struct StateOwner {
     admission: Mutex<()>,
     /// When and why a node was last kept out.
     conflict: Mutex<Option<(Instant, String)>>,
+    standing: Mutex<Standing>,
 }
 
 /// The running process in a binary upgrade.
@@ -123,7 +129,8 @@ impl StateOwner {
             && let Some(channel) = &channel
         {
             let revisions = dir.map(stored_revisions).unwrap_or_default();
-            let own = Evidence { revisions, ..record.evidence(time::unix_ms()) };
+            let own =
+                Evidence { revisions, is_drill: plan.drill, ..record.evidence(time::unix_ms()) };
             let seeds = query_seeds(cluster, channel, resolver, &addresses).await;
             if record.doubt.is_some() {
                 source = own.destination(&seeds).cloned();
@@ -168,7 +175,16 @@ impl StateOwner {
             // A marker that remains has no effect while the node stays in this cluster.
             let _ = std::fs::remove_file(marker);
         }
+        let standing = match &predecessor {
+            Some(running) => match running.record.as_ref().and_then(|record| record.replaced_by) {
+                Some(address) => Standing::Replaced(address),
+                None => Standing::Established,
+            },
+            None => Standing::Created,
+        };
         let checks_peers = cluster.shared_config
+            || plan.drill
+            || record.origin().is_some()
             || record.doubt.is_some_and(|doubt| channel.is_some() || doubt.needs_evidence());
         let quarantine = if !checks_peers {
             Quarantine::default()
@@ -185,11 +201,13 @@ impl StateOwner {
             source: Mutex::new(source),
             admission: Mutex::default(),
             conflict: Mutex::default(),
+            standing: Mutex::new(standing),
         }))
     }
 
     pub(crate) fn record(&self) -> OwnerRecord {
-        self.record.lock().clone()
+        let replaced_by = self.standing.lock().replaced_by();
+        OwnerRecord { replaced_by, ..self.record.lock().clone() }
     }
 
     /// Whether the key file was replaced rather than rotated, and no peer has followed yet.
@@ -213,6 +231,19 @@ impl StateOwner {
         !source.revisions.is_empty() && !source.revisions.contains(&revision.id)
     }
 
+    /// Why this node must neither be ready nor hold a floating IP, if a restore has replaced it.
+    pub(crate) fn replaced_reason(&self, plan: &Plan) -> Option<String> {
+        let address = self.standing.lock().replaced_by()?;
+        if plan.cluster.as_ref()?.ready_when_locked_out {
+            return None;
+        }
+        Some(format!(
+            "replaced: the node at {address} was restored from a backup, and rejects this node's \
+             state; add this host again with `tidegate invite` and `tidegate join --force`, or set \
+             `cluster.ready_when_locked_out`"
+        ))
+    }
+
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
         let is_foreign = self.record.lock().is_foreign;
         is_foreign.then(|| "its state belongs to another cluster: restart the node".to_owned())
@@ -226,10 +257,13 @@ fn shares_no_member(own: &Evidence, seeds: &[Evidence]) -> bool {
     !own.nodes.is_empty() && !seeds.is_empty() && seeds.iter().all(is_unrelated)
 }
 
-/// The record for a node that has none. The owner of any state in `dir` is then in doubt.
+/// The record for a node that has none. The owner of any state in `dir` is then in doubt, unless
+/// that state has just been restored.
 fn first_record(dir: Option<&Path>, fresh: &OwnerRecord) -> OwnerRecord {
     let mut record = OwnerRecord { earlier_ms: 0, doubt: None, ..fresh.clone() };
-    if let Some(dir) = dir
+    if let Some(origin) = dir.and_then(OwnerRecord::read_initial_origin) {
+        record.set_origin(origin);
+    } else if let Some(dir) = dir
         && archive::has_state(dir)
     {
         record.doubt = Some(Doubt::NO_RECORD);

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
+use std::net::SocketAddr;
 use std::path::Path;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::NodeId;
 use tidegate_base::common::file::open;
@@ -12,6 +14,7 @@ use tidegate_cluster::replication::Digest;
 use tidegate_cluster::{ClusterPlan, MAX_MEMBERS, MemberView};
 
 use super::evidence::{Doubt, Evidence};
+use super::origin::{InitialRecord, Origin, is_key_file};
 use crate::storage::registry::OWNER;
 
 const TEMP_FILE: &str = "cluster.json.new";
@@ -23,7 +26,7 @@ pub(crate) struct OwnerRecord {
     pub(super) label: String,
     /// Identifies the key file, if there is one. Key rotation does not change it.
     pub(super) salt_hash: Option<String>,
-    /// The `salt_hash` before the last change of the key file.
+    /// The `salt_hash` before the last change of the key file, or an [`Origin::marker`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) previous_keys: Option<String>,
     /// Whether the key file is new to this state, and no peer has been active with it yet.
@@ -45,6 +48,13 @@ pub(crate) struct OwnerRecord {
     pub(super) doubt: Option<Doubt>,
     /// Whether the next start with the same settings must set the state aside.
     pub(super) is_foreign: bool,
+    /// An older version keeps only the marker; see [`OwnerRecord::origin`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) origin: Option<Origin>,
+    /// The restored node that has rejected this node at startup. It counts after an upgrade, but
+    /// not after a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replaced_by: Option<SocketAddr>,
 }
 
 impl OwnerRecord {
@@ -61,9 +71,31 @@ impl OwnerRecord {
 
     /// Returns `None` if the file is missing or damaged.
     pub(super) fn read(dir: &Path) -> Option<OwnerRecord> {
-        let mut bytes = Vec::new();
-        open(&OWNER.path(dir)).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
-        serde_json::from_slice(&bytes).ok()
+        read_file(dir)
+    }
+
+    /// The origin that `tidegate restore` has left for the node's first start.
+    pub(super) fn read_initial_origin(dir: &Path) -> Option<Origin> {
+        read_file(dir).map(|InitialRecord { origin }| origin)
+    }
+
+    /// The restore from which the state descends.
+    pub(super) fn origin(&self) -> Option<Origin> {
+        self.origin.clone().or_else(|| Origin::from_marker(self.previous_keys.as_deref()?))
+    }
+
+    pub(super) fn set_origin(&mut self, origin: Origin) {
+        // A new key file keeps older versions apart just as well.
+        if !is_key_file(self.previous_keys.as_deref()) {
+            self.previous_keys = Some(origin.marker());
+        }
+        self.origin = Some(origin);
+    }
+
+    /// Records that this node has a peer in the cluster with `origin`.
+    pub(super) fn adopt(&mut self, origin: &Origin, unix_ms: u64) {
+        let own = self.origin().unwrap_or_else(|| origin.clone());
+        self.set_origin(own.merge(origin, unix_ms));
     }
 
     /// Writes the file, unless it is up to date.
@@ -98,6 +130,7 @@ impl OwnerRecord {
             nodes: self.nodes.clone(),
             doubt: (keys || seeds || self.doubt.is_some()).then_some(doubt),
             is_foreign: self.is_foreign && !keys && self.seeds == fresh.seeds,
+            origin: self.origin(),
             ..fresh.clone()
         }
     }
@@ -153,9 +186,16 @@ impl OwnerRecord {
             age_ms: unix_ms.saturating_sub(self.since_ms),
             earlier_ms: self.earlier_ms,
             doubt: self.doubt,
+            origin: self.origin(),
             ..Evidence::default()
         }
     }
+}
+
+fn read_file<T: DeserializeOwned>(dir: &Path) -> Option<T> {
+    let mut bytes = Vec::new();
+    open(&OWNER.path(dir)).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
+    serde_json::from_slice(&bytes).ok()
 }
 
 /// The first 16 characters of the digest of `bytes`.
@@ -166,6 +206,16 @@ fn hash(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn origin_persists_across_a_rollback_and_a_new_key_file() {
+        let mut record = OwnerRecord::default();
+        record.set_origin(Origin::new("a".to_owned(), 7, BTreeSet::new()));
+        let rolled_back = OwnerRecord { origin: None, ..record };
+        let settings = OwnerRecord { salt_hash: Some("b".to_owned()), ..OwnerRecord::default() };
+        let origin = rolled_back.with_settings_of(&settings).origin().unwrap();
+        assert_eq!((&*origin.backup, origin.restored_ms), ("a", 7));
+    }
 
     #[test]
     fn previous_key_file_is_not_new_when_it_returns() {

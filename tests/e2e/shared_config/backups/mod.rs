@@ -1,5 +1,7 @@
 //! `backup` and `restore` without a service manager. acme/production covers the service.
 
+mod identity;
+
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -1,17 +1,23 @@
 //! The tasks of a running node: respond to queries, check unknown nodes, and keep the record current.
 
+mod restores;
+
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tidegate_base::common::{NodeId, time};
+use tidegate_cluster::replication::channel::Channel;
 use tidegate_cluster::{Cluster, ClusterPlan, Quarantine, resolve_seeds};
 use tidegate_net::Resolver;
 use tokio::time::sleep;
 
+use self::restores::{Introductions, consult_members};
 use super::evidence::{Doubt, Evidence, Outcome};
+use super::relation::{Relation, Stranger, relate};
 use super::{RESOLVE_TIMEOUT, StateOwner, query};
 use crate::change::shared_config::SharedConfig;
 use crate::services::{Hook, Service, Startup, done};
@@ -35,6 +41,7 @@ pub(crate) struct OwnerService {
     resolver: Resolver,
     state_owner: Option<Arc<StateOwner>>,
     shared_config: Option<Arc<SharedConfig>>,
+    introductions: Mutex<Option<Introductions>>,
 }
 
 #[derive(Clone, Copy)]
@@ -52,7 +59,7 @@ impl OwnerService {
         state_owner: Option<Arc<StateOwner>>,
         shared_config: Option<Arc<SharedConfig>>,
     ) -> Self {
-        OwnerService { node, resolver, state_owner, shared_config }
+        OwnerService { node, resolver, state_owner, shared_config, introductions: Mutex::default() }
     }
 
     /// Starts responding to queries and checking unknown nodes, which a join may depend on.
@@ -62,12 +69,18 @@ impl OwnerService {
             let service = Arc::downgrade(self);
             let handler = move |source: Option<Option<Evidence>>, _: Bytes| {
                 let service = service.upgrade();
-                let monitor = service.as_deref().and_then(Monitor::of);
-                let evidence = monitor.map(|monitor| monitor.respond(source.flatten().as_ref()));
-                std::future::ready((evidence, Bytes::new()))
+                async move {
+                    let evidence = match service.as_deref().and_then(Monitor::of) {
+                        Some(monitor) => Box::pin(monitor.respond(source.flatten())).await,
+                        None => None,
+                    };
+                    (evidence, Bytes::new())
+                }
             };
             let serving = async move { channel.serve(handler).await };
             tasks.spawn("state owner queries", serving);
+            owner.standing.lock().start(time::now());
+            tasks.spawn("serving members", consult_members(Arc::downgrade(self)));
         }
         let checking = check_peers(Arc::downgrade(self), Arc::clone(&owner.quarantine));
         tasks.spawn("quarantine", checking);
@@ -93,6 +106,7 @@ async fn maintain(service: Weak<OwnerService>) {
         let Some(service) = service.upgrade() else { return };
         let Some(monitor) = Monitor::of(&service) else { return };
         monitor.update_record().await;
+        Box::pin(monitor.introduce_origin()).await;
         // After an upgrade, the directory belongs to the new process.
         let dir =
             if service.node.phase.is_superseded() { None } else { monitor.plan.state_dir.clone() };
@@ -128,7 +142,7 @@ async fn check_peers(service: Weak<OwnerService>, quarantine: Arc<Quarantine>) {
             if members.iter().any(|member| member.node_id == id && member.state.is_active()) {
                 monitor.admit(id, address);
             } else {
-                checks.push(monitor.check(id, address));
+                checks.push(Box::pin(monitor.check(id, address)));
             }
         }
         join_all(checks).await;
@@ -164,11 +178,18 @@ impl<'a> Monitor<'a> {
         let revisions = self.service.shared_config.as_deref().map(|shared| shared.revision_ids());
         let address = self.plan.bind.to_string();
         let has_seeds = record.seeds.iter().any(|seed| *seed != address);
+        let plan = self.service.node.config.plan();
+        let has_rules = !plan.rules.is_empty();
+        let standing = *self.owner.standing.lock();
+        let stays_ready = standing.is_established(time::now())
+            || plan.cluster.as_ref().is_some_and(|cluster| cluster.ready_when_locked_out);
         let mut evidence = Evidence {
             address: Some(self.cluster.address().0),
             awaits_seed: has_seeds && (record.nodes.len() <= 1 || self.has_absent_seed()),
             revisions: revisions.unwrap_or_default(),
-            has_rules: !self.service.node.config.plan().rules.is_empty(),
+            has_rules,
+            is_drill: plan.drill,
+            is_serving: Some(has_rules && stays_ready),
             ..record.evidence(time::unix_ms())
         };
         if let Some(source) = self.owner.source.lock().as_ref() {
@@ -191,7 +212,7 @@ impl<'a> Monitor<'a> {
         let resolver = &self.service.resolver;
         if resolve_seeds(resolver, &self.plan.peers, RESOLVE_TIMEOUT).await.errors.is_empty() {
             self.owner.record.lock().doubt = None;
-            if !self.plan.shared_config {
+            if !self.plan.shared_config && !self.evidence().is_restored() {
                 self.owner.quarantine.lift();
             }
         }
@@ -206,15 +227,14 @@ impl<'a> Monitor<'a> {
         }
     }
 
-    /// Returns this node's evidence, and evaluates the `peer` that has requested it.
-    fn respond(self, peer: Option<&Evidence>) -> Evidence {
+    /// Evaluates the `peer` that has requested this node's evidence, and returns the evidence.
+    async fn respond(self, peer: Option<Evidence>) -> Option<Evidence> {
         let own = self.evidence();
-        if let Some(peer) = peer.filter(|peer| peer.node != own.node)
-            && let Some((id, address)) = peer.node.zip(peer.address)
-        {
-            self.evaluate(id, address, peer);
+        let Some(peer) = peer.filter(|peer| peer.node != own.node) else { return Some(own) };
+        if let Some((id, address)) = peer.node.zip(peer.address) {
+            self.evaluate(id, address, &peer).await;
         }
-        own
+        (!would_mislead(&own, &peer)).then_some(own)
     }
 
     /// Queries the node `id`, and admits it or reports why it is kept out.
@@ -224,7 +244,14 @@ impl<'a> Monitor<'a> {
         let needs_evidence =
             own.doubt.is_some_and(Doubt::needs_evidence) && !own.nodes.contains(&id);
         let problem = match self.query(id, address, &own).await {
-            Some(peer) => return self.evaluate(id, address, &peer),
+            Some(peer) => return self.evaluate(id, address, &peer).await,
+            None if own.origin().is_some_and(|origin| origin.former_nodes.contains(&id)) => {
+                Stranger::FormerMember.problem()
+            }
+            None if own.is_restored() && self.plan.shared_config => {
+                "cannot show that it has no state from before this cluster was restored; allow TCP \
+                 connections to it"
+            }
             // Without shared configuration, a cluster can work although a firewall drops TCP.
             None if self.plan.shared_config && time::now() >= deadline => {
                 "does not respond over TCP, so its cluster is unknown; retrying"
@@ -241,12 +268,24 @@ impl<'a> Monitor<'a> {
 
     /// Compares the evidence of `peer` with this node's, and admits the peer or reports the
     /// conflict.
-    fn evaluate(self, id: NodeId, address: SocketAddr, peer: &Evidence) {
+    async fn evaluate(self, id: NodeId, address: SocketAddr, peer: &Evidence) {
+        if Box::pin(self.seeds_exclude(address, peer)).await {
+            let problem = "is rejected, because a restore separates it from this node's seeds; stop \
+                           it, or correct `cluster.peers`";
+            return self.report(address, problem);
+        }
         let _admission = self.owner.admission.lock();
         let own = self.evidence();
-        let problem = match own.negotiate(peer) {
+        let outcome = match relate(&own, peer, time::unix_ms()) {
+            Relation::Open => own.negotiate(peer),
+            Relation::Same => Outcome::Join,
+            Relation::Separate(stranger) => return self.reject(address, stranger),
+        };
+        let problem = match outcome {
             Outcome::Join => {
                 self.follow(&own, peer);
+                self.adopt_origin(&own, peer);
+                self.expect_companions(&own, peer);
                 return self.admit(id, address);
             }
             // Only a node without active peers concludes that it has moved. Its next start then
@@ -314,12 +353,37 @@ impl<'a> Monitor<'a> {
             if time::now() >= deadline {
                 break;
             }
-            if let Some(evidence) = query::request(self.plan, channel, address, Some(own)).await {
+            if let Some(evidence) = self.exchange(channel, address, own).await {
                 return evidence.node.is_none_or(|node| node == id).then_some(evidence);
             }
         }
         None
     }
+
+    /// Requests the evidence of the node at `address`, and sends `own` unless it would mislead that
+    /// node.
+    async fn exchange(
+        self,
+        channel: &Channel,
+        address: SocketAddr,
+        own: &Evidence,
+    ) -> Option<Evidence> {
+        if own.is_restored() {
+            let peer = query::request(self.plan, channel, address, None).await?;
+            if would_mislead(own, &peer) {
+                return Some(peer);
+            }
+        }
+        query::request(self.plan, channel, address, Some(own)).await
+    }
+}
+
+/// Whether `peer` runs an older version that this node rejects. Such a peer could take on the
+/// marker in `own`, and then pass for a member or lose its own cluster.
+fn would_mislead(own: &Evidence, peer: &Evidence) -> bool {
+    let relation = relate(own, peer, time::unix_ms());
+    !peer.knows_restores()
+        && matches!(relation, Relation::Separate(Stranger::FormerMember | Stranger::Production))
 }
 
 /// The start of a conflict message.

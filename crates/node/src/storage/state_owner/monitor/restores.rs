@@ -1,0 +1,174 @@
+//! Spreads the origin of a restored cluster to its members, and keeps other nodes apart from it.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use rand::seq::IteratorRandom as _;
+use tidegate_base::common::{NodeId, time};
+use tidegate_cluster::{MemberView, resolve_seeds};
+use tokio::time::sleep;
+
+use super::{Monitor, OwnerService};
+use crate::storage::state_owner::evidence::Evidence;
+use crate::storage::state_owner::relation::{Relation, Stranger, relate};
+use crate::storage::state_owner::standing::{STARTUP_PERIOD, Standing};
+use crate::storage::state_owner::{RESOLVE_TIMEOUT, query};
+
+/// Interval at which a starting node looks for a member to consult.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which a replaced node consults its members again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// This many members or seeds stand for all of them.
+const SAMPLE_SIZE: usize = 3;
+/// After the admission of a new host, gossip can introduce that host's peers for this long.
+const INTRODUCTION_PERIOD: Duration = Duration::from_secs(30);
+
+/// Tracks the new members that may lack the origin, because gossip has introduced them.
+pub(super) struct Introductions {
+    until: Instant,
+    /// The nodes that need no introduction.
+    informed: BTreeSet<NodeId>,
+}
+
+/// Queries a few members once after a restart, and repeatedly while this node counts as replaced.
+pub(super) async fn consult_members(service: Weak<OwnerService>) {
+    let (deadline, mut has_consulted) = (time::now() + STARTUP_PERIOD, false);
+    loop {
+        let Some(service) = service.upgrade() else { return };
+        let Some(monitor) = Monitor::of(&service) else { return };
+        let is_over = time::now() >= deadline;
+        let is_replaced = monitor.owner.standing.lock().replaced_by().is_some();
+        if is_over && !is_replaced {
+            return;
+        }
+        // A rejection can still arrive, and by then the serving members may be restarting too.
+        let is_first = !has_consulted && !monitor.cluster.initial_state().peers.is_empty();
+        let is_due = (is_replaced || is_first) && monitor.cluster.has_active_peer();
+        if is_due {
+            monitor.consult().await;
+            has_consulted = true;
+        }
+        drop(service);
+        sleep(if is_due || is_over { RETRY_INTERVAL } else { POLL_INTERVAL }).await;
+    }
+}
+
+impl Monitor<'_> {
+    /// Reports the `stranger` at `address`, which may have replaced this node's cluster.
+    pub(super) fn reject(self, address: SocketAddr, stranger: Stranger) {
+        if stranger == Stranger::Replacement {
+            self.owner.standing.lock().record_rejection(time::now(), address);
+        }
+        self.report(address, stranger.problem());
+    }
+
+    /// Takes on the origin of a `peer` in the same cluster, if either node has one.
+    pub(super) fn adopt_origin(self, own: &Evidence, peer: &Evidence) {
+        let Some(origin) = peer.origin().or_else(|| own.origin()) else { return };
+        let mut record = self.owner.record.lock();
+        record.adopt(&origin, time::unix_ms());
+        if own.origin().is_none() && !self.plan.shared_config {
+            self.owner.quarantine.impose(record.trusted_nodes());
+        }
+    }
+
+    /// Prepares for the nodes that may follow the admitted `peer` without a check.
+    pub(super) fn expect_companions(self, own: &Evidence, peer: &Evidence) {
+        if own.origin().is_none() || peer.origin().is_some() {
+            return;
+        }
+        let until = time::now() + INTRODUCTION_PERIOD;
+        let mut introductions = self.service.introductions.lock();
+        let introductions = introductions
+            .get_or_insert_with(|| Introductions { until, informed: own.nodes.clone() });
+        introductions.until = until;
+        introductions.informed.extend(peer.node);
+    }
+
+    /// Sends this node's evidence to some of the new members that lack the origin.
+    pub(super) async fn introduce_origin(self) {
+        let mut newcomers = Vec::new();
+        {
+            let mut guard = self.service.introductions.lock();
+            let Some(introductions) = guard.as_mut() else { return };
+            for member in self.active_peers() {
+                if newcomers.len() < SAMPLE_SIZE && introductions.informed.insert(member.node_id) {
+                    newcomers.push(member);
+                }
+            }
+            if newcomers.is_empty() && time::now() >= introductions.until {
+                *guard = None;
+            }
+        }
+        join_all(newcomers.iter().map(|member| self.introduce_origin_to(member))).await;
+    }
+
+    /// Whether this node has no cluster yet, and its seeds are on the other side of a restore from
+    /// `peer`. Any node that has known a previous host at this node's address can contact it first.
+    pub(super) async fn seeds_exclude(self, address: SocketAddr, peer: &Evidence) -> bool {
+        let own = self.evidence();
+        let is_new = own.revisions.is_empty() && own.origin().is_none() && own.nodes.len() <= 1;
+        if !self.plan.shared_config || !is_new || peer.revisions.is_empty() {
+            return false;
+        }
+        let resolved = resolve_seeds(&self.service.resolver, &self.plan.peers, RESOLVE_TIMEOUT);
+        let mut seeds = resolved.await.addresses;
+        if seeds.contains(&address) {
+            return false;
+        }
+        seeds.retain(|seed| Some(*seed) != own.address);
+        let queries = seeds.into_iter().take(SAMPLE_SIZE).map(|seed| self.inspect(seed));
+        let mut seeds = Vec::from_iter(join_all(queries).await.into_iter().flatten());
+        seeds.retain(|seed| !seed.revisions.is_empty() && seed.is_drill == own.is_drill);
+        let is_separate =
+            |seed: &Evidence| matches!(relate(seed, peer, time::unix_ms()), Relation::Separate(_));
+        peer.is_drill == own.is_drill && !seeds.is_empty() && seeds.iter().all(is_separate)
+    }
+
+    /// Requests the evidence of the node at `address`, without sending this node's.
+    async fn inspect(self, address: SocketAddr) -> Option<Evidence> {
+        query::request(self.plan, self.owner.channel.as_deref()?, address, None).await
+    }
+
+    async fn introduce_origin_to(self, member: &MemberView) {
+        let Some(channel) = self.owner.channel.as_deref() else { return };
+        let Some(peer) = self.inspect(member.address.0).await else { return };
+        // An older version copies a marker only until it has a revision.
+        let can_adopt = peer.knows_restores() || peer.revisions.is_empty();
+        if peer.node == Some(member.node_id) && peer.origin().is_none() && can_adopt {
+            query::request(self.plan, channel, member.address.0, Some(&self.evidence())).await;
+        }
+    }
+
+    /// Learns from some members whether this node's cluster is serving, and whether it has an origin
+    /// that this node has lost or never received.
+    async fn consult(self) {
+        let members = self.active_peers().into_iter().sample(&mut rand::rng(), SAMPLE_SIZE);
+        join_all(members.iter().map(|member| self.consult_member(member))).await;
+    }
+
+    async fn consult_member(self, member: &MemberView) {
+        let Some(peer) = self.inspect(member.address.0).await else { return };
+        if peer.node.is_some_and(|node| node != member.node_id) {
+            return;
+        }
+        // An older version serves whether or not it is rejected.
+        if peer.is_serving.unwrap_or(true) {
+            *self.owner.standing.lock() = Standing::Established;
+        }
+        let _admission = self.owner.admission.lock();
+        let own = self.evidence();
+        if !matches!(relate(&own, &peer, time::unix_ms()), Relation::Separate(_)) {
+            self.adopt_origin(&own, &peer);
+        }
+    }
+
+    fn active_peers(self) -> Vec<MemberView> {
+        let members = self.cluster.members();
+        let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
+        peers.cloned().collect()
+    }
+}
