@@ -45,7 +45,7 @@ fn new_nodes_wait_across_restarts_and_upgrades_until_they_have_the_rules() {
 
 #[test]
 #[ignore = "needs root"]
-fn removing_or_forgetting_the_silent_seed_ends_the_wait_for_good() {
+fn removing_the_silent_seed_ends_the_wait_for_good() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(1);
     start_isolated_pair(&mut site);
@@ -54,11 +54,22 @@ fn removing_or_forgetting_the_silent_seed_ends_the_wait_for_good() {
     lb3.run("reload").expect(true, &[]);
     lb3.wait_for(|status| status["ready"] == true);
     lb2.run("health").expect(false, &[WAITING]);
-    lb2.wait_for_output("forget 10.0.0.1:9090", "is forgotten");
-    lb2.wait_for(|status| status["ready"] == true);
 
     lb2.kill();
     lb3.kill();
+    lb3.start();
+    lb3.wait_for(|status| status["ready"] == true);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn new_node_ignores_a_forgotten_seed() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(2);
+    site.nodes[0].stop();
+    site.nodes[1].wait_for_output("forget lb1", "is forgotten");
+    let lb3 = site.add_configured_host();
+    lb3.edit_config("\"10.0.0.1:9090\"", "10.0.0.1:9090, 10.0.0.2:9090");
     lb3.start();
     lb3.wait_for(|status| status["ready"] == true);
 }
