@@ -67,7 +67,7 @@ fn cluster_keeps_its_invariants() {
 }
 
 #[test]
-#[ignore = "needs root, Pebble and faketime, and takes a minute"]
+#[ignore = "needs root, Pebble and faketime, and takes 90 s"]
 fn replacing_a_zone_loses_no_usage() {
     let requirements = [
         Requirement::Root,

@@ -93,6 +93,7 @@ pub struct Member {
     pub version: String,
     /// The node's zone; omitted if it has none or has not reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "String"))]
     pub zone: Option<String>,
     /// Whether the node runs a version that does not place keys by zone; omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

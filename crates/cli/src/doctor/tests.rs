@@ -628,7 +628,7 @@ fn host_and_file_are_checked_without_a_node() {
     let skipped: Vec<_> = report.skipped.iter().map(|finding| finding.check).collect();
     assert!(skipped.contains(&"ready") && skipped.contains(&"members"), "{skipped:?}");
     let text = report.to_text();
-    let skipped = "skipped: ready, rate limits, gossip, members, config drift, node settings, peers, peer clocks (no node answers)\n";
+    let skipped = "skipped: ready, rate limits, gossip, members, config drift, node settings, zones, peers, peer clocks (no node answers)\n";
     assert!(text.contains(skipped), "{text}");
     // The summary must not claim that an unreachable node is healthy.
     (facts.process, config_mut(&mut facts).expiring) = (healthy_facts().process, Vec::new());

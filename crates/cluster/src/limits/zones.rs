@@ -224,6 +224,6 @@ mod tests {
     fn placement_is_stable() {
         let owners = owners("aaaaaaabc");
         let backups = placement(&owners).into_iter().map(|key| key.backup.unwrap().node.0);
-        assert_eq!((backups.sum::<u64>(), owners.digest()), (0, 0));
+        assert_eq!((backups.sum::<u64>(), owners.digest()), (140_074, 3_388_191_108));
     }
 }
