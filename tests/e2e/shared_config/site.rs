@@ -319,7 +319,8 @@ impl Site {
     #[track_caller]
     pub(super) fn wait_for_voters(&self, indexes: &[usize]) {
         let mut names: Vec<_> = indexes.iter().map(|index| format!("lb{}", index + 1)).collect();
-        names.sort();
+        // The status lists nodes in natural order, so lb2 comes before lb10.
+        names.sort_by_key(|name| (name.len(), name.clone()));
         let names = Value::from(names);
         for index in indexes {
             self.nodes[*index].wait_for(|status| status["shared_config"]["voters"] == names);
