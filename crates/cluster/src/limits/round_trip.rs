@@ -9,18 +9,21 @@ pub(super) const MAX_ROUND_TRIP: Duration = Duration::from_millis(300);
 pub(super) struct RoundTrip {
     pub(super) smoothed: Duration,
     variation: Duration,
+    /// The shortest sample, which approximates the distance.
+    pub(super) fastest: Duration,
 }
 
 impl RoundTrip {
     /// Adds a sample to the `previous` estimate.
     pub(super) fn after(previous: Option<RoundTrip>, sample: Duration) -> RoundTrip {
         let sample = sample.min(MAX_ROUND_TRIP);
-        let Some(RoundTrip { smoothed, variation }) = previous else {
-            return RoundTrip { smoothed: sample, variation: Duration::ZERO };
+        let Some(RoundTrip { smoothed, variation, fastest }) = previous else {
+            return RoundTrip { smoothed: sample, variation: Duration::ZERO, fastest: sample };
         };
         RoundTrip {
             smoothed: smooth(smoothed, sample),
             variation: (variation * 3 + smoothed.abs_diff(sample)) / 4,
+            fastest: fastest.min(sample),
         }
     }
 

@@ -37,8 +37,8 @@ pub(in crate::limits) enum ProtocolSupport {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
     pub(super) pace: Pace,
-    /// The estimate over the responses of all peers.
-    pub(super) overall_rtt: Option<RoundTrip>,
+    /// The time by which the recent responses of all peers have exceeded their fastest round trips.
+    pub(super) queueing: Option<RoundTrip>,
 }
 
 #[derive(Debug, Default)]
@@ -96,7 +96,7 @@ impl Link {
         if timing.pace.is_full() {
             return self.rtt;
         }
-        self.rtt.into_iter().chain(timing.overall_rtt).max_by_key(|rtt| rtt.smoothed)
+        self.rtt.into_iter().chain(timing.queueing).max_by_key(|rtt| rtt.smoothed)
     }
 
     /// When the peer becomes unresponsive if it stays silent, or `None` if no response is awaited.

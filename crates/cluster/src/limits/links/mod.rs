@@ -85,7 +85,7 @@ impl Links {
             waiting: BTreeSet::new(),
             summary: Summary::of(&peers),
             peers,
-            timing: Timing { pace: Pace::FULL, overall_rtt: None },
+            timing: Timing { pace: Pace::FULL, queueing: None },
             background: Background::new(now),
             outbox,
         }
@@ -425,8 +425,9 @@ impl Links {
         // A response that arrives after the timeout counts too, or a distant peer would never get a
         // longer timeout.
         if pending.is_some() || (had_timed_out && !is_stale) {
-            link.rtt = Some(RoundTrip::after(link.rtt, rtt));
-            self.timing.overall_rtt = Some(RoundTrip::after(self.timing.overall_rtt, rtt));
+            let estimate = link.rtt.insert(RoundTrip::after(link.rtt, rtt));
+            let delay = rtt.saturating_sub(estimate.fastest);
+            self.timing.queueing = Some(RoundTrip::after(self.timing.queueing, delay));
         }
         // Under overload, the peer would stall again, and this would repeat without a pause.
         let resends = is_stale && (self.timing.pace.is_full() || link.is_urgent());
@@ -538,15 +539,22 @@ mod tests {
     fn slow_response_extends_the_timeouts_of_other_peers_only_in_a_large_cluster() {
         let [local, slow, other] =
             [1, 2, 3].map(|n| Actor { node: NodeId(n), boot: BootId::new(1) });
-        for (pace, expected_ms) in [(Pace::FULL, 250), (Pace::new(99, 1), 800)] {
-            let now = time::now();
+        let large = Pace::new(99, 1);
+        // The peer in the last case is distant, not overloaded.
+        for (pace, round_trips_ms, expected_ms) in
+            [(Pace::FULL, [1, 297], 250), (large, [1, 297], 296), (large, [297, 297], 250)]
+        {
+            let mut now = time::now();
             let mut links = Links::new(local, now);
             links.set_pace(pace);
             links.set_peers(&BTreeMap::from([(slow, true), (other, true)]));
-            let seq = links.send(now, slow, Request::Status);
-            let body = Body::Response(Response::Status { in_sync: true });
-            let response = links.message(local, None, (seq, 0), body);
-            links.receive(now + Duration::from_millis(100), slow, response);
+            for ms in round_trips_ms {
+                let seq = links.send(now, slow, Request::Status);
+                let body = Body::Response(Response::Status { in_sync: true });
+                let response = links.message(local, None, (seq, links.timestamp(now)), body);
+                now += Duration::from_millis(ms);
+                links.receive(now, slow, response);
+            }
             assert_eq!(links.timeout(other).as_millis(), expected_ms);
         }
     }
