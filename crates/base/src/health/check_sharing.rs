@@ -16,14 +16,11 @@
 
 use std::sync::Arc;
 
+use super::checker_rank::{CHECKERS, rank};
 use super::checker_zones::Predecessors;
 use super::votes::Vote;
-use crate::common::{NodeId, stable_hash};
+use crate::common::NodeId;
 
-/// The number of nodes that check each backend. Three is the minimum that tolerates one wrong or
-/// dead checker without a tie, and gives each checker the two peers needed to doubt its own
-/// verdict. Tolerating two would take five.
-pub const CHECKERS: usize = 3;
 /// By default, every node runs all checks in clusters of up to this size.
 pub const ALL_BELOW: usize = 5;
 
@@ -92,12 +89,6 @@ impl CheckSharing {
             CheckDuty::Spare
         }
     }
-}
-
-/// A node's rank for a backend; lower values come first. It depends on the node ID and not the boot
-/// ID, so a node keeps its rank across restarts.
-pub(super) fn rank(backend: u64, node: NodeId) -> (u64, NodeId) {
-    (stable_hash(backend, &node.0.to_le_bytes()), node)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::check_sharing::{CHECKERS, rank};
+use super::checker_rank::{CHECKERS, rank};
 use crate::common::NodeId;
 
 /// A zone is small if it has less than one in this many nodes.

@@ -18,6 +18,7 @@ pub mod active;
 mod backups;
 mod breaker;
 mod check_sharing;
+mod checker_rank;
 mod checker_zones;
 mod circuit;
 mod circuit_table;
@@ -39,7 +40,8 @@ mod votes;
 
 pub use backups::BackupPolicy;
 pub use breaker::{AnswerFault, BreakerPlan};
-pub use check_sharing::{ALL_BELOW, CHECKERS, CheckDuty, CheckSharing};
+pub use check_sharing::{ALL_BELOW, CheckDuty, CheckSharing};
+pub use checker_rank::CHECKERS;
 #[doc(hidden)]
 pub use checker_zones::CheckerZones;
 pub use circuit::{Circuit, CircuitState, Stance};
