@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, KeyHash, LimitId};
 use tidegate_limits::LevelSink;
 
+use super::former_owners::FormerOwners;
 use super::tables::{MIN_REFILL_TIME, OwnerTables, SCAN_STEP};
 use super::transport::Transport;
 use crate::limits::LimitedKey;
@@ -23,8 +24,6 @@ const LEGACY_RESEND_DELAY: Duration = Duration::from_millis(500);
 /// The same delay on a node that is leaving.
 const LEGACY_RESEND_DELAY_LEAVING: Duration = Duration::from_millis(50);
 
-/// Maximum number of earlier owner sets remembered during a scan.
-const MAX_FORMER_OWNERS: usize = 8;
 /// Maximum unacknowledged requests to one peer. Several senders together must not overflow that
 /// peer's socket buffer.
 const MAX_IN_FLIGHT: usize = 16;
@@ -34,7 +33,7 @@ const LEGACY_BATCH_SIZE: usize = 40;
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     /// The owners before each change since the last complete scan.
-    former_owners: Vec<Owners>,
+    former_owners: FormerOwners,
     /// Limits that are still to be scanned, and the position in the first one.
     unscanned: VecDeque<LimitId>,
     position: usize,
@@ -87,10 +86,6 @@ impl Handover {
         former_owners: Owners,
         limits: impl Iterator<Item = LimitId>,
     ) {
-        if self.former_owners.len() == MAX_FORMER_OWNERS {
-            // Without any members, this entry makes every current owner count as new.
-            self.former_owners = vec![Owners::default()];
-        }
         self.former_owners.push(former_owners);
         (self.unscanned, self.position) = (limits.collect(), 0);
     }
@@ -148,9 +143,7 @@ impl Handover {
         let Some(current) = owners.for_key(limit, key) else { return };
         // There is one flag for the primary owner and one for the backup.
         let mut is_new = [false; 2];
-        for previous in
-            self.former_owners.iter().map(|former_owners| former_owners.for_key(limit, key))
-        {
+        for previous in self.former_owners.for_key((limit, key)) {
             for (owner, is_new) in current.iter().zip(&mut is_new) {
                 *is_new |= previous.is_none_or(|previous| !previous.contains(owner));
             }

@@ -28,6 +28,7 @@ mod catalog;
 mod catch_up;
 mod context;
 mod exchange;
+mod former_owners;
 mod handover;
 mod holder;
 mod owner;

@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 use super::Owner;
 use super::levels::KeyReport;
 use crate::limits::LimitedKey;
-use crate::limits::owners::Owners;
+use crate::limits::owners::{KeyOwners, Owners};
 use crate::limits::sync::context::Context;
+use crate::limits::sync::former_owners::FormerOwners;
 
 /// Further reports are dropped. Their senders repeat them, and then switch to the backup.
 const MAX_HELD_REPORTS: usize = 16_384;
-/// Maximum number of earlier owner sets that are remembered.
-const MAX_FORMER_OWNERS: usize = 8;
 /// A node without limits never learns that it has caught up, so it assumes that after this time.
 const MAX_HANDOVER_TIME: Duration = Duration::from_secs(60);
 /// Interval at which failed fetches are started again.
@@ -26,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(super) struct HeldReports {
     /// The owners before each change since this node last had all of its keys. Empty without zones.
-    former_owners: Vec<Owners>,
+    former_owners: FormerOwners,
     changed_at: Instant,
     reports: BTreeMap<LimitedKey, Vec<KeyReport>>,
     count: usize,
@@ -36,7 +35,7 @@ pub(super) struct HeldReports {
 impl HeldReports {
     pub(super) fn new(now: Instant) -> Self {
         HeldReports {
-            former_owners: Vec::new(),
+            former_owners: FormerOwners::default(),
             changed_at: now,
             reports: BTreeMap::new(),
             count: 0,
@@ -67,8 +66,8 @@ impl HeldReports {
             return false;
         }
         let was_stored =
-            |owners: &Owners| owners.for_key(limit, key).is_some_and(|pair| pair.contains(local));
-        if !is_settled && self.former_owners.iter().all(was_stored) {
+            |owners: Option<KeyOwners>| owners.is_some_and(|pair| pair.contains(local));
+        if !is_settled && self.former_owners.for_key(report.key).all(was_stored) {
             return false;
         }
         let Some(current) = cx.tables.owners().for_key(limit, key) else { return false };
@@ -94,10 +93,6 @@ impl Owner {
         let held = &mut self.held;
         if held.former_owners.is_empty() && !former.has_zones() && !current.has_zones() {
             return;
-        }
-        if held.former_owners.len() == MAX_FORMER_OWNERS {
-            // Without any members, this entry makes every key count as new to this node.
-            held.former_owners = vec![Owners::default()];
         }
         held.former_owners.push(former.clone());
         held.changed_at = now;
