@@ -98,6 +98,7 @@ impl LimitSync {
         {
             // This node may be the one that was cut off.
             self.catch_up.record_interruption(now, origin);
+            self.owner.forget_fetched_keys();
         }
     }
 

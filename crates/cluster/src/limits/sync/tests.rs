@@ -466,23 +466,28 @@ fn nodes_with_different_shares_agree_on_usage() {
     }
 }
 
-/// Node 1 dies. Its successor, node 2, is in the same zone, so only node 3 has the key's usage. The
-/// reporter can learn of the death before or after the successor.
-#[test]
-fn successor_fetches_a_key_before_it_responds_to_reports() {
-    let zones = [(1, "a"), (2, "a"), (3, "b"), (4, "b")];
-    let zones: ZoneNames = zones.into_iter().map(|(id, zone)| (actor(id), zone.into())).collect();
-    let all = Owners::new((1..=4).map(actor));
-    let ranks = |key: &u64| all.ranked(LIMIT, KeyHash(*key)).eq((1..=4).map(actor));
-    let key = (1..).find(ranks).unwrap().to_be_bytes();
-    let report = |seq, total| {
-        let rows = vec![ReportRow { key, total, tenure: total, recent: total, level: None }];
-        Reports { seq, limit: LIMIT.0, algorithm: ALGORITHM.into(), rows, withheld: None }
-    };
-    for members in [&[2, 3, 4][..], &[1, 2, 3, 4]] {
-        let (start, limiter) = (time::now(), MockLimiter::default());
-        let mut now = start;
-        let [mut successor, mut backup] = [2, 3].map(|id| {
+/// Nodes 2 and 3 of four nodes in two zones. Node 1 owns `key`, and node 3 is its backup. Node 2 is
+/// next in rank, but has no copy, because it is in the owner's zone.
+struct Succession {
+    now: Instant,
+    key: KeyHash,
+    zones: ZoneNames,
+    limiter: MockLimiter,
+    successor: LimitSync,
+    backup: LimitSync,
+}
+
+impl Succession {
+    /// Lets the key use 150 tokens, and then gives the successor these `members`.
+    fn new(members: &[u64]) -> Succession {
+        let zones = [(1, "a"), (2, "a"), (3, "b"), (4, "b")];
+        let zones: ZoneNames =
+            zones.into_iter().map(|(id, zone)| (actor(id), zone.into())).collect();
+        let all = Owners::new((1..=4).map(actor));
+        let ranks = |key: &u64| all.ranked(LIMIT, KeyHash(*key)).eq((1..=4).map(actor));
+        let key = KeyHash((1..).find(ranks).unwrap());
+        let (now, limiter) = (time::now(), MockLimiter::default());
+        let [successor, backup] = [2, 3].map(|id| {
             let mut sync = LimitSync::new(actor(id), now, 0, id, REPORT_INTERVAL);
             sync.set_members(now, &[1, 2, 3, 4].map(|id| (actor(id), 0)), &zones, &limiter);
             sync.poll(now, &limiter, &limiter, 100_000);
@@ -490,24 +495,55 @@ fn successor_fetches_a_key_before_it_responds_to_reports() {
             sync.set_peers(now, &[(actor(5 - id), true)].into(), &limiter);
             sync
         });
-        while !successor.catch_up.has_caught_up(&successor.transport.links) {
-            now += MS;
-            let LimitSync { catch_up, transport, tables, .. } = &mut successor;
-            catch_up.send_status_requests(&mut transport.links, now, true, tables);
-            deliver_usage(now, (&mut successor, &mut backup), &limiter);
-            deliver_usage(now, (&mut backup, &mut successor), &limiter);
-            assert!(now < start + 200 * MS, "the nodes are not in sync");
+        let mut nodes = Succession { now, key, zones, limiter, successor, backup };
+        while !nodes.successor.catch_up.has_caught_up(&nodes.successor.transport.links) {
+            nodes.request_status();
+            nodes.exchange(MS);
+            assert!(nodes.now < now + 200 * MS, "the nodes are not in sync");
         }
-        backup.receive_reports(now, actor(1), &report(0, 150), &limiter);
+        let report = nodes.report(0, 150);
+        nodes.backup.receive_reports(nodes.now, actor(1), &report, &nodes.limiter);
         let members: Vec<_> = members.iter().map(|id| (actor(*id), 0)).collect();
-        successor.set_members(now, &members, &zones, &limiter);
-        successor.receive_reports(now, actor(4), &report(7, 10), &limiter);
+        nodes.successor.set_members(nodes.now, &members, &nodes.zones, &nodes.limiter);
+        nodes
+    }
+
+    fn report(&self, seq: u32, total: u32) -> Reports {
+        let key = self.key.0.to_be_bytes();
+        let rows = vec![ReportRow { key, total, tenure: total, recent: total, level: None }];
+        Reports { seq, limit: LIMIT.0, algorithm: ALGORITHM.into(), rows, withheld: None }
+    }
+
+    /// Sends the successor a report from node 4, and returns whether the successor holds it.
+    fn holds_report(&mut self, seq: u32, total: u32) -> bool {
+        let report = self.report(seq, total);
+        self.successor.receive_reports(self.now, actor(4), &report, &self.limiter);
+        self.successor.owner.has_held_reports()
+    }
+
+    fn request_status(&mut self) {
+        let LimitSync { catch_up, transport, tables, .. } = &mut self.successor;
+        catch_up.send_status_requests(&mut transport.links, self.now, true, tables);
+    }
+
+    /// Advances the time by `step`, and delivers the usage messages in both directions.
+    fn exchange(&mut self, step: Duration) {
+        self.now += step;
+        deliver_usage(self.now, (&mut self.successor, &mut self.backup), &self.limiter);
+        deliver_usage(self.now, (&mut self.backup, &mut self.successor), &self.limiter);
+    }
+}
+
+/// The reporter can learn of the owner's death before or after the successor.
+#[test]
+fn successor_fetches_a_key_before_it_responds_to_reports() {
+    for members in [&[2, 3, 4][..], &[1, 2, 3, 4]] {
+        let mut nodes = Succession::new(members);
+        assert!(nodes.holds_report(7, 10));
         let mut levels = Vec::new();
         for _ in 0..20 {
-            now += MS;
-            deliver_usage(now, (&mut successor, &mut backup), &limiter);
-            deliver_usage(now, (&mut backup, &mut successor), &limiter);
-            for (_, payload) in successor.take_payloads(now) {
+            nodes.exchange(MS);
+            for (_, payload) in nodes.successor.take_payloads(nodes.now) {
                 for record in decode_records(&payload).unwrap() {
                     if let Record::Levels(response) = record {
                         levels.push((response.seq, response.rows[0].level.round()));
@@ -517,6 +553,20 @@ fn successor_fetches_a_key_before_it_responds_to_reports() {
         }
         assert_eq!(levels, [(7, 40.0)], "{members:?}");
     }
+}
+
+#[test]
+fn successor_fetches_a_key_once_per_change() {
+    let mut nodes = Succession::new(&[2, 3, 4]);
+    assert!(nodes.holds_report(7, 10));
+    // The result of the fetch expires in this time.
+    (0..200).for_each(|_| nodes.exchange(MS));
+    assert!(!nodes.holds_report(8, 20));
+    let members = [2, 3].map(|id| (actor(id), 0));
+    nodes.successor.set_members(nodes.now, &members, &nodes.zones, &nodes.limiter);
+    let report = nodes.report(9, 30);
+    nodes.successor.receive_reports(nodes.now, actor(3), &report, &nodes.limiter);
+    assert!(nodes.successor.owner.has_held_reports());
 }
 
 fn deliver_usage(

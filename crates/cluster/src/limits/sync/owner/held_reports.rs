@@ -5,7 +5,7 @@
 //! table would refill the reporter's bucket. The successor therefore fetches the key first, as it
 //! does before it grants a claim.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::Owner;
@@ -17,6 +17,8 @@ use crate::limits::sync::former_owners::FormerOwners;
 
 /// Further reports are dropped. Their senders repeat them, and then switch to the backup.
 const MAX_HELD_REPORTS: usize = 16_384;
+/// Maximum number of fetched keys that are remembered. Beyond it, the set starts again empty.
+const MAX_FETCHED_KEYS: usize = 65_536;
 /// A node without limits never learns that it has caught up, so it assumes that after this time.
 const MAX_HANDOVER_TIME: Duration = Duration::from_secs(60);
 /// Interval at which failed fetches are started again.
@@ -27,6 +29,8 @@ pub(super) struct HeldReports {
     /// The owners before each change since this node last had all of its keys. Empty without zones.
     former_owners: FormerOwners,
     changed_at: Instant,
+    /// The keys fetched since the last change, whose reports need not wait again.
+    fetched: BTreeSet<LimitedKey>,
     reports: BTreeMap<LimitedKey, Vec<KeyReport>>,
     count: usize,
     next_retry: Instant,
@@ -37,6 +41,7 @@ impl HeldReports {
         HeldReports {
             former_owners: FormerOwners::default(),
             changed_at: now,
+            fetched: BTreeSet::new(),
             reports: BTreeMap::new(),
             count: 0,
             next_retry: now,
@@ -72,13 +77,26 @@ impl HeldReports {
         }
         let Some(current) = cx.tables.owners().for_key(limit, key) else { return false };
         if current.contains(local) {
-            return !is_settled && (report.source.wants_response || current.primary == local);
+            return !is_settled
+                && !self.fetched.contains(&report.key)
+                && (report.source.wants_response || current.primary == local);
         }
         // The reporter has learned of a change before this node.
         if report.source.wants_response {
             current.iter().for_each(|peer| cx.catch_up.mark_stand_in(now, peer));
         }
         report.source.wants_response
+    }
+
+    fn record_fetched(&mut self, key: LimitedKey) {
+        // Only the end of a handover releases the set, so it must stay empty outside of one.
+        if self.former_owners.is_empty() {
+            return;
+        }
+        if self.fetched.len() == MAX_FETCHED_KEYS {
+            self.fetched.clear();
+        }
+        self.fetched.insert(key);
     }
 }
 
@@ -96,6 +114,12 @@ impl Owner {
         }
         held.former_owners.push(former.clone());
         held.changed_at = now;
+        held.fetched.clear();
+    }
+
+    /// Fetches moved keys again, because earlier fetches left out a peer that was unresponsive.
+    pub(in crate::limits::sync) fn forget_fetched_keys(&mut self) {
+        self.held.fetched.clear();
     }
 
     pub(in crate::limits::sync) fn has_held_reports(&self) -> bool {
@@ -112,6 +136,7 @@ impl Owner {
         if !self.held.reports.contains_key(&key) || cx.fetch(now, key).is_none() {
             return;
         }
+        self.held.record_fetched(key);
         let reports = self.held.reports.remove(&key).unwrap_or_default();
         self.held.count -= reports.len();
         let Some(meter) = cx.tables.meter(key.0, cx.levels) else { return };
@@ -137,6 +162,7 @@ impl Owner {
         self.held.next_retry = now + RETRY_INTERVAL;
         if cx.has_caught_up() || now >= self.held.changed_at + MAX_HANDOVER_TIME {
             self.held.former_owners.clear();
+            self.held.fetched.clear();
         }
         for key in Vec::from_iter(self.held.reports.keys().copied()) {
             self.release_reports(cx, now, key);
