@@ -216,6 +216,7 @@ impl LimitSync {
                 // Such a sender may not know every owner that needs the records.
                 let forward = !same_view || !self.tables.owners().members().contains(&from.actor);
                 self.tables.merge_records(now, &records, forward.then_some(from.actor), levels);
+                self.owner.record_copies(now);
                 Response::Stored
             }
             Request::Notices(_, rows) => Response::Noticed(vec![false; rows.len()]),

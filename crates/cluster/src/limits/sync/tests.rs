@@ -16,6 +16,7 @@ use crate::wire::limits::{
     WireAlgorithm,
 };
 use crate::wire::records::{Record, decode_records};
+use crate::wire::usage::Request;
 
 const LIMIT: LimitId = LimitId(9);
 const MS: Duration = Duration::from_millis(1);
@@ -532,6 +533,10 @@ impl Succession {
         deliver_usage(self.now, (&mut self.successor, &mut self.backup), &self.limiter);
         deliver_usage(self.now, (&mut self.backup, &mut self.successor), &self.limiter);
     }
+
+    fn poll_successor(&mut self) {
+        self.successor.poll(self.now, &self.limiter, &self.limiter, 100_000);
+    }
 }
 
 /// The reporter can learn of the owner's death before or after the successor.
@@ -567,6 +572,48 @@ fn successor_fetches_a_key_once_per_change() {
     let report = nodes.report(9, 30);
     nodes.successor.receive_reports(nodes.now, actor(3), &report, &nodes.limiter);
     assert!(nodes.successor.owner.has_held_reports());
+}
+
+#[test]
+fn successor_still_holds_reports_after_a_timeout_of_the_backup() {
+    let mut nodes = Succession::new(&[2, 3, 4]);
+    // All messages are lost for two seconds.
+    for _ in 0..2000 {
+        nodes.now += MS;
+        nodes.request_status();
+        nodes.successor.run_exchange(nodes.now, &nodes.limiter, &nodes.limiter);
+        nodes.poll_successor();
+    }
+    assert!(!nodes.successor.transport.links.is_responsive(actor(3)));
+    // Reports do not wait for an unresponsive peer.
+    assert!(!nodes.holds_report(7, 10));
+    for _ in 0..1000 {
+        nodes.request_status();
+        nodes.exchange(MS);
+    }
+    assert!(nodes.successor.transport.links.is_responsive(actor(3)));
+    assert!(nodes.holds_report(8, 20));
+}
+
+/// The backup keeps the earlier members, so the successor never catches up.
+#[test]
+fn successor_holds_reports_until_a_minute_after_the_last_copy() {
+    for (seconds, is_held) in [(70, true), (100, false)] {
+        let mut nodes = Succession::new(&[2, 3, 4]);
+        for step in 0..100 * seconds {
+            if step == 3000 {
+                let Succession { now, key, limiter, backup, .. } = &mut nodes;
+                let (batches, _) =
+                    backup.tables.pack_keys(*now, LIMIT, [*key].into_iter(), &*limiter);
+                for records in batches {
+                    backup.transport.links.send(*now, actor(2), Request::Store(records));
+                }
+            }
+            nodes.exchange(10 * MS);
+            nodes.poll_successor();
+        }
+        assert_eq!(nodes.holds_report(7, 10), is_held, "after {seconds} s");
+    }
 }
 
 fn deliver_usage(

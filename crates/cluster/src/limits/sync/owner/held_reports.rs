@@ -19,8 +19,10 @@ use crate::limits::sync::former_owners::FormerOwners;
 const MAX_HELD_REPORTS: usize = 16_384;
 /// Maximum number of fetched keys that are remembered. Beyond it, the set starts again empty.
 const MAX_FETCHED_KEYS: usize = 65_536;
-/// A node without limits never learns that it has caught up, so it assumes that after this time.
-const MAX_HANDOVER_TIME: Duration = Duration::from_secs(60);
+/// The handover counts as complete after this time without a change or a copy. Some nodes never learn
+/// that they have caught up: a node without limits and an idle node of a large cluster do not query
+/// their peers, and a legacy peer does not respond.
+const HANDOVER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which failed fetches are started again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -28,7 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct HeldReports {
     /// The owners before each change since this node last had all of its keys. Empty without zones.
     former_owners: FormerOwners,
-    changed_at: Instant,
+    /// When the owners last changed, or a peer last sent copies.
+    last_activity: Instant,
     /// The keys fetched since the last change, whose reports need not wait again.
     fetched: BTreeSet<LimitedKey>,
     reports: BTreeMap<LimitedKey, Vec<KeyReport>>,
@@ -40,7 +43,7 @@ impl HeldReports {
     pub(super) fn new(now: Instant) -> Self {
         HeldReports {
             former_owners: FormerOwners::default(),
-            changed_at: now,
+            last_activity: now,
             fetched: BTreeSet::new(),
             reports: BTreeMap::new(),
             count: 0,
@@ -113,8 +116,13 @@ impl Owner {
             return;
         }
         held.former_owners.push(former.clone());
-        held.changed_at = now;
+        held.last_activity = now;
         held.fetched.clear();
+    }
+
+    /// Records that a peer has sent copies, so its handover may still be in progress.
+    pub(in crate::limits::sync) fn record_copies(&mut self, now: Instant) {
+        self.held.last_activity = now;
     }
 
     /// Fetches moved keys again, because earlier fetches left out a peer that was unresponsive.
@@ -160,7 +168,9 @@ impl Owner {
             return;
         }
         self.held.next_retry = now + RETRY_INTERVAL;
-        if cx.has_caught_up() || now >= self.held.changed_at + MAX_HANDOVER_TIME {
+        // An unresponsive member may still have copies to send.
+        let is_complete = cx.all_members_respond() && cx.has_caught_up();
+        if is_complete || now >= self.held.last_activity + HANDOVER_IDLE_TIMEOUT {
             self.held.former_owners.clear();
             self.held.fetched.clear();
         }
