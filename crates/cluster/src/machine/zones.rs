@@ -42,8 +42,10 @@ impl GossipMachine {
     pub(super) fn receive_metadata(&mut self, meta: Meta, zone: Option<&Zone>) -> bool {
         let has_moved =
             zone.is_some_and(|zone| self.roster.receive_zone(meta.actor, meta.seq, zone));
-        self.schedule.roster_stale |= has_moved;
-        self.roster.receive_meta(meta) || has_moved
+        let has_changed = self.roster.receive_meta(meta) || has_moved;
+        // The version in the metadata can also turn the zones on or off.
+        self.schedule.roster_stale |= has_changed;
+        has_changed
     }
 
     /// Stores the metadata that a member has sent about itself.
@@ -61,7 +63,7 @@ impl GossipMachine {
     pub(super) fn zone_names(&self) -> ZoneNames {
         let mut names = ZoneNames::new();
         for row in self.roster.rows().filter(|row| row.state.is_active()) {
-            if row.zone.is_unsupported {
+            if row.ignores_zones() {
                 return ZoneNames::new();
             }
             names.extend(row.zone.name.clone().map(|name| (row.identity.actor, name)));

@@ -566,7 +566,7 @@ fn member_view(row: &MemberRecord) -> MemberView {
         version: meta_field(|meta| &meta.version),
         keys: row.meta.as_ref().map(|meta| meta.keys.clone()).unwrap_or_default(),
         zone: row.zone.name.clone(),
-        ignores_zones: row.zone.is_unsupported,
+        ignores_zones: row.ignores_zones(),
         since: row.since,
     }
 }

@@ -1,7 +1,8 @@
 //! The peers' availability zones.
 //!
 //! A [`Zone`] record follows each `Meta` record. An older node drops it when it forwards the
-//! metadata, so only metadata that comes directly from a peer can show that the peer lacks zones.
+//! metadata, so a missing record shows that a peer lacks zones only if the peer itself sent the
+//! metadata. Forwarded metadata shows it by its version.
 
 use std::sync::Arc;
 
@@ -10,6 +11,9 @@ use tidegate_base::common::{Actor, NodeId};
 use super::{MemberRecord, Roster};
 use crate::wire::records::{Record, Zone};
 
+/// The major and minor number of the first version that places keys by zone.
+const FIRST_VERSION_WITH_ZONES: (u32, u32) = (0, 7);
+
 /// What is known about a peer's zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerZone {
@@ -17,11 +21,17 @@ pub struct PeerZone {
     pub name: Option<Arc<str>>,
     /// The version of this boot's metadata that came with `name`.
     seq: Option<u64>,
-    /// Whether this boot runs a version that does not place keys by zone.
+    /// Whether this boot has sent its metadata without a zone record.
     pub is_unsupported: bool,
 }
 
 impl MemberRecord {
+    /// Whether the peer is known to run a version that does not place keys by zone.
+    pub fn ignores_zones(&self) -> bool {
+        self.zone.is_unsupported
+            || self.meta.as_ref().is_some_and(|meta| predates_zones(&meta.version))
+    }
+
     /// Whether the metadata or the zone that belongs to it has yet to arrive.
     pub fn lacks_metadata(&self) -> bool {
         let Some(meta) = &self.meta else { return true };
@@ -74,4 +84,11 @@ impl Roster {
         let latest = boots.max_by_key(|row| row.identity.generation);
         PeerZone { name: latest.and_then(|row| row.zone.name.clone()), ..PeerZone::default() }
     }
+}
+
+/// Whether `version` is valid and older than the first version with zones.
+fn predates_zones(version: &str) -> bool {
+    let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
+    let (major, minor) = (numbers.next(), numbers.next());
+    major.zip(minor).is_some_and(|version| version < FIRST_VERSION_WITH_ZONES)
 }
