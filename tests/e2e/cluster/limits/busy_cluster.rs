@@ -33,12 +33,27 @@ impl BusyCluster {
         BusyCluster::start(programs, &format!("limit: {quota}, window: 300d"))
     }
 
+    /// Like [`BusyCluster::with_quota`], with the first two nodes in one zone and the third in another.
+    pub(super) fn with_quota_in_zones(programs: &[PathBuf; 3], quota: usize) -> BusyCluster {
+        let limit = format!("limit: {quota}, window: 300d");
+        BusyCluster::start_in_zones(programs, &limit, ["a", "a", "b"].map(Some))
+    }
+
     /// Starts a node for each binary. `limit` contains the settings of `rate_limit`, except `key`.
     pub(super) fn start(programs: &[PathBuf; 3], limit: &str) -> BusyCluster {
+        BusyCluster::start_in_zones(programs, limit, [None; 3])
+    }
+
+    fn start_in_zones(
+        programs: &[PathBuf; 3],
+        limit: &str,
+        zones: [Option<&str>; 3],
+    ) -> BusyCluster {
         let mut cluster =
             TestCluster::without_nodes(&[Ipv4Addr::LOCALHOST; 3], Gossip::Encrypted, Vec::new());
         for (index, program) in programs.iter().enumerate() {
             let mut node = UpgradableNode::stopped(Host::local(), NODE_NAMES[index], program);
+            let zone = zones[index].map(|zone| format!("  zone: {zone}\n")).unwrap_or_default();
             node.rewrite_config(&format!(
                 "workers: 2
 rules:
@@ -47,7 +62,7 @@ rules:
     protocol: http
     routes: [{{ respond: 200 }}]
     rate_limit: {{ key: 'header:X-Api-Key', {limit} }}
-{}  state_dir: state",
+{}{zone}  state_dir: state",
                 cluster.web[index],
                 cluster.cluster_section(index, &cluster.gossip)
             ));
@@ -93,6 +108,19 @@ rules:
         for node in &self.cluster.nodes {
             wait_until("the node uses leases", DEFAULT_TIMEOUT, || {
                 (node.metric("tidegate_limit_leases_active", &[])? == 1.0).then_some(())
+            });
+        }
+    }
+
+    /// Waits until every node knows the zones of all nodes.
+    pub(super) fn wait_for_zones(&self) {
+        for node in &self.cluster.nodes {
+            wait_until("the node knows all zones", DEFAULT_TIMEOUT, || {
+                let view = node.api_view("members");
+                let members = view["members"].as_array()?.iter();
+                let known =
+                    members.filter(|row| row["state"] == "alive" && row["zone"].is_string());
+                (known.count() == ALL_NODES.len()).then_some(())
             });
         }
     }

@@ -35,12 +35,13 @@ fn busy_keys_get_exactly_their_quota_beside_an_earlier_release() {
     }
 }
 
+/// The earlier release ignores the zones, so the last upgrade and the first downgrade move backups.
 #[test]
 #[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
 fn quota_is_exact_across_a_rolling_upgrade_from_batches_and_back() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let (quota, earlier) = (3000, release_binary(RELEASE_WITH_BATCHES));
-    let mut cluster = BusyCluster::with_quota(&[(); 3].map(|()| earlier.clone()), quota);
+    let mut cluster = BusyCluster::with_quota_in_zones(&[(); 3].map(|()| earlier.clone()), quota);
     for program in [binary(), earlier.clone()] {
         for node in ALL_NODES {
             cluster.send_within_quota(&ALL_NODES, 50);
@@ -48,6 +49,7 @@ fn quota_is_exact_across_a_rolling_upgrade_from_batches_and_back() {
             cluster.upgrade_under_load(node, 50);
         }
         if program != earlier {
+            cluster.wait_for_zones();
             cluster.wait_for_leases();
         }
     }
