@@ -95,7 +95,7 @@ impl Owners {
         (self.members_hash ^ zones).wrapping_add(self.placement.is_empty().into()) as u32
     }
 
-    /// Returns the usable member with the highest rank for `key`.
+    /// Returns the first usable member for `key`: its owner, its backup, and then the others by score.
     pub fn first_usable(
         &self,
         limit: LimitId,

@@ -12,7 +12,8 @@ use crate::limits::owners::KeyOwners;
 use crate::limits::sync::context::Context;
 
 impl Holder {
-    /// The node that grants the tokens of `key`: the highest-ranked member that is responsive.
+    /// The node that grants the tokens of `key`: its owner, its backup, or else the next member in
+    /// rank, whichever is the first that is responsive.
     pub(super) fn token_grantor(
         &self,
         cx: &Context<'_>,

@@ -15,7 +15,8 @@ use crate::limits::owners::{KeyOwners, Owners};
 use crate::limits::sync::context::Context;
 use crate::limits::sync::former_owners::FormerOwners;
 
-/// Further reports are dropped. Their senders repeat them, and then switch to the backup.
+/// Further reports are dropped. A peer that awaits a response repeats its report, and then switches
+/// to the backup. This node's own reports, and reports that need no response, are not repeated.
 const MAX_HELD_REPORTS: usize = 16_384;
 /// Maximum number of fetched keys that are remembered. Beyond it, the set starts again empty.
 const MAX_FETCHED_KEYS: usize = 65_536;
