@@ -86,7 +86,11 @@ impl Search {
         let peers = service.live_peers();
         let reports: Vec<_> = peers.iter().filter_map(|peer| peer.confirmation()).collect();
         self.has_peer_copy |= reports.iter().any(|report| report.has_copy);
-        service.is_confirmed.store(service.confirmation().is_confirmed_by(&reports), Relaxed);
+        if service.confirmation().is_confirmed_by(&reports) {
+            // Partial copies are complete together if no other node is left.
+            service.store.mark_filled();
+            service.is_confirmed.store(true, Relaxed);
+        }
     }
 
     /// A node with entries soon contacts each new member. If the whole cluster stays silent,

@@ -100,10 +100,11 @@ impl Peer {
                     return result.map(drop);
                 }
             };
-            // After an interrupted pull, another new node may have the same part of the entries.
-            let is_reliable = confirmation.confirmed
-                || confirmation.has_copy
-                || !self.store.has_interrupted_pull.load(Relaxed);
+            // An older version does not report a partial copy. After an interrupted pull, such a
+            // node may have the same part of the entries as this one.
+            let may_be_partial = result.as_ref().is_ok_and(|response| response.is_partial)
+                || self.store.has_interrupted_pull.load(Relaxed);
+            let is_reliable = confirmation.confirmed || confirmation.has_copy || !may_be_partial;
             if is_reliable && result.as_ref().is_ok_and(|response| response.heads.count() > 0) {
                 self.store.mark_filled();
             }
@@ -128,11 +129,12 @@ impl Peer {
     /// first, because a pull fetches only the entries that the peer had then.
     async fn complete(&self, start: (Transfer, Request)) -> Result<Response, String> {
         let (mut transfer, mut request) = start;
-        let mut first_confirmation = None;
+        let mut first_report = None;
         loop {
             let mut response = within(REQUEST_TIMEOUT, self.send(&request)).await?;
             self.heads.lock().clone_from(&response.heads);
-            response.confirmation = *first_confirmation.get_or_insert(response.confirmation);
+            (response.confirmation, response.is_partial) =
+                *first_report.get_or_insert((response.confirmation, response.is_partial));
             let has_entries = response.has_entries();
             let step = self.store.with_replica(move |replica| {
                 Ok((transfer.advance(replica, &mut response)?, transfer, response))

@@ -44,7 +44,7 @@ impl CredentialService {
         state_wait: Arc<StateWait>,
     ) -> Self {
         let (is_needed, wake, peers) = Default::default();
-        CredentialService {
+        let service = CredentialService {
             node,
             is_confirmed: AtomicBool::new(false),
             has_copy: AtomicBool::new(store.entry_count() > 0),
@@ -54,7 +54,23 @@ impl CredentialService {
             state_wait,
             attendance,
             peers,
+        };
+        service.resume_wait();
+        service
+    }
+
+    /// Stops counting the loaded entries as a copy if the node is still waiting for its cluster's
+    /// state. They may be only the first batches of a transfer.
+    pub(crate) fn resume_wait(&self) {
+        if self.node.phase.is_awaiting_state() {
+            self.store.mark_unfilled();
+            self.has_copy.store(false, Relaxed);
         }
+    }
+
+    /// Whether the node is waiting for its cluster's state, and has no complete copy of the store.
+    pub(super) fn is_partial(&self) -> bool {
+        self.node.phase.is_awaiting_state() && !self.store.is_filled()
     }
 
     /// Whether the peers have confirmed that the store has no entries.
@@ -156,9 +172,10 @@ impl CredentialService {
         }
         let is_push = matches!(request, Request::Push(_));
         // Read before the heads, so that they include the entries that confirmed this node.
-        let confirmation = self.confirmation();
+        let (confirmation, is_partial) = (self.confirmation(), self.is_partial());
         let mut response = self.store.with_replica(|replica| request.respond(replica)).await?;
         response.confirmation = Some(confirmation);
+        response.is_partial = is_partial;
         if is_push {
             if confirmation.confirmed {
                 self.store.mark_filled();

@@ -142,6 +142,10 @@ impl CredentialStore {
         self.is_filled.fetch_or(self.entry_count() > 0, Relaxed);
     }
 
+    pub(super) fn mark_unfilled(&self) {
+        self.is_filled.store(false, Relaxed);
+    }
+
     pub(super) fn entry_count(&self) -> u64 {
         self.summary.lock().heads.count()
     }

@@ -73,6 +73,7 @@ impl Service for Arc<SeedPoll> {
         let node = &self.wait.node;
         if let Upgrade::Import(state) = step {
             node.phase.set_awaiting_state(state.is_awaiting_state && node.cluster.is_some());
+            self.credentials.resume_wait();
         }
         done()
     }

@@ -266,9 +266,33 @@ async fn first_key_ends_the_wait_of_a_lone_node_for_good() {
     let key = site.sign_up(1, "acme").await;
     site.wait_until_ready(1).await;
 
-    // A rollback to an older version can leave the marker behind.
     site.stop_node(1).await;
-    fs::write(site.path("state1/awaiting-state"), "").unwrap();
     site.start_node(1).await;
     assert_eq!(site.statuses(&key).await, [200]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: nodes search for their peers"]
+async fn unfinished_transfer_ends_no_wait() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    let key = site.sign_up(0, "acme").await;
+    for node in 0..3 {
+        site.stop_node(node).await;
+    }
+    // A crash during the first transfer leaves entries and the marker, and so can a rollback.
+    fs::write(site.path("state1/awaiting-state"), "").unwrap();
+    fs::remove_dir_all(site.path("state2")).unwrap();
+    site.launch_node(1).await;
+    site.launch_node(2).await;
+    wait_until("both nodes have the entry", async || site.statuses(&key).await == [200; 2]).await;
+    for node in [1, 2] {
+        site.wait_for(node, "GET status", "may be outdated").await;
+        site.wait_for(node, "GET status", "no API keys: waiting").await;
+    }
+    assert_eq!(site.statuses("unknown").await, [503; 2]);
+
+    site.start_node(0).await;
+    for node in [1, 2] {
+        site.wait_until_ready(node).await;
+    }
 }
