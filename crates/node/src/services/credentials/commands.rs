@@ -74,6 +74,7 @@ impl CredentialService {
         let mut warnings = warnings(&command, &self.node.config.snapshot());
         warnings.extend(first_warning);
         let is_revocation = command.is_revocation();
+        let is_token = matches!(command, Command::CreateToken(..));
         let outcome = match self.execute(command).await {
             // An unreachable node may have the credential, so the caller must try again.
             Err(CommandError::NotFound(_)) if has_too_few => {
@@ -93,11 +94,13 @@ impl CredentialService {
         }
         missing.sort_by(|a, b| a.node.cmp(&b.node));
         if copies >= min_copies {
-            if !is_revocation {
+            // A token does not replace the API keys that a new node is waiting for.
+            let keeps_waiting = is_token && self.is_partial();
+            if !is_revocation && !keeps_waiting {
                 self.store.mark_filled();
             }
             // This is how an operator starts a store without the absent nodes.
-            if accepts_single_copy && !self.has_copy.swap(true, Relaxed) {
+            if accepts_single_copy && !keeps_waiting && !self.has_copy.swap(true, Relaxed) {
                 self.wake.notify_one();
             }
             warnings.extend(side_effects(&outcome));
@@ -128,7 +131,7 @@ impl CredentialService {
         command: &Command,
         min_copies: Option<usize>,
     ) -> Result<Option<String>, CommandError> {
-        if command.is_revocation() {
+        if command.is_revocation() || matches!(command, Command::CreateToken(..)) {
             return Ok(None);
         }
         match self.state_wait.check_first_change(Need::Credentials) {

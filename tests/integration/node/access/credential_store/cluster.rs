@@ -296,3 +296,18 @@ async fn unfinished_transfer_ends_no_wait() {
         site.wait_until_ready(node).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: nodes search for their peers"]
+async fn admin_token_does_not_end_the_wait_for_keys() {
+    let mut site = Site::start(2, KEY_RULE).await;
+    site.stop_node(0).await;
+    site.stop_node(1).await;
+    fs::remove_dir_all(site.path("state1")).unwrap();
+    site.launch_node(1).await;
+    site.wait_for(1, "GET status", "no API keys: waiting for a response").await;
+    site.ok(1, "POST tokens?min_copies=1", json!({ "name": "ci", "role": "admin" })).await;
+    let added = site.ok(1, ADD, json!({ "user": "acme" })).await;
+    assert!(added["warnings"].to_string().contains("stopped waiting for"), "{added}");
+    site.wait_until_ready(1).await;
+}
