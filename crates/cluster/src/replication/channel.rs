@@ -71,6 +71,14 @@ pub enum Error {
     WrongNode(SocketAddr, NodeId),
 }
 
+impl Error {
+    /// Whether one of the nodes does not know the other's key, or their labels differ.
+    pub fn is_unknown_key(&self) -> bool {
+        // In TLS 1.3, the server's rejection arrives after the client has finished its handshake.
+        matches!(self, Error::Handshake(error) | Error::Transfer(error) if is_unknown_key(error))
+    }
+}
+
 /// The result of testing this node's keys against a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Authentication {

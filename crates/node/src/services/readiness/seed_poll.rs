@@ -161,7 +161,7 @@ impl SeedPoll {
         };
         let Some(channel) = channel else { return };
         let members = cluster.members();
-        let mut seeds = self.wait.reports.lock().seeds_with(Report::Silent);
+        let mut seeds = self.wait.reports.lock().unreported_seeds();
         seeds.retain(|seed| !rounds.in_flight.contains(seed));
         if rounds.is_large {
             let similar = similar_members(&members);

@@ -97,6 +97,7 @@ impl SeedQuery {
         };
         match result {
             Ok(report) => report,
+            Err(error) if error.is_unknown_key() => Report::Rejected,
             // A seed without the feature fails the handshake, but so does a busy one.
             Err(Error::Handshake(_)) => Box::pin(self.query_support()).await,
             Err(_) => Report::Silent,

@@ -14,6 +14,8 @@ pub(crate) enum Need {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Report {
     Silent,
+    /// The seed is running, but rejects this node's gossip key or label.
+    Rejected,
     Empty,
     HasState,
 }
@@ -66,12 +68,24 @@ impl SeedReports {
         self.unresolved = seeds.unresolved;
     }
 
-    /// Records a report. A later report cannot withdraw an earlier one.
+    /// Records a report. A seed cannot withdraw a report on its state, but a rejection lasts only
+    /// until the next query.
     pub(super) fn record(&mut self, seed: SocketAddr, report: Report) {
-        self.reports.entry(seed).and_modify(|known| *known = report.max(*known));
+        if let Some(known) = self.reports.get_mut(&seed) {
+            *known = if *known == Report::Rejected { report } else { report.max(*known) };
+        }
     }
 
-    pub(super) fn seeds_with(&self, report: Report) -> Vec<SocketAddr> {
+    /// The seeds that have not reported on their state.
+    pub(super) fn unreported_seeds(&self) -> Vec<SocketAddr> {
+        [self.seeds_with(Report::Silent), self.seeds_with(Report::Rejected)].concat()
+    }
+
+    pub(super) fn names_with(&self, report: Report) -> Vec<String> {
+        self.seeds_with(report).iter().map(ToString::to_string).collect()
+    }
+
+    fn seeds_with(&self, report: Report) -> Vec<SocketAddr> {
         let matching = self.reports.iter().filter(|(_, known)| **known == report);
         matching.map(|(seed, _)| *seed).collect()
     }
@@ -80,13 +94,11 @@ impl SeedReports {
         if self.need != Some(need) {
             return Verdict::Pending;
         }
-        let names =
-            |report| Vec::from_iter(self.seeds_with(report).iter().map(ToString::to_string));
-        let holders = names(Report::HasState);
+        let holders = self.names_with(Report::HasState);
         if !holders.is_empty() {
             return Verdict::HasState(holders);
         }
-        let mut silent = names(Report::Silent);
+        let mut silent = Vec::from_iter(self.unreported_seeds().iter().map(ToString::to_string));
         silent.extend(self.unresolved.iter().cloned());
         if silent.is_empty() { Verdict::Empty } else { Verdict::Silent(silent) }
     }
@@ -128,6 +140,17 @@ mod tests {
         reports.record(address(2), Report::Empty);
         reports.set_seeds(Need::Rules, seeds(&[2]), |_| false);
         assert_eq!(reports.verdict(Need::Rules), Verdict::HasState(vec![address(1).to_string()]));
+    }
+
+    #[test]
+    fn rejection_is_no_report_and_lasts_until_the_next_query() {
+        let (mut reports, names) = (reports(&[1]), vec![address(1).to_string()]);
+        reports.record(address(1), Report::Rejected);
+        assert_eq!(reports.names_with(Report::Rejected), names);
+        assert_eq!(reports.unreported_seeds(), [address(1)]);
+        assert_eq!(reports.verdict(Need::Rules), Verdict::Silent(names));
+        reports.record(address(1), Report::Silent);
+        assert!(reports.names_with(Report::Rejected).is_empty());
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tidegate_base::common::time;
 
 use super::key_check::KeyCheck;
 use super::marker;
-use super::seed_reports::{Need, SeedReports, Verdict};
+use super::seed_reports::{Need, Report, SeedReports, Verdict};
 use crate::change::shared_config::SharedConfig;
 use crate::services::credentials::{CredentialStore, uses_store};
 use crate::state::NodeHandles;
@@ -54,21 +54,20 @@ impl StateWait {
             return None;
         }
         let need = self.need()?;
-        let (subject, command) = match need {
-            Need::Rules => ("no rules", "run `tidegate apply`"),
-            Need::Credentials => ("no API keys", "run `tidegate api-keys add`"),
-        };
+        let (subject, command) = describe(need);
         Some(match self.verdict(need) {
             Verdict::HasState(seeds) => format!(
                 "{subject}: waiting to receive them from {}; `tidegate doctor` shows why a seed \
                  does not join; to proceed without a seed, {REMOVAL_HINT}",
                 list(&seeds)
             ),
-            Verdict::Silent(seeds) => format!(
-                "{subject}: waiting for a response from {}; to proceed without a seed, \
-                 {REMOVAL_HINT}, or {command} to start a new cluster",
-                list(&seeds)
-            ),
+            Verdict::Silent(seeds) => self.lockout_reason(need).unwrap_or_else(|| {
+                format!(
+                    "{subject}: waiting for a response from {}; to proceed without a seed, \
+                     {REMOVAL_HINT}, or {command} to start a new cluster",
+                    list(&seeds)
+                )
+            }),
             Verdict::Pending | Verdict::Empty => {
                 format!("{subject}: looking for peers that have them")
             }
@@ -101,7 +100,7 @@ impl StateWait {
             _ => return FirstChange::Ordinary,
         };
         // The seeds of a locked-out node are silent although they are running.
-        match self.key_check.not_ready_reason() {
+        match self.key_check.not_ready_reason().or_else(|| self.lockout_reason(need)) {
             Some(reason) => FirstChange::Rejected(format!("this node is not ready: {reason}")),
             None => FirstChange::Accepted(warning),
         }
@@ -150,6 +149,23 @@ impl StateWait {
         }
     }
 
+    /// Names the seeds that reject this node's key. The key check can miss them, because new nodes
+    /// with the same retired key confirm each other.
+    fn lockout_reason(&self, need: Need) -> Option<String> {
+        let seeds = self.reports.lock().names_with(Report::Rejected);
+        let plan = self.node.config.plan();
+        if seeds.is_empty() || plan.cluster.as_ref()?.ready_when_locked_out {
+            return None;
+        }
+        let (subject, _) = describe(need);
+        Some(format!(
+            "locked out: this node has {subject}, and its gossip key or label is rejected by {}; \
+             replace its key file with the output of `tidegate keys export` on a peer; to proceed \
+             without a seed, {REMOVAL_HINT}",
+            list(&seeds)
+        ))
+    }
+
     fn verdict(&self, need: Need) -> Verdict {
         self.reports.lock().verdict(need)
     }
@@ -158,6 +174,14 @@ impl StateWait {
     fn is_confirmed(&self, need: Need) -> bool {
         need == Need::Credentials
             || self.shared_config.as_deref().is_some_and(SharedConfig::is_confirmed)
+    }
+}
+
+/// What the node lacks, and the command that creates it.
+fn describe(need: Need) -> (&'static str, &'static str) {
+    match need {
+        Need::Rules => ("no rules", "run `tidegate apply`"),
+        Need::Credentials => ("no API keys", "run `tidegate api-keys add`"),
     }
 }
 

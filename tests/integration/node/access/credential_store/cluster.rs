@@ -311,3 +311,28 @@ async fn admin_token_does_not_end_the_wait_for_keys() {
     assert!(added["warnings"].to_string().contains("stopped waiting for"), "{added}");
     site.wait_until_ready(1).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: nodes search for their peers"]
+async fn new_nodes_with_a_rejected_key_need_an_override_for_a_first_key() {
+    let mut site = Site::start(3, KEY_RULE).await;
+    site.sign_up(0, "acme").await;
+    tidegate::cli::setup::keys::generate(&site.path("other")).unwrap();
+    for node in [1, 2] {
+        site.stop_node(node).await;
+        fs::remove_dir_all(site.path(&format!("state{node}"))).unwrap();
+        let file = site.path(&format!("n{node}.yaml"));
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(&file, text.replace("keys_file: keys", "keys_file: other")).unwrap();
+    }
+    site.launch_node(1).await;
+    site.launch_node(2).await;
+    site.wait_for(2, "GET members", "\"n1\"").await;
+    site.wait_for(2, "GET status", "locked out: this node has no API keys").await;
+
+    let user = || json!({ "user": "globex" });
+    let (status, response) = site.call(2, ADMIN_TOKEN, ADD, user()).await;
+    assert!(status == 503 && response.to_string().contains("locked out"), "{response}");
+    site.ok(2, &format!("{ADD}&min_copies=1"), user()).await;
+    site.wait_until_ready(2).await;
+}
