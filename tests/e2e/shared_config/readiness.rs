@@ -84,10 +84,12 @@ fn first_apply_ends_the_wait_with_a_warning() {
     let lb2 = site.add_configured_host();
     lb2.start();
     lb2.wait_for_output("health", &format!("not ready: {WAITING}"));
+    lb2.run("invite").expect(false, &["run the command on a ready node", WAITING]);
     lb2.run("apply api.yaml --dry-run").expect(true, &[]);
     lb2.run("health").expect(false, &[WAITING]);
     lb2.run("apply api.yaml").expect(true, &["stopped waiting for 10.0.0.1:9090", "revision 1"]);
     lb2.wait_for(|status| runs(status, 1));
+    lb2.wait_for_output("invite", "tidegate join");
 }
 
 #[test]

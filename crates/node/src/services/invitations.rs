@@ -19,6 +19,7 @@ use tidegate_config::node_template::{NodeTemplate, export_settings};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::readiness::StateWait;
 use super::{Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::{NodeHandles, Tasks};
 
@@ -31,6 +32,7 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// cannot make a used token valid again.
 pub(crate) struct InvitationService {
     pub(crate) node: Arc<NodeHandles>,
+    pub(crate) state_wait: Arc<StateWait>,
     pub(crate) invitations: Mutex<Invitations>,
     /// The names of the nodes that have received the keys, and the deadlines for their start.
     pub(crate) admissions: Mutex<Vec<(String, Instant)>>,
@@ -41,6 +43,13 @@ pub(crate) struct InvitationService {
 impl InvitationService {
     pub(crate) fn invite(&self) -> Result<Invitation, CommandError> {
         let (cluster, _, keyring) = self.shared_cluster().map_err(Conflict)?;
+        // The new host's seeds are only the running members, so it would find no state and be ready.
+        if let Some(reason) = self.state_wait.blocked_reason() {
+            return Err(Conflict(format!(
+                "this node is waiting for the cluster's state, so run the command on a ready node \
+                 or end the wait ({reason})"
+            )));
+        }
         let token = JoinToken::new(rand::random(), &keyring);
         if !self.invitations.lock().add(token.clone(), INVITATION_LIFETIME, time::now()) {
             return Err(Conflict(format!(

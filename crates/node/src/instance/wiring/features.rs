@@ -119,6 +119,7 @@ impl Features {
         ));
         let invitations = Arc::new(InvitationService {
             node: core.node.clone(),
+            state_wait: serving.readiness.state_wait.clone(),
             invitations: Default::default(),
             admissions: Default::default(),
             admitted: Default::default(),

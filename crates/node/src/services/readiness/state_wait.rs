@@ -74,6 +74,14 @@ impl StateWait {
         })
     }
 
+    /// Like [`StateWait::not_ready_reason`], but only if a seed has, or may have, the missing state.
+    pub(crate) fn blocked_reason(&self) -> Option<String> {
+        match self.verdict(self.need()?) {
+            Verdict::HasState(_) | Verdict::Silent(_) => self.not_ready_reason(),
+            Verdict::Pending | Verdict::Empty => None,
+        }
+    }
+
     /// Evaluates a change that creates the state for `need`. The caller must first try to fetch
     /// that state from the members.
     pub(crate) fn check_first_change(&self, need: Need) -> FirstChange {
