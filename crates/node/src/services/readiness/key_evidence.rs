@@ -13,8 +13,9 @@ const MAX_SILENT_ROUNDS: u32 = 3;
 /// of a cluster from peers that return much later with retired keys.
 const LATE_TEST_DURATION: Duration = Duration::from_secs(15 * 60);
 const LATE_TEST_INTERVAL: Duration = Duration::from_secs(3);
-/// A late test must fail this many times in a row. A peer that starts with a retired key locks itself
-/// out sooner, and then stops responding.
+/// A late test must fail this many times in a row. A peer with a retired key that reaches this node at
+/// startup locks itself out sooner, and then stops responding. If both nodes run a late test, timing
+/// decides, because a failed handshake does not show which key is newer.
 const LATE_TEST_FAILURES: u32 = 3;
 /// How long an undecryptable datagram counts. Nodes contact a missing seed at least once a minute.
 pub(super) const DATAGRAM_TTL: Duration = Duration::from_secs(90);
