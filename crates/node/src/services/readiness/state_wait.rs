@@ -69,7 +69,11 @@ impl StateWait {
                 )
             }),
             Verdict::Pending | Verdict::Empty => {
-                format!("{subject}: looking for peers that have them")
+                format!(
+                    "{subject}: looking for peers that have them; if the cluster is new, wait up to \
+                     {} s and then {command}",
+                    CONFIRMATION_TIMEOUT.as_secs()
+                )
             }
         })
     }
@@ -178,7 +182,8 @@ impl StateWait {
         self.reports.lock().verdict(need)
     }
 
-    /// An unconfirmed store needs no wait, because it responds to unknown keys with 503.
+    /// Credentials get no extra time for DNS, which would delay the first node of every new cluster.
+    /// A node whose seed names list only itself therefore ends its wait immediately.
     fn is_confirmed(&self, need: Need) -> bool {
         need == Need::Credentials
             || self.shared_config.as_deref().is_some_and(SharedConfig::is_confirmed)
