@@ -233,6 +233,17 @@ pub(crate) fn parse_envelope<T: DeserializeOwned>(response: &[u8]) -> Result<T, 
     }
 }
 
+/// Sends `query` to the member `name`. Returns `None` unless exactly one member has that name.
+pub(crate) async fn call_member(
+    cluster: &Cluster,
+    name: &NodeName,
+    query: &PeerQuery,
+) -> Option<PeerResponse> {
+    let query = serde_json::to_vec(query).ok()?;
+    let mut responses = cluster.call_peers(Some(name), query).await;
+    if responses.len() == 1 { responses.pop() } else { None }
+}
+
 /// Whether a peer runs a version without peer calls, or without the query.
 pub(crate) fn is_unsupported(response: &PeerResponse) -> bool {
     match &response.result {

@@ -35,5 +35,6 @@ mod voting;
 pub(crate) use self::activation::Replicator;
 pub(crate) use self::apply::not_enabled;
 pub(crate) use self::lifecycle::SharedConfigService;
+pub(crate) use self::sync::SEED_NAME_TIMEOUT;
 pub(crate) use state::{SharedConfig, stored_revisions};
 pub use state::{SharedConfigError, revision_store};

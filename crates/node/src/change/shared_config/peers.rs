@@ -10,7 +10,7 @@ use tidegate_cluster::replication::{
 use tidegate_cluster::{MemberState, MemberView};
 
 use super::activation::Replicator;
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, call_member, is_unsupported, parse_envelope};
 
 /// Maximum number of nodes that are contacted concurrently.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 128;
@@ -112,11 +112,9 @@ impl Replicator {
     /// Finds out through a peer call, which every version either handles or ignores, whether
     /// `member` lacks shared configuration. The result is kept until the member restarts.
     async fn query_support(&self, member: &MemberView) -> Option<Objection> {
-        let query = serde_json::to_vec(&PeerQuery::SharedConfig).ok()?;
-        let responses = self.node.cluster.as_deref()?.call_peers(Some(&member.name), query).await;
-        // Calls are addressed by name, so a duplicate name makes the response ambiguous.
-        let [response] = &responses[..] else { return None };
-        let reason = if is_unsupported(response) {
+        let cluster = self.node.cluster.as_deref()?;
+        let response = call_member(cluster, &member.name, &PeerQuery::SharedConfig).await?;
+        let reason = if is_unsupported(&response) {
             format!("runs an older version ({}) without shared configuration", member.version)
         } else if parse_envelope::<bool>(response.result.as_ref().ok()?).ok()? {
             return None;

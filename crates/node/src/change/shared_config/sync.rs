@@ -39,7 +39,7 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 const ROOT_CONFIRMATION_PEERS: usize = 32;
 /// A node counts as alone after this time if the names of its seeds resolve only to itself. DNS may
 /// list its peers late, and lookup errors are reported only after 10 s.
-const SEED_NAME_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const SEED_NAME_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Periodically synchronizes this node's revision with its peers, until the node is dropped. Rounds
 /// are skipped while another process of an upgrade owns the state.

@@ -13,7 +13,7 @@ use tidegate_credentials::{Confirmation, Heads, Replica, Request, Response, Tran
 use tokio::time::{sleep, timeout};
 
 use super::store::{CredentialStore, MISSING_SETTING, disk_failure};
-use crate::peers::peer_calls::{PeerQuery, is_unsupported};
+use crate::peers::peer_calls::{PeerQuery, call_member, is_unsupported};
 
 /// Time limit for one request, including its connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -188,10 +188,8 @@ impl Peer {
     /// Distinguishes an older version from a busy node, since both fail the handshake.
     async fn check_version(&self) {
         let Some(cluster) = self.cluster.upgrade() else { return };
-        let query = serde_json::to_vec(&PeerQuery::CredentialStore).unwrap_or_default();
-        if let [response] = &cluster.call_peers(Some(&self.member.name), query).await[..]
-            && is_unsupported(response)
-        {
+        let response = call_member(&cluster, &self.member.name, &PeerQuery::CredentialStore).await;
+        if response.as_ref().is_some_and(is_unsupported) {
             self.too_old
                 .get_or_init(|| "runs an older version without a credential store".to_owned());
         }

@@ -13,7 +13,7 @@ use tidegate_credentials::Heads;
 use tidegate_net::{Family, ResolveError, Resolved, Resolver};
 
 use super::seed_reports::{Need, Report, SeedList};
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, call_member, is_unsupported, parse_envelope};
 use crate::services::credentials::MISSING_SETTING;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -144,13 +144,12 @@ impl SeedQuery {
             Need::Rules => PeerQuery::SharedConfig,
             Need::Credentials => PeerQuery::CredentialStore,
         };
-        let query = serde_json::to_vec(&query).unwrap_or_default();
-        let responses = cluster.call_peers(Some(name), query).await;
-        // Calls are addressed by name, so a duplicate name makes the response ambiguous.
-        let [response] = &responses[..] else { return Report::Silent };
+        let Some(response) = call_member(&cluster, name, &query).await else {
+            return Report::Silent;
+        };
         let is_disabled = self.need == Need::Rules
             && response.result.as_ref().is_ok_and(|body| parse_envelope::<bool>(body) == Ok(false));
-        if is_disabled || is_unsupported(response) { Report::Empty } else { Report::Silent }
+        if is_disabled || is_unsupported(&response) { Report::Empty } else { Report::Silent }
     }
 }
 

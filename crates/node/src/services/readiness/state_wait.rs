@@ -2,7 +2,6 @@
 //! or until every seed has reported that the cluster has none. The wait never starts again.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_admin::humanize;
@@ -11,13 +10,10 @@ use tidegate_base::common::time;
 use super::key_check::KeyCheck;
 use super::marker;
 use super::seed_reports::{Need, Report, SeedReports, Verdict};
-use crate::change::shared_config::SharedConfig;
+use crate::change::shared_config::{SEED_NAME_TIMEOUT, SharedConfig};
 use crate::services::credentials::{CredentialStore, uses_store};
 use crate::state::NodeHandles;
 
-/// How long a node without rules also waits for a confirmation by its members, because DNS may list
-/// the seeds late.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(15);
 const REMOVAL_HINT: &str = "edit `cluster.peers` and reload";
 
 pub(crate) struct StateWait {
@@ -72,7 +68,7 @@ impl StateWait {
                 format!(
                     "{subject}: looking for peers that have them; if the cluster is new, wait up to \
                      {} s and then {command}",
-                    CONFIRMATION_TIMEOUT.as_secs()
+                    SEED_NAME_TIMEOUT.as_secs()
                 )
             }
         })
@@ -142,7 +138,7 @@ impl StateWait {
             return false;
         }
         let Some(need) = self.need() else { return true };
-        let is_late = time::now() >= self.node.phase.started + CONFIRMATION_TIMEOUT;
+        let is_late = time::now() >= self.node.phase.started + SEED_NAME_TIMEOUT;
         self.verdict(need) == Verdict::Empty && (is_late || self.is_confirmed(need))
     }
 
