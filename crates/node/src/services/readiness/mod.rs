@@ -119,11 +119,10 @@ impl Readiness {
 mod tests {
     use super::*;
     use crate::fixtures;
+    use crate::state::ActiveConfig;
 
-    #[tokio::test]
-    async fn node_is_ready_only_between_startup_and_shutdown() {
-        let node = fixtures::node("local");
-        let NodeHandles { phase, config, .. } = &*node;
+    fn readiness_of(node: &Arc<NodeHandles>) -> Readiness {
+        let config = &node.config;
         let maintenance = Arc::new(Maintenance::new(&config.plan(), &"local".into()));
         let watches = Arc::new(Watches::new(&config.plan(), fixtures::resolver(), || {}));
         let credentials =
@@ -132,7 +131,7 @@ mod tests {
         let key_check =
             Arc::new(KeyCheck::new(node.clone(), None, None, fixtures::resolver(), false));
         let state_wait = StateWait::new(node.clone(), None, credentials.clone(), key_check.clone());
-        let readiness = Readiness {
+        Readiness {
             node: node.clone(),
             key_check,
             state_wait: Arc::new(state_wait),
@@ -143,7 +142,27 @@ mod tests {
             credentials,
             active_backend_error: Mutex::default(),
             has_replacement: AtomicBool::default(),
-        };
+        }
+    }
+
+    #[tokio::test]
+    async fn waiting_node_may_hold_no_floating_ip() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "state_dir: state\nrules: [{ listen: '127.0.0.1:8000', protocol: http, \
+                    routes: [{ respond: 200 }], auth: { api_keys: { store: customers } } }]";
+        let plan = tidegate_config::parse(text, "lb.yaml", dir.path()).unwrap().plan;
+        let mut node = fixtures::node("local");
+        Arc::get_mut(&mut node).unwrap().config = Arc::new(ActiveConfig::new(plan));
+        let readiness = readiness_of(&node);
+        assert!(!readiness.may_be_cut_off());
+        node.phase.set_awaiting_state(true);
+        assert!(readiness.may_be_cut_off());
+    }
+
+    #[tokio::test]
+    async fn node_is_ready_only_between_startup_and_shutdown() {
+        let node = fixtures::node("local");
+        let (readiness, phase) = (readiness_of(&node), &node.phase);
         assert!(readiness.check_ready().unwrap_err()[0].starts_with("starting"));
         phase.start_serving();
         assert_eq!(readiness.check_ready(), Ok(()));
