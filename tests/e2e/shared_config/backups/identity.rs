@@ -218,6 +218,28 @@ fn cluster_with_rules_in_files_rejects_former_members() {
     }
 }
 
+#[test]
+#[ignore = "needs root"]
+fn new_host_rejects_a_replaced_seed() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(3);
+    back_up_and_make_mistakes(&site);
+    replace_cluster(&mut site);
+    let [_, former, new] = &mut site.nodes[..] else { unreachable!() };
+    former.start();
+    former.wait_for_output("health", "replaced:");
+    wait_past_startup(former);
+    fs::remove_dir_all(new.state_path("")).unwrap();
+    new.edit_config("peers: [", "peers: [\"10.0.0.2:9090\", ");
+    // The former member responds first.
+    new.ip("rule add to 10.0.0.1 ipproto udp blackhole");
+    new.start();
+    wait_for_conflict(new, "separates it from this node's seeds");
+    new.ip("rule delete to 10.0.0.1 ipproto udp blackhole");
+    assert_restored(new);
+    assert_eq!(former.status()["gossip"]["alive"], 1);
+}
+
 fn start_three(prepare: impl Fn(&mut Member)) -> Site {
     let mut site = Site::start(0);
     for _ in 0..3 {

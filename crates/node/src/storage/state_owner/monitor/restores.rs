@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use rand::seq::IteratorRandom as _;
 use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::{MemberView, resolve_seeds};
@@ -15,7 +17,7 @@ use super::{Monitor, OwnerService};
 use crate::storage::state_owner::evidence::Evidence;
 use crate::storage::state_owner::relation::{Relation, Stranger, relate};
 use crate::storage::state_owner::standing::{STARTUP_PERIOD, Standing};
-use crate::storage::state_owner::{RESOLVE_TIMEOUT, query};
+use crate::storage::state_owner::{MAX_QUERIED_SEEDS, RESOLVE_TIMEOUT, query};
 
 /// Interval at which a starting node looks for a member to consult.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -111,21 +113,41 @@ impl Monitor<'_> {
     pub(super) async fn seeds_exclude(self, address: SocketAddr, peer: &Evidence) -> bool {
         let own = self.evidence();
         let is_new = own.revisions.is_empty() && own.origin().is_none() && own.nodes.len() <= 1;
-        if !self.plan.shared_config || !is_new || peer.revisions.is_empty() {
+        let has_state = !peer.revisions.is_empty() && peer.is_drill == own.is_drill;
+        if !self.plan.shared_config || !is_new || !has_state {
             return false;
         }
+        // No node serves in a cluster that has just been created, but its state is too young.
+        let may_be_replaced = peer.is_serving == Some(false)
+            && Duration::from_millis(peer.total_age_ms()) > STARTUP_PERIOD;
         let resolved = resolve_seeds(&self.service.resolver, &self.plan.peers, RESOLVE_TIMEOUT);
         let mut seeds = resolved.await.addresses;
-        if seeds.contains(&address) {
+        let is_seed = seeds.contains(&address);
+        if is_seed && !may_be_replaced {
             return false;
         }
-        seeds.retain(|seed| Some(*seed) != own.address);
-        let queries = seeds.into_iter().take(SAMPLE_SIZE).map(|seed| self.inspect(seed));
-        let mut seeds = Vec::from_iter(join_all(queries).await.into_iter().flatten());
-        seeds.retain(|seed| !seed.revisions.is_empty() && seed.is_drill == own.is_drill);
-        let is_separate =
-            |seed: &Evidence| matches!(relate(seed, peer, time::unix_ms()), Relation::Separate(_));
-        peer.is_drill == own.is_drill && !seeds.is_empty() && seeds.iter().all(is_separate)
+        seeds.retain(|seed| *seed != address && Some(*seed) != own.address);
+        let max_queries = if may_be_replaced { MAX_QUERIED_SEEDS } else { SAMPLE_SIZE };
+        let mut queries = FuturesUnordered::new();
+        for seed in seeds.into_iter().take(max_queries) {
+            queries.push(self.inspect(seed));
+        }
+        // The first conclusive response decides, so a seed that is down rarely delays the join.
+        let (mut has_separate_seed, mut has_compatible_seed) = (false, is_seed);
+        while let Some(response) = queries.next().await {
+            let Some(seed) = response else { continue };
+            if seed.revisions.is_empty() || seed.is_drill != own.is_drill {
+                continue;
+            }
+            match relate(&seed, peer, time::unix_ms()) {
+                Relation::Separate(Stranger::FormerMember) if may_be_replaced => return true,
+                Relation::Separate(_) => has_separate_seed = true,
+                // This seed may have been replaced together with the peer.
+                _ if may_be_replaced && seed.is_serving != Some(true) => has_compatible_seed = true,
+                _ => return false,
+            }
+        }
+        has_separate_seed && !has_compatible_seed
     }
 
     /// Requests the evidence of the node at `address`, without sending this node's.
