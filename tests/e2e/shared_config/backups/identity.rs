@@ -195,9 +195,6 @@ fn previous_release_joins_as_a_new_host_but_not_as_a_former_member() {
 #[ignore = "needs root"]
 fn cluster_with_rules_in_files_rejects_former_members() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
-    let use_file_rules = |node: &mut Member| {
-        node.edit_config("  shared_config: true\n", &rules(81, ""));
-    };
     let mut site = start_three(use_file_rules);
     site.nodes[0].run("backup backup.tar.gz").expect(true, &[]);
     site.nodes[0].run(&format!("ban {BANNED}")).expect(true, &[]);
@@ -240,6 +237,55 @@ fn new_host_rejects_a_replaced_seed() {
     assert_eq!(former.status()["gossip"]["alive"], 1);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn new_host_does_not_carry_old_state_past_a_backup_without_members() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_three(use_file_rules);
+    site.nodes[0].run("backup backup.tar.gz").expect(true, &[]);
+    site.nodes[0].run(&format!("ban {BANNED}")).expect(true, &[]);
+    site.nodes[1].wait_for_output("bans", BANNED);
+    site.nodes.iter_mut().rev().for_each(Member::stop);
+    let [lb1, former, new] = &mut site.nodes[..] else { unreachable!() };
+    restore(lb1, "--force --node-name lb1").expect(true, &[]);
+    // A backup of 0.6.0 lists no members.
+    let path = lb1.state_path("cluster.json");
+    let mut record: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    record["origin"]["former_nodes"] = serde_json::json!([]);
+    fs::write(path, record.to_string()).unwrap();
+
+    former.start();
+    fs::remove_dir_all(new.state_path("")).unwrap();
+    new.edit_config("peers: [", "peers: [\"10.0.0.2:9090\", ");
+    new.start();
+    new.wait_for_output("bans", BANNED);
+    lb1.start();
+    wait_for_conflict(new, IS_REJECTED);
+    wait_past_startup(lb1);
+    assert_eq!(lb1.status()["gossip"]["alive"], 1);
+    assert!(!lb1.run("bans").expect(true, &[]).contains(BANNED));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn new_hosts_with_rules_in_files_can_start_before_the_restore() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_three(use_file_rules);
+    site.nodes[0].run("backup backup.tar.gz").expect(true, &[]);
+    site.nodes.iter_mut().for_each(Member::kill);
+    site.nodes[2].edit_config("peers: [", "peers: [\"10.0.0.2:9090\", ");
+    for node in &mut site.nodes[1..] {
+        fs::remove_dir_all(node.state_path("")).unwrap();
+        node.start();
+    }
+    site.nodes[2].wait_for(|status| status["gossip"]["alive"] == 2);
+    let options = format!("--force --node-name lb1 {IGNORE_MEMBERS}");
+    restore(&site.nodes[0], &options).expect(true, &[]);
+    site.nodes[0].start();
+    site.wait_for_cluster();
+    site.nodes.iter().for_each(wait_for_origin);
+}
+
 fn start_three(prepare: impl Fn(&mut Member)) -> Site {
     let mut site = Site::start(0);
     for _ in 0..3 {
@@ -249,6 +295,10 @@ fn start_three(prepare: impl Fn(&mut Member)) -> Site {
     }
     site.wait_for_cluster();
     site
+}
+
+fn use_file_rules(node: &mut Member) {
+    node.edit_config("  shared_config: true\n", &rules(81, ""));
 }
 
 fn back_up_and_make_mistakes(site: &Site) {

@@ -53,6 +53,9 @@ pub(super) struct Evidence {
     /// Whether the node has rules, and no restore can take it out of service. `None` for an older
     /// version.
     pub(super) is_serving: Option<bool>,
+    /// The age of the oldest state among the other `nodes`, if all of them have reported it. A node
+    /// requests these ages only when its admission to a restored cluster depends on them.
+    pub(super) peer_age_ms: Option<u64>,
 }
 
 /// The action that a node takes toward a peer.

@@ -90,6 +90,15 @@ pub(super) fn relate(own: &Evidence, peer: &Evidence, unix_ms: u64) -> Relation 
     if has_changed_keys { Relation::Open } else { Relation::Same }
 }
 
+/// Whether only the unknown ages of this node's peers separate it from the restored `peer`.
+pub(super) fn needs_peer_ages(own: &Evidence, peer: &Evidence, unix_ms: u64) -> bool {
+    if own.peer_age_ms.is_some() || relate(own, peer, unix_ms) == Relation::Open {
+        return false;
+    }
+    let with_new_peers = Evidence { peer_age_ms: Some(0), ..own.clone() };
+    relate(&with_new_peers, peer, unix_ms) == Relation::Open
+}
+
 /// Whether `node` knows a member from the backup of `restored`. A marker does not excuse that,
 /// because a former member that runs 0.6.0 can copy a marker from a peer.
 fn is_listed_as_former(restored: &Evidence, node: &Evidence) -> bool {
@@ -106,10 +115,22 @@ fn is_same_recovery(first: &Origin, second: &Origin, second_awaits_seed: bool) -
 }
 
 /// Whether `node`, which knows no member of the restored cluster, has the state of another cluster.
-/// New hosts do not, even if they have started before the restore or have found each other first.
+/// New hosts do not, even if they have found each other first.
 fn has_other_state(node: &Evidence, origin: &Origin, unix_ms: u64) -> bool {
-    let predates_restore = node.total_age_ms() > unix_ms.saturating_sub(origin.restored_ms);
-    !node.revisions.is_empty() || node.has_rules && node.nodes.len() > 1 && predates_restore
+    if !node.revisions.is_empty() {
+        return true;
+    }
+    if !node.has_rules || node.nodes.len() <= 1 {
+        return false;
+    }
+    let restore_age_ms = unix_ms.saturating_sub(origin.restored_ms);
+    if !node.knows_restores() {
+        return node.total_age_ms() > restore_age_ms;
+    }
+    // A peer that is unaccounted for may have passed on the state of the old cluster.
+    let Some(peer_age_ms) = node.peer_age_ms else { return true };
+    // If the backup lists no members, only the age distinguishes them from new hosts.
+    origin.former_nodes.is_empty() && node.total_age_ms().max(peer_age_ms) > restore_age_ms
 }
 
 #[cfg(test)]
@@ -175,6 +196,30 @@ mod tests {
         assert_both(&new, &Evidence { age_ms: 500, ..empty(&[2, 3]) }, Open);
         assert_both(&new, &Evidence { has_rules: true, age_ms: 99, ..empty(&[2, 3]) }, Open);
         assert_both(&with_revision(&[1]), &with_revision(&[2]), Open);
+    }
+
+    #[test]
+    fn host_with_rules_in_files_must_account_for_its_peers() {
+        let host = |age_ms, peer_age_ms| Evidence {
+            has_rules: true,
+            is_serving: Some(true),
+            age_ms,
+            peer_age_ms,
+            ..empty(&[2, 3])
+        };
+        let new = restored(1, "a", 900, None);
+        assert_replaces(&new, &host(50, None));
+        assert!(needs_peer_ages(&host(500, None), &new, NOW));
+        assert_both(&new, &host(500, Some(500)), Open);
+
+        // The backup lists no members.
+        let new = of_older_version(&new);
+        assert_both(&new, &host(50, Some(50)), Open);
+        assert_replaces(&new, &host(50, Some(500)));
+        assert_replaces(&new, &host(500, Some(50)));
+        assert!(needs_peer_ages(&host(50, None), &new, NOW));
+        assert!(!needs_peer_ages(&host(500, None), &new, NOW));
+        assert!(!needs_peer_ages(&host(50, None), &empty(&[4]), NOW));
     }
 
     #[test]

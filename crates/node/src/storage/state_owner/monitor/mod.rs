@@ -2,6 +2,7 @@
 
 mod restores;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -42,6 +43,8 @@ pub(crate) struct OwnerService {
     state_owner: Option<Arc<StateOwner>>,
     shared_config: Option<Arc<SharedConfig>>,
     introductions: Mutex<Option<Introductions>>,
+    /// Since when the state of each queried peer has existed, in Unix milliseconds.
+    peer_since_ms: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 #[derive(Clone, Copy)]
@@ -59,7 +62,14 @@ impl OwnerService {
         state_owner: Option<Arc<StateOwner>>,
         shared_config: Option<Arc<SharedConfig>>,
     ) -> Self {
-        OwnerService { node, resolver, state_owner, shared_config, introductions: Mutex::default() }
+        OwnerService {
+            node,
+            resolver,
+            state_owner,
+            shared_config,
+            introductions: Mutex::default(),
+            peer_since_ms: Mutex::default(),
+        }
     }
 
     /// Starts responding to queries and checking unknown nodes, which a join may depend on.
@@ -190,6 +200,7 @@ impl<'a> Monitor<'a> {
             has_rules,
             is_drill: plan.drill,
             is_serving: Some(has_rules && stays_ready),
+            peer_age_ms: self.peer_age_ms(&record),
             ..record.evidence(time::unix_ms())
         };
         if let Some(source) = self.owner.source.lock().as_ref() {
@@ -229,6 +240,9 @@ impl<'a> Monitor<'a> {
 
     /// Evaluates the `peer` that has requested this node's evidence, and returns the evidence.
     async fn respond(self, peer: Option<Evidence>) -> Option<Evidence> {
+        if let Some(peer) = &peer {
+            Box::pin(self.request_peer_ages(peer)).await;
+        }
         let own = self.evidence();
         let Some(peer) = peer.filter(|peer| peer.node != own.node) else { return Some(own) };
         if let Some((id, address)) = peer.node.zip(peer.address) {
@@ -244,7 +258,10 @@ impl<'a> Monitor<'a> {
         let needs_evidence =
             own.doubt.is_some_and(Doubt::needs_evidence) && !own.nodes.contains(&id);
         let problem = match self.query(id, address, &own).await {
-            Some(peer) => return self.evaluate(id, address, &peer).await,
+            Some(peer) => {
+                Box::pin(self.request_peer_ages(&peer)).await;
+                return self.evaluate(id, address, &peer).await;
+            }
             None if own.origin().is_some_and(|origin| origin.former_nodes.contains(&id)) => {
                 Stranger::FormerMember.problem()
             }

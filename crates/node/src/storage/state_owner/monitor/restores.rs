@@ -11,13 +11,13 @@ use futures_util::stream::FuturesUnordered;
 use rand::seq::IteratorRandom as _;
 use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::{MemberView, resolve_seeds};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Monitor, OwnerService};
 use crate::storage::state_owner::evidence::Evidence;
-use crate::storage::state_owner::relation::{Relation, Stranger, relate};
+use crate::storage::state_owner::relation::{Relation, Stranger, needs_peer_ages, relate};
 use crate::storage::state_owner::standing::{STARTUP_PERIOD, Standing};
-use crate::storage::state_owner::{MAX_QUERIED_SEEDS, RESOLVE_TIMEOUT, query};
+use crate::storage::state_owner::{MAX_QUERIED_SEEDS, OwnerRecord, RESOLVE_TIMEOUT, query};
 
 /// Interval at which a starting node looks for a member to consult.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,6 +27,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_SIZE: usize = 3;
 /// After the admission of a new host, gossip can introduce that host's peers for this long.
 const INTRODUCTION_PERIOD: Duration = Duration::from_secs(30);
+/// Time limit for a peer's age. A restored node may be waiting, so it is below the query timeout.
+const AGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tracks the new members that may lack the origin, because gossip has introduced them.
 pub(super) struct Introductions {
@@ -148,6 +150,38 @@ impl Monitor<'_> {
             }
         }
         has_separate_seed && !has_compatible_seed
+    }
+
+    /// Requests the ages of this node's peers, if its admission by the restored `peer` depends on
+    /// them. Without shared configuration, this node has joined those peers without a check.
+    pub(super) async fn request_peer_ages(self, peer: &Evidence) {
+        let own = self.evidence();
+        if !needs_peer_ages(&own, peer, time::unix_ms()) {
+            return;
+        }
+        let mut members = self.active_peers();
+        members.retain(|member| !self.service.peer_since_ms.lock().contains_key(&member.node_id));
+        join_all(members.iter().map(|member| self.request_age(member))).await;
+    }
+
+    /// The age of the oldest state among the peers in `record`, if all of their ages are known.
+    pub(super) fn peer_age_ms(self, record: &OwnerRecord) -> Option<u64> {
+        let since_ms = self.service.peer_since_ms.lock();
+        let mut earliest_ms = u64::MAX;
+        for node in record.nodes.iter().filter(|node| Some(**node) != record.node) {
+            earliest_ms = earliest_ms.min(*since_ms.get(node)?);
+        }
+        Some(time::unix_ms().saturating_sub(earliest_ms))
+    }
+
+    async fn request_age(self, member: &MemberView) {
+        let query = Box::pin(self.inspect(member.address.0));
+        let Ok(Some(peer)) = timeout(AGE_TIMEOUT, query).await else { return };
+        // A peer that knows further nodes may have received older state from them.
+        if peer.node == Some(member.node_id) && peer.nodes.is_subset(&self.evidence().nodes) {
+            let since_ms = time::unix_ms().saturating_sub(peer.total_age_ms());
+            self.service.peer_since_ms.lock().insert(member.node_id, since_ms);
+        }
     }
 
     /// Requests the evidence of the node at `address`, without sending this node's.
