@@ -286,6 +286,23 @@ fn new_hosts_with_rules_in_files_can_start_before_the_restore() {
     site.nodes.iter().for_each(wait_for_origin);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn drill_rejects_a_host_that_it_cannot_query() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_three(use_file_rules);
+    site.nodes[0].run("backup backup.tar.gz").expect(true, &[]);
+    site.nodes.iter_mut().for_each(Member::kill);
+    let [drill, new, _] = &mut site.nodes[..] else { unreachable!() };
+    restore(drill, "--force --node-name lb1 --drill").expect(true, &[]);
+    drill.ip("rule add to 10.0.0.2 ipproto tcp blackhole");
+    drill.start();
+    fs::remove_dir_all(new.state_path("")).unwrap();
+    new.start();
+    wait_for_conflict(drill, "cannot show that it is a drill");
+    assert_eq!(drill.status()["gossip"]["alive"], 1);
+}
+
 fn start_three(prepare: impl Fn(&mut Member)) -> Site {
     let mut site = Site::start(0);
     for _ in 0..3 {

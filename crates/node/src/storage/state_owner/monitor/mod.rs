@@ -265,6 +265,10 @@ impl<'a> Monitor<'a> {
             None if own.origin().is_some_and(|origin| origin.former_nodes.contains(&id)) => {
                 Stranger::FormerMember.problem()
             }
+            None if own.is_drill && self.owner.channel.is_some() => {
+                "cannot show that it is a drill, as this node is; isolate the drill, or allow TCP \
+                 connections to a host that should join it"
+            }
             None if own.is_restored() && self.plan.shared_config => {
                 "cannot show that it has no state from before this cluster was restored; allow TCP \
                  connections to it"
