@@ -303,6 +303,23 @@ fn drill_rejects_a_host_that_it_cannot_query() {
     assert_eq!(drill.status()["gossip"]["alive"], 1);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn deleting_the_record_admits_former_members() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = Site::start(3);
+    back_up_and_make_mistakes(&site);
+    replace_cluster(&mut site);
+    let [lb1, former, _] = &mut site.nodes[..] else { unreachable!() };
+    former.start();
+    wait_for_conflict(lb1, REJECTS_FORMER_MEMBER);
+    lb1.stop();
+    fs::remove_file(lb1.state_path("cluster.json")).unwrap();
+    lb1.start();
+    lb1.wait_for(|status| status["gossip"]["alive"] == 2);
+    lb1.wait_for_output("bans", BANNED);
+}
+
 fn start_three(prepare: impl Fn(&mut Member)) -> Site {
     let mut site = Site::start(0);
     for _ in 0..3 {
