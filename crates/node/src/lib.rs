@@ -44,4 +44,4 @@ pub use lifecycle::service_manager::{NotifyAddress, NotifyAddressError};
 pub use lifecycle::signals::StopSignals;
 pub use services::memory::{MemorySample, MemorySource};
 pub use storage::registry;
-pub use storage::state_owner::INVITED_MARKER;
+pub use storage::state_owner::{INVITED_MARKER, reencode_restore_marker};

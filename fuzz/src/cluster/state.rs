@@ -4,11 +4,20 @@ use tidegate::base::time;
 use tidegate::cluster::overrides::{MAX_BACKEND_OVERRIDES, MAX_BANS, Overrides};
 use tidegate::cluster::state::{MAX_SAVED_PEERS, SavedState};
 use tidegate::cluster::transport::keyring::{Keyring, MAX_KEYS};
+use tidegate::node::reencode_restore_marker;
 
-/// Parses `file` as a node's saved state, and as a gossip key file.
+/// Parses `file` as a node's saved state, as a gossip key file, and as the marker of a restore.
 pub fn fuzz(file: &[u8]) {
     check_saved_state(file);
     check_key_file(&String::from_utf8_lossy(file));
+    check_restore_marker(&String::from_utf8_lossy(file));
+}
+
+/// Checks that a marker stays the same when nodes pass it on.
+fn check_restore_marker(text: &str) {
+    if let Some(marker) = reencode_restore_marker(text) {
+        assert_eq!(reencode_restore_marker(&marker), Some(marker));
+    }
 }
 
 /// Decodes `file` as a node's saved state, and checks that its peers and overrides are bounded.

@@ -68,7 +68,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "records" => golden_records(),
         "replication" => shared_config::replication(),
         "role_check" => crate::fuzzed::targets::net::role_check::seeds(),
-        "state" => saved_states(),
+        "state" => [saved_states(), vec![b"restore:1700000000000:0123abcd".to_vec()]].concat(),
         "stream" => push_pulls(),
         "trace_context" => crate::fuzzed::targets::http::trace_context::seeds(),
         "usage" => usage_files(),

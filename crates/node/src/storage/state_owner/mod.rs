@@ -29,6 +29,7 @@ use tidegate_net::Resolver;
 use self::evidence::{Doubt, Evidence};
 pub(crate) use self::monitor::OwnerService;
 pub(crate) use self::origin::Origin;
+pub use self::origin::reencode_restore_marker;
 pub(crate) use self::record::OwnerRecord;
 use self::standing::Standing;
 use crate::change::shared_config::stored_revisions;

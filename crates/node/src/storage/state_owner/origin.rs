@@ -62,6 +62,12 @@ impl Origin {
     }
 }
 
+/// Parses the marker of a restore and encodes it again, for the fuzzer.
+#[doc(hidden)]
+pub fn reencode_restore_marker(marker: &str) -> Option<String> {
+    Origin::from_marker(marker).map(|origin| origin.marker())
+}
+
 /// Whether `previous_keys` identifies a key file, rather than being absent or a marker.
 pub(super) fn is_key_file(previous_keys: Option<&str>) -> bool {
     previous_keys.is_some_and(|value| !value.starts_with(MARKER_PREFIX))
