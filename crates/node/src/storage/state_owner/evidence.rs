@@ -159,7 +159,7 @@ impl Evidence {
 
     /// The restore from which the node's state descends.
     pub(super) fn origin(&self) -> Option<Origin> {
-        self.origin.clone().or_else(|| Origin::from_marker(self.previous_keys.as_deref()?))
+        Origin::or_marker(self.origin.as_ref(), self.previous_keys.as_deref())
     }
 
     /// Whether the node's version keeps restored clusters and drills apart from others.

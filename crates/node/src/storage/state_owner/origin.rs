@@ -44,8 +44,16 @@ impl Origin {
         format!("{MARKER_PREFIX}{}:{}", self.restored_ms, self.backup)
     }
 
+    /// Returns `origin`, or else the origin whose marker is in `previous_keys`.
+    pub(super) fn or_marker(
+        origin: Option<&Origin>,
+        previous_keys: Option<&str>,
+    ) -> Option<Origin> {
+        origin.cloned().or_else(|| Origin::from_marker(previous_keys?))
+    }
+
     /// Recovers an origin that has passed through a node of 0.6.0.
-    pub(super) fn from_marker(marker: &str) -> Option<Origin> {
+    fn from_marker(marker: &str) -> Option<Origin> {
         let (restored_ms, backup) = marker.strip_prefix(MARKER_PREFIX)?.split_once(':')?;
         let origin = Origin::new(backup.to_owned(), restored_ms.parse().ok()?, BTreeSet::new());
         // The earliest possible time keeps this cluster apart from all later restores.

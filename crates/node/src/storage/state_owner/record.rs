@@ -81,7 +81,7 @@ impl OwnerRecord {
 
     /// The restore from which the state descends.
     pub(super) fn origin(&self) -> Option<Origin> {
-        self.origin.clone().or_else(|| Origin::from_marker(self.previous_keys.as_deref()?))
+        Origin::or_marker(self.origin.as_ref(), self.previous_keys.as_deref())
     }
 
     pub(super) fn set_origin(&mut self, origin: Origin) {

@@ -324,9 +324,9 @@ impl<'a> Monitor<'a> {
         self.report(address, problem);
     }
 
-    /// Adopts the origin of the state that this node is going to receive from the admitted `peer`,
-    /// so that both evaluate other nodes alike. If the peer's state is unverified after a change of
-    /// keys, this node's state may become unverified too.
+    /// Takes on the ages and the previous key file of the state that this node is going to receive
+    /// from the admitted `peer`, so that both evaluate other nodes alike. If the peer's state is
+    /// unverified after a change of keys, this node's state may become unverified too.
     fn follow(self, own: &Evidence, peer: &Evidence) {
         let is_new = own.revisions.is_empty();
         let takes_doubt = peer.passes_doubt_to(own);
