@@ -40,6 +40,8 @@ use crate::storage::registry::INVITED;
 /// state aside in any case.
 pub const INVITED_MARKER: &str = INVITED.name;
 
+const LOG_TARGET: &str = "tidegate::node::state_owner";
+
 /// Time limit for resolving the seeds.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of seeds that a starting node queries.
@@ -172,9 +174,14 @@ impl StateOwner {
             }
             archive::restore(dir, &record).map_err(describe)?;
         }
-        if let Some(marker) = marker {
-            // A marker that remains has no effect while the node stays in this cluster.
-            let _ = std::fs::remove_file(marker);
+        // If the marker of a forced join remains, every start sets the state aside again.
+        if let Some(marker) = marker
+            && let Err(error) = std::fs::remove_file(&marker)
+        {
+            tracing::warn!(
+                target: LOG_TARGET, path = %marker.display(), %error,
+                "cannot remove the marker of `tidegate join`; delete it before the next start"
+            );
         }
         let standing = match &predecessor {
             Some(running) => match running.record.as_ref().and_then(|record| record.replaced_by) {
