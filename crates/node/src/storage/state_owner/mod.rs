@@ -247,8 +247,8 @@ impl StateOwner {
         }
         Some(format!(
             "replaced: the node at {address} was restored from a backup, and rejects this node's \
-             state; add this host again with `tidegate invite` and `tidegate join --force`, or set \
-             `cluster.ready_when_locked_out`"
+             state; add this host again with `tidegate invite` and `tidegate join --force`, set \
+             `cluster.ready_when_locked_out`, or stop that node and restart this one"
         ))
     }
 
