@@ -21,7 +21,7 @@ impl RoundTrip {
             return RoundTrip { smoothed: sample, variation: Duration::ZERO, fastest: sample };
         };
         RoundTrip {
-            smoothed: smooth(smoothed, sample),
+            smoothed: (smoothed * 7 + sample) / 8,
             variation: (variation * 3 + smoothed.abs_diff(sample)) / 4,
             fastest: fastest.min(sample),
         }
