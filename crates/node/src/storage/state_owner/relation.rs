@@ -127,6 +127,10 @@ fn has_other_state(node: &Evidence, origin: &Origin, unix_ms: u64) -> bool {
     if !node.knows_restores() {
         return node.total_age_ms() > restore_age_ms;
     }
+    // The members of the backup identify the old cluster, so a later host needs no further proof.
+    if !origin.former_nodes.is_empty() && node.total_age_ms() <= restore_age_ms {
+        return false;
+    }
     // A peer that is unaccounted for may have passed on the state of the old cluster.
     let Some(peer_age_ms) = node.peer_age_ms else { return true };
     // If the backup lists no members, only the age distinguishes them from new hosts.
@@ -208,7 +212,8 @@ mod tests {
             ..empty(&[2, 3])
         };
         let new = restored(1, "a", 900, None);
-        assert_replaces(&new, &host(50, None));
+        assert_both(&new, &host(50, None), Open);
+        assert_replaces(&new, &host(500, None));
         assert!(needs_peer_ages(&host(500, None), &new, NOW));
         assert_both(&new, &host(500, Some(500)), Open);
 
