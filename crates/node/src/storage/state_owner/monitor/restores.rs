@@ -29,6 +29,7 @@ const SAMPLE_SIZE: usize = 3;
 const INTRODUCTION_PERIOD: Duration = Duration::from_secs(30);
 /// Time limit for a peer's age. A restored node may be waiting, so it is below the query timeout.
 const AGE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_AGE_QUERIES: usize = 8;
 
 /// Tracks the new members that may lack the origin, because gossip has introduced them.
 pub(super) struct Introductions {
@@ -161,7 +162,9 @@ impl Monitor<'_> {
         }
         let mut members = self.active_peers();
         members.retain(|member| !self.service.peer_since_ms.lock().contains_key(&member.node_id));
-        join_all(members.iter().map(|member| self.request_age(member))).await;
+        for batch in members.chunks(MAX_CONCURRENT_AGE_QUERIES) {
+            join_all(batch.iter().map(|member| self.request_age(member))).await;
+        }
     }
 
     /// The age of the oldest state among the peers in `record`, if all of their ages are known.
