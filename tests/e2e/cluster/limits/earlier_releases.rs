@@ -35,13 +35,24 @@ fn busy_keys_get_exactly_their_quota_beside_an_earlier_release() {
     }
 }
 
-/// The earlier release ignores the zones, so the last upgrade and the first downgrade move backups.
 #[test]
 #[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
 fn quota_is_exact_across_a_rolling_upgrade_from_batches_and_back() {
+    check_upgrade_and_return(false);
+}
+
+/// The earlier release ignores the zones, so the last upgrade and the first downgrade move backups.
+#[test]
+#[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
+fn quota_in_zones_is_exact_across_a_rolling_upgrade_and_back() {
+    check_upgrade_and_return(true);
+}
+
+fn check_upgrade_and_return(has_zones: bool) {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let (quota, earlier) = (3000, release_binary(RELEASE_WITH_BATCHES));
-    let mut cluster = BusyCluster::with_quota_in_zones(&[(); 3].map(|()| earlier.clone()), quota);
+    let start = if has_zones { BusyCluster::with_quota_in_zones } else { BusyCluster::with_quota };
+    let mut cluster = start(&[(); 3].map(|()| earlier.clone()), quota);
     for program in [binary(), earlier.clone()] {
         for node in ALL_NODES {
             cluster.send_within_quota(&ALL_NODES, 50);
@@ -49,7 +60,9 @@ fn quota_is_exact_across_a_rolling_upgrade_from_batches_and_back() {
             cluster.upgrade_under_load(node, 50);
         }
         if program != earlier {
-            cluster.wait_for_zones();
+            if has_zones {
+                cluster.wait_for_zones();
+            }
             cluster.wait_for_leases();
         }
     }
