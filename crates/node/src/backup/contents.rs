@@ -101,10 +101,13 @@ impl Contents {
             let node = NodeId(rand::random::<u64>().max(1));
             let saved = SavedState { node, state: State::default(), overrides };
             files.insert(NODE_STATE.name.into(), saved.encode()?);
-            let Manifest { id, created_ms, node_ids, .. } = &self.manifest;
+            let Manifest { id, created_ms, node_ids, members, .. } = &self.manifest;
             // The restore must rank after any that the backup descends from, even with a slow clock.
             let restored_ms = time::unix_ms().max(*created_ms);
-            let origin = Origin::new(id.clone(), restored_ms, node_ids.clone());
+            // The other entries are the names of seeds.
+            let addresses = members.iter().filter_map(|member| member.parse().ok()).collect();
+            let origin = Origin::new(id.clone(), restored_ms, node_ids.clone())
+                .with_former_addresses(addresses);
             files.insert(OWNER.name.into(), origin.into_initial_record()?);
         }
         for (path, bytes) in files {

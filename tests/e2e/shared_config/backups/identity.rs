@@ -51,6 +51,28 @@ fn former_members_change_nothing_and_stay_out_of_service() {
 
 #[test]
 #[ignore = "needs root"]
+fn cluster_restored_at_a_new_address_finds_its_former_members() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let mut site = start_three(|node| {
+        node.edit_config("cluster:\n", &format!("floating_ips: [{FLOATING_IP}]\ncluster:\n"));
+    });
+    back_up_and_make_mistakes(&site);
+    site.nodes.iter_mut().for_each(Member::kill);
+    restore_on_new_host(&mut site, "").start();
+    assert_restored(&site.nodes[3]);
+    site.nodes[..2].iter_mut().for_each(Member::start);
+    wait_for_conflict(&site.nodes[3], REJECTS_FORMER_MEMBER);
+    for node in &site.nodes[..2] {
+        wait_past_startup(node);
+        node.run("health").expect(false, &["replaced: the node at 10.0.0.4:9090"]);
+        assert!(!holds_floating_ip(node));
+    }
+    assert!(holds_floating_ip(&site.nodes[3]));
+    assert_restored(&site.nodes[3]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn running_cluster_survives_a_rolling_restart_beside_a_restored_one() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(3);

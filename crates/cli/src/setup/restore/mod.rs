@@ -55,7 +55,7 @@ pub(crate) struct RestoreArgs {
     /// Serve the admin API on this address [default: the saved port]
     #[arg(long, value_name = "IP:PORT")]
     admin_listen: Option<SocketAddr>,
-    /// Skip the check of a former member's address that another service now uses (repeatable)
+    /// Do not contact a former member's address that another service now uses (repeatable)
     #[arg(long, value_name = "HOST:PORT")]
     ignore_member: Vec<String>,
     /// Write the files without restarting the service
@@ -75,7 +75,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
     }
     let host = new_host(args, &backup)?;
     let destination = Destination::check(&args.config, args.force)?;
-    running_nodes::check_former_members(&backup.manifest, &args.ignore_member)?;
+    backup.manifest.members.retain(|member| !args.ignore_member.contains(member));
+    running_nodes::check_former_members(&backup.manifest)?;
     if destination.has_state() {
         running_nodes::check_local_node(&args.config)?;
     }

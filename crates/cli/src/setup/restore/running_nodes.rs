@@ -25,13 +25,9 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Stays well below the usual limit of 1,024 file descriptors.
 const MAX_CONCURRENT_PROBES: usize = 128;
 
-/// Fails if a member of the saved cluster responds at an address that is not `ignored`.
-pub(super) fn check_former_members(
-    manifest: &Manifest,
-    ignored: &[String],
-) -> Result<(), CliError> {
-    let members = manifest.members.iter().filter(|member| !ignored.contains(member));
-    let running = block_on(find_running(members.map(String::as_str).collect()))??;
+/// Fails if a member of the saved cluster responds.
+pub(super) fn check_former_members(manifest: &Manifest) -> Result<(), CliError> {
+    let running = block_on(find_running(manifest.members.iter().map(String::as_str).collect()))??;
     if running.is_empty() {
         return Ok(());
     }

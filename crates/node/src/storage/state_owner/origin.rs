@@ -1,6 +1,7 @@
 //! The identity that `tidegate restore` gives to a cluster.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::NodeId;
@@ -19,6 +20,9 @@ pub(crate) struct Origin {
     pub(super) formed_ms: Option<u64>,
     /// The members at the time of the backup. A backup of 0.6.0 lists none.
     pub(super) former_nodes: BTreeSet<NodeId>,
+    /// The TCP cluster ports of those members, which the restored cluster contacts.
+    #[serde(default)]
+    pub(super) former_addresses: BTreeSet<SocketAddr>,
 }
 
 /// The contents of `cluster.json` until the restored node starts. All versions treat such a file as
@@ -30,7 +34,12 @@ pub(super) struct InitialRecord {
 
 impl Origin {
     pub(crate) fn new(backup: String, restored_ms: u64, former_nodes: BTreeSet<NodeId>) -> Origin {
-        Origin { backup, restored_ms, formed_ms: None, former_nodes }
+        let former_addresses = BTreeSet::new();
+        Origin { backup, restored_ms, formed_ms: None, former_nodes, former_addresses }
+    }
+
+    pub(crate) fn with_former_addresses(self, former_addresses: BTreeSet<SocketAddr>) -> Origin {
+        Origin { former_addresses, ..self }
     }
 
     /// Encodes the `cluster.json` of a node that has just been restored.
@@ -66,6 +75,7 @@ impl Origin {
         self.formed_ms =
             [self.formed_ms, other.formed_ms, Some(unix_ms)].into_iter().flatten().min();
         self.former_nodes.extend(&other.former_nodes);
+        self.former_addresses.extend(&other.former_addresses);
         self
     }
 }

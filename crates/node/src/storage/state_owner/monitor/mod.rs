@@ -1,5 +1,6 @@
 //! The tasks of a running node: respond to queries, check unknown nodes, and keep the record current.
 
+mod former_members;
 mod restores;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use tidegate_cluster::{Cluster, ClusterPlan, Quarantine, resolve_seeds};
 use tidegate_net::Resolver;
 use tokio::time::sleep;
 
+use self::former_members::contact_former_members;
 use self::restores::{Introductions, consult_members};
 use super::evidence::{Doubt, Evidence, Outcome};
 use super::relation::{Relation, Stranger, relate};
@@ -91,6 +93,7 @@ impl OwnerService {
             tasks.spawn("state owner queries", serving);
             owner.standing.lock().start(time::now());
             tasks.spawn("serving members", consult_members(Arc::downgrade(self)));
+            tasks.spawn("former members", contact_former_members(Arc::downgrade(self)));
         }
         let checking = check_peers(Arc::downgrade(self), Arc::clone(&owner.quarantine));
         tasks.spawn("quarantine", checking);

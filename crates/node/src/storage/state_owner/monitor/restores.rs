@@ -188,7 +188,7 @@ impl Monitor<'_> {
     }
 
     /// Requests the evidence of the node at `address`, without sending this node's.
-    async fn inspect(self, address: SocketAddr) -> Option<Evidence> {
+    pub(super) async fn inspect(self, address: SocketAddr) -> Option<Evidence> {
         query::request(self.plan, self.owner.channel.as_deref()?, address, None).await
     }
 
