@@ -388,6 +388,7 @@ fn drill_has_no_floating_ips_webhooks_or_orders_until_the_key_is_removed() {
         wait_until_with_message(TIMEOUT, paced(has_waited), String::new);
         assert!(!node.run("ips").text.contains("10.0.0.100"));
         assert_eq!(metric(node, "tidegate_webhook_"), None);
+        node.run("notify test").expect(false, &["it is a drill"]);
     }
     assert!(ca.accept().is_err());
 

@@ -112,6 +112,9 @@ impl Notifier {
 
     /// Sends a sample to each webhook, and describes the results. Fails unless all accept it.
     pub(crate) async fn send_samples(&self) -> Result<String, String> {
+        if self.node.config.plan().drill {
+            return Err("it is a drill, which sends no webhook messages".to_owned());
+        }
         let webhooks = self.webhooks();
         if webhooks.is_empty() {
             return Err(
