@@ -58,6 +58,8 @@ fn cluster_restored_at_a_new_address_finds_its_former_members() {
     });
     back_up_and_make_mistakes(&site);
     site.nodes.iter_mut().for_each(Member::kill);
+    // A host that drops all packets must not delay the contact with the others.
+    site.set_connected(2, false);
     restore_on_new_host(&mut site, "").start();
     assert_restored(&site.nodes[3]);
     site.nodes[..2].iter_mut().for_each(Member::start);
@@ -79,6 +81,10 @@ fn running_cluster_survives_a_rolling_restart_beside_a_restored_one() {
     back_up_and_make_mistakes(&site);
     restore_on_new_host(&mut site, IGNORE_MEMBERS).start();
     assert_restored(&site.nodes[3]);
+    wait_past_startup(&site.nodes[3]);
+    for node in &site.nodes {
+        assert!(node.status()["gossip"]["fault"].is_null(), "an ignored address was contacted");
+    }
     for node in &mut site.nodes[..3] {
         node.stop();
         node.edit_config("peers: [", "peers: [\"10.0.0.4:9090\", ");
@@ -382,7 +388,7 @@ fn replace_cluster(site: &mut Site) {
 
 fn restore_on_new_host<'a>(site: &'a mut Site, options: &str) -> &'a mut Member {
     let host = site.add_host();
-    restore(host, &format!("--node-name restored {options}")).expect(true, &[]);
+    restore(host, format!("--node-name restored {options}").trim_end()).expect(true, &[]);
     host
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct RestoreArgs {
     /// Serve the admin API on this address [default: the saved port]
     #[arg(long, value_name = "IP:PORT")]
     admin_listen: Option<SocketAddr>,
-    /// Do not contact a former member's address that another service now uses (repeatable)
+    /// Do not contact a former member's address, for example because another service now uses it (repeatable)
     #[arg(long, value_name = "HOST:PORT")]
     ignore_member: Vec<String>,
     /// Write the files without restarting the service

@@ -20,7 +20,7 @@ pub(crate) struct Origin {
     pub(super) formed_ms: Option<u64>,
     /// The members at the time of the backup. A backup of 0.6.0 lists none.
     pub(super) former_nodes: BTreeSet<NodeId>,
-    /// The TCP cluster ports of those members, which the restored cluster contacts.
+    /// The cluster addresses of those members, which the restored cluster contacts.
     #[serde(default)]
     pub(super) former_addresses: BTreeSet<SocketAddr>,
 }

@@ -1,80 +1,113 @@
 //! Contacts the addresses of the members that a restore has replaced. A former member that boots
 //! knows only its old peers, so it would not find a cluster that was restored at other addresses.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use rand::seq::IteratorRandom as _;
+use rand::seq::SliceRandom as _;
 use tidegate_base::common::time;
 use tidegate_cluster::MemberView;
+use tokio::task::JoinSet;
 
-use super::{Monitor, OwnerService, would_mislead};
+use super::{Monitor, OwnerService};
+use crate::storage::state_owner::evidence::Evidence;
 use crate::storage::state_owner::origin::Origin;
-use crate::storage::state_owner::query;
 use crate::storage::state_owner::relation::{Relation, Stranger, relate};
 
-/// Together with the query timeout, this interval fits into a former member's startup period.
-const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// The addresses pass to other hosts in time, so the contacts end this long after the restore.
+/// A former member can claim a floating IP about one second after its start, so this is shorter.
+const CONTACT_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a node that contacts no address checks whether it has to.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The addresses are eventually reassigned, so the contacts end this long after the restore.
 const CONTACT_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
-const MAX_QUERIES_PER_ROUND: usize = 128;
+const MAX_CONCURRENT_CONTACTS: usize = 128;
 
-/// Runs until the node is dropped, because a new node learns its origin only from a peer.
+/// Keeps running without an origin, because a new node learns it later from a peer. Each address
+/// has its own task, so a silent address delays no other.
 pub(super) async fn contact_former_members(service: Weak<OwnerService>) {
+    let mut contacts = JoinSet::new();
+    let mut in_flight = BTreeSet::new();
     loop {
+        while let Some(Ok(address)) = contacts.try_join_next() {
+            in_flight.remove(&address);
+        }
         let Some(service) = service.upgrade() else { return };
         let Some(monitor) = Monitor::of(&service) else { return };
-        let origin = monitor.owner.record.lock().origin.clone();
-        if let Some(origin) = origin
-            && !service.node.config.plan().drill
-        {
-            let addresses = due_addresses(&origin, &monitor.cluster.members(), time::unix_ms());
-            let sample = addresses.into_iter().sample(&mut rand::rng(), MAX_QUERIES_PER_ROUND);
-            join_all(sample.into_iter().map(|address| monitor.reject_former_member(address))).await;
+        let mut addresses = monitor.addresses_to_contact();
+        addresses.shuffle(&mut rand::rng());
+        for address in addresses {
+            if in_flight.len() < MAX_CONCURRENT_CONTACTS && in_flight.insert(address) {
+                contacts.spawn(contact(Arc::clone(&service), address));
+            }
         }
         let ticks = service.node.ticks;
         drop(service);
-        ticks.sleep_until_multiple(ROUND_INTERVAL).await;
+        let interval = if in_flight.is_empty() { IDLE_INTERVAL } else { CONTACT_INTERVAL };
+        ticks.sleep_until_multiple(interval).await;
     }
+}
+
+async fn contact(service: Arc<OwnerService>, address: SocketAddr) -> SocketAddr {
+    if let Some(monitor) = Monitor::of(&service) {
+        monitor.reject_former_member(address).await;
+    }
+    address
 }
 
 impl Monitor<'_> {
+    fn addresses_to_contact(self) -> Vec<SocketAddr> {
+        let origin = self.owner.record.lock().origin.clone();
+        match origin {
+            Some(origin) if !self.service.node.config.plan().drill => {
+                due_addresses(&origin, &self.cluster.members(), time::unix_ms())
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Sends this node's evidence to `address`, if a former member responds there.
     async fn reject_former_member(self, address: SocketAddr) {
         let Some(channel) = self.owner.channel.as_deref() else { return };
-        let Some(peer) = self.inspect(address).await else { return };
+        let Some(first) = self.inspect(address).await else { return };
         let own = self.evidence();
-        if relate(&own, &peer, time::unix_ms()) != Relation::Separate(Stranger::FormerMember) {
+        let is_former = |peer: &Evidence| {
+            relate(&own, peer, time::unix_ms()) == Relation::Separate(Stranger::FormerMember)
+        };
+        if !is_former(&first) {
             return;
         }
-        if !would_mislead(&own, &peer) {
-            query::request(self.plan, channel, address, Some(&own)).await;
+        // A new host queries the ages of its peers only now, and they can show that it is new.
+        let Some(peer) = self.exchange(channel, address, &own).await else { return };
+        if is_former(&peer) {
+            self.reject(peer.address.unwrap_or(address), Stranger::FormerMember);
         }
-        self.reject(peer.address.unwrap_or(address), Stranger::FormerMember);
     }
 }
 
-/// The addresses that the local node contacts. Only the running member with the lowest ID has any.
+/// The addresses that the local node contacts. The list is empty unless this node has the lowest ID
+/// among the running members with its version. Older versions contact no address.
 fn due_addresses(origin: &Origin, members: &[MemberView], unix_ms: u64) -> Vec<SocketAddr> {
     let age = Duration::from_millis(unix_ms.saturating_sub(origin.restored_ms));
     let running = Vec::from_iter(members.iter().filter(|member| member.state.is_active()));
-    let first = running.iter().min_by_key(|member| member.node_id);
-    if age > CONTACT_PERIOD || !first.is_some_and(|member| member.is_local) {
+    let Some(local) = running.iter().find(|member| member.is_local) else { return Vec::new() };
+    let has_predecessor = running
+        .iter()
+        .any(|member| member.node_id < local.node_id && member.version == local.version);
+    if age > CONTACT_PERIOD || has_predecessor {
         return Vec::new();
     }
     let mut addresses = origin.former_addresses.clone();
     for member in running {
         addresses.remove(&member.sync_address);
+        addresses.remove(&member.address.0);
     }
     addresses.into_iter().collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use tidegate_cluster::MemberState;
 
     use super::*;
@@ -98,5 +131,9 @@ mod tests {
         let expected = [members[1].sync_address, members[2].sync_address];
         assert_eq!(due_addresses(&origin, &members, week_ms), expected);
         assert_eq!(due_addresses(&origin, &members, week_ms + 1), []);
+
+        members[1].state = MemberState::Alive;
+        members[1].version = "0.6.0".to_owned();
+        assert_eq!(due_addresses(&origin, &members, 0), [members[2].sync_address]);
     }
 }
