@@ -98,6 +98,8 @@ impl CredentialService {
             let keeps_waiting = is_token && self.is_partial();
             if !is_revocation && !keeps_waiting {
                 self.store.mark_filled();
+                // Otherwise, a restart right after the response would resume the wait.
+                self.state_wait.end_if_due().await;
             }
             // This is how an operator starts a store without the absent nodes.
             if accepts_single_copy && !keeps_waiting && !self.has_copy.swap(true, Relaxed) {

@@ -88,11 +88,8 @@ async fn run(weak: Weak<SeedPoll>) {
     loop {
         let Some(poll) = weak.upgrade() else { return };
         poll.advance(&mut rounds, outcome.take());
-        let phase = &poll.wait.node.phase;
-        if poll.wait.may_end() && !phase.is_superseded() {
-            poll.wait.end().await;
-        }
-        if !phase.is_awaiting_state() {
+        poll.wait.end_if_due().await;
+        if !poll.wait.node.phase.is_awaiting_state() {
             return;
         }
         let slowdown = poll.wait.node.cluster.as_deref().map_or(1, Cluster::slowdown);

@@ -121,6 +121,13 @@ impl StateWait {
         }
     }
 
+    /// Ends the wait if the node has what it needs, or if the cluster has no such state.
+    pub(crate) async fn end_if_due(&self) {
+        if self.may_end() && !self.node.phase.is_superseded() {
+            self.end().await;
+        }
+    }
+
     /// The state that the node lacks now.
     pub(super) fn need(&self) -> Option<Need> {
         if self.shared_config.as_deref().is_some_and(SharedConfig::lacks_rules) {
@@ -132,7 +139,7 @@ impl StateWait {
         }
     }
 
-    pub(super) fn may_end(&self) -> bool {
+    fn may_end(&self) -> bool {
         // The first plan determines what the node needs.
         if !self.node.phase.is_serving() {
             return false;
@@ -143,7 +150,7 @@ impl StateWait {
     }
 
     /// Saves the end of the wait before the node reports it, so that a power cut cannot undo it.
-    pub(super) async fn end(&self) {
+    async fn end(&self) {
         if self.node.phase.is_awaiting_state() {
             self.remove_marker().await;
             self.node.phase.set_awaiting_state(false);
