@@ -193,7 +193,7 @@ impl StateWait {
     }
 }
 
-/// What the node lacks, and the command that creates it.
+/// Names the missing state, and the command that creates it.
 fn describe(need: Need) -> (&'static str, &'static str) {
     match need {
         Need::Rules => ("no rules", "run `tidegate apply`"),
