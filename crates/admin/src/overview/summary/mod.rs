@@ -2,13 +2,14 @@
 //! such as a rate limit that rejects requests, is not a problem.
 
 mod backends;
+mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::history::ERROR_RATE_THRESHOLD;
-use super::{NodeReport, NodeRow, Overview, RuleRow};
+use super::{NodeReport, Overview, RuleRow};
 use crate::api_types::{AcmeProblem, FailingRule};
 use crate::humanize;
 
@@ -152,7 +153,7 @@ pub fn summarize(
     listing: Listing,
     now: f64,
 ) -> HealthSummary {
-    let mut problems: Vec<Problem> = overview.nodes.iter().filter_map(node_problem).collect();
+    let mut problems = nodes::problems(&overview.nodes, listing);
     let in_maintenance = nodes_in_maintenance(overview);
     if !in_maintenance.is_empty() && !overview.nodes.iter().any(|node| node.ready) {
         let text = format!("No node is ready; in maintenance: {}", humanize::list(&in_maintenance));
@@ -244,43 +245,6 @@ fn nodes_in_maintenance(overview: &Overview) -> Vec<String> {
 
 fn pluralize(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", humanize::count(count), if count == 1 { "" } else { "s" })
-}
-
-/// The most severe problem of a node, if any. Each problem links to a runbook heading (`help`).
-fn node_problem(node_problem: &NodeRow) -> Option<Problem> {
-    let (name, since) = (&node_problem.name, Some(node_problem.since));
-    let reason = node_problem.why.as_deref().unwrap_or("no reason given");
-    let mut key = node_key(name);
-    let (level, text, since, help) = match node_problem.state.as_str() {
-        // An operator has taken the node out of service, so any state is expected.
-        _ if node_problem.maintenance => return None,
-        "failed" => (Severity::Bad, format!("Node {name} has failed"), since, "TidegateNodeFailed"),
-        "suspect" => {
-            (Severity::Bad, format!("Node {name} is not responding"), since, "TidegateNodeFailed")
-        }
-        "left" if node_problem.missing => {
-            let text = format!("Node {name} is expected, but is absent");
-            (Severity::Warn, text, since, "TidegateNodeMissing")
-        }
-        "left" => return None,
-        _ if !node_problem.ready => {
-            let text = format!("Node {name} is not ready: {reason}");
-            (Severity::Warn, text, None, "first-whatever-it-is")
-        }
-        // The connection count is unknown if the node has sent no report.
-        _ if node_problem.connections.is_none() => {
-            let text = format!("No metrics from node {name}: {reason}");
-            (Severity::Warn, text, None, "first-whatever-it-is")
-        }
-        _ if node_problem.drift => {
-            key += "drift";
-            let text = format!("Node {name} has a different configuration");
-            (Severity::Warn, text, node_problem.drift_since, "TidegateConfigDrift")
-        }
-        _ => return None,
-    };
-    let category = if node_problem.is_draining { Category::Shutdown } else { Category::Steady };
-    Some(Problem::new(level, text, since, "nodes", help).with_key(key).with_category(category))
 }
 
 /// Reports the failing rules and routes. In `rows`, each rule is followed by its routes.
