@@ -16,6 +16,9 @@ pub fn read_patroni_status(status: u16, body: &[u8]) -> Result<(RoleReport, Stri
     };
     match state {
         "running" => {}
+        // A restart begins with a checkpoint, which can take minutes, and Patroni notices its end
+        // late. The start time comes from a query, so it shows that PostgreSQL serves clients.
+        "restarting" | "starting" if !member["postmaster_start_time"].is_null() => {}
         // Patroni's own query has failed, which a short overload can cause.
         "unknown" => return Err("Patroni cannot query PostgreSQL".to_owned()),
         _ => {
@@ -30,6 +33,10 @@ pub fn read_patroni_status(status: u16, body: &[u8]) -> Result<(RoleReport, Stri
         "primary" | "master" => (ServerRole::Reserved, "primary without the leader lock"),
         "replica" | "standby_leader" if is_excluded => {
             (ServerRole::Reserved, "replica with the noloadbalance tag")
+        }
+        // Other replicas take the new clients, whose sessions the restart would end.
+        "replica" | "standby_leader" if state != "running" => {
+            (ServerRole::StaleReplica, "replica that is starting or restarting")
         }
         "replica" => (ServerRole::Replica, "replica"),
         "standby_leader" => (ServerRole::Replica, "leader of a standby cluster"),

@@ -83,3 +83,19 @@ fn patroni_primary_needs_the_lock_and_a_promoted_server() {
     }
     assert!(read_patroni_status(200, b"<html>").is_err());
 }
+
+#[test]
+fn restarting_patroni_member_serves_while_its_query_succeeds() {
+    for (status, state, role, start_time, expected) in [
+        (200, "restarting", "primary", Some("2026-01-01"), Serving(LockHolder)),
+        (200, "restarting", "primary", None, Stopped),
+        (200, "starting", "primary", Some("2026-01-01"), Serving(LockHolder)),
+        (200, "starting", "primary", None, Stopped),
+        (503, "restarting", "primary", Some("2026-01-01"), Serving(Reserved)),
+        (503, "restarting", "replica", Some("2026-01-01"), Serving(StaleReplica)),
+    ] {
+        let body = serde_json::json!({ "state": state, "role": role, "postmaster_start_time": start_time });
+        let (actual, _) = read_patroni_status(status, body.to_string().as_bytes()).unwrap();
+        assert_eq!(actual, expected, "{status} {body}");
+    }
+}
