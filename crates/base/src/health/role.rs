@@ -26,6 +26,8 @@ pub enum ServerRole {
     Synced,
     /// A writable Galera node that sends a state transfer, or catches up after one.
     Donor,
+    /// A Galera donor whose transfer method blocks its writes.
+    BlockedDonor,
     /// A read-only server.
     Replica,
     /// A read-only server that currently does not keep up with its primary.
@@ -60,10 +62,15 @@ impl ServerRole {
         self == ServerRole::LockHolder
     }
 
-    /// Whether the server is the last choice as a new writer. Its rank as a primary is not lower, so
-    /// that a writer stays active when it starts to donate.
+    /// Whether the server is the last choice as a new writer. A donor that accepts writes has the
+    /// rank of a synced node, so that a writer stays active when it starts to donate.
     pub fn is_donor(self) -> bool {
-        self == ServerRole::Donor
+        matches!(self, ServerRole::Donor | ServerRole::BlockedDonor)
+    }
+
+    /// Whether the server is a member of a Galera cluster that is not read-only.
+    pub(super) fn is_galera_writer(self) -> bool {
+        self == ServerRole::Synced || self.is_donor()
     }
 
     /// In a planned failover, the old Redis primary claims its role for about 10 s after its
@@ -72,6 +79,7 @@ impl ServerRole {
         match self {
             ServerRole::LockHolder | ServerRole::ReplicatedPrimary => Some(2),
             ServerRole::Primary | ServerRole::Synced | ServerRole::Donor => Some(1),
+            ServerRole::BlockedDonor => Some(0),
             ServerRole::Replica | ServerRole::StaleReplica | ServerRole::Reserved => None,
         }
     }
@@ -80,7 +88,7 @@ impl ServerRole {
     fn replica_rank(self) -> Option<u8> {
         match self {
             ServerRole::Replica | ServerRole::Synced => Some(3),
-            ServerRole::StaleReplica | ServerRole::Donor => Some(0),
+            ServerRole::StaleReplica | ServerRole::Donor | ServerRole::BlockedDonor => Some(0),
             ServerRole::LockHolder
             | ServerRole::ReplicatedPrimary
             | ServerRole::Primary
@@ -98,6 +106,7 @@ mod tests {
     fn each_pool_ranks_the_servers_that_it_accepts() {
         for (wanted, best_first) in [
             (Role::Primary, &[ReplicatedPrimary, Primary, Replica][..]),
+            (Role::Primary, &[Donor, BlockedDonor, Replica]),
             (Role::Replica, &[Replica, StaleReplica, LockHolder]),
             (Role::Replica, &[Synced, Donor, Primary]),
             (Role::PreferReplica, &[Replica, ReplicatedPrimary, Primary, StaleReplica, Reserved]),

@@ -5,9 +5,11 @@
 //! [`Choice`], and the greatest choice wins everywhere.
 
 mod decision;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod view;
 
 pub use decision::{Decision, Electorate, decide};
+pub use succession::{RoleHistory, Server, Succession};
 pub use view::{Candidate, Choice, Claim, Observation, PoolView};

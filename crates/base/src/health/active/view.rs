@@ -43,7 +43,7 @@ pub struct Candidate {
 pub enum Observation {
     /// The latest check predates the choice, or `rise` or `fall` has not confirmed it yet.
     Pending,
-    /// The backend fails its checks.
+    /// The backend fails its checks, or has had no result since another server was promoted.
     Down,
     /// The backend works, and reports a role that the pool does not use.
     Demoted,

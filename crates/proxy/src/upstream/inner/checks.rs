@@ -57,9 +57,11 @@ impl CheckedPool for PoolInner {
         let Some(entry) = state.find(address) else { return };
         entry.awaits_fast_check = false;
         let previous_role = entry.health.role;
+        let started_at = now.checked_sub(elapsed).unwrap_or(now);
         let is_stated = matches!(outcome, CheckOutcome::Stated(..));
         let (response, message) = match outcome {
             CheckOutcome::Stated(RoleReport::Serving(role), message) => {
+                entry.health.role_history.record_role(role, started_at, now);
                 self.record_role(entry, role, &message, now);
                 (CheckResponse::Positive, message)
             }
@@ -72,17 +74,20 @@ impl CheckedPool for PoolInner {
             }
             CheckOutcome::Healthy(message) => (CheckResponse::Positive, message),
             CheckOutcome::Unhealthy(message) => (CheckResponse::Negative, message),
-            CheckOutcome::Refused(message) => (CheckResponse::Refused, message),
+            CheckOutcome::Refused(message) => {
+                entry.health.role_history.record_refusal();
+                (CheckResponse::Refused, message)
+            }
             CheckOutcome::TimedOut(message) => (CheckResponse::Missing, message),
             // Neither a success nor a failure: a node that runs out of file descriptors must not
             // mark its backends down or report them as down to its peers.
             CheckOutcome::Inconclusive(message) => {
                 entry.health.checks.record_inconclusive(now);
+                entry.health.role_history.record_inconclusive(now);
                 return entry.health.last_check = message;
             }
         };
         let healthy = response == CheckResponse::Positive;
-        let started_at = now.checked_sub(elapsed).unwrap_or(now);
         entry.health.latest_check = Some(LatestCheck { started_at, has_passed: healthy });
         let has_new_standing = self.record_response(entry, response, now);
         let is_first =

@@ -297,6 +297,7 @@ impl PoolInner {
         state.assign_standbys(&self.plan);
         if self.plan.active_standby {
             state.restrict_to_active(&self.plan);
+            state.record_writer();
         }
         self.publish_set(state, now, backends_changed);
         // Readiness never reverts. A backend that is added later is checked before use anyway.

@@ -52,10 +52,11 @@ impl PoolState {
         };
         let mut entries: Vec<_> = self.backends().collect();
         entries.sort_by_key(|entry| entry.backend.rank);
+        let succession = self.succession(plan);
         for entry in entries {
             view.candidates.push(Candidate {
                 id: entry.backend.id,
-                observation: self.observe(entry, plan),
+                observation: self.adjust_observation(succession, entry, self.observe(entry, plan)),
                 is_withdrawn: self.is_withdrawn(entry),
             });
         }
@@ -82,7 +83,7 @@ impl PoolState {
             .map(|entry| entry.backend.id)
     }
 
-    fn is_withdrawn(&self, entry: &BackendEntry) -> bool {
+    pub(in crate::upstream) fn is_withdrawn(&self, entry: &BackendEntry) -> bool {
         self.is_drained(entry) || entry.backend.weight == 0
     }
 

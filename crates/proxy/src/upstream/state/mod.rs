@@ -6,6 +6,7 @@ mod ejection;
 mod order_keys;
 mod rotation;
 mod standby;
+mod succession;
 mod unlisted;
 
 use std::collections::{HashMap, HashSet};
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, Endpoint};
+use tidegate_base::health::active::RoleHistory;
 use tidegate_base::health::failover::{
     Affinity, CheckHistory, CheckScope, EjectionSlot, Exclusions, Suspension,
 };
@@ -109,6 +111,7 @@ pub(super) struct BackendHealth {
     pub(super) latest_check: Option<LatestCheck>,
     /// The role that the server last reported; `None` while it is down.
     pub(super) role: Option<ServerRole>,
+    pub(super) role_history: RoleHistory,
     /// The backend receives no clients even if it is healthy. Assigned before each publication.
     pub(super) is_standby: bool,
     pub(super) ejection: Ejection,

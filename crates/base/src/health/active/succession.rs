@@ -1,0 +1,258 @@
+//! Decides from the history of their roles whether a standby may replace a primary that still works.
+//!
+//! | Active server | Yields to |
+//! | --- | --- |
+//! | A Galera donor that has blocked writes for 5 s | A node that accepts writes |
+//! | A Redis primary without replicas | A primary with replicas that was a replica since it was last active |
+//! | A server outside Galera whose checks have no result | A replica that was promoted since the last result |
+//!
+//! These rules only adjust a node's [`Observation`]s, so the nodes vote as in any other failover.
+
+use std::time::{Duration, Instant};
+
+use super::view::{Claim, Observation};
+use crate::health::role::{Role, ServerRole};
+
+/// How long an active donor may block writes. A switch resets all sessions, which costs more than a
+/// brief transfer does.
+const MAX_BLOCKED_TIME: Duration = Duration::from_secs(5);
+
+/// What one node's checks have shown about the past roles of a server.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RoleHistory {
+    /// The server has been a replica since it was last active. A server of unknown history may be a
+    /// replaced primary, so this starts as `false`.
+    was_replica: bool,
+    /// The last report was that of a replica, and the server has not restarted since.
+    is_replica: bool,
+    promoted_at: Option<Instant>,
+    /// The start of the last check that returned a role.
+    reported_at: Option<Instant>,
+    /// The end of the last check without a result.
+    inconclusive_at: Option<Instant>,
+    blocked_since: Option<Instant>,
+}
+
+/// A database server as one node knows it.
+#[derive(Clone, Copy, Debug)]
+pub struct Server<'a> {
+    /// The last reported role, or `None` while the server is down.
+    pub role: Option<ServerRole>,
+    /// The earlier results.
+    pub history: &'a RoleHistory,
+}
+
+/// Compares the standbys of a pool with its active server.
+#[derive(Clone, Copy, Debug)]
+pub struct Succession<'a> {
+    incumbent: Server<'a>,
+    /// A standby was promoted while the incumbent's role could not be read.
+    is_superseded: bool,
+}
+
+impl RoleHistory {
+    /// Records the `role` that a check returned at `now`.
+    pub fn record_role(&mut self, role: ServerRole, started_at: Instant, now: Instant) {
+        let is_replica = role.rank(Role::Primary).is_none();
+        if is_replica {
+            (self.was_replica, self.promoted_at) = (true, None);
+        } else if self.is_replica {
+            self.promoted_at = Some(now);
+        }
+        self.is_replica = is_replica;
+        self.reported_at = Some(started_at);
+        if role == ServerRole::BlockedDonor {
+            self.blocked_since.get_or_insert(started_at);
+        } else {
+            self.blocked_since = None;
+        }
+    }
+
+    /// Records a check without a result, such as "Too many connections".
+    pub fn record_inconclusive(&mut self, now: Instant) {
+        self.inconclusive_at = Some(now);
+    }
+
+    /// Records a refused connection. A replica that is writable after a restart has probably lost
+    /// its `read_only` setting, so that is not a promotion.
+    pub fn record_refusal(&mut self) {
+        self.is_replica = false;
+    }
+
+    /// Records that the server is the pool's writer, which uses up its promotion.
+    pub fn record_active(&mut self) {
+        (self.was_replica, self.promoted_at) = (false, None);
+    }
+
+    /// Checks without a result count too, because blocked writes soon fill a server with connections.
+    fn is_briefly_blocked(&self) -> bool {
+        self.blocked_since.is_some_and(|since| {
+            self.reported_at.max(self.inconclusive_at) < Some(since + MAX_BLOCKED_TIME)
+        })
+    }
+}
+
+impl Server<'_> {
+    /// Whether this server was promoted after the last result of `incumbent`, which has been checked
+    /// again since. Galera has no promotions, and its clients would only fill the next node.
+    fn supersedes(self, incumbent: Server<'_>) -> bool {
+        matches!(self.role, Some(ServerRole::Primary | ServerRole::ReplicatedPrimary))
+            && !incumbent.role.is_some_and(ServerRole::is_galera_writer)
+            && incumbent.history.reported_at < self.history.promoted_at
+            && self.history.promoted_at <= incumbent.history.inconclusive_at
+    }
+}
+
+impl<'a> Succession<'a> {
+    /// `standbys` are the other servers that pass their checks and are not withdrawn.
+    pub fn new(incumbent: Server<'a>, mut standbys: impl Iterator<Item = Server<'a>>) -> Self {
+        let is_superseded = standbys.any(|standby| standby.supersedes(incumbent));
+        Succession { incumbent, is_superseded }
+    }
+
+    /// Adjusts the observation of the active server.
+    pub fn observe_incumbent(&self, observed: Observation) -> Observation {
+        match observed {
+            Observation::Up(_) | Observation::Pending if self.is_superseded => Observation::Down,
+            Observation::Up(claim) if self.incumbent.history.is_briefly_blocked() => {
+                let rank = ServerRole::Synced.rank(Role::Primary).unwrap_or(claim.rank);
+                Observation::Up(Claim { rank, ..claim })
+            }
+            _ => observed,
+        }
+    }
+
+    /// Adjusts the observation of any other server.
+    pub fn observe_standby(&self, standby: Server<'_>, observed: Observation) -> Observation {
+        let Observation::Up(mut claim) = observed else { return observed };
+        if self.is_superseded {
+            // Another writable server must not take the place of the promoted one.
+            if !standby.supersedes(self.incumbent) {
+                claim.rank = 0;
+            }
+        } else if standby.role == Some(ServerRole::ReplicatedPrimary)
+            && !standby.history.was_replica
+            && let Some(rank) = self.incumbent.role.and_then(|role| role.rank(Role::Primary))
+        {
+            // A former primary can return with a replica, until Sentinel discards its data.
+            claim.rank = claim.rank.min(rank);
+        }
+        Observation::Up(claim)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::time;
+    use crate::health::active::{Candidate, Choice, Decision, Electorate, PoolView, decide};
+
+    /// The role and history after one check per second. Each character is a result: `p`rimary,
+    /// primary with `R`eplicas, `r`eplica, `s`ynced, `d`onor, `b`locked donor, `f`ull, or down (`x`).
+    /// `A` is a primary with replicas that is active at the time.
+    fn replay(results: &str, start: Instant) -> (Option<ServerRole>, RoleHistory) {
+        let (mut role, mut history) = (None, RoleHistory::default());
+        for (second, code) in (0..).zip(results.chars()) {
+            let now = start + Duration::from_secs(second);
+            let reported = match code {
+                'f' => {
+                    history.record_inconclusive(now);
+                    continue;
+                }
+                'x' => {
+                    history.record_refusal();
+                    role = None;
+                    continue;
+                }
+                'p' => ServerRole::Primary,
+                'R' | 'A' => ServerRole::ReplicatedPrimary,
+                'r' => ServerRole::Replica,
+                's' => ServerRole::Synced,
+                'd' => ServerRole::Donor,
+                _ => ServerRole::BlockedDonor,
+            };
+            history.record_role(*role.insert(reported), now, now);
+            if code == 'A' {
+                history.record_active();
+            }
+        }
+        (role, history)
+    }
+
+    fn observe(server: Server<'_>, results: &str) -> Observation {
+        let Some(role) = server.role else {
+            return if results.ends_with('x') { Observation::Down } else { Observation::Pending };
+        };
+        role.rank(Role::Primary).map_or(Observation::Demoted, |rank| {
+            Observation::Up(Claim { holds_lock: false, rank, is_preferred: !role.is_donor() })
+        })
+    }
+
+    /// The index of the writer that a standalone node chooses, if the first server is active.
+    fn writer(servers: &str) -> u64 {
+        let (start, results) = (time::now(), Vec::from_iter(servers.split(' ')));
+        let replayed: Vec<_> = results.iter().map(|results| replay(results, start)).collect();
+        let servers: Vec<_> =
+            replayed.iter().map(|(role, history)| Server { role: *role, history }).collect();
+        let succession = Succession::new(servers[0], servers[1..].iter().copied());
+        let mut view = PoolView { choice: Some(Choice::first(0)), ..PoolView::default() };
+        for (id, (server, results)) in (0..).zip(servers.iter().zip(results)) {
+            let observation = match id {
+                0 => succession.observe_incumbent(observe(*server, results)),
+                _ => succession.observe_standby(*server, observe(*server, results)),
+            };
+            view.candidates.push(Candidate { id, observation, is_withdrawn: false });
+        }
+        match decide(&view, &[], Electorate { voters: 1, connected: 1 }) {
+            Decision::Issue(choice) => choice.backend,
+            Decision::Keep | Decision::LacksMajority => 0,
+        }
+    }
+
+    #[test]
+    fn donor_yields_after_it_has_blocked_writes_for_five_seconds() {
+        for (case, servers, expected) in [
+            ("brief transfer", "sbbbbb s", 0),
+            ("long transfer", "sbbbbbb s", 1),
+            ("two brief transfers", "bbbbsbbbb s", 0),
+            ("method that does not block", "sdddddddd s", 0),
+            ("donor that has filled up", "sbfffff s", 1),
+            ("successor that is blocked too", "sbbbbbb b", 0),
+            ("synced node before another donor", "sbbbbbb d s", 2),
+        ] {
+            assert_eq!(writer(servers), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn redis_primary_outranks_a_working_writer_only_after_it_was_a_replica() {
+        for (case, servers, expected) in [
+            ("planned failover", "AAp rpR", 1),
+            ("replaced primary returns", "rrppp AAxxR", 0),
+            ("it was a replica only before its term", "rrppp rAxxR", 0),
+            ("it was replaced before this node started", "pp xR", 0),
+            ("it has been demoted and promoted again", "rpppp AxRrR", 1),
+            ("the successor is down", "rpppx ppppp AxxRR", 2),
+        ] {
+            assert_eq!(writer(servers), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn full_server_yields_only_to_a_replica_that_was_promoted_meanwhile() {
+        for (case, servers, expected) in [
+            ("switchover", "pff rrp", 1),
+            ("full since this node started", "fff rrp", 1),
+            ("no promotion", "pff rrr", 0),
+            ("not checked since the promotion", "pf rrp", 0),
+            ("writable after the promotion", "pppf rppp", 0),
+            ("always writable", "pff ppp", 0),
+            ("writable after a restart", "pff rxp", 0),
+            ("another writable server", "pff ppp rrp", 2),
+            ("Galera", "sff rrs sss", 0),
+            ("replica of a Galera cluster", "sff rrp", 0),
+        ] {
+            assert_eq!(writer(servers), expected, "{case}");
+        }
+    }
+}
