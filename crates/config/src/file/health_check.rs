@@ -20,6 +20,7 @@ section! {
             CheckRole::KIND,
             "primaries and replicas receive the same traffic",
         ), omit_if "Option::is_none";
+        allow_multiple_primaries: Option<bool> => optional(Bool), omit_if "Option::is_none";
         interval: Scalar<Duration> = Scalar(CheckPlan::default().interval)
             => optional(Text(interval));
         fast_interval: Option<Scalar<Duration>>

@@ -23,7 +23,7 @@ rule.health_check rule.health_check.type rule.health_check.interval rule.health_
 rule.health_check.rise rule.health_check.fall rule.health_check.port rule.health_check.path
 rule.health_check.host rule.health_check.expect_status rule.health_check.expect_body
 rule.health_check.on_down rule.health_check.send rule.health_check.expect rule.health_check.user
-rule.health_check.password rule.health_check.database rule.health_check.service
+rule.health_check.password rule.health_check.database rule.health_check.service rule.health_check.allow_multiple_primaries
 rule.health_check.name rule.udp rule.udp.balance_each rule.udp.responses rule.udp.max_flows
 rule.http3 rule.http3.enabled rule.http3.advertise_port rule.http3.advertise_for
 rule.outlier rule.outlier.failures rule.outlier.eject_for rule.outlier.max_ejected

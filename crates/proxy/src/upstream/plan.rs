@@ -61,6 +61,8 @@ pub struct PoolPlan {
     pub check_request: Option<Arc<CheckRequest>>,
     /// The role that backends must report to `check`. With a role, an HTTP check queries Patroni.
     pub role: Option<Role>,
+    /// A second writable server outside Galera is reported as a problem.
+    pub expects_one_primary: bool,
     /// The password of a MySQL check, which the stable `CheckKind` cannot hold.
     pub mysql_password: Option<Password>,
     /// Whether health checks use TLS.
@@ -134,6 +136,7 @@ impl PoolPlan {
             datagram_check: None,
             check_request: None,
             role: None,
+            expects_one_primary: false,
             mysql_password: None,
             check_tls: CheckTls::default(),
             check_ports: HashMap::new(),

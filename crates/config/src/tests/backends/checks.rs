@@ -83,6 +83,7 @@ fn reports_missing_and_unused_keys_with_hints() {
         ("type: http, send: a, expect: b", "", ""),
         ("type: tcp, user: u", ".user", "write `type: mysql`"),
         ("type: mysql, user: u, password: p", ".password", "an account without a password"),
+        ("type: redis, allow_multiple_primaries: true", ".allow_multiple_primaries", "remove it"),
         ("type: redis, database: d", ".database", "write `type: postgresql`"),
         ("type: http, service: a.B", ".service", "write `type: grpc`"),
         ("type: grpc, service: a B", ".service", "`my.Service`"),

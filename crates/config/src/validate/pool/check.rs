@@ -4,7 +4,7 @@ use tidegate_base::health::{CheckKind, CheckPlan, DatagramCheck, Password};
 use tidegate_http::message::field_name::Role;
 use tidegate_proxy::upstream::{BackendPlan, CheckRequest, PoolPlan};
 
-use crate::file::{CheckType, HealthCheck, OnDown};
+use crate::file::{CheckRole, CheckType, HealthCheck, OnDown};
 use crate::scalars::unescape;
 use crate::validate::Diagnostics;
 
@@ -116,7 +116,13 @@ fn warn_about_unused_keys(
         "remove it; other MySQL checks use an account without a password, and the PostgreSQL \
          check does not authenticate",
     );
+    let primaries = (
+        if check.role == Some(CheckRole::Primary) { &[Mysql][..] } else { &[][..] },
+        "a MySQL check with `role: primary`",
+        "remove it",
+    );
     for (key, is_set, (types, description, hint)) in [
+        ("allow_multiple_primaries", check.allow_multiple_primaries.is_some(), primaries),
         ("path", check.path.is_some(), http),
         ("host", check.host.is_some(), host),
         ("method", check.method.is_some(), http),

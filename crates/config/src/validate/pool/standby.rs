@@ -21,6 +21,9 @@ pub(super) fn apply(
         let logs_in = check.kind == CheckType::Mysql && pool.role.is_some();
         pool.mysql_password =
             if logs_in { check.password.as_deref().map(Password::new) } else { None };
+        pool.expects_one_primary = logs_in
+            && pool.role == Some(Role::Primary)
+            && check.allow_multiple_primaries != Some(true);
     }
     let is_written = |key: &str| {
         context.levels().iter().any(|path| diagnostics.positions.has(&format!("{path}.{key}")))

@@ -8,7 +8,7 @@ use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::time;
 use tokio::time::timeout;
 
-use super::{ActiveBackends, store};
+use super::{ActiveBackends, multiple_primaries, store};
 use crate::admin::problems::ProblemCause;
 use crate::overrides::choices::active_standby_pools;
 use crate::services::{Drain, Hook, Service, Startup, done};
@@ -45,8 +45,20 @@ impl Service for Arc<ActiveBackends> {
     }
 
     fn problems(&self) -> Vec<ProblemCause> {
-        let error = self.blocked.lock().describe(time::now());
-        vec![(ProblemKind::Other, "failover is blocked", error, "Blocked-failover")]
+        let now = time::now();
+        let error = self.blocked.lock().describe(now);
+        let current = multiple_primaries::find(&self.deps.node.config.snapshot(), now);
+        let mut primaries = self.multiple_primaries.lock();
+        primaries.update(current);
+        vec![
+            (ProblemKind::Other, "failover is blocked", error, "Blocked-failover"),
+            (
+                ProblemKind::Other,
+                "several servers accept writes",
+                primaries.describe(now),
+                "Multiple-primaries",
+            ),
+        ]
     }
 }
 

@@ -11,6 +11,7 @@
 
 mod conditions;
 mod lifecycle;
+mod multiple_primaries;
 mod reports;
 mod rounds;
 mod store;
@@ -46,12 +47,14 @@ pub(crate) struct ActiveBackends {
     blocked: Mutex<Conditions>,
     /// The pools whose active backend a peer serves, while this node cannot.
     cut_off: Mutex<Conditions>,
+    /// The pools with several writable servers.
+    multiple_primaries: Mutex<Conditions>,
 }
 
 impl ActiveBackends {
     pub(crate) fn new(deps: ActiveBackendDeps) -> Self {
         let file = store::create(&deps.node.config.boot_plan, deps.overrides.clone());
-        let (reports, blocked, cut_off) = Default::default();
-        ActiveBackends { deps, file, reports, blocked, cut_off }
+        let (reports, blocked, cut_off, multiple_primaries) = Default::default();
+        ActiveBackends { deps, file, reports, blocked, cut_off, multiple_primaries }
     }
 }
