@@ -130,9 +130,8 @@ fn standby_default(
         ("health_check", "interval") if written.contains_key("role") => {
             ShownDefault::Value(ROLE_INTERVAL.canonical().into())
         }
-        ("health_check", "on_down") if written.contains_key("role") => {
-            ShownDefault::Value("reset".into())
-        }
+        // Neither keyword has the effect of this default.
+        ("health_check", "on_down") if written.contains_key("role") => ShownDefault::Nothing,
         ("health_check", "port") if has_value(written, "type", "patroni") => {
             ShownDefault::Value(u64::from(PATRONI_PORT).into())
         }

@@ -42,6 +42,7 @@ fn apply(check: &mut HealthCheck, balance: Option<Balance>, written: &Yaml) {
         check.interval = Scalar(ROLE_INTERVAL);
     }
     let has_standbys = check.role.is_some() || balance == Some(Balance::ActiveStandby);
+    // Version 0.6.0 had this default, and another value would show as drift during an upgrade.
     if has_standbys && check.kind != CheckType::None && is_unset("on_down") {
         check.on_down = OnDown::Reset;
     }

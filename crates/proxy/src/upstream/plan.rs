@@ -73,6 +73,8 @@ pub struct PoolPlan {
     pub backup_policy: BackupPolicy,
     /// The action on open connections when health checks mark their backend down.
     pub on_down: OnDown,
+    /// The pool has standbys, and sets `on_down`. [`OnDown`] is part of the stable API.
+    pub has_explicit_on_down: bool,
     /// Outlier ejection.
     pub outlier: OutlierPlan,
     /// The circuit breaker for HTTP requests. If it opens circuits, it replaces outlier ejection.
@@ -142,6 +144,7 @@ impl PoolPlan {
             check_ports: HashMap::new(),
             backup_policy: BackupPolicy::default(),
             on_down: OnDown::Keep,
+            has_explicit_on_down: false,
             outlier: OutlierPlan::default(),
             breaker: None,
             panic_threshold: Ratio::percent(DEFAULT_PANIC_THRESHOLD),
@@ -176,6 +179,12 @@ impl PoolPlan {
     /// Whether healthy backends can be standbys, which must receive no clients.
     pub fn has_standbys(&self) -> bool {
         self.active_standby || self.role.is_some()
+    }
+
+    /// Whether a demotion resets connections, and failed checks do so once another backend can take
+    /// the clients. This is the default in a pool with standbys.
+    pub fn resets_replaced_backends(&self) -> bool {
+        self.has_standbys() && !self.has_explicit_on_down
     }
 
     /// Whether an ejected backend keeps its tied clients and outranks the backups at first. An

@@ -23,8 +23,27 @@ fn role_and_active_standby_change_the_defaults() {
         let pool = pool(keys);
         assert_eq!((pool.role, pool.active_standby), (role, active_standby), "{keys}");
         assert_eq!(pool.check.interval, Duration::from_secs(interval), "{keys}");
-        assert_eq!((pool.on_down, pool.outlier.failures), (OnDown::Reset, 0), "{keys}");
+        assert_eq!((pool.on_down, pool.outlier.failures), (OnDown::Keep, 0), "{keys}");
+        assert!(pool.resets_replaced_backends(), "{keys}");
         assert_eq!(pool.check.port, keys.contains("patroni").then_some(8008));
+    }
+}
+
+#[test]
+fn explicit_on_down_applies_to_the_routes_that_inherit_its_check() {
+    for (word, on_down) in [("keep", OnDown::Keep), ("reset", OnDown::Reset)] {
+        let keys = format!(
+            "protocol: http\nbalance: active_standby\nhealth_check: {{ on_down: {word} }}\nroutes:\n\
+             - {{ path: /a, backends: ['a:1'] }}\n\
+             - {{ path: /b, backends: ['b:1'], health_check: {{ fall: 2 }} }}"
+        );
+        let loaded = load_valid(&rule(&keys));
+        assert_eq!(loaded.plan.rules.pools().count(), 3);
+        for pool in loaded.plan.rules.pools() {
+            let expected =
+                if pool.check.fall == 2 { (OnDown::Keep, true) } else { (on_down, false) };
+            assert_eq!((pool.on_down, pool.resets_replaced_backends()), expected, "{}", pool.rule);
+        }
     }
 }
 

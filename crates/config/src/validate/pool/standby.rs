@@ -38,9 +38,15 @@ pub(super) fn apply(
         pool.outlier.failures =
             if pool.has_standbys() { 0 } else { OutlierPlan::default().failures };
     }
-    // A route can inherit either `balance` or `health_check`, and set the other.
-    if pool.active_standby && !is_written("health_check.on_down") {
-        pool.on_down = OnDown::Reset;
+    // A route's `health_check` replaces that of its parent as a whole.
+    let checks = context.levels().map(|path| format!("{path}.health_check"));
+    let check = checks.iter().find(|check| diagnostics.positions.has(check));
+    let has_on_down =
+        check.is_some_and(|check| diagnostics.positions.has(&format!("{check}.on_down")));
+    pool.has_explicit_on_down = has_on_down && pool.has_standbys();
+    // The default in the file serves only the digest. See `PoolPlan::resets_replaced_backends`.
+    if !has_on_down {
+        pool.on_down = OnDown::Keep;
     }
     if pool.active_standby && !is_requested && diagnostics.positions.has(&context.field("balance"))
     {

@@ -272,7 +272,7 @@ impl Caller for FillCaller<'_> {
             self.timeouts.deadline_after(time::now(), self.timeouts.first_byte());
         self.restart_body_timer(first_byte_deadline);
         let end = poll_fn(|cx| {
-            if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
+            if let Some(reason) = attempt.lease.request_cut_reason(|| attempt.started_at) {
                 return Poll::Ready(Err(reason.into()));
             }
             attempt.apply_memory_pressure(&self.request.worker);

@@ -97,7 +97,7 @@ impl<C: Caller> Fetch<'_, C> {
         let is_new = !connection.is_reused && !is_resumed;
         let mut is_sent = false;
         let accepted = poll_fn(|cx| {
-            if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
+            if let Some(reason) = attempt.lease.request_cut_reason(|| attempt.started_at) {
                 return Poll::Ready(Err(AttemptError::Cut(reason)));
             }
             if !is_sent {

@@ -34,7 +34,9 @@ impl Attempt<'_> {
         let pacers = [None, None, self.lease.download()];
         let mut transfer = BodyTransfer::until_close().with_pacers(pacers);
         poll_fn(|task| {
-            if timer.poll(task).is_ready() || self.lease.cut_reason(|| self.started_at).is_some() {
+            if timer.poll(task).is_ready()
+                || self.lease.request_cut_reason(|| self.started_at).is_some()
+            {
                 return Poll::Ready(());
             }
             // The end of the request may still wait for the backend's flow control window.

@@ -30,7 +30,7 @@ pub(super) async fn stream_bodies(
     let (mut watch, mut pump) = (BodyWatch::new(cx.timeouts()), Pump::new(attempt.pacers()));
     let mut idle_watch = IdleStreamWatch::default();
     let result = poll_fn(|task| {
-        if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
+        if let Some(reason) = attempt.lease.request_cut_reason(|| attempt.started_at) {
             return Poll::Ready(Err(reason.into()));
         }
         cx.record.report(Activity::Relaying, |_| ());

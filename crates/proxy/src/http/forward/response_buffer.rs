@@ -51,7 +51,7 @@ impl BufferedResponse {
         let mut input = Pump::new([None, None, attempt.lease.download()]);
         let mut output = client_pump(attempt.bandwidth);
         let result = poll_fn(|task| {
-            if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
+            if let Some(reason) = attempt.lease.request_cut_reason(|| attempt.started_at) {
                 return Poll::Ready(Err(reason.into()));
             }
             attempt.apply_memory_pressure(&cx.session.listener.worker);

@@ -113,6 +113,8 @@ pub(super) struct BackendCounters {
     pub(super) idle: CappedIdle,
     /// The time and reason of the last forced close of the backend's open sessions.
     pub(super) last_cut: LastCut,
+    /// The last forced close that also ended HTTP requests.
+    pub(super) last_request_cut: LastCut,
     pub(super) silent_closes: SilentCloses,
     /// The number of slots that are held for requests whose clients have left.
     abandoned: AtomicU32,
@@ -166,6 +168,7 @@ impl BackendCounters {
             has_sticky_clients: AtomicBool::new(false),
             idle: CappedIdle::default(),
             last_cut: LastCut::new(time::now()),
+            last_request_cut: LastCut::new(time::now()),
             silent_closes: SilentCloses::default(),
             abandoned: AtomicU32::new(0),
             circuit: OnceLock::new(),
@@ -568,6 +571,14 @@ impl Lease {
     /// since gone down or been drained. Returns `None` if the session may continue.
     pub(crate) fn cut_reason(&self, started_at: impl FnOnce() -> Instant) -> Option<CutReason> {
         self.counters().last_cut.reason_since(started_at)
+    }
+
+    /// Like [`Lease::cut_reason`], for an HTTP request. A planned switch does not end it.
+    pub(crate) fn request_cut_reason(
+        &self,
+        started_at: impl FnOnce() -> Instant,
+    ) -> Option<CutReason> {
+        self.counters().last_request_cut.reason_since(started_at)
     }
 
     /// Runs `session`, which started at `started_at`, until it completes. Returns `Err` if the

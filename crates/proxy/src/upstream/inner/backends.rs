@@ -75,7 +75,7 @@ impl PoolInner {
         state.is_running |= is_repeat;
         // A failed instance leaves the pool, so this node's health checks cannot mark it down.
         let mut failed = Vec::new();
-        if self.plan.on_down == OnDown::Reset {
+        if self.plan.on_down == OnDown::Reset || self.plan.resets_replaced_backends() {
             for address in failed_addresses.iter() {
                 if let Some(entry) = state.find(&BackendSocket::Tcp(*address)) {
                     failed.push(Arc::clone(&entry.backend.counters));
@@ -84,6 +84,9 @@ impl PoolInner {
         }
         let now = time::now();
         self.reconcile(&mut state, HashMap::new(), now);
+        if self.plan.on_down == OnDown::Keep && !failed.is_empty() && !state.has_replacement(now) {
+            failed.clear();
+        }
         for counters in failed.iter().filter(|counters| state.owner(&counters.address).is_none()) {
             self.cut_sessions(counters, CutReason::Down, now);
         }

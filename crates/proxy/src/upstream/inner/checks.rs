@@ -88,7 +88,13 @@ impl CheckedPool for PoolInner {
             }
         };
         let healthy = response == CheckResponse::Positive;
-        entry.health.latest_check = Some(LatestCheck { started_at, has_passed: healthy });
+        let unchanged_since = match entry.health.latest_check {
+            Some(previous) if previous.has_passed == healthy => previous.unchanged_since,
+            _ => now,
+        };
+        entry.health.latest_check =
+            Some(LatestCheck { started_at, has_passed: healthy, unchanged_since });
+        entry.health.has_reset_sessions &= !healthy;
         let has_new_standing = self.record_response(entry, response, now);
         let is_first =
             std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
@@ -139,6 +145,9 @@ impl CheckedPool for PoolInner {
         {
             // The maintenance task schedules the next fast check.
             self.maintenance.wake();
+        }
+        if !healthy && verdict == CombinedVerdict::Bad && self.plan.resets_replaced_backends() {
+            self.reset_if_replaced(&mut state, address, started_at, now);
         }
     }
 }

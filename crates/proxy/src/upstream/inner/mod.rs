@@ -43,6 +43,7 @@ mod fast_checks;
 mod maintenance;
 mod previous_entries;
 mod readmission;
+mod resets;
 mod roles;
 mod service;
 mod srv;
@@ -163,22 +164,6 @@ impl PoolInner {
             None => format!("backend {address} of {rule} {description}"),
         };
         self.deps.events.tell(kind, format_args!("{rule}/{address}"), text);
-    }
-
-    /// Marks the open sessions of a backend to be closed by force, and wakes their tasks.
-    pub(super) fn cut_sessions(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
-        let connections = counters.active();
-        counters.last_cut.record(reason, now);
-        for moved in counters.predecessors() {
-            moved.last_cut.record(reason, now);
-        }
-        if let Some(notify) = self.cut_notify.get() {
-            notify.notify_one();
-        }
-        if connections > 0 {
-            let (rule, address) = (&self.plan.rule, &counters.address);
-            tracing::info!(target: LOG_TARGET, %rule, %address, connections, "closing active connections to the backend");
-        }
     }
 
     /// Records that a backend has accepted a connection, which may end the wait of other clients.

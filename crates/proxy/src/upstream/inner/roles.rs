@@ -10,8 +10,8 @@ use crate::upstream::plan::OnDown;
 use crate::upstream::state::BackendEntry;
 
 impl PoolInner {
-    /// Stores the `role` of a working server. `on_down` applies if the pool no longer accepts it. A
-    /// backend that is merely outranked can still serve its open connections.
+    /// Stores the `role` of a working server. If the pool no longer accepts it, its connections are
+    /// reset, except with `on_down: keep`. A backend that is merely outranked can still serve them.
     pub(super) fn record_role(
         &self,
         entry: &mut BackendEntry,
@@ -25,7 +25,8 @@ impl PoolInner {
             let label = entry.backend.label.as_deref();
             tracing::info!(target: LOG_TARGET, %rule, %address, label, role = description, "backend role changed");
         }
-        if !was_demoted && entry.is_demoted(&self.plan) && self.plan.on_down == OnDown::Reset {
+        let resets = self.plan.on_down == OnDown::Reset || self.plan.resets_replaced_backends();
+        if resets && !was_demoted && entry.is_demoted(&self.plan) {
             self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
         }
     }

@@ -47,9 +47,7 @@ impl Pool {
         for entry in state.backends() {
             entry.check_now();
             if entry.backend.id != choice.backend {
-                let reason =
-                    if state.is_drained(entry) { CutReason::Drained } else { CutReason::Down };
-                pool.cut_sessions(&entry.backend.counters, reason, now);
+                pool.reset_standby(&state, entry, now);
                 continue;
             }
             let (rule, address) = (&pool.plan.rule, entry.address());
@@ -61,7 +59,7 @@ impl Pool {
         if let Some(counters) = former.and_then(|former| former.counters)
             && state.owner(&counters.address).is_none()
         {
-            pool.cut_sessions(&counters, CutReason::Drained, now);
+            pool.cut_connections(&counters, CutReason::Drained, now);
         }
     }
 }

@@ -26,6 +26,8 @@ pub(in crate::upstream) struct ActiveBackend {
 pub(in crate::upstream) struct LatestCheck {
     pub(in crate::upstream) started_at: Instant,
     pub(in crate::upstream) has_passed: bool,
+    /// The end of the first of the consecutive checks with this result.
+    pub(in crate::upstream) unchanged_since: Instant,
 }
 
 impl PoolState {

@@ -112,6 +112,8 @@ pub(super) struct BackendHealth {
     /// The role that the server last reported; `None` while it is down.
     pub(super) role: Option<ServerRole>,
     pub(super) role_history: RoleHistory,
+    /// The sessions were reset during the current run of failed checks.
+    pub(super) has_reset_sessions: bool,
     /// The backend receives no clients even if it is healthy. Assigned before each publication.
     pub(super) is_standby: bool,
     pub(super) ejection: Ejection,

@@ -1,5 +1,7 @@
 //! Standbys: backends that receive no clients, because others suit the pool's `role` better.
 
+use std::time::Instant;
+
 use super::{BackendEntry, PoolState};
 use crate::upstream::plan::PoolPlan;
 
@@ -20,6 +22,16 @@ impl BackendEntry {
 }
 
 impl PoolState {
+    /// Whether a backend receives clients, and has passed all its checks `since` that time.
+    pub(in crate::upstream) fn has_replacement(&self, since: Instant) -> bool {
+        self.backends().any(|entry| {
+            let latest = entry.health.latest_check;
+            !entry.health.is_standby
+                && !self.is_withdrawn(entry)
+                && latest.is_some_and(|check| check.has_passed && check.unchanged_since <= since)
+        })
+    }
+
     /// Marks every backend as a standby, except for those with the best available rank.
     pub(in crate::upstream) fn assign_standbys(&mut self, plan: &PoolPlan) {
         if !plan.has_standbys() {

@@ -45,8 +45,7 @@ impl Redis {
 async fn start_role_pool(role: Role, addresses: &[SocketAddr]) -> Arc<Pool> {
     let kind = CheckKind::Redis { user: None, password: None };
     let check = CheckPlan { rise: 1_000_000, fall: 1_000_000, ..fast_check(kind) };
-    let pool =
-        start_pool(PoolPlan { role: Some(role), check, on_down: OnDown::Reset, ..plan(addresses) });
+    let pool = start_pool(PoolPlan { role: Some(role), check, ..plan(addresses) });
     pool.first_checks().await;
     pool
 }
@@ -90,4 +89,57 @@ async fn stated_role_acts_immediately_and_errors_need_fall() {
         let status = backend_status(&pool, server.address);
         assert_eq!((status.state_label(), status.role), ("up", Some(ServerRole::Replica)));
     }
+}
+
+/// Starts a pool of replicas that are down after three failed checks. `None` is the default.
+async fn start_replica_pool(on_down: Option<OnDown>, addresses: &[SocketAddr]) -> Arc<Pool> {
+    let pool = start_pool(PoolPlan {
+        role: Some(Role::Replica),
+        check: fast_check(CheckKind::Redis { user: None, password: None }),
+        on_down: on_down.unwrap_or_default(),
+        has_explicit_on_down: on_down.is_some(),
+        ..plan(addresses)
+    });
+    wait_until("all are up", || pool.snapshot().usable == addresses.len()).await;
+    pool
+}
+
+#[tokio::test]
+async fn failed_checks_reset_sessions_by_default_only_once_another_replica_works() {
+    let (first, second) = (Redis::start(REPLICA).await, Redis::start(REPLICA).await);
+    let pool = start_replica_pool(None, &[first.address, second.address]).await;
+    let started_at = time::now();
+    let mut leases = Vec::new();
+    for _ in 0..2 {
+        leases.push(pool.dial(client(), None).await.unwrap().lease);
+    }
+    leases.sort_by_key(|lease| lease.address().tcp() != Some(first.address));
+    let reasons = || Vec::from_iter(leases.iter().map(|lease| lease.cut_reason(|| started_at)));
+
+    // A changed password affects all servers, and so does its correction.
+    for (info, usable) in [("", 0), (REPLICA, 2), ("", 0)] {
+        (*first.info.lock(), *second.info.lock()) = (info, info);
+        wait_until("both servers have the new state", || pool.snapshot().usable == usable).await;
+        assert_eq!(reasons(), [None, None]);
+    }
+    *second.info.lock() = REPLICA;
+    wait_until("the replaced server is reset", || reasons() == [Some(CutReason::Down), None]).await;
+}
+
+#[tokio::test]
+async fn explicit_on_down_ignores_the_other_replicas() {
+    let (first, second) = (Redis::start(REPLICA).await, Redis::start(REPLICA).await);
+    let resets = start_replica_pool(Some(OnDown::Reset), &[first.address]).await;
+    let keeps = start_replica_pool(Some(OnDown::Keep), &[first.address, second.address]).await;
+    let only_first = |_: &Endpoint, address: &BackendSocket| address.tcp() == Some(first.address);
+    let started_at = time::now();
+    let reset = resets.dial(client(), None).await.unwrap().lease;
+    let kept = keeps.dial(client(), Some(&only_first)).await.unwrap().lease;
+    *first.info.lock() = "";
+    for pool in [&resets, &keeps] {
+        wait_until("it is down", || backend_state(pool, first.address) == BackendState::Down).await;
+    }
+    first.report(PRIMARY, &keeps).await;
+    assert_eq!(reset.cut_reason(|| started_at), Some(CutReason::Down));
+    assert_eq!(kept.cut_reason(|| started_at), None);
 }

@@ -1,0 +1,88 @@
+//! Ends the open sessions of backends that have failed or were replaced.
+
+use std::time::Instant;
+
+use tidegate_base::common::BackendSocket;
+
+use super::{LOG_TARGET, PoolInner};
+use crate::upstream::backend::BackendCounters;
+use crate::upstream::passive_health::session_health::CutReason;
+use crate::upstream::state::{BackendEntry, PoolState};
+
+impl PoolInner {
+    /// Marks the connections and HTTP requests of a backend to be closed by force.
+    pub(in crate::upstream) fn cut_sessions(
+        &self,
+        counters: &BackendCounters,
+        reason: CutReason,
+        now: Instant,
+    ) {
+        counters.last_request_cut.record(reason, now);
+        for moved in counters.predecessors() {
+            moved.last_request_cut.record(reason, now);
+        }
+        self.cut_connections(counters, reason, now);
+    }
+
+    /// Marks the TCP connections, tunnels and UDP flows of a backend to be closed by force, and wakes
+    /// their tasks. HTTP requests may finish, because the next request selects a backend again.
+    pub(in crate::upstream) fn cut_connections(
+        &self,
+        counters: &BackendCounters,
+        reason: CutReason,
+        now: Instant,
+    ) {
+        let connections = counters.active();
+        counters.last_cut.record(reason, now);
+        for moved in counters.predecessors() {
+            moved.last_cut.record(reason, now);
+        }
+        if let Some(notify) = self.cut_notify.get() {
+            notify.notify_one();
+        }
+        if connections > 0 {
+            let (rule, address) = (&self.plan.rule, &counters.address);
+            tracing::info!(target: LOG_TARGET, %rule, %address, connections, "closing active connections to the backend");
+        }
+    }
+
+    /// Ends the sessions of `entry` after another backend has become active. In a planned switch,
+    /// its HTTP requests may finish. The drain can reach this node after the choice does, so a
+    /// switch also counts as planned if the backend still works.
+    pub(in crate::upstream) fn reset_standby(
+        &self,
+        state: &PoolState,
+        entry: &BackendEntry,
+        now: Instant,
+    ) {
+        let reason = if state.is_drained(entry) { CutReason::Drained } else { CutReason::Down };
+        let has_failed = entry.health.latest_check.is_some_and(|check| !check.has_passed);
+        if (has_failed || entry.is_demoted(&self.plan)) && !state.is_withdrawn(entry) {
+            self.cut_sessions(&entry.backend.counters, reason, now);
+        } else {
+            self.cut_connections(&entry.backend.counters, reason, now);
+        }
+    }
+
+    /// Ends the sessions of the down backend at `address`, if another backend can take its clients.
+    /// That backend must have worked when the failed check `started_at`. Otherwise, the first server
+    /// to recover from a shared failure would cost all others their sessions.
+    pub(super) fn reset_if_replaced(
+        &self,
+        state: &mut PoolState,
+        address: &BackendSocket,
+        started_at: Instant,
+        now: Instant,
+    ) {
+        let Some(entry) = state.backends().find(|entry| entry.address() == address) else { return };
+        // After a planned switch, the server may close its port while it finishes its requests.
+        let is_retiring = self.plan.active_standby && state.is_withdrawn(entry);
+        if entry.health.has_reset_sessions || is_retiring || !state.has_replacement(started_at) {
+            return;
+        }
+        self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
+        if let Some(entry) = state.find(address) {
+            entry.health.has_reset_sessions = true;
+        }
+    }
+}
