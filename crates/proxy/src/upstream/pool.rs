@@ -176,6 +176,7 @@ impl Pool {
             counters_by_address: previous
                 .map(|old| Arc::clone(&old.inner.counters_by_address))
                 .unwrap_or_default(),
+            client_ties: previous.map(|old| Arc::clone(&old.inner.client_ties)).unwrap_or_default(),
             state: Mutex::new(PoolState { is_running, active, ..PoolState::default() }),
             publisher,
             ready: SetOnce::new(),

@@ -5,6 +5,7 @@ mod moves;
 mod permits;
 mod reports;
 
+use std::any::Any;
 use std::fmt;
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -310,6 +311,8 @@ pub(super) struct PoolBackend {
     pub(super) probe_cap: Option<Arc<SharedCap>>,
     /// Set on the copy that is leased for a probe, whose result decides whether the circuit closes.
     pub(super) probe: Option<Box<dyn ProbeObserver>>,
+    /// Set on the copy that is leased for a connection which ties its client to this backend.
+    pub(super) _client_tie: Option<Arc<dyn Any + Send + Sync>>,
     pub(super) upload: Option<Arc<Pacer>>,
     pub(super) download: Option<Arc<Pacer>>,
 }
@@ -507,6 +510,7 @@ impl PoolBackend {
             request_cap: self.request_cap.clone(),
             probe_cap: None,
             probe: None,
+            _client_tie: None,
             upload: self.upload.clone(),
             download: self.download.clone(),
         }
@@ -565,6 +569,15 @@ impl Lease {
     /// Whether this lease is for a circuit breaker probe.
     pub(crate) fn is_probe(&self) -> bool {
         self.0.probe.is_some()
+    }
+
+    /// Keeps `tie` alive until this lease is dropped. The backend is copied, so that the leases of
+    /// other rules need no room for it.
+    pub(super) fn hold_tie(&mut self, tie: Arc<dyn Any + Send + Sync>) {
+        // A copy would lose the observer of a probe.
+        if !self.is_probe() {
+            self.0 = Arc::new(PoolBackend { _client_tie: Some(tie), ..self.0.clone_detached() });
+        }
     }
 
     /// Returns why a session that started at `started_at` must be closed by force: its backend has

@@ -311,6 +311,7 @@ impl PoolInner {
             request_cap: self.request_cap.clone(),
             probe_cap: if is_shared { self.probe_cap(stable_id) } else { None },
             probe: None,
+            _client_tie: None,
             upload: self.pacer("upload", rates.upload, cluster_key, previous_upload, now),
             download: self.pacer("download", rates.download, cluster_key, previous_download, now),
         });

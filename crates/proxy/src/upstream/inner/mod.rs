@@ -5,6 +5,7 @@
 //! In a large pool, an event at one backend updates only that backend. The maintenance task then
 //! publishes all such changes as one batch.
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -28,6 +29,7 @@ use super::passive_health::moved_clients::MovedClients;
 use super::passive_health::sampler::Sampler;
 use super::passive_health::session_health::CutReason;
 use super::plan::{OnDown, PoolPlan};
+use super::selection::sticky_backend::StickyBackend;
 use super::selection::subset::SetInputs;
 use super::state::{BackendEntry, PoolState};
 use super::waiting::queue::SharedQueue;
@@ -67,6 +69,8 @@ pub(super) struct PoolInner {
     pub(super) checker: Checker,
     pub(super) queue: SharedQueue,
     pub(super) counters_by_address: CountersByAddress,
+    /// The backend of each `keep_port` client that has an open connection to its configured port.
+    pub(super) client_ties: Arc<Mutex<WeakMap<IpAddr, StickyBackend>>>,
     pub(super) state: Mutex<PoolState>,
     pub(super) publisher: Publisher<BackendSet>,
     /// Set once every backend has had its first check and every name its first lookup.

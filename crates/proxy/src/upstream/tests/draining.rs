@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use tidegate_base::balance::HashBalanceFactor;
+
 use super::*;
 
 fn endpoint_set(address: SocketAddr) -> HashSet<Endpoint> {
@@ -67,4 +69,48 @@ async fn drained_backend_does_not_count_toward_max_ejected() {
     pool.drain(endpoint_set(live.address));
     assert!(pool.dial(client(), None).await.is_err());
     assert_ne!(backend_state(&pool, dead.1), BackendState::Ejected);
+}
+
+/// The servers differ in their IP addresses, and share a control port and a data port.
+#[tokio::test]
+async fn keep_port_client_stays_with_the_backend_of_its_open_connection() {
+    let start_pair = async || loop {
+        let first = Server::start_at("127.0.0.2:0".parse().unwrap()).await;
+        if let Ok(second) = TcpListener::bind(("127.0.0.3", first.address.port())).await {
+            break (second.local_addr().unwrap(), first, second);
+        }
+    };
+    let ((control, first, _second), (data, _first, _other)) =
+        (start_pair().await, start_pair().await);
+    let plan = PoolPlan {
+        policy: Policy::ConsistentHash,
+        hash_factor: Some(HashBalanceFactor::UNBOUNDED),
+        ..plan(&[first.address, control])
+    };
+    let dial = async |pool: &Arc<Pool>, server: SocketAddr| {
+        let listener = SocketAddr::from(([127, 0, 0, 1], server.port()));
+        let (preamble, waiting) = (Preamble::default(), WaitContext::default());
+        let dialed = pool.dial_keeping_port(listener, client(), None, preamble, waiting).await;
+        dialed.unwrap().lease
+    };
+    let pool = start_pool(plan.clone());
+    let old_session = dial(&pool, control).await;
+    let drained = old_session.address();
+    let drains = endpoint_set(drained.tcp().unwrap());
+
+    let pool = Pool::start(plan, deps(), Some(&pool), 1);
+    pool.drain(drains.clone());
+    let transfer = dial(&pool, data).await;
+    assert_eq!(transfer.address(), drained, "after a reload and a drain");
+    pool.dismiss_clients(drains);
+    assert_ne!(dial(&pool, data).await.address(), drained, "after `drain --cut`");
+    pool.dismiss_clients(HashSet::new());
+
+    drop(old_session);
+    let new_session = dial(&pool, control).await;
+    assert_ne!(new_session.address(), drained, "a data connection ties no client");
+    pool.drain(HashSet::new());
+    assert_eq!(dial(&pool, data).await.address(), new_session.address(), "after an undrain");
+    drop(new_session);
+    assert_eq!(dial(&pool, data).await.address(), drained, "the hash applies again");
 }
