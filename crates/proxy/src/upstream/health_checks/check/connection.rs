@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use socket2::SockRef;
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::CheckKind;
 use tidegate_net::connect::connect_with_delayed_ack;
@@ -48,6 +49,9 @@ pub(super) async fn connect(target: CheckTarget<'_>, usage: Usage) -> io::Result
         }
         BackendSocket::Tcp(address) => net::connect(*address, target.tcp).await?,
     };
+    if let Some(kept) = target.kept_socket {
+        *kept.lock() = SockRef::from(&stream).try_clone().ok();
+    }
     if let Some(version) = target.send_proxy {
         let header = local_proxy_header(version, target, &stream)?;
         stream.write_all(&header).await?;
@@ -104,6 +108,7 @@ mod tests {
             send_proxy: None,
             tls: None,
             protocol: BackendProtocol::Http1,
+            kept_socket: None,
         };
         let greeting = CheckKind::Exchange { send: Vec::new(), expect: b"220".to_vec() };
         for (kind, target, nodelay) in [

@@ -7,6 +7,7 @@ mod grpc;
 mod h2;
 mod mysql;
 mod patroni;
+mod unfinished;
 
 use http::request::Builder;
 use std::fmt::Display;
@@ -17,7 +18,6 @@ pub(in crate::upstream) use datagram::{datagram_failure, run_datagram_check};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::{Request, Response, header};
-pub(in crate::upstream) use mysql::MysqlTransport;
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::{
     CheckKind, CheckPlan, Dialogue, Finding, Password, RoleReport, Step, dialogue, role_dialogue,
@@ -28,6 +28,9 @@ use tidegate_net::{self as net, HeaderVersion, TcpOptions};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use self::connection::{Usage, connect};
+use self::mysql::MysqlTransport;
+pub(in crate::upstream) use self::unfinished::CheckState;
+use self::unfinished::KeptSocket;
 use crate::upstream::plan::{BackendProtocol, CheckRequest};
 
 /// Limit on response headers. It is above the largest `max_header`, so a backend that can serve
@@ -51,6 +54,12 @@ pub(in crate::upstream) enum CheckOutcome {
     /// The previous state still applies: this node lacked the resources to run the check, or the
     /// backend is at its own connection limit.
     Inconclusive(String),
+}
+
+impl CheckOutcome {
+    fn timed_out(timeout: Duration) -> Self {
+        CheckOutcome::TimedOut(format!("timed out after {}", Millis(timeout)))
+    }
 }
 
 impl From<Finding> for CheckOutcome {
@@ -99,10 +108,12 @@ pub(in crate::upstream) struct CheckTarget<'a> {
     pub(in crate::upstream) send_proxy: Option<HeaderVersion>,
     pub(in crate::upstream) tls: Option<&'a Originator>,
     pub(in crate::upstream) protocol: BackendProtocol,
+    /// Set if the connection must stay open after a timeout.
+    pub(in crate::upstream) kept_socket: Option<&'a KeptSocket>,
 }
 
 /// Checks once. `transport` carries state from one MySQL check of this backend to the next.
-pub(super) async fn run_check(
+async fn run_check(
     plan: &CheckPlan,
     target: CheckTarget<'_>,
     transport: &mut MysqlTransport,
@@ -165,9 +176,7 @@ pub(super) async fn run_check(
     };
     // A result stays valid even if the timeout expires while the session is closing.
     let _ = tokio::time::timeout(plan.timeout, attempt).await;
-    outcome.unwrap_or_else(|| {
-        CheckOutcome::TimedOut(format!("timed out after {}", Millis(plan.timeout)))
-    })
+    outcome.unwrap_or_else(|| CheckOutcome::timed_out(plan.timeout))
 }
 
 /// Runs the HTTP, gRPC or other protocol exchange of a health check on a connected `stream`,

@@ -7,6 +7,7 @@ use tidegate_base::common::Endpoint;
 use tidegate_base::health::{Finding, MysqlLogin, MysqlTlsUpgrade};
 use tidegate_net::tls::{OriginatePlan, Originator, Trust};
 use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 
 use super::connection::{Usage, connect};
 use super::{CheckOutcome, CheckTarget, exchange_messages, run_dialogue};
@@ -14,7 +15,7 @@ use super::{CheckOutcome, CheckTarget, exchange_messages, run_dialogue};
 /// How the next check of a backend logs in. Remembering this avoids a rejected login, and a line in
 /// the server's error log, on every check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::upstream) enum MysqlTransport {
+pub(super) enum MysqlTransport {
     /// Plaintext first, then TLS if the server rejects that.
     #[default]
     Plaintext,
@@ -50,6 +51,11 @@ pub(super) async fn run_check(
     } else if previous == MysqlTransport::Plaintext {
         check_over_tls(user, target, transport, outcome).await;
     }
+}
+
+/// Logs in on the connection of an earlier check, and discards the result.
+pub(super) async fn finish_login(user: &str, target: CheckTarget<'_>, stream: TcpStream) {
+    run_dialogue(&mut new_login(user, target), stream, &mut None).await;
 }
 
 /// Upgrades a new MySQL connection to TLS, logs in, and stores the result in `outcome`. Returns

@@ -103,11 +103,11 @@ impl Checker {
     /// Runs one health check, delivers its result to the subscribed pools, and schedules the next
     /// check. The check is skipped if other nodes perform it for all of these pools.
     async fn run(self, id: CheckId, run: CheckRun, slot: CheckSlot, mut next_due_at: Instant) {
-        let CheckRun { subscribers, tls, mut mysql, due_at, .. } = run;
+        let CheckRun { subscribers, tls, mut state, due_at, .. } = run;
         let Some(first) = subscribers.first() else { return };
         let started_at = time::now();
         if subscribers.iter().any(Subscriber::is_active) {
-            let outcome = slot.run(Box::pin(first.check(tls.as_deref(), &mut mysql))).await;
+            let outcome = slot.run(Box::pin(first.check(tls.as_deref(), &mut state))).await;
             let now = time::now();
             let elapsed = now.saturating_duration_since(started_at);
             // The list is taken before the first delivery. A pool that inherits this result from
@@ -123,7 +123,7 @@ impl Checker {
                 }
             }
         }
-        self.update(|table| table.finish(id, mysql, next_due_at));
+        self.update(|table| table.finish(id, state, next_due_at));
     }
 }
 

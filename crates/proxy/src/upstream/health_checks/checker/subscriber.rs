@@ -13,7 +13,7 @@ use tidegate_net::tls::{OriginatePlan, Originator};
 
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::health_checks::check::{
-    CheckOutcome, CheckTarget, MysqlTransport, datagram_failure, run_check, run_datagram_check,
+    CheckOutcome, CheckState, CheckTarget, datagram_failure, run_datagram_check,
 };
 use crate::upstream::passive_health::delivery::REFUSED_DELAY;
 use crate::upstream::plan::{BackendProtocol, CheckRequest, CheckTls, PoolPlan};
@@ -157,7 +157,7 @@ impl Subscriber {
     pub(super) async fn check(
         &self,
         tls: Option<&Originator>,
-        mysql: &mut MysqlTransport,
+        state: &mut CheckState,
     ) -> CheckOutcome {
         let plan = self.pool.plan();
         let CheckSettings { address, name, send_proxy, protocol, .. } = self.settings();
@@ -171,10 +171,11 @@ impl Subscriber {
             send_proxy,
             tls,
             protocol,
+            kept_socket: None,
         };
         match &plan.datagram_check {
             Some(check) => Box::pin(run_datagram_check(check, target, plan.check.timeout)).await,
-            None => run_check(&plan.check, target, mysql).await,
+            None => state.run(&plan.check, target).await,
         }
     }
 

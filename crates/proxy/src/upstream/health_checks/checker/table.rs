@@ -8,7 +8,7 @@ use tidegate_net::tls::Originator;
 use tokio::task::AbortHandle;
 
 use super::subscriber::{Demand, Subscriber};
-use crate::upstream::health_checks::check::MysqlTransport;
+use crate::upstream::health_checks::check::CheckState;
 
 /// Minimum time from the start of a check to an extra check. Pools tend to request extra checks
 /// at nearly the same time, and this delay merges their requests.
@@ -33,7 +33,7 @@ pub(super) struct Table {
 pub(super) struct CheckRun {
     pub(super) subscribers: Vec<Subscriber>,
     pub(super) tls: Option<Arc<Originator>>,
-    pub(super) mysql: MysqlTransport,
+    pub(super) state: CheckState,
     pub(super) interval: Duration,
     pub(super) due_at: Instant,
 }
@@ -42,7 +42,7 @@ struct Check {
     /// Sorted by serial number. There is at least one subscriber, which provides the settings.
     subscribers: VecDeque<(u64, Subscriber)>,
     tls: Option<Arc<Originator>>,
-    mysql: MysqlTransport,
+    state: CheckState,
     interval: Duration,
     /// The start of the next periodic check.
     due_at: Instant,
@@ -73,7 +73,7 @@ impl Table {
             Check {
                 subscribers: VecDeque::with_capacity(1),
                 tls: subscriber.originator(),
-                mysql: MysqlTransport::default(),
+                state: CheckState::default(),
                 interval: subscriber.pool.plan().check.interval,
                 due_at: now,
                 earliest_extra_at: now,
@@ -124,7 +124,7 @@ impl Table {
         let run = CheckRun {
             subscribers: check.replace_demand(Demand::NewCheck, Demand::NextResult),
             tls: check.tls.clone(),
-            mysql: check.mysql,
+            state: std::mem::take(&mut check.state),
             interval: check.interval,
             due_at: check.due_at,
         };
@@ -139,12 +139,12 @@ impl Table {
     }
 
     /// Queues a check again after it has run.
-    pub(super) fn finish(&mut self, id: CheckId, mysql: MysqlTransport, due_at: Instant) {
+    pub(super) fn finish(&mut self, id: CheckId, state: CheckState, due_at: Instant) {
         let Some(check) = self.checks.get_mut(&id) else { return };
         let needs_extra =
             check.subscribers().any(|subscriber| subscriber.demand != Demand::Periodic);
         let at = if needs_extra { due_at.min(check.earliest_extra_at) } else { due_at };
-        (check.mysql, check.due_at, check.progress) = (mysql, due_at, Progress::Queued(at));
+        (check.state, check.due_at, check.progress) = (state, due_at, Progress::Queued(at));
         self.queue.insert((at, id));
     }
 
