@@ -127,8 +127,21 @@ fn mariadb_check_logs_in_without_aborted_connections() {
     wait_for_check_result(&node, "other", "down", "error 1045: Access denied for user 'other'@");
     drop(node);
 
-    // Keep only one check, because another could occupy a slot while the server is being filled.
+    // The checks that time out during a freeze must not all count toward `max_connect_errors`.
     drop(healthy_node);
+    let node =
+        start_node(address, &[("db", "type: mysql, user: tidegate, timeout: 100ms, fall: 30")]);
+    wait_for_check_result(&node, "db", "up", "logged in");
+    let aborted_before = aborted();
+    signal(server.pid(), libc::SIGSTOP);
+    wait_for_check_result(&node, "db", "down", "timed out");
+    signal(server.pid(), libc::SIGCONT);
+    wait_for_check_result(&node, "db", "up", "logged in");
+    drop(node);
+    let abandoned = aborted() - aborted_before;
+    assert!(abandoned < 15, "{abandoned} aborted connections");
+
+    // Keep only one check, because another could occupy a slot while the server is being filled.
     let healthy_node = start_node(server.address, &checks[..1]);
     wait_for_check_result(&healthy_node, "good", "up", "logged in");
     // Fill all connection slots with unauthenticated sessions.
@@ -274,4 +287,40 @@ fn drain_needs_force_only_if_no_standby_can_take_over() {
     wait_for_states(["drain", "up", "standby"]);
     let error = node.cli(&format!("drain {}", second.address)).unwrap_err();
     assert!(error.contains("last available backend"), "{error}");
+}
+
+#[test]
+#[ignore = "needs Redis: run with cargo test --test e2e -- --ignored"]
+fn redis_session_survives_a_change_of_the_check_password() {
+    let Some(_permit) = acquire_permit(&[REDIS]) else { return };
+    let server = Server::start("redis-server", |port| {
+        ["--port", port, "--save", ""].map(str::to_owned).into()
+    });
+    let execute = |stream: &mut TcpStream, command: &str| {
+        stream.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
+        stream.write_all(format!("{command}\r\n").as_bytes()).unwrap();
+        let mut reply = [0; 5];
+        stream.read_exact(&mut reply).unwrap();
+        assert_eq!(reply, *b"+OK\r\n", "{command}");
+    };
+    let mut admin = TcpStream::connect(server.address).unwrap();
+    execute(&mut admin, "ACL SETUSER check on >first-secret +ping +info");
+    let (listen, check) = (
+        free_loopback_addr(),
+        "health_check: { type: redis, role: primary, interval: 50ms, timeout: 10s, user: check, \
+         password: first-secret }",
+    );
+    let config = format!("rules:\n{}", rule_yaml("db", listen, &[server.address], &[check]));
+    let mut node = Node::start(Host::local(), "n", &config);
+    wait_for_check_result(&node, "db", "up", "primary");
+    let mut session = TcpStream::connect(listen).unwrap();
+    execute(&mut session, "SET key 1");
+
+    execute(&mut admin, "ACL SETUSER check >second-secret <first-secret");
+    wait_for_check_result(&node, "db", "down", "WRONGPASS");
+    execute(&mut session, "SET key 2");
+    node.replace_config(&config.replace("first-secret", "second-secret"));
+    node.cli("reload").unwrap();
+    wait_for_check_result(&node, "db", "up", "primary");
+    execute(&mut session, "SET key 3");
 }

@@ -2,9 +2,11 @@
 
 mod active_standby;
 pub(super) mod backend_down;
+mod database_roles;
 mod discovery;
 mod failover;
 mod hot_keys;
+mod planned_switch;
 mod pool_settings;
 mod same_host;
 mod unix_sockets;

@@ -34,8 +34,8 @@ fn explicit_on_down_applies_to_the_routes_that_inherit_its_check() {
     for (word, on_down) in [("keep", OnDown::Keep), ("reset", OnDown::Reset)] {
         let keys = format!(
             "protocol: http\nbalance: active_standby\nhealth_check: {{ on_down: {word} }}\nroutes:\n\
-             - {{ path: /a, backends: ['a:1'] }}\n\
-             - {{ path: /b, backends: ['b:1'], health_check: {{ fall: 2 }} }}"
+             - {{ match: {{ path: /a }}, backends: ['a:1'] }}\n\
+             - {{ match: {{ path: /b }}, backends: ['b:1'], health_check: {{ fall: 2 }} }}"
         );
         let loaded = load_valid(&rule(&keys));
         assert_eq!(loaded.plan.rules.pools().count(), 3);
