@@ -2,7 +2,6 @@
 
 import json
 import signal
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -20,13 +19,13 @@ FIRST_GID = 61000  # The firewall recognizes a host's processes by their group.
 
 
 @contextmanager
-def balancers(database: Database, hosts: list[str]) -> Iterator[None]:
+def balancers(database: Database, hosts: list[str], haproxy_check: str) -> Iterator[None]:
     """Runs new balancers, which have no stored state."""
     if not Path("keys").exists():
         spawn("keys", '"$TG_BIN" keys generate --file keys').wait()
     for host in hosts:
         Path(f"tidegate-{host}.yaml").write_text(tidegate_config(database, host, hosts))
-        Path(f"haproxy-{host}.cfg").write_text(haproxy_config(database, host, hosts))
+        Path(f"haproxy-{host}.cfg").write_text(haproxy_config(database, host, hosts, haproxy_check))
     if spawn("check", f'"$TG_BIN" check tidegate-{hosts[0]}.yaml').wait():
         sys.exit(Path("check.log").read_text())
     for program, host in product(PROGRAMS, hosts):
@@ -40,16 +39,6 @@ def restart_first(program: str) -> None:
     """Restarts a program on the first host, as a service manager does."""
     stop(f"{program}-{HOSTS[0]}", signal.SIGTERM)
     start(program, HOSTS[0])
-
-
-@contextmanager
-def unreachable_from_first(server: str) -> Iterator[None]:
-    """Drops the first host's packets to a server. They are dropped on input, so that the sender gets no error."""
-    subprocess.run(["nft", "-f", "-"], check=True, text=True, input=f"""table ip cut {{
-        chain tag {{ type filter hook output priority 0; skgid {FIRST_GID} ip daddr {server} mark set 1; }}
-        chain discard {{ type filter hook input priority 0; mark 1 drop; }}\n}}\n""")
-    yield
-    subprocess.run(["nft", "delete table ip cut"], check=True)
 
 
 def start(program: str, host: str) -> None:
@@ -77,11 +66,11 @@ rules:
     return config
 
 
-def haproxy_config(database: Database, host: str, hosts: list[str]) -> str:
+def haproxy_config(database: Database, host: str, hosts: list[str], check: str) -> str:
     lines = ["global", "nbthread 1", "maxconn 100", "defaults", "mode tcp", "retries 2", "timeout connect 4s",
              "timeout client 30m", "timeout server 30m", "peers all", *(f"peer {peer} {peer}:9091" for peer in hosts)]
     for name in "haproxy", "haproxy+peers":
-        lines += [f"listen port{PORTS[name]}", f"bind {host}:{PORTS[name]}", database.haproxy]
+        lines += [f"listen port{PORTS[name]}", f"bind {host}:{PORTS[name]}", check]
         for server in SERVERS:
             backup = " backup" if server in database.haproxy_backups else ""
             lines.append(f"server {server} {server}:{database.port} check on-marked-down shutdown-sessions{backup}")

@@ -13,7 +13,8 @@ from database import ERRORS, Database
 from report import Write
 
 POOLS = 3
-LIFETIMES = [3600, 2]  # Seconds until a pool replaces each of its connections.
+SESSION_LIFETIME = 3600  # Longer than any scenario.
+LIFETIMES = [SESSION_LIFETIME, 2]  # Seconds until a pool replaces each of its connections.
 CONNECTIONS = POOLS * len(LIFETIMES)
 PERIOD = CONNECTIONS / 10
 MAX_WAIT = 2  # Seconds that a write waits for its connection to become free.
@@ -24,18 +25,23 @@ def clients(database: Database, hosts: list[str]) -> Iterator[dict[str, list[Wri
     """Yields a growing list of writes for each kind of balancer."""
     writes: dict[str, list[Write]] = {name: [] for name in PORTS}
     done = Event()
-    for lifetime, pool, name in product(LIFETIMES, range(POOLS), PORTS):
-        host = hosts[pool % len(hosts)]
-        Thread(target=client, args=(database, host, PORTS[name], lifetime, writes[name], done), daemon=True).start()
-        time.sleep(PERIOD / CONNECTIONS / len(PORTS))
+    start = time.monotonic()
+    for index, (lifetime, pool) in enumerate(product(LIFETIMES, range(POOLS))):
+        # All kinds of balancer get their writes at the same instants, so that an event hits the same writes of each.
+        due = start + index * PERIOD / CONNECTIONS
+        for name, port in PORTS.items():
+            arguments = (database, hosts[pool % len(hosts)], port, lifetime, due, writes[name], done)
+            Thread(target=client, args=arguments, daemon=True).start()
     yield writes
     done.set()
 
 
-def client(database: Database, host: str, port: int, lifetime: float, writes: list[Write], done: Event) -> None:
-    connection, expires, due = None, 0.0, time.monotonic()
+def client(database: Database, host: str, port: int, lifetime: float, due: float, writes: list[Write], done: Event) -> None:
+    """Writes once per period, starting at the time `due`."""
+    connection, expires = None, 0.0
     while not done.wait(due - time.monotonic()):
         key, server = os.urandom(16).hex(), None
+        had_session = lifetime == SESSION_LIFETIME and due < expires
         if time.monotonic() < due + MAX_WAIT:
             try:
                 if due >= expires:
@@ -48,5 +54,5 @@ def client(database: Database, host: str, port: int, lifetime: float, writes: li
                 # A connection to a replica still works, so real pools keep it.
                 if not re.search("read.only", str(error)):
                     expires = 0
-        writes.append(Write(time.monotonic(), host, key, server))
+        writes.append(Write(time.monotonic(), host, key, server, lost_session=had_session and expires == 0))
         due += PERIOD

@@ -10,16 +10,22 @@ Scenarios:
   kill         The primary is killed. It starts again in the event `return`.
   unreachable  One balancer cannot reach the primary for 20 s.
   restart      One balancer restarts.
+  stall        The primary freezes for 4 s.
+  pair         Redis only. The primary and a replica are killed (`pair_kill`), and return together (`pair_return`).
+  checkpoint   Patroni only. The primary restarts after a checkpoint of 15 s.
+  join         Galera only. A new server copies the writer's data for 20 s, which blocks its writes.
 
 Columns:
-  stalled_s    Seconds without an acknowledged write on the worst balancer, in gaps above 1 s
-  failed       Writes that got an error, or waited 2 s for their connection
-  lost         Acknowledged writes that the final primary does not have
-  split_s      Seconds during which more than one server acknowledged writes
-  recovered    Whether all writes of the last 3 s succeeded
+  stalled_s      Seconds without an acknowledged write on the worst balancer, in gaps above 1 s
+  failed         Writes that got an error, or waited 2 s for their connection
+  lost           Acknowledged writes that the final primary does not have
+  lost_sessions  How often one of the three long-lived connections broke
+  split_s        Seconds during which more than one server acknowledged writes
+  recovered      Whether all writes of the last 3 s succeeded
 
 The script needs root, Python 3.11 and these Debian packages: haproxy nftables redis-server postgresql patroni
-etcd-server mariadb-server python3-etcd python3-psycopg2 python3-pymysql python3-redis. It runs in namespaces of its own.
+etcd-server mariadb-server python3-etcd python3-psutil python3-psycopg2 python3-pymysql python3-redis. It runs in
+namespaces of its own.
 """
 
 import argparse
@@ -77,6 +83,8 @@ def compare(name: str, arguments: argparse.Namespace) -> list[str]:
     database = DATABASES[name]()
     misses = []
     for scenario in arguments.scenarios:
+        if not isinstance(database, SCENARIOS[scenario].applies_to):
+            continue
         for event, results in run(database, SCENARIOS[scenario], HOSTS[:arguments.nodes]).items():
             for balancer, measurement in results.items():
                 cells = [name, event, balancer, *measurement]
@@ -84,7 +92,8 @@ def compare(name: str, arguments: argparse.Namespace) -> list[str]:
                     print(json.dumps(dict(zip(COLUMNS, cells))), flush=True)
                 else:
                     print_cells(cells)
-            for miss in missed_targets(name, event, arguments.nodes, results["tidegate"], results["haproxy"]):
+            haproxies = results["haproxy"], results["haproxy+peers"]
+            for miss in missed_targets(name, event, arguments.nodes, results["tidegate"], *haproxies):
                 misses.append(f"{name}, {event}: {miss}")
     for host in SERVERS:
         database.kill(host)

@@ -8,11 +8,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
 import psycopg2
 import pymysql
 import redis
 
-from processes import stop
+from processes import running, stop
 
 SERVERS = ["127.0.3.1", "127.0.3.2", "127.0.3.3"]
 ERRORS = (OSError, psycopg2.Error, pymysql.Error, redis.RedisError)
@@ -56,6 +57,9 @@ class Database(ABC):
 
     def kill(self, host: str) -> None:
         stop(host)
+
+    def processes(self, host: str) -> list[psutil.Process]:
+        return [psutil.Process(running[host].pid)]
 
 
 class SqlDatabase(Database):

@@ -3,13 +3,23 @@
 import re
 import shutil
 import signal
+import time
+from contextlib import closing, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 from typing import Any
 
 import pymysql
 
-from database import SERVERS, SqlDatabase, wait
+from database import ERRORS, SERVERS, SqlDatabase, wait
+from firewall import dropping
 from processes import running, spawn, stop
+
+RSYNC_PORT = 4444
+DONOR, SYNCED = 2, 4  # Values of wsrep_local_state.
+# mysql-check does not notice a donor, but clustercheck does. The timing is from OpenStack's High Availability Guide.
+CLUSTERCHECK = "option httpchk\ndefault-server port 9200 inter 2s rise 2 fall 5"
 
 
 class Galera(SqlDatabase):
@@ -31,6 +41,7 @@ class Galera(SqlDatabase):
                 f"wsrep_provider_options='gmcast.listen_addr=tcp://{host}:4567;gcache.size=16M'").split()))
             Path(host).mkdir()
             shutil.chown(host, "mysql")
+            Thread(target=ThreadingHTTPServer((host, 9200), Clustercheck).serve_forever, daemon=True).start()
         first = f"--defaults-file={Path.cwd()}/{SERVERS[0]}.cnf"
         spawn("install", f"mariadb-install-db {first} --auth-root-authentication-method=normal", user="mysql").wait()
         spawn(SERVERS[0], f"mariadbd {first} --wsrep-on --wsrep-new-cluster", user="mysql")
@@ -40,7 +51,7 @@ class Galera(SqlDatabase):
             self.start(host)
 
     def start(self, host: str) -> None:
-        command = f"mariadbd --defaults-file={Path.cwd()}/{host}.cnf --wsrep-on"
+        command = server_command(host)
         if Path(host, "grastate.dat").exists():  # As the systemd unit does.
             spawn(host, f"{command} --wsrep-recover", user="mysql").wait()
             position = re.findall(r"Recovered position: (\S+)", Path(f"{host}.log").read_text())[-1]
@@ -63,3 +74,36 @@ class Galera(SqlDatabase):
     def switch_over(self, old: str) -> None:
         stop(old, signal.SIGTERM)
         self.start(old)
+
+    def replace_last_server(self, transfer_seconds: float) -> None:
+        """Starts an empty server, which copies the writer's data with rsync. A slow link stands in for a large database."""
+        donor, joiner = self.primary(), SERVERS[-1]
+        stop(joiner, signal.SIGTERM)
+        shutil.rmtree(joiner)
+        Path(joiner).mkdir()
+        shutil.chown(joiner, "mysql")
+        with dropping(f"tcp dport {RSYNC_PORT} limit rate over 100 kbytes/second"):
+            spawn(joiner, f"{server_command(joiner)} --wsrep-sst-donor={donor}", user="mysql")
+            wait("the transfer", lambda: local_state(donor) == DONOR)
+            time.sleep(transfer_seconds)
+        wait(joiner, lambda: local_state(joiner) == SYNCED)
+
+
+class Clustercheck(BaseHTTPRequestHandler):
+    """Responds with 200 while the server is synced, like the `clustercheck` script, which Debian does not ship."""
+
+    def do_OPTIONS(self) -> None:
+        self.send_response_only(200 if local_state(self.connection.getsockname()[0]) == SYNCED else 503)
+        self.end_headers()
+
+
+def server_command(host: str) -> str:
+    return f"mariadbd --defaults-file={Path.cwd()}/{host}.cnf --wsrep-on"
+
+
+def local_state(host: str) -> int | None:
+    with suppress(*ERRORS), closing(pymysql.connect(host=host, user="root")) as connection:
+        cursor = connection.cursor()
+        cursor.execute("SHOW STATUS LIKE 'wsrep_local_state'")
+        return int(cursor.fetchall()[0][1])
+    return None

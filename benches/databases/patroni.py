@@ -3,15 +3,17 @@
 import json
 import os
 import shutil
-import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
+import psutil
 import psycopg2
 
 from database import SERVERS, SqlDatabase, wait
-from processes import spawn, stop
+from processes import frozen, spawn, stop
 
 
 class Patroni(SqlDatabase):
@@ -44,7 +46,10 @@ class Patroni(SqlDatabase):
 
     def kill(self, host: str) -> None:
         stop(host)
-        os.kill(int(Path(host, "postmaster.pid").read_text().split()[0]), signal.SIGKILL)
+        postmaster(host).kill()
+
+    def processes(self, host: str) -> list[psutil.Process]:
+        return [*super().processes(host), postmaster(host), *postmaster(host).children()]
 
     def connect(self, host: str, port: int) -> Any:
         connection = psycopg2.connect(host=host, port=port, user="postgres", gssencmode="disable")
@@ -65,3 +70,16 @@ class Patroni(SqlDatabase):
 
     def switch_over(self, old: str) -> None:
         urlopen(f"http://{old}:8008/switchover", json.dumps({"leader": old}).encode()).close()
+
+    def restart_primary(self, checkpoint_seconds: float) -> None:
+        """Does what `patronictl restart` does. A frozen checkpointer stands in for a large amount of dirty data."""
+        host = self.primary()
+        [pid] = self.query("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+        with ThreadPoolExecutor() as pool, frozen([psutil.Process(pid)]):
+            response = pool.submit(urlopen, f"http://{host}:8008/restart", b"{}")
+            time.sleep(checkpoint_seconds)
+        response.result().close()
+
+
+def postmaster(host: str) -> psutil.Process:
+    return psutil.Process(int(Path(host, "postmaster.pid").read_text().split()[0]))

@@ -17,6 +17,8 @@ TARGETS = {
 # For a node that carries all writes. One of three nodes may fail a third as many.
 MAX_FAILED_IN_RESTART = 30
 MAX_SECONDS_BEHIND_HAPROXY = 1
+# In these events, tidegate may not lose more writes or sessions than the better of HAProxy's two configurations.
+NO_WORSE_THAN_HAPROXY = {"stall", "pair_return", "checkpoint", "join"}
 
 
 class Write(NamedTuple):
@@ -24,12 +26,14 @@ class Write(NamedTuple):
     host: str  # The balancer's address.
     key: str
     server: str | None  # None if the write failed.
+    lost_session: bool = False  # Whether the write found its long-lived connection broken.
 
 
 class Measurement(NamedTuple):
     stalled_s: float = 0
     failed: int = 0
     lost: int = 0
+    lost_sessions: int = 0
     split_s: float = 0
     recovered: bool = True
 
@@ -38,11 +42,11 @@ def measure(writes: list[Write], start: float, end: float, stored: set[str]) -> 
     """Measures the writes between two times. `stored` has the keys on the final primary.
 
     >>> servers = ["old", None, "old", "new", "old", "new", "new"]
-    >>> writes = [Write(second, "lb", str(second), server) for second, server in enumerate(servers)]
+    >>> writes = [Write(second, "lb", str(second), server, not server) for second, server in enumerate(servers)]
     >>> measure(writes, 0, 7, stored=set("02356"))
-    Measurement(stalled_s=2, failed=1, lost=1, split_s=1.0, recovered=True)
+    Measurement(stalled_s=2, failed=1, lost=1, lost_sessions=1, split_s=1.0, recovered=True)
     >>> measure(writes, 7, 17, stored=set())
-    Measurement(stalled_s=10, failed=0, lost=0, split_s=0.0, recovered=False)
+    Measurement(stalled_s=10, failed=0, lost=0, lost_sessions=0, split_s=0.0, recovered=False)
     """
     hosts = {write.host for write in writes}
     writes = sorted(write for write in writes if start <= write.at < end)
@@ -53,13 +57,14 @@ def measure(writes: list[Write], start: float, end: float, stored: set[str]) -> 
         stalled_s=round(max(sum(b - a for a, b in pairwise(times) if b - a > 1) for times in timelines), 1),
         failed=len(writes) - len(acknowledged),
         lost=sum(write.key not in stored for write in acknowledged),
+        lost_sessions=sum(write.lost_session for write in writes),
         split_s=split_seconds(acknowledged),
         recovered=all(write.server for write in last) and {write.host for write in last} == hosts,
     )
 
 
-def missed_targets(database: str, event: str, nodes: int, tidegate: Measurement, haproxy: Measurement) -> list[str]:
-    """Describes each target that tidegate missed.
+def missed_targets(database: str, event: str, nodes: int, tidegate: Measurement, *haproxies: Measurement) -> list[str]:
+    """Describes each target that tidegate missed. The first of `haproxies` is HAProxy without a stick table.
 
     >>> missed_targets("redis", "switchover", 3, Measurement(lost=25), Measurement())
     []
@@ -67,18 +72,29 @@ def missed_targets(database: str, event: str, nodes: int, tidegate: Measurement,
     ['stalled_s is 7.1, above the target of 7']
     >>> missed_targets("galera", "restart", 3, Measurement(failed=11, recovered=False), Measurement())
     ['writes did not recover', 'failed is 11, above the target of 10']
+    >>> missed_targets("redis", "stall", 3, Measurement(failed=5, lost_sessions=3), Measurement(failed=5, lost_sessions=3))
+    []
+    >>> missed_targets("redis", "stall", 3, Measurement(lost=1, lost_sessions=3), Measurement(failed=5))
+    ['lost is 1, above the target of 0', 'lost_sessions is 3, above the target of 0']
+    >>> missed_targets("galera", "join", 3, Measurement(failed=60), Measurement(failed=67), Measurement(failed=57))
+    ['failed is 60, above the target of 57']
     """
-    target: tuple[str, float] | None = TARGETS.get((database, event))
-    if event == "kill":
-        target = "stalled_s", round(haproxy.stalled_s + MAX_SECONDS_BEHIND_HAPROXY, 1)
+    maximums: dict[str, float] = {}
+    if (database, event) in TARGETS:
+        column, maximum = TARGETS[database, event]
+        maximums[column] = maximum
+    elif event == "kill":
+        maximums["stalled_s"] = round(haproxies[0].stalled_s + MAX_SECONDS_BEHIND_HAPROXY, 1)
     elif event == "restart":
-        target = "failed", MAX_FAILED_IN_RESTART // nodes
+        maximums["failed"] = MAX_FAILED_IN_RESTART // nodes
+    elif event in NO_WORSE_THAN_HAPROXY:
+        for column in "failed", "lost", "lost_sessions":
+            maximums[column] = min(getattr(haproxy, column) for haproxy in haproxies)
     # A balancer that rejects every client would otherwise meet most targets.
     misses = [] if tidegate.recovered else ["writes did not recover"]
-    if target:
-        column, maximum = target
-        if (value := getattr(tidegate, column)) > maximum:
-            misses.append(f"{column} is {value}, above the target of {maximum}")
+    for column, limit in maximums.items():
+        if (value := getattr(tidegate, column)) > limit:
+            misses.append(f"{column} is {value}, above the target of {limit}")
     return misses
 
 

@@ -4,28 +4,37 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
+from typing import Any, NamedTuple
 
-from balancers import PROGRAMS, balancers, restart_first, unreachable_from_first
+from balancers import FIRST_GID, PROGRAMS, balancers, restart_first
 from clients import CONNECTIONS, clients
 from database import SERVERS, Database, wait
+from firewall import dropping
+from galera import CLUSTERCHECK, Galera
+from patroni import Patroni
+from processes import frozen
 from report import Measurement, Write, measure
-
-# A scenario causes events, and yields the name of each event after the servers have settled.
-Scenario = Callable[[Database], Iterator[str]]
+from sentinel import Redis
 
 SECONDS_AFTER_EVENT = 12
+
+
+class Scenario(NamedTuple):
+    events: Callable[[Any], Iterator[str]]  # Causes events, and yields the name of each after the servers have settled.
+    applies_to: type = Database  # The class of the databases that can have these events.
+    haproxy: str | None = None  # Replaces the database's usual lines for HAProxy.
 
 
 def run(database: Database, scenario: Scenario, hosts: list[str]) -> dict[str, dict[str, Measurement]]:
     """Returns the measurements by event and balancer. Each run has new balancers and clients."""
     wait_for_replication(database)
-    with balancers(database, hosts):
+    with balancers(database, hosts, scenario.haproxy or database.haproxy):
         time.sleep(4)  # HAProxy uses replicas until it has checked them.
         with clients(database, hosts) as writes:
             for name, log in writes.items():
                 wait(f"steady writes through {name}", lambda: is_steady(log, database.primary()))
             marks = [("start", time.monotonic())]
-            for event in scenario(database):
+            for event in scenario.events(database):
                 time.sleep(SECONDS_AFTER_EVENT)
                 marks.append((event, time.monotonic()))
     stored = database.stored()
@@ -50,7 +59,7 @@ def kill(database: Database) -> Iterator[str]:
 
 
 def unreachable(database: Database) -> Iterator[str]:
-    with unreachable_from_first(database.primary()):
+    with dropping(f"skgid {FIRST_GID} ip daddr {database.primary()}"):
         time.sleep(20)
     yield "unreachable"
 
@@ -61,7 +70,46 @@ def restart(_: Database) -> Iterator[str]:
     yield "restart"
 
 
-SCENARIOS: dict[str, Scenario] = {"switchover": switchover, "kill": kill, "unreachable": unreachable, "restart": restart}
+def stall(database: Database) -> Iterator[str]:
+    with frozen(database.processes(database.primary())):
+        time.sleep(4)
+    yield "stall"
+
+
+def pair(database: Redis) -> Iterator[str]:
+    old = database.primary()
+    replica, survivor = (host for host in SERVERS if host != old)
+    database.kill(old)
+    database.kill(replica)
+    wait("a new primary", lambda: database.primary() == survivor)
+    yield "pair_kill"
+    database.start(old)
+    database.start(replica)
+    wait_for_replication(database)
+    yield "pair_return"
+
+
+def checkpoint(database: Patroni) -> Iterator[str]:
+    database.restart_primary(checkpoint_seconds=15)
+    wait_for_replication(database)
+    yield "checkpoint"
+
+
+def join(database: Galera) -> Iterator[str]:
+    database.replace_last_server(transfer_seconds=20)
+    yield "join"
+
+
+SCENARIOS = {
+    "switchover": Scenario(switchover),
+    "kill": Scenario(kill),
+    "unreachable": Scenario(unreachable),
+    "restart": Scenario(restart),
+    "stall": Scenario(stall),
+    "pair": Scenario(pair, Redis),
+    "checkpoint": Scenario(checkpoint, Patroni),
+    "join": Scenario(join, Galera, CLUSTERCHECK),
+}
 
 
 def wait_for_replication(database: Database) -> None:
