@@ -1,5 +1,6 @@
 """Sends 10 writes per second through each kind of balancer, and records their outcomes."""
 
+import math
 import os
 import re
 import time
@@ -16,7 +17,8 @@ POOLS = 3
 SESSION_LIFETIME = 3600  # Longer than any scenario.
 LIFETIMES = [SESSION_LIFETIME, 2]  # Seconds until a pool replaces each of its connections.
 CONNECTIONS = POOLS * len(LIFETIMES)
-PERIOD = CONNECTIONS / 10
+INTERVAL = 0.1  # Seconds between writes. Each is due at a multiple of this interval.
+PERIOD = CONNECTIONS * INTERVAL
 MAX_WAIT = 2  # Seconds that a write waits for its connection to become free.
 
 
@@ -25,15 +27,20 @@ def clients(database: Database, hosts: list[str]) -> Iterator[dict[str, list[Wri
     """Yields a growing list of writes for each kind of balancer."""
     writes: dict[str, list[Write]] = {name: [] for name in PORTS}
     done = Event()
-    start = time.monotonic()
+    start = math.ceil(time.monotonic() / INTERVAL) * INTERVAL
     for index, (lifetime, pool) in enumerate(product(LIFETIMES, range(POOLS))):
         # All kinds of balancer get their writes at the same instants, so that an event hits the same writes of each.
-        due = start + index * PERIOD / CONNECTIONS
+        due = start + index * INTERVAL
         for name, port in PORTS.items():
             arguments = (database, hosts[pool % len(hosts)], port, lifetime, due, writes[name], done)
             Thread(target=client, args=arguments, daemon=True).start()
     yield writes
     done.set()
+
+
+def pause_until_between_writes() -> None:
+    """An event that starts now does not race with a write, which could then fail through only some of the balancers."""
+    time.sleep((INTERVAL / 2 - time.monotonic()) % INTERVAL)
 
 
 def client(database: Database, host: str, port: int, lifetime: float, due: float, writes: list[Write], done: Event) -> None:

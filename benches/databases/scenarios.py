@@ -7,7 +7,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from balancers import FIRST_GID, PROGRAMS, balancers, restart_first
-from clients import CONNECTIONS, clients
+from clients import CONNECTIONS, clients, pause_until_between_writes
 from database import SERVERS, Database, wait
 from firewall import dropping
 from galera import CLUSTERCHECK, Galera
@@ -71,7 +71,9 @@ def restart(_: Database) -> Iterator[str]:
 
 
 def stall(database: Database) -> Iterator[str]:
-    with frozen(database.processes(database.primary())):
+    processes = database.processes(database.primary())
+    pause_until_between_writes()
+    with frozen(processes):
         time.sleep(4)
     yield "stall"
 
