@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::build::{self, RuleDeps};
 use super::carryover::carry_over;
 use super::moved_pools::MovedPools;
+use super::pool_map::PlanChange;
 use super::snapshots::SnapshotPublisher;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::upgrade::OldProcesses;
@@ -89,10 +90,14 @@ impl PlanActivator {
             self.config.boot_plan.workers,
         )?;
         self.reloadables.prepare(&plan, Prepare::Reserve)?;
-        plan.share_unchanged_rules(&self.config.plan());
-        self.moved_pools.copy_overrides_of_moved_backends(&plan);
+        let current = self.config.plan();
+        plan.share_unchanged_rules(&current);
+        let plan = Arc::new(plan);
+        let change = PlanChange::new(&current, &plan);
+        self.moved_pools.copy_overrides_of_moved_backends(&change);
         let running_plan = self.pool_overrides.plan_for_build(&plan);
-        let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps);
+        let next =
+            build::build_snapshot(&running_plan, &previous, &change.moves(), &self.rule_deps);
         // Later watches must not start with the settings of a rejected plan.
         let next = next.inspect_err(|_| self.discovery.configure(&self.config.plan()))?;
         drop(running_plan);
@@ -105,10 +110,10 @@ impl PlanActivator {
         self.config.advertise(&plan);
         self.memory.configure(plan.max_memory);
         // A command may have arrived during the first health checks.
-        self.moved_pools.copy_overrides_of_moved_backends(&plan);
-        self.config.set_plan(Arc::new(plan));
+        self.moved_pools.copy_overrides_of_moved_backends(&change);
+        self.config.set_plan(Arc::clone(&plan));
         self.reloadables.reload(&self.config.plan(), Reload::Switch).await;
-        self.snapshots.publish_snapshot(next, &previous);
+        self.snapshots.publish_snapshot(next, &previous, &change);
         self.rule_deps.limiters.align_windows(time::now(), time::unix_ms());
         self.reloadables.reload(&self.config.plan(), Reload::Release).await;
         Ok(pending)
@@ -139,15 +144,18 @@ impl PlanActivator {
         let _carryover =
             carry_over(&self.rule_deps.carryover, &self.config.snapshot(), Carryover::default());
         let previous = self.config.snapshot();
+        let (current, plan) = (self.config.plan(), Arc::new(plan));
+        let change = PlanChange::new(&current, &plan);
         let with_overrides = self.pool_overrides.plan_for_build(&plan);
-        let next = build::build_snapshot(&with_overrides, &previous, &self.rule_deps);
+        let next =
+            build::build_snapshot(&with_overrides, &previous, &change.moves(), &self.rule_deps);
         let next = next.map_err(|error| error.to_string())?;
         self.pool_overrides.update_added_backends(&plan, &next);
         // Purges do not reach this process.
         cache::empty_stores(&next);
         let _ = timeout(CHECK_TIMEOUT, build::wait_for_first_checks(&next, &previous)).await;
-        self.config.set_plan(plan.into());
-        self.snapshots.publish_snapshot(next, &previous);
+        self.config.set_plan(Arc::clone(&plan));
+        self.snapshots.publish_snapshot(next, &previous, &change);
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use super::dns_failures::new_name_warning;
 use super::moved_pools::MovedPools;
 use super::moved_splits::check_splits;
 use super::obsolete_overrides::ObsoleteOverrides;
-use super::route_table::RouteTable;
+use super::pool_map::{PlanChange, PoolMap};
 use super::warnings::{Activation, LimitSummary, limit_warnings, running_limits};
 use crate::change::warnings::ChangeWarnings;
 use crate::overrides::pools::PoolOverrides;
@@ -25,9 +25,9 @@ pub(crate) enum Change<'a> {
     Reload(&'a Plan),
     /// `tidegate apply` or a rollback proposes this plan.
     Apply(&'a Plan),
-    /// This process has loaded its plan, and takes over from a process with the `previous` routes.
+    /// This process has loaded its plan, and takes over from a previous process.
     Upgrade {
-        previous: &'a RouteTable,
+        map: &'a PoolMap,
         /// False if the previous version ignores splits, so that none is in effect.
         applies_splits: bool,
     },
@@ -52,63 +52,61 @@ impl ChangeCheck {
     /// The change replaces running backends with an empty service, ends or swaps a split by moving
     /// its groups, or merges pools that have different overrides.
     pub(crate) async fn check_change(&self, change: Change<'_>) -> Result<ChangeWarnings, String> {
-        let warnings = match change {
+        let next = match change {
             Change::Reload(next) => {
                 self.preflight.check_file_services(next).await?;
-                self.change_warnings(next).await
+                next
             }
             Change::Apply(next) => {
                 self.preflight.check_new_services(next).await?;
-                self.change_warnings(next).await
+                next
             }
             // Only the previous process knows which backends are running. The upgrade protocol has
             // it check the services, in `check_empty_services`, before it hands over its state.
-            Change::Upgrade { .. } => ChangeWarnings::default(),
+            Change::Upgrade { map, applies_splits } => {
+                if applies_splits {
+                    check_splits(map, &self.pool_overrides.splits())?;
+                }
+                self.moved_pools.check_merged_pools(map)?;
+                return Ok(ChangeWarnings::default());
+            }
         };
+        let current = self.config.plan();
+        let change = PlanChange::new(&current, next);
+        let warnings = self.change_warnings(&change).await;
         // Overrides come last, because a command can arrive during the lookups above.
-        self.check_overrides(change)?;
+        self.check_overrides(&change)?;
         Ok(warnings)
     }
 
     /// Checks that `change` does not end or swap an active split by accident, and does not merge
     /// pools that have different backend overrides.
-    fn check_overrides(&self, change: Change<'_>) -> Result<(), String> {
+    fn check_overrides(&self, change: &PlanChange<'_>) -> Result<(), String> {
         let splits = self.pool_overrides.splits();
         if splits.is_empty() && !self.pool_overrides.has_backend_overrides() {
             return Ok(());
         }
-        let local = RouteTable::of(&self.config.plan());
-        let proposed;
-        let (old, new) = match change {
-            Change::Reload(next) | Change::Apply(next) => {
-                proposed = RouteTable::new(next.rules.iter());
-                (&local, &proposed)
-            }
-            Change::Upgrade { previous, .. } => (previous, &local),
-        };
-        if !matches!(change, Change::Upgrade { applies_splits: false, .. }) {
-            check_splits(old, new, &splits)?;
-        }
-        self.moved_pools.check_merged_pools(old, new)
+        check_splits(change.map(), &splits)?;
+        self.moved_pools.check_merged_pools(change.map())
     }
 
-    /// Compares `next` with the running configuration. The lookups run concurrently, so that their
-    /// timeouts do not add up. `next` must have passed `check_new_services`.
-    async fn change_warnings(&self, next: &Plan) -> ChangeWarnings {
-        let current = self.config.plan();
+    /// Compares the two plans. The lookups run concurrently, so that their timeouts do not add up.
+    /// The new plan must have passed `check_new_services`.
+    async fn change_warnings(&self, change: &PlanChange<'_>) -> ChangeWarnings {
+        let (current, next) = (change.old, change.new);
         let (services, server, unresolved_names) = tokio::join!(
             self.preflight.new_service_warnings(next),
             self.preflight.new_server_warning(next),
-            new_name_warning(&self.resolver, &current, next),
+            new_name_warning(&self.resolver, current, next),
         );
-        let mut routing = self.obsolete_overrides.split_warnings(next);
-        let next_overrides = self.moved_pools.preview_overrides(next);
-        routing.extend(self.obsolete_overrides.backend_warnings(next, &next_overrides));
+        let mut routing = self.obsolete_overrides.split_warnings(change);
+        let next_overrides = self.moved_pools.preview_overrides(change);
+        routing.extend(self.obsolete_overrides.backend_warnings(change, &next_overrides));
         routing.extend(
-            self.moved_pools.drain_warnings(next).into_iter().chain(services).chain(server),
+            self.moved_pools.drain_warnings(change).into_iter().chain(services).chain(server),
         );
         routing.extend(self.fallbacks.change_warnings(next));
-        routing.extend(self.credentials.change_warnings(&current, next).await);
+        routing.extend(self.credentials.change_warnings(current, next).await);
         let limits = LimitSummary::new(&next.rules, next.cluster.as_ref());
         routing.extend(limit_warnings(&running_limits(&self.config), &limits, Activation::Reload));
         ChangeWarnings { routing, unresolved_names }

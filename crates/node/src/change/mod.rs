@@ -1,11 +1,11 @@
 //! Compares two configurations, and decides whether the node may change from one to the other.
 //!
 //! ```text
-//! old plan ─▶ RouteTable ─┬─▶ match_routes ─▶ moves, moved_splits ─▶ check_change
-//! new plan ─▶ RouteTable ─┘
+//! old plan ─▶ RouteTable ─┬─▶ PoolMap ─┬─▶ check_change: splits, merged pools, warnings
+//! new plan ─▶ RouteTable ─┘            └─▶ activation: health, overrides, active backends
 //! ```
 //!
-//! Service discovery and the probation of an apply pair their routes with the same function.
+//! Service discovery and the probation of an apply pair their routes with `match_routes`, as the map does.
 
 pub(crate) mod activator;
 pub(crate) mod build;
@@ -18,6 +18,7 @@ pub(crate) mod moved_pools;
 mod moved_splits;
 pub(crate) mod moves;
 pub(crate) mod obsolete_overrides;
+pub(crate) mod pool_map;
 pub(crate) mod reload;
 pub(crate) mod reload_status;
 pub(crate) mod round_robin;

@@ -7,18 +7,17 @@ use tidegate_base::common::RuleName;
 use tidegate_cluster::overrides::{IssuedSplit, Split};
 
 use super::matching::{RouteMatches, match_routes};
+use super::pool_map::PoolMap;
 use super::route_table::RouteTable;
 use crate::overrides::split_overrides::{SplitRoute, WeightedGroup, fingerprint};
 
-/// Checks that changing the routes from `old` to `new_table` does not swap the weights of an
-/// active split, or end it through a rename or a move of its groups. The error tells the operator
-/// how to proceed.
+/// Checks that the change of `map` does not swap the weights of an active split, or end it through a
+/// rename or a move of its groups. The error tells the operator how to proceed.
 pub(super) fn check_splits(
-    old: &RouteTable,
-    new_table: &RouteTable,
+    map: &PoolMap,
     splits: &HashMap<RuleName, IssuedSplit>,
 ) -> Result<(), String> {
-    let (old, new) = (SplitRoute::all(old), SplitRoute::all(new_table));
+    let (old, new) = (SplitRoute::all(&map.old), SplitRoute::all(&map.new));
     let matches = match_routes(&old, &new);
     for route in &old {
         let name = &route.name;
@@ -37,7 +36,7 @@ pub(super) fn check_splits(
         }
         let inherits_other_weights = new.iter().any(|parent| {
             let parent_split = splits.get(&parent.name).map(|issued| &issued.split);
-            becomes_child_of(new_table, route, parent)
+            becomes_child_of(&map.new, route, parent)
                 && parent.fingerprint() == split.fingerprint
                 && parent.weights(parent_split) != parent.split_weights(split)
         });

@@ -1,50 +1,25 @@
 //! Finds the backends that a route reaches through another pool after a change.
 
-use std::collections::BTreeSet;
-
 use tidegate_base::common::RuleName;
 
-use super::matching::{RouteMatches, match_routes};
 use super::route_id::RouteName;
 use super::route_table::{Route, RouteTable, is_upstream};
 
 /// A rule or route reached some backends through `from`, and now reaches them through `to`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Move<'a> {
-    pub(crate) from: &'a RuleName,
-    pub(crate) to: &'a RuleName,
+pub(crate) struct Move {
+    pub(crate) from: RuleName,
+    pub(crate) to: RuleName,
     /// Whether the backends that were added to `from` at run time move too.
     pub(super) includes_added: bool,
 }
 
-/// The moves in the routes that keep their name and use an upstream in either table.
-pub(super) fn moves_between<'a>(old: &'a RouteTable, new: &'a RouteTable) -> BTreeSet<Move<'a>> {
-    let mut moves = BTreeSet::new();
-    for (before, after) in match_routes(&old.routes, &new.routes).pairs_by_name() {
-        let Some(before) = before else { continue };
-        if before.pools.iter().chain(&after.pools).any(is_upstream) {
-            moves.extend(RouteEdit { old, new, before, after }.moves());
-        }
-    }
-    moves
-}
-
-/// The new pools that serve the routes of the old `pool`, even with other backends.
-pub(super) fn successor_pools<'a>(
-    matches: &RouteMatches<'a, Route>,
-    pool: &RuleName,
-) -> BTreeSet<&'a RuleName> {
-    let mut successors = BTreeSet::new();
-    for before in matches.old.routes() {
-        if before.id.is_mirror() || !before.pools.contains(pool) {
-            continue;
-        }
-        let Some(after) = matches.new.same_name(before) else { continue };
-        // The other groups of the route do not replace `pool`.
-        successors
-            .extend(after.pools.iter().filter(|key| *key == pool || !before.pools.contains(key)));
-    }
-    successors
+/// The moves that result from editing the route `before` into `after`.
+pub(super) fn moves_in_route(
+    (old, before): (&RouteTable, &Route),
+    (new, after): (&RouteTable, &Route),
+) -> Vec<Move> {
+    RouteEdit { old, new, before, after }.moves()
 }
 
 /// One route in the old and in the new table.
@@ -56,11 +31,12 @@ struct RouteEdit<'a> {
 }
 
 impl<'a> RouteEdit<'a> {
-    fn moves(&self) -> Vec<Move<'a>> {
+    fn moves(&self) -> Vec<Move> {
         let mut moves = Vec::new();
         for (index, to) in self.after.pools.iter().enumerate() {
             for from in self.sources(index, to) {
-                moves.push(Move { from, to, includes_added: self.moves_added_backends(from, to) });
+                let includes_added = self.moves_added_backends(from, to);
+                moves.push(Move { from: from.clone(), to: to.clone(), includes_added });
             }
         }
         moves

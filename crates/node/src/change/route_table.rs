@@ -16,7 +16,7 @@ use crate::overrides::backend_overrides::fingerprint;
 pub(crate) type Fingerprints = BTreeMap<String, u64>;
 
 /// The part of a configuration that decides where traffic goes.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct RouteTable {
     pub(crate) routes: Vec<Route>,
     pub(crate) pools: BTreeMap<RuleName, Fingerprints>,
@@ -26,6 +26,7 @@ pub(crate) struct RouteTable {
 }
 
 /// A rule's default backends, an HTTP route, a TLS route or a mirror.
+#[derive(Clone)]
 pub(crate) struct Route {
     pub(crate) id: RouteId,
     /// Whether the name has the form `rule/parent/route`. Other processes do not report this.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tidegate_proxy::{Snapshot, Workers};
 
 use super::build::{self, RuleDeps};
+use super::pool_map::PlanChange;
 use crate::listeners::{Listeners, reserve_range_descriptors};
 use crate::overrides::backend_overrides;
 use crate::overrides::bans::BanEnforcer;
@@ -35,7 +36,12 @@ pub(crate) struct SnapshotPublisher {
 
 impl SnapshotPublisher {
     /// Publishes `next` in place of `previous`, and closes the pools that only `previous` used.
-    pub(crate) fn publish_snapshot(&self, mut next: Snapshot, previous: &Snapshot) {
+    pub(crate) fn publish_snapshot(
+        &self,
+        mut next: Snapshot,
+        previous: &Snapshot,
+        change: &PlanChange<'_>,
+    ) {
         next.bans = self.bans.view();
         let plan = self.config.plan();
         next.tracer = self.spans.configure(&plan, &next.log_options);
@@ -43,7 +49,7 @@ impl SnapshotPublisher {
         self.rule_deps.limiters.replace(limiters);
         self.pool_overrides.inherit_choices(previous, &next);
         self.pool_overrides.sync_pool_overrides(&plan, &next);
-        crate::change::moved_pools::adopt_connections(previous, &next);
+        crate::change::moved_pools::adopt_connections(previous, &next, &change.moves());
         self.fallbacks.install(&next);
         reserve_range_descriptors(&plan, self.config.boot_plan.workers);
         if !self.phase.is_superseded() {
@@ -101,13 +107,13 @@ impl SnapshotPublisher {
         let previous = self.config.snapshot();
         let file_plan = self.config.plan();
         let plan = self.pool_overrides.plan_for_build(&file_plan);
-        let next = match build::build_snapshot(&plan, &previous, &self.rule_deps) {
+        let next = match build::build_snapshot(&plan, &previous, &[], &self.rule_deps) {
             Ok(next) => next,
             // Only opening the access log could fail, and it is already open.
             Err(error) => {
                 return tracing::error!(target: LOG_TARGET, %error, "cannot change backends");
             }
         };
-        self.publish_snapshot(next, &previous);
+        self.publish_snapshot(next, &previous, &PlanChange::new(&file_plan, &file_plan));
     }
 }

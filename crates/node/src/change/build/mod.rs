@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
+use super::moves::Move;
 use tidegate_base::auth::api_keys::Revocations;
 use tidegate_base::auth::jwt::TokenCache;
 use tidegate_base::balance::LoadTable;
@@ -92,6 +93,7 @@ pub(crate) struct RuleDeps {
 pub(crate) fn build_snapshot(
     plan: &Plan,
     previous: &Snapshot,
+    moves: &[&Move],
     deps: &RuleDeps,
 ) -> Result<Snapshot, BuildError> {
     let old_rules = rules_by_name(previous);
@@ -109,7 +111,7 @@ pub(crate) fn build_snapshot(
             http::validate(http).map_err(|error| http_error(rule, error))?;
         }
     }
-    let pools = Pools::build(plan, previous, deps);
+    let pools = Pools::build(plan, previous, moves, deps);
     let rules = plan.rules.specs.iter().zip(tls);
     let rules = rules.map(|(rule, tls)| build_rule(rule, tls, old(rule), &pools, deps));
     let rules = rules.collect::<Result<_, _>>()?;
@@ -436,13 +438,13 @@ mod tests {
         for (size, replaced) in [(0, false), (8, true)] {
             let mut plan = plan(64);
             plan.rules[0].pool.queue.size = size;
-            let first = build_snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
+            let first = build_snapshot(&plan, &Snapshot::empty(), &[], &deps).unwrap();
             let is_reused =
                 |next: &Snapshot| Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool);
             plan.rules[0].idle_timeout *= 2;
-            assert!(is_reused(&build_snapshot(&plan, &first, &deps).unwrap()));
+            assert!(is_reused(&build_snapshot(&plan, &first, &[], &deps).unwrap()));
             plan.rules[0].authorization = Some(rules.clone());
-            assert_eq!(is_reused(&build_snapshot(&plan, &first, &deps).unwrap()), !replaced);
+            assert_eq!(is_reused(&build_snapshot(&plan, &first, &[], &deps).unwrap()), !replaced);
         }
     }
 
@@ -452,13 +454,13 @@ mod tests {
                     backends: [\"127.0.0.1:8002\"] }]";
         let (mut plan, deps) =
             (tidegate_config::parse(text, "lb.yaml", Path::new("")).unwrap().plan, rule_deps());
-        let first = build_snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
+        let first = build_snapshot(&plan, &Snapshot::empty(), &[], &deps).unwrap();
         assert!(Arc::ptr_eq(
             &first.rules[0],
-            &build_snapshot(&plan, &first, &deps).unwrap().rules[0]
+            &build_snapshot(&plan, &first, &[], &deps).unwrap().rules[0]
         ));
         plan.rules[0].http.as_mut().unwrap().update_options(|options| options.request_buffer = 1);
-        let next = build_snapshot(&plan, &first, &deps).unwrap();
+        let next = build_snapshot(&plan, &first, &[], &deps).unwrap();
         assert!(!Arc::ptr_eq(&first.rules[0], &next.rules[0]));
         assert!(Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool));
     }
@@ -469,7 +471,7 @@ mod tests {
                     routes: [{ respond: 200 }] }]";
         let load = || tidegate_config::parse(text, "lb.yaml", Path::new("")).unwrap().plan;
         let (plan, mut reloaded) = (load(), load());
-        let running = build_snapshot(&plan, &Snapshot::empty(), &rule_deps()).unwrap();
+        let running = build_snapshot(&plan, &Snapshot::empty(), &[], &rule_deps()).unwrap();
         reloaded.share_unchanged_rules(&plan);
         assert!(Arc::ptr_eq(&running.rules[0].plan, &reloaded.rules.specs[0]));
         for plan in [plan.reload_material().0, plan] {
@@ -496,8 +498,8 @@ mod tests {
         };
         let tls = |snapshot: &Snapshot| snapshot.rules[0].tls.clone().unwrap();
         let ((plan, old), (renewed, new)) = (issue_certificate("1.2"), issue_certificate("1.2"));
-        let first = build_snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
-        let next = build_snapshot(&renewed, &first, &deps).unwrap();
+        let first = build_snapshot(&plan, &Snapshot::empty(), &[], &deps).unwrap();
+        let next = build_snapshot(&renewed, &first, &[], &deps).unwrap();
         let running = tls(&first);
         assert!(Arc::ptr_eq(&running, &tls(&next)));
 
@@ -506,14 +508,14 @@ mod tests {
         install_certificates(&next, &BTreeMap::new());
         assert_eq!(presented_certificate(terminator, "a.test").await, new);
 
-        let stricter = build_snapshot(&issue_certificate("1.3").0, &next, &deps).unwrap();
+        let stricter = build_snapshot(&issue_certificate("1.3").0, &next, &[], &deps).unwrap();
         assert!(!Arc::ptr_eq(&running, &tls(&stricter)));
     }
 
     #[tokio::test]
     async fn client_counters_reset_only_when_the_ipv6_prefix_changes() {
         let deps = rule_deps();
-        let first = build_snapshot(&plan(64), &Snapshot::empty(), &deps).unwrap();
+        let first = build_snapshot(&plan(64), &Snapshot::empty(), &[], &deps).unwrap();
         let is_reused = |next: &Snapshot| {
             let (old, new) = (&first.rules[0], &next.rules[0]);
             let caps = old.caps.as_ref().zip(new.caps.as_ref()).unwrap();
@@ -522,7 +524,10 @@ mod tests {
         };
         let mut other = plan(64);
         other.rules[0].idle_timeout *= 2;
-        assert_eq!(is_reused(&build_snapshot(&other, &first, &deps).unwrap()), (true, true));
-        assert_eq!(is_reused(&build_snapshot(&plan(48), &first, &deps).unwrap()), (false, false));
+        assert_eq!(is_reused(&build_snapshot(&other, &first, &[], &deps).unwrap()), (true, true));
+        assert_eq!(
+            is_reused(&build_snapshot(&plan(48), &first, &[], &deps).unwrap()),
+            (false, false)
+        );
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn with_snapshot<T>(
 
 fn build(plan: &Plan) -> Result<Snapshot, BuildError> {
     let (deps, mut snapshot) = (rule_deps(), Snapshot::empty());
-    let pools = Pools::build(plan, &snapshot, &deps);
+    let pools = Pools::build(plan, &snapshot, &[], &deps);
     for rule in &plan.rules.specs {
         let tls = build_rule_tls(rule, None, &deps)?;
         snapshot.rules.push(build_rule(rule, tls, None, &pools, &deps)?);

@@ -12,7 +12,7 @@ use tidegate_proxy::upstream::{Pool, PoolPlan, Predecessor};
 use tidegate_proxy::{PoolRole, Rule, RuleSpec, Snapshot};
 
 use super::{RuleDeps, rules_by_name, start_pool};
-use crate::change::moved_pools::find_moves;
+use crate::change::moves::Move;
 
 /// The pools of the next snapshot.
 pub(super) struct Pools<'a> {
@@ -24,13 +24,17 @@ pub(super) struct Pools<'a> {
 
 impl<'a> Pools<'a> {
     /// Starts the pools of `plan` that `previous` does not have with the same settings.
-    pub(super) fn build(plan: &'a Plan, previous: &Snapshot, deps: &RuleDeps) -> Self {
+    pub(super) fn build(
+        plan: &'a Plan,
+        previous: &Snapshot,
+        moves: &[&Move],
+        deps: &RuleDeps,
+    ) -> Self {
         let running: HashMap<_, _> =
             previous.pools().map(|pool| (&pool.plan().rule, pool)).collect();
         let mut moved_from: HashMap<_, Vec<&Pool>> = HashMap::new();
-        let old_rules = previous.rules.iter().map(|rule| &*rule.plan);
-        for (from, to) in find_moves(old_rules, plan.rules.iter()) {
-            moved_from.entry(to).or_default().extend(running.get(&from).map(|pool| &***pool));
+        for Move { from, to, .. } in moves {
+            moved_from.entry(to).or_default().extend(running.get(from).map(|pool| &***pool));
         }
         let (outdated, opaque) = (outdated_queues(plan, previous), opaque_pools(plan));
         let pools = distinct_uses(plan).into_iter().map(|(key, uses)| {

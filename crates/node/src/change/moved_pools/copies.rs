@@ -11,7 +11,8 @@ use tidegate_cluster::overrides::{
     BackendRef, Override, OverrideKey, OverrideStore, OverrideValue,
 };
 
-use crate::change::moves::{Move, moves_between};
+use crate::change::moves::Move;
+use crate::change::pool_map::PoolMap;
 use crate::change::route_table::{RouteTable, is_upstream};
 use crate::overrides::backend_overrides::{applies_to, value_for};
 
@@ -34,8 +35,8 @@ pub(super) struct CopiedOverride {
 
 impl Copies {
     /// Determines which overrides in `store` must be copied to another pool because their backends
-    /// move between `old` and `new`, and which cannot be copied because the pools disagree.
-    pub(super) fn between(old: &RouteTable, new: &RouteTable, store: &OverrideStore) -> Self {
+    /// move in `map`, and which cannot be copied because the pools disagree.
+    pub(super) fn following(map: &PoolMap, store: &OverrideStore) -> Self {
         let mut keys: HashMap<_, Vec<_>> = HashMap::new();
         let mut stored = HashMap::new();
         for (key, register) in store.backends() {
@@ -44,12 +45,13 @@ impl Copies {
             stored.insert(key, register);
         }
         let mut by_destination: HashMap<_, Vec<_>> = HashMap::new();
-        for moved in moves_between(old, new) {
-            by_destination.entry(moved.to).or_default().push(moved);
+        for moved in map.moves() {
+            by_destination.entry(&moved.to).or_default().push(moved);
         }
-        let (change, mut copies) = (PoolChange { old, new, stored }, Copies::default());
+        let change = PoolChange { old: &map.old, new: &map.new, stored };
+        let mut copies = Copies::default();
         for (to, moves) in by_destination {
-            let pools = moves.iter().map(|moved| moved.from).chain([to]);
+            let pools = moves.iter().map(|moved| &moved.from).chain([to]);
             let originals = pools.filter_map(|pool| keys.get(pool)).flatten();
             for key in originals.map(|key| key_in(to, key)).collect::<HashSet<_>>() {
                 match change.resolve(&key, &moves) {
@@ -65,16 +67,12 @@ impl Copies {
     }
 }
 
-/// A pool of `new` whose backends are all out of service because of overrides, although the pool of
-/// `old` that they come from still has a backend.
-pub(super) fn find_emptied_pool(
-    old: &RouteTable,
-    new: &RouteTable,
-    store: &OverrideStore,
-) -> Option<RuleName> {
-    let (before, after) = (emptied_pools(old, store), emptied_pools(new, store));
-    let mut moves = moves_between(old, new).into_iter();
-    let moved = moves.find(|moved| after.contains(moved.to) && !before.contains(moved.from))?;
+/// A new pool whose backends are all out of service because of overrides, although the old pool that
+/// they come from still has a backend.
+pub(super) fn find_emptied_pool(map: &PoolMap, store: &OverrideStore) -> Option<RuleName> {
+    let (before, after) = (emptied_pools(&map.old, store), emptied_pools(&map.new, store));
+    let moved =
+        map.moves().find(|moved| after.contains(&moved.to) && !before.contains(&moved.from))?;
     Some(moved.to.clone())
 }
 
@@ -137,7 +135,7 @@ impl PoolChange<'_> {
     /// For example, `web/a` and `web/b` both list `x:80`, and are merged into a new upstream. If
     /// `x:80` is drained in both, the newer drain is copied. If it is drained only in `web/a`, that
     /// is a conflict: a copy would also drain it for `web/b`, and no copy would end the drain.
-    fn resolve<'a>(&self, key: &OverrideKey, moves: &[Move<'a>]) -> Option<Resolution<'a>> {
+    fn resolve<'a>(&self, key: &OverrideKey, moves: &[&'a Move]) -> Option<Resolution<'a>> {
         let BackendRef { rule: to, backend } = target(key)?;
         let address = backend.to_string();
         let configured = self.new.backends(to).get(&address);
@@ -148,10 +146,10 @@ impl PoolChange<'_> {
         let mut sources: Vec<_> = moves
             .iter()
             .filter(|moved| {
-                follows_edits || self.old.backends(moved.from).get(&address) == configured
+                follows_edits || self.old.backends(&moved.from).get(&address) == configured
             })
             .filter(|moved| moved.includes_added || !is_added)
-            .map(|moved| self.state(moved.from, key, configured))
+            .map(|moved| self.state(&moved.from, key, configured))
             .collect();
         let newest = *sources.iter().max_by_key(|state| (state.is_active(), state.version))?;
         let had_backend = |pool: &RuleName| match configured {
@@ -203,7 +201,7 @@ impl PoolChange<'_> {
             let settings = self.old.backends(pool).get(&address);
             configured.and(settings).is_some() && !self.state(pool, key, settings).is_active()
         };
-        match moves.iter().map(|moved| moved.from).find(lacks_override) {
+        match moves.iter().map(|moved| &moved.from).find(lacks_override) {
             Some(pool) if newest.is_active() => Some(conflict(newest.pool, pool)),
             _ => Some(Resolution::Copy(newest)),
         }

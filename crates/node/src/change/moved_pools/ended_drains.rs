@@ -3,36 +3,27 @@
 use std::collections::BTreeSet;
 
 use tidegate_base::common::time;
-use tidegate_config::Plan;
 use tidegate_proxy::upstream::BackendPlan;
 
 use super::follow::MovedPools;
-use crate::change::matching::match_routes;
-use crate::change::moves::successor_pools;
-use crate::change::route_table::RouteTable;
+use crate::change::pool_map::PlanChange;
 use crate::overrides::backend_overrides::{drained_backends, find_backend, find_pool};
 
 impl MovedPools {
-    /// One warning for each drained backend that `next` removes, but may reach under a new name.
-    pub(crate) fn drain_warnings(&self, next: &Plan) -> BTreeSet<String> {
-        let (plan, mut warnings) = (self.node.config.plan(), BTreeSet::new());
+    /// One warning for each drained backend that `change` removes, but may reach under a new name.
+    pub(crate) fn drain_warnings(&self, change: &PlanChange<'_>) -> BTreeSet<String> {
+        let mut warnings = BTreeSet::new();
         let mut drained =
-            self.overrides.with_store(|store| drained_backends(&plan, store, time::now()));
+            self.overrides.with_store(|store| drained_backends(change.old, store, time::now()));
         drained.retain(|_, backends| !backends.is_empty());
-        if drained.is_empty() {
-            return warnings;
-        }
-        let (old, new) =
-            (RouteTable::of(&self.node.config.plan()), RouteTable::new(next.rules.iter()));
-        let matches = match_routes(&old.routes, &new.routes);
         for (pool, backends) in drained {
-            let Some(from) = find_pool(&plan, pool) else { continue };
+            let Some(from) = find_pool(change.old, pool) else { continue };
             let is_new_name = |backend: &BackendPlan| {
                 backend.address.fixed_address().is_none()
                     && find_backend(from, &backend.address).is_none()
             };
-            for key in successor_pools(&matches, pool) {
-                let Some(to) = find_pool(next, key) else { continue };
+            for key in change.map().replaced_by(pool) {
+                let Some(to) = find_pool(change.new, key) else { continue };
                 if !to.backends.iter().any(is_new_name) {
                     continue;
                 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use tidegate_base::common::{RuleName, time};
 use tidegate_cluster::MemberView;
 use tidegate_cluster::overrides::Overrides;
-use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -18,6 +17,7 @@ use super::layout::{PoolLayout, inlined};
 use super::renames::renamed_drains;
 use super::store::LayoutStore;
 use super::uses_upstream;
+use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::{RouteTable, is_upstream};
 use crate::change::snapshots::SnapshotPublisher;
 use crate::overrides::pools::PoolOverrides;
@@ -116,16 +116,12 @@ impl MovedPools {
         MovedPools { node, overrides, layout_store, pool_overrides, snapshots }
     }
 
-    /// Checks that the overrides can follow the backends that move between `old` and `new`.
+    /// Checks that the overrides can follow the backends that move in `map`.
     ///
     /// # Errors
     /// A move would end an override, or extend it to other routes.
-    pub(crate) fn check_merged_pools(
-        &self,
-        old: &RouteTable,
-        new: &RouteTable,
-    ) -> Result<(), String> {
-        let copies = self.copies(old, new);
+    pub(crate) fn check_merged_pools(&self, map: &PoolMap) -> Result<(), String> {
+        let copies = self.copies(map);
         let Some(conflict) = copies.conflicts.first() else { return Ok(()) };
         Err(format!(
             "{conflict}, which this configuration merges into one pool; first undo the override, or \
@@ -133,36 +129,40 @@ impl MovedPools {
         ))
     }
 
-    /// Copies the overrides of the backends that `next` moves.
-    pub(crate) fn copy_overrides_of_moved_backends(&self, next: &Plan) {
-        let copies = self.copies_for(next);
+    /// Copies the overrides of the backends that `change` moves.
+    pub(crate) fn copy_overrides_of_moved_backends(&self, change: &PlanChange<'_>) {
+        let copies = self.copies_for(change);
         log_conflicts(&copies);
         self.issue_copies(copies);
     }
 
-    /// The backend overrides as they would be under `next`. The node's overrides do not change.
-    pub(crate) fn preview_overrides(&self, next: &Plan) -> Arc<Overrides> {
+    /// The backend overrides as they would be after `change`. The node's overrides do not change.
+    pub(crate) fn preview_overrides(&self, change: &PlanChange<'_>) -> Arc<Overrides> {
         let preview = self.overrides.copy_of_backends(time::now());
-        issue_copies_in(&preview, self.copies_for(next));
+        issue_copies_in(&preview, self.copies_for(change));
         preview
     }
 
     /// Copies the overrides of the backends that an upgrade moves.
-    pub(crate) fn inherit_overrides_at_upgrade(&self, previous: &RouteTable) {
+    pub(crate) fn inherit_overrides_at_upgrade(&self, map: &PoolMap) {
         if self.may_have_moved_overrides() {
-            self.issue_copies(self.copies(previous, &RouteTable::of(&self.node.config.plan())));
+            self.issue_copies(self.copies(map));
         }
     }
 
-    /// Returns the routes from before a restart or upgrade. An older version provides no `layout`
-    /// and has no upstreams, so its routes are assumed to be the current ones with their backends
-    /// inline.
-    pub(crate) fn previous_routes(&self, layout: Option<PoolLayout>) -> RouteTable {
-        if let Some(layout) = layout {
-            return layout.into_table();
-        }
-        let pools = self.overridden_pools();
-        inlined(&RouteTable::of(&self.node.config.plan()), |key| pools.contains(key))
+    /// Maps the pools from before a restart or upgrade to the current ones. An older version
+    /// provides no `layout` and has no upstreams, so its routes are assumed to be the current ones
+    /// with their backends inline.
+    pub(crate) fn map_from(&self, layout: Option<PoolLayout>) -> PoolMap {
+        let current = RouteTable::of(&self.node.config.plan());
+        let previous = match layout {
+            Some(layout) => layout.into_table(),
+            None => {
+                let pools = self.overridden_pools();
+                inlined(&current, |key| pools.contains(key))
+            }
+        };
+        PoolMap::between(previous, current)
     }
 
     /// Copies and applies the overrides of the backends that moved while this node was stopped.
@@ -171,14 +171,12 @@ impl MovedPools {
         if !self.may_have_moved_overrides() {
             return;
         }
-        let json = self.layout_path().and_then(|path| std::fs::read(path).ok());
-        let saved: Option<PoolLayout> = json.and_then(|json| serde_json::from_slice(&json).ok());
+        let saved = self.saved_layout();
         // Without a saved layout, the peers' layouts are more reliable than an assumed one.
         // The exception is a cluster whose nodes all start from the state of an older version.
         let may_be_upgraded = self.layout_path().is_some() && !self.has_upstream_overrides();
         if saved.is_some() || self.peer_digests().is_empty() || may_be_upgraded {
-            let copies = self
-                .copies(&self.previous_routes(saved), &RouteTable::of(&self.node.config.plan()));
+            let copies = self.copies(&self.map_from(saved));
             log_conflicts(&copies);
             self.issue_copies(copies);
         }
@@ -226,17 +224,18 @@ impl MovedPools {
             let peer = &response.node;
             match table {
                 Ok(Some(remote)) => {
-                    self.issue_copies(self.copies(&remote, &local));
-                    let copies = self.copies(&local, &remote);
+                    let inbound = PoolMap::between(remote.clone(), local.clone());
+                    self.issue_copies(self.copies(&inbound));
+                    let outbound = PoolMap::between(local.clone(), remote);
+                    let copies = self.copies(&outbound);
                     if let Some(conflict) = copies.conflicts.first() {
                         sync.warnings += &format!(
                             "\nwarning: {conflict}; {peer} has merged these pools and ignores the difference"
                         );
                     }
                     self.issue_copies(copies);
-                    let emptied = self
-                        .overrides
-                        .with_store(|store| find_emptied_pool(&local, &remote, store));
+                    let emptied =
+                        self.overrides.with_store(|store| find_emptied_pool(&outbound, store));
                     if let Some(pool) = emptied {
                         sync.warnings += &format!(
                             "\nwarning: overrides leave {pool} without a backend on {peer}, which \
@@ -254,21 +253,19 @@ impl MovedPools {
         sync
     }
 
-    /// The overrides to copy when `next` replaces the running plan.
-    fn copies_for(&self, next: &Plan) -> Copies {
+    /// The overrides to copy in a reload or an apply.
+    fn copies_for(&self, change: &PlanChange<'_>) -> Copies {
         if !self.pool_overrides.has_backend_overrides() {
             return Copies::default();
         }
-        let (old, new) = (RouteTable::of(&self.node.config.plan()), RouteTable::of(next));
-        let mut copies = self.copies(&old, &new);
-        copies
-            .overrides
-            .extend(self.overrides.with_store(|store| renamed_drains(&old, &new, store)));
+        let map = change.map();
+        let mut copies = self.copies(map);
+        copies.overrides.extend(self.overrides.with_store(|store| renamed_drains(map, store)));
         copies
     }
 
-    fn copies(&self, old: &RouteTable, new: &RouteTable) -> Copies {
-        self.overrides.with_store(|store| Copies::between(old, new, store))
+    fn copies(&self, map: &PoolMap) -> Copies {
+        self.overrides.with_store(|store| Copies::following(map, store))
     }
 
     fn issue_copies(&self, copies: Copies) {
@@ -307,6 +304,10 @@ impl MovedPools {
             self.node.cluster.as_deref().map(|cluster| cluster.members()).unwrap_or_default();
         let peers = members.iter().filter(|member| !member.is_local && member.state.is_active());
         peers.map(|peer| peer.config_digest.clone()).collect()
+    }
+
+    fn saved_layout(&self) -> Option<PoolLayout> {
+        serde_json::from_slice(&std::fs::read(self.layout_path()?).ok()?).ok()
     }
 
     fn layout_path(&self) -> Option<PathBuf> {

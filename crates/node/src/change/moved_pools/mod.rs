@@ -8,10 +8,9 @@ mod layout;
 mod renames;
 mod store;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 
-use tidegate_base::common::RuleName;
 use tidegate_cluster::overrides::{OverrideKey, OverrideStore, OverrideValue};
 use tidegate_config::Plan;
 use tidegate_proxy::{RuleSpec, Snapshot};
@@ -19,8 +18,8 @@ use tidegate_proxy::{RuleSpec, Snapshot};
 pub(crate) use self::follow::MovedPools;
 pub(crate) use self::layout::PoolLayout;
 pub(crate) use self::store::LayoutStore;
-use super::moves::moves_between;
-use super::route_table::{RouteTable, is_upstream};
+use super::moves::Move;
+use super::route_table::is_upstream;
 use crate::overrides::backend_overrides::value_for;
 use crate::overrides::choices::active_standby_pools;
 
@@ -30,33 +29,15 @@ pub(crate) struct SupersededOverride {
     pub(crate) copy: OverrideKey,
 }
 
-/// The old and the new pool key of each move from the `old` to the `new` rules. Only moves that
-/// start or stop a pool are certain to be included.
-pub(super) fn find_moves<'a>(
-    old: impl Iterator<Item = &'a RuleSpec>,
-    new: impl Iterator<Item = &'a RuleSpec>,
-) -> BTreeSet<(RuleName, RuleName)> {
-    let (old, new) = (Vec::from_iter(old), Vec::from_iter(new));
-    let keys = |rules: &[&'a RuleSpec]| -> HashSet<&'a RuleName> {
-        rules.iter().copied().flat_map(RuleSpec::pool_uses).map(|pool| &pool.rule).collect()
-    };
-    if !old.iter().chain(&new).copied().any(uses_upstream) || keys(&old) == keys(&new) {
-        return BTreeSet::new();
-    }
-    let (old, new) = (RouteTable::new(old), RouteTable::new(new));
-    moves_between(&old, &new).iter().map(|moved| (moved.from.clone(), moved.to.clone())).collect()
-}
-
 /// Passes the open connections of removed pools to the pools that their backends moved to. A pool
 /// that keeps running continues to count its own connections.
-pub(crate) fn adopt_connections(previous: &Snapshot, next: &Snapshot) {
+pub(crate) fn adopt_connections(previous: &Snapshot, next: &Snapshot, moves: &[&Move]) {
     let [old, new] = [previous, next].map(|snapshot| {
         snapshot.pools().map(|pool| (&pool.plan().rule, pool)).collect::<HashMap<_, _>>()
     });
-    let old_rules = previous.rules.iter().map(|rule| &*rule.plan);
-    for (from, to) in find_moves(old_rules, next.rules.iter().map(|rule| &*rule.plan)) {
-        if !new.contains_key(&from)
-            && let (Some(removed), Some(pool)) = (old.get(&from), new.get(&to))
+    for Move { from, to, .. } in moves {
+        if !new.contains_key(from)
+            && let (Some(removed), Some(pool)) = (old.get(from), new.get(to))
         {
             pool.adopt_connections(removed);
         }

@@ -5,25 +5,29 @@ use std::collections::HashSet;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::overrides::Overrides;
-use tidegate_config::Plan;
 
 use super::evaluation::{Effect, EvaluatedOverride, evaluate};
 use super::warnings::override_warnings;
 use super::{LOG_TARGET, ObsoleteOverrides};
+use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::RouteTable;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 
 impl ObsoleteOverrides {
-    /// Lists the backend overrides that `next` ends, and those that mask it. `next_overrides` are
-    /// the overrides after they have followed the backends that `next` moves.
-    pub(crate) fn backend_warnings(&self, next: &Plan, next_overrides: &Overrides) -> Vec<String> {
+    /// Lists the backend overrides that `change` ends, and those that mask it. `next_overrides` are
+    /// the overrides after they have followed the backends that it moves.
+    pub(crate) fn backend_warnings(
+        &self,
+        change: &PlanChange<'_>,
+        next_overrides: &Overrides,
+    ) -> Vec<String> {
         let before = self.evaluate_running();
         if before.is_empty() {
             return Vec::new();
         }
-        let (old, new) = (RouteTable::of(&self.node.config.plan()), RouteTable::of(next));
-        let after = next_overrides.with_store(|store| evaluate(&new, store));
-        override_warnings(&old, &before, &new, &after)
+        let PoolMap { old, new, .. } = change.map();
+        let after = next_overrides.with_store(|store| evaluate(new, store));
+        override_warnings(old, &before, new, &after)
     }
 
     /// Identifies the backend overrides that this node's configuration has superseded.

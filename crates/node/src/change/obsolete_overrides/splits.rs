@@ -5,26 +5,23 @@ use std::collections::HashSet;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{RuleName, stable_hash, time};
 use tidegate_cluster::overrides::Split;
-use tidegate_config::Plan;
 
 use super::{LOG_TARGET, ObsoleteOverrides};
 use crate::change::matching::match_routes;
+use crate::change::pool_map::PlanChange;
 use crate::change::route_table::RouteTable;
 use crate::overrides::split_overrides::SplitRoute;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 
 impl ObsoleteOverrides {
-    /// One warning for each active split that `next` ends, or whose inline groups it edits.
-    pub(crate) fn split_warnings(&self, next: &Plan) -> Vec<String> {
+    /// One warning for each active split that `change` ends, or whose inline groups it edits.
+    pub(crate) fn split_warnings(&self, change: &PlanChange<'_>) -> Vec<String> {
         let splits = self.pool_overrides.splits();
         if splits.is_empty() {
             return Vec::new();
         }
-        let (old_table, new_table) = (
-            RouteTable::of_split_routes(&self.node.config.plan()),
-            RouteTable::of_split_routes(next),
-        );
-        let (old, new) = (SplitRoute::all(&old_table), SplitRoute::all(&new_table));
+        let map = change.map();
+        let (old, new) = (SplitRoute::all(&map.old), SplitRoute::all(&map.new));
         let matches = match_routes(&old, &new);
         let mut warnings = Vec::new();
         for route in &old {

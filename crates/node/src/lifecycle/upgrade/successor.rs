@@ -125,9 +125,9 @@ impl Successor {
         let state = state::import_state(&state, &self.overrides)?;
         // Splits and the pool layout appeared in the same version.
         let applies_splits = pools.is_some();
-        let routes = self.moved_pools.previous_routes(pools);
-        self.check.check_change(Change::Upgrade { previous: &routes, applies_splits }).await?;
-        self.moved_pools.inherit_overrides_at_upgrade(&routes);
+        let map = self.moved_pools.map_from(pools);
+        self.check.check_change(Change::Upgrade { map: &map, applies_splits }).await?;
+        self.moved_pools.inherit_overrides_at_upgrade(&map);
         let usage = data.split_off(buckets_length.min(data.len()));
         state::import_buckets(&data, &self.limiters)?;
         self.bans.publish_bans();

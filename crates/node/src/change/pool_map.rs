@@ -1,0 +1,165 @@
+//! Relates the pools of an old configuration to the pools of a new one. Health, connections,
+//! overrides and active backends all follow this map when their pool gets another key.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::OnceLock;
+
+use tidegate_base::common::RuleName;
+use tidegate_config::Plan;
+
+use super::matching::match_routes;
+use super::moves::{Move, moves_in_route};
+use super::route_table::{Route, RouteTable, is_upstream};
+
+type Successors = BTreeMap<RuleName, BTreeSet<RuleName>>;
+
+/// The successors of each pool in one change of the configuration.
+pub(crate) struct PoolMap {
+    pub(super) old: RouteTable,
+    pub(super) new: RouteTable,
+    /// The moves in the routes that keep their name and use an upstream in either table.
+    moves: BTreeSet<Move>,
+    renames: Successors,
+    replacements: Successors,
+}
+
+/// A change from one plan to another. Most reloads need no map, so it is computed on first use.
+pub(crate) struct PlanChange<'a> {
+    pub(super) old: &'a Plan,
+    pub(super) new: &'a Plan,
+    map: OnceLock<PoolMap>,
+}
+
+impl PoolMap {
+    pub(crate) fn between(old: RouteTable, new: RouteTable) -> Self {
+        let matches = match_routes(&old.routes, &new.routes);
+        let (mut moves, mut renames, mut replacements) =
+            (BTreeSet::new(), Successors::new(), Successors::new());
+        for before in &old.routes {
+            let namesake = matches.new.same_name(before);
+            if let Some(after) = namesake {
+                add_replacements(&mut replacements, before, after);
+                if uses_upstream(before, after) {
+                    moves.extend(moves_in_route((&old, before), (&new, after)));
+                }
+            }
+            if let Some(after) = matches.new.same_clients(before).first().copied().or(namesake)
+                && !uses_upstream(before, after)
+            {
+                add_renames(&mut renames, before, after);
+            }
+        }
+        PoolMap { old, new, moves, renames, replacements }
+    }
+
+    /// The backends that move into or out of an upstream.
+    pub(super) fn moves(&self) -> impl Iterator<Item = &Move> {
+        self.moves.iter()
+    }
+
+    /// The other inline pools of the route that takes over the clients of the inline pool `from`.
+    pub(super) fn renamed_to(&self, from: &RuleName) -> impl Iterator<Item = &RuleName> {
+        self.renames.get(from).into_iter().flatten()
+    }
+
+    /// The new pools that serve the routes of the old pool `from`, even with other backends.
+    pub(super) fn replaced_by(&self, from: &RuleName) -> impl Iterator<Item = &RuleName> {
+        self.replacements.get(from).into_iter().flatten()
+    }
+
+    /// The old pools whose backends have moved to the new pool `to`, or that were renamed to it.
+    pub(crate) fn predecessors(&self, to: &RuleName) -> Vec<&RuleName> {
+        let moved = self.moves().filter(|moved| moved.to == *to).map(|moved| &moved.from);
+        let renamed = self.renames.iter().filter(|(_, successors)| successors.contains(to));
+        moved.chain(renamed.map(|(from, _)| from)).collect()
+    }
+
+    /// The old pools that the new configuration lacks.
+    pub(crate) fn removed(&self) -> Vec<&RuleName> {
+        self.old.pools.keys().filter(|key| !self.new.has_pool(key)).collect()
+    }
+}
+
+impl<'a> PlanChange<'a> {
+    pub(crate) fn new(old: &'a Plan, new: &'a Plan) -> Self {
+        PlanChange { old, new, map: OnceLock::new() }
+    }
+
+    pub(crate) fn map(&self) -> &PoolMap {
+        self.map
+            .get_or_init(|| PoolMap::between(RouteTable::of(self.old), RouteTable::of(self.new)))
+    }
+
+    /// The moves of this change. Only those that start or stop a pool are certain to be included.
+    pub(super) fn moves(&self) -> Vec<&Move> {
+        let has_upstream = |plan: &Plan| plan.rules.pools().any(|pool| pool.upstream.is_some());
+        if !(has_upstream(self.old) || has_upstream(self.new))
+            || pool_keys(self.old) == pool_keys(self.new)
+        {
+            return Vec::new();
+        }
+        self.map().moves().collect()
+    }
+}
+
+fn pool_keys(plan: &Plan) -> HashSet<&RuleName> {
+    plan.rules.pools().map(|pool| &pool.rule).collect()
+}
+
+fn uses_upstream(before: &Route, after: &Route) -> bool {
+    before.pools.iter().chain(&after.pools).any(is_upstream)
+}
+
+fn add_renames(renames: &mut Successors, before: &Route, after: &Route) {
+    for from in &before.pools {
+        for to in after.pools.iter().filter(|to| *to != from) {
+            renames.entry(from.clone()).or_default().insert(to.clone());
+        }
+    }
+}
+
+fn add_replacements(replacements: &mut Successors, before: &Route, after: &Route) {
+    if before.id.is_mirror() {
+        return;
+    }
+    for from in &before.pools {
+        // The other groups of the route do not replace `from`.
+        let pools = after.pools.iter().filter(|to| *to == from || !before.pools.contains(to));
+        replacements.entry(from.clone()).or_default().extend(pools.cloned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn table(yaml: &str) -> RouteTable {
+        let parsed = tidegate_config::parse(yaml, "lb.yaml", Path::new(""));
+        RouteTable::of(&parsed.unwrap_or_else(|errors| panic!("{errors}")).plan)
+    }
+
+    #[test]
+    fn pool_descends_from_the_pool_that_served_its_name_or_its_clients() {
+        let old = table(
+            "rules:
+  - { name: moved, listen: '127.0.0.1:1', backends: ['a:1'] }
+  - { name: before, listen: '127.0.0.1:2', backends: ['a:1'] }
+  - { name: deleted, listen: '127.0.0.1:3', backends: ['a:1'] }",
+        );
+        let new = table(
+            "upstreams: [{ name: app, backends: ['a:1'] }]
+rules:
+  - { name: moved, listen: '127.0.0.1:1', upstream: app }
+  - { name: after, listen: '127.0.0.1:2', backends: ['a:1'] }
+  - { name: added, listen: '127.0.0.1:4', backends: ['a:1'] }",
+        );
+        let map = PoolMap::between(old, new);
+        let names = |pools: Vec<&RuleName>| Vec::from_iter(pools.iter().map(ToString::to_string));
+        assert_eq!(names(map.predecessors(&"upstream:app".into())), ["moved"]);
+        assert_eq!(names(map.predecessors(&"after".into())), ["before"]);
+        assert!(map.predecessors(&"added".into()).is_empty());
+        assert_eq!(names(map.removed()), ["before", "deleted", "moved"]);
+    }
+}
