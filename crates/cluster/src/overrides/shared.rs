@@ -135,6 +135,14 @@ impl Overrides {
         Ok(())
     }
 
+    /// Ends the choice of `pool` for the whole cluster. Returns `false` if it is no longer `choice`.
+    pub fn end_choice(&self, now: Instant, pool: &RuleName, choice: Choice) -> bool {
+        let Some(key) = self.store.lock().end_choice(now, pool, choice) else { return false };
+        self.queue_unsent(key, MAX_UNSENT);
+        self.notify_changed();
+        true
+    }
+
     /// Lifts the override of `key`. Returns `false` if it no longer has this `version`.
     pub fn end(&self, now: Instant, key: &OverrideKey, version: u64) -> bool {
         let mut store = self.store.lock();

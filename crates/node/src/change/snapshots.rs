@@ -47,7 +47,7 @@ impl SnapshotPublisher {
         next.tracer = self.spans.configure(&plan, &next.log_options);
         let limiters = [build::limiters(&next), self.auto_bans.configure(&plan)].concat();
         self.rule_deps.limiters.replace(limiters);
-        self.pool_overrides.inherit_choices(previous, &next);
+        self.pool_overrides.choices.inherit_at_reload(previous, &next, change);
         self.pool_overrides.sync_pool_overrides(&plan, &next);
         crate::change::moved_pools::adopt_connections(previous, &next, &change.moves());
         self.fallbacks.install(&next);

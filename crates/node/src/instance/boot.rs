@@ -202,6 +202,9 @@ impl Node {
             self.services.start(&self.tasks, Startup::Joined).await;
             Box::pin(self.changes.moved_pools.inherit_overrides_at_startup()).await;
         }
+        if takeover.is_none() {
+            self.changes.moved_pools.inherit_choices_at_startup();
+        }
         self.features.quic_resets.update_reset_policy();
         let held = listeners.open_except(pending, &flows.listeners, &self.core.workers);
         flows.receive(held, &self.core.workers).await;

@@ -1,55 +1,160 @@
-//! Applies the stored choices of active backends to the pools.
+//! Applies the stored choices of active backends to the pools, and passes them on to new pools.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidegate_base::common::{RuleName, time};
 use tidegate_base::health::active::Choice;
 use tidegate_cluster::overrides::{OverrideStore, Overrides};
 use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::{Pool, PoolPlan};
 
+use crate::change::pool_map::{PlanChange, PoolMap};
+
+type ChoicesByPool = HashMap<RuleName, Choice>;
+
+/// Connects the stored choices with this node's pools.
+pub(crate) struct PoolChoices {
+    overrides: Arc<Overrides>,
+    /// The last choice of each pool that a reload has removed, until that choice ends.
+    dropped: Mutex<ChoicesByPool>,
+}
+
 /// The pools that use one backend at a time.
 pub(crate) fn active_standby_pools(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Pool>> {
     snapshot.pools().filter(|pool| pool.plan().active_standby)
 }
 
-/// Makes each pool of `snapshot` follow its choice. A pool without a choice inherits one.
-pub(super) fn apply(overrides: &Overrides, snapshot: &Snapshot) {
-    let choices = overrides.with_store(OverrideStore::choices);
-    for pool in active_standby_pools(snapshot) {
-        let name = &pool.plan().rule;
-        if let Some(choice) = choices.get(name) {
-            pool.follow_choice(*choice);
-        } else if let Some(choice) = choice_of_sibling(pool, &choices, snapshot)
-            .or_else(|| choice_before_rename(pool, &choices, snapshot))
-            && overrides.issue_choice(time::now(), name, choice).is_ok()
-        {
-            pool.follow_choice(choice);
+impl PoolChoices {
+    pub(super) fn new(overrides: Arc<Overrides>) -> Self {
+        PoolChoices { overrides, dropped: Mutex::default() }
+    }
+
+    /// Makes each pool of `snapshot` follow its stored choice.
+    pub(super) fn apply(&self, snapshot: &Snapshot) {
+        let stored = self.stored();
+        for pool in active_standby_pools(snapshot) {
+            if let Some(choice) = stored.get(&pool.plan().rule) {
+                pool.follow_choice(*choice);
+                continue;
+            }
+            // The peers may have ended the choice of a running pool while this node was away.
+            let running = pool.active_view().choice;
+            if let Some(choice) = running.or_else(|| choice_of_sibling(pool, &stored, snapshot))
+                && self.issue(pool, choice)
+            {
+                pool.follow_choice(choice);
+            }
         }
+    }
+
+    /// Lets the pools that a reload adds continue with the choices of the pools in `previous`.
+    pub(crate) fn inherit_at_reload(
+        &self,
+        previous: &Snapshot,
+        next: &Snapshot,
+        change: &PlanChange<'_>,
+    ) {
+        let (before, after) = (pool_names(previous), pool_names(next));
+        if before == after {
+            return;
+        }
+        let stored = self.stored();
+        let mut running = stored.clone();
+        running.retain(|name, _| before.contains(name));
+        let mut dropped = self.dropped.lock();
+        for pool in active_standby_pools(next).filter(|pool| !before.contains(&pool.plan().rule)) {
+            let name = &pool.plan().rule;
+            // Peers that already run the pool keep its choice, whatever a late node brings along.
+            // An unchanged choice that this node left behind is outdated, as after undoing a rename.
+            let left_behind = dropped.remove(name);
+            let is_in_use = stored.contains_key(name) && stored.get(name) != left_behind.as_ref();
+            if !is_in_use
+                && !running.is_empty()
+                && let Some(choice) = inherited_choice(pool, &running, previous, change.map())
+            {
+                self.issue(pool, choice);
+            }
+        }
+        dropped.retain(|name, _| stored.contains_key(name));
+        dropped.extend(running.into_iter().filter(|(name, _)| !after.contains(name)));
+    }
+
+    /// Lets the pools without a choice continue with the choices from before a restart or upgrade.
+    /// Without a `map`, every stored choice counts, because the choices of deleted pools have ended.
+    pub(crate) fn inherit_at_startup(&self, snapshot: &Snapshot, map: Option<&PoolMap>) {
+        let (stored, unused) = (self.stored(), self.unused(snapshot));
+        for pool in active_standby_pools(snapshot) {
+            if stored.contains_key(&pool.plan().rule) {
+                continue;
+            }
+            let inherited = match map {
+                Some(map) => inherited_choice(pool, &stored, snapshot, map),
+                None => newest_listed(pool, &unused, unused.keys()),
+            };
+            if let Some(choice) = inherited {
+                self.issue(pool, choice);
+            }
+        }
+    }
+
+    /// The stored choices that no pool of `snapshot` follows.
+    pub(crate) fn unused(&self, snapshot: &Snapshot) -> ChoicesByPool {
+        let mut choices = self.stored();
+        if !choices.is_empty() {
+            let running = pool_names(snapshot);
+            choices.retain(|name, _| !running.contains(name));
+        }
+        choices
+    }
+
+    /// Whether this process has followed a choice of `pool`, and has then removed the pool.
+    pub(crate) fn has_dropped(&self, pool: &RuleName) -> bool {
+        self.dropped.lock().contains_key(pool)
+    }
+
+    fn stored(&self) -> ChoicesByPool {
+        self.overrides.with_store(OverrideStore::choices)
+    }
+
+    /// Returns `false` if the store is full, which the next round of decisions reports.
+    fn issue(&self, pool: &Pool, choice: Choice) -> bool {
+        self.overrides.issue_choice(time::now(), &pool.plan().rule, choice).is_ok()
     }
 }
 
-/// Lets each pool that a reload adds inherit from `previous`, even if its name has a stored choice.
-/// Otherwise, reverting a rename would restore the outdated choice of the former name.
-pub(super) fn inherit(overrides: &Overrides, previous: &Snapshot, next: &Snapshot) {
-    let choices = overrides.with_store(OverrideStore::choices);
-    let known: HashSet<_> = active_standby_pools(previous).map(|pool| &pool.plan().rule).collect();
-    for added in active_standby_pools(next).filter(|pool| !known.contains(&pool.plan().rule)) {
-        if let Some(choice) = choice_of_sibling(added, &choices, previous) {
-            // If the store is full, the next round reports that.
-            let _ = overrides.issue_choice(time::now(), &added.plan().rule, choice);
-        }
-    }
+fn pool_names(snapshot: &Snapshot) -> HashSet<&RuleName> {
+    active_standby_pools(snapshot).map(|pool| &pool.plan().rule).collect()
+}
+
+/// The choice with which a new `pool` starts, so that a rename or a move causes no failback. A pool
+/// that the same change removes comes last: it may be this pool under another name and address.
+fn inherited_choice(
+    pool: &Pool,
+    choices: &ChoicesByPool,
+    siblings: &Snapshot,
+    map: &PoolMap,
+) -> Option<Choice> {
+    newest_listed(pool, choices, map.predecessors(&pool.plan().rule))
+        .or_else(|| choice_of_sibling(pool, choices, siblings))
+        .or_else(|| newest_listed(pool, choices, map.removed()))
+}
+
+/// The newest choice among the pools `sources` that refers to a backend of `pool`.
+fn newest_listed<'a>(
+    pool: &Pool,
+    choices: &ChoicesByPool,
+    sources: impl IntoIterator<Item = &'a RuleName>,
+) -> Option<Choice> {
+    let view = pool.active_view();
+    let candidates = sources.into_iter().filter_map(|name| choices.get(name).copied());
+    candidates.filter(|choice| view.candidate(choice.backend).is_some()).max()
 }
 
 /// The newest choice among the pools of `snapshot` that have the same servers as `pool`. Without it,
 /// a second rule would start a second writer.
-fn choice_of_sibling(
-    pool: &Pool,
-    choices: &HashMap<RuleName, Choice>,
-    snapshot: &Snapshot,
-) -> Option<Choice> {
+fn choice_of_sibling(pool: &Pool, choices: &ChoicesByPool, snapshot: &Snapshot) -> Option<Choice> {
     active_standby_pools(snapshot)
         .filter(|other| has_same_servers(other.plan(), pool.plan()))
         .filter_map(|other| choices.get(&other.plan().rule).copied())
@@ -62,25 +167,4 @@ fn has_same_servers(left: &PoolPlan, right: &PoolPlan) -> bool {
         && left.backends == right.backends
         && left.role == right.role
         && left.check.kind == right.check.kind
-}
-
-/// A pool without a choice continues with the active backend of a pool that no longer exists.
-/// Otherwise, renaming a rule or moving its backends to an upstream would cause a failback.
-///
-/// A stored choice records neither its pool's servers nor its age. It can be long outdated, so it
-/// must not compete with the choice of a running pool.
-fn choice_before_rename(
-    pool: &Pool,
-    choices: &HashMap<RuleName, Choice>,
-    snapshot: &Snapshot,
-) -> Option<Choice> {
-    let running: HashSet<_> = snapshot.pools().map(|pool| &pool.plan().rule).collect();
-    let view = pool.active_view();
-    choices
-        .iter()
-        .filter(|(name, choice)| {
-            !running.contains(name) && view.candidate(choice.backend).is_some()
-        })
-        .map(|(_, choice)| *choice)
-        .max()
 }

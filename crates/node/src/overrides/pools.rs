@@ -15,8 +15,9 @@ use tidegate_proxy::Snapshot;
 use tidegate_proxy::upstream::Source;
 use tokio::sync::Notify;
 
+use super::backend_overrides;
+use super::choices::{PoolChoices, active_standby_pools};
 use super::split_overrides::{self, SplitRoute};
-use super::{backend_overrides, choices};
 use crate::change::moved_pools::{self, SupersededOverride};
 use crate::change::route_table::RouteTable;
 use crate::state::ActiveConfig;
@@ -31,6 +32,7 @@ pub(crate) struct PoolOverrides {
     closing_drains: Mutex<HashMap<BackendRef, u64>>,
     /// Serializes updates of the pools' drained backends, so that the latest state wins.
     pool_update_lock: Mutex<()>,
+    pub(crate) choices: PoolChoices,
     /// Wakes the task that chooses the active backends.
     pub(crate) choice_inputs_changed: Arc<Notify>,
 }
@@ -39,6 +41,7 @@ impl PoolOverrides {
     pub(crate) fn new(config: Arc<ActiveConfig>, overrides: Arc<Overrides>) -> Self {
         PoolOverrides {
             config,
+            choices: PoolChoices::new(Arc::clone(&overrides)),
             overrides,
             closing_drains: Mutex::default(),
             pool_update_lock: Mutex::default(),
@@ -115,11 +118,6 @@ impl PoolOverrides {
         })
     }
 
-    /// Passes the active backends of `previous` on to the pools that `next` adds.
-    pub(crate) fn inherit_choices(&self, previous: &Snapshot, next: &Snapshot) {
-        choices::inherit(&self.overrides, previous, next);
-    }
-
     /// Updates the added, drained and active backends of each pool in `snapshot`.
     pub(crate) fn sync_pool_overrides(&self, plan: &Plan, snapshot: &Snapshot) {
         self.update_added_backends(plan, snapshot);
@@ -153,8 +151,8 @@ impl PoolOverrides {
             }
         }
         *previous = closing_drains;
-        if choices::active_standby_pools(snapshot).next().is_some() {
-            choices::apply(&self.overrides, snapshot);
+        if active_standby_pools(snapshot).next().is_some() {
+            self.choices.apply(snapshot);
             self.choice_inputs_changed.notify_one();
         }
     }

@@ -83,7 +83,7 @@ pub(crate) enum PeerQuery {
     Split { route: String, weights: Vec<u16> },
     /// The IDs of the node's routes with several groups, or null while its rules are provisional.
     SplitRoutes,
-    /// The IDs of the backend overrides that the node's final rules have superseded.
+    /// The IDs of the backend overrides and choices that the node's final rules have superseded.
     ObsoleteOverrides,
     /// The pools of the node's rules and routes, or null if its configuration has this digest.
     PoolLayout { unless_digest: String },

@@ -22,13 +22,13 @@ use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 
 /// Greets with `ok` and its port while it is healthy, and keeps every connection open.
-struct Server {
+pub(super) struct Server {
     backend: Backend,
     is_healthy: Arc<AtomicBool>,
 }
 
 impl Server {
-    async fn start() -> Server {
+    pub(super) async fn start() -> Server {
         let is_healthy = Arc::new(AtomicBool::new(true));
         let flag = Arc::clone(&is_healthy);
         let backend = Backend::start(move |mut stream| {
@@ -45,13 +45,13 @@ impl Server {
         Server { backend, is_healthy }
     }
 
-    fn address(&self) -> String {
+    pub(super) fn address(&self) -> String {
         self.backend.address.to_string()
     }
 }
 
 /// `on_down: keep` ensures that only a change of the choice resets connections.
-fn rule(name: &str, host: Ipv4Addr, servers: &[&Server]) -> String {
+pub(super) fn rule(name: &str, host: Ipv4Addr, servers: &[&Server]) -> String {
     let backends: Vec<_> = servers.iter().map(|server| server.address()).collect();
     format!(
         "rules:\n  - {{ name: {name}, listen: '{host}:8001', backends: {backends:?}, balance: active_standby, \
@@ -64,7 +64,7 @@ async fn status(node: &TestNode) -> Status {
 }
 
 /// Waits until each node has chosen `server`, and opens a connection to it through each.
-async fn connect_all(nodes: &[TestNode], server: &Server) -> Vec<TcpStream> {
+pub(super) async fn connect_all(nodes: &[TestNode], server: &Server) -> Vec<TcpStream> {
     let mut clients = Vec::new();
     for node in nodes {
         wait_until("the backend is active", || async {
@@ -89,7 +89,7 @@ async fn expect_resets(clients: Vec<TcpStream>) {
 }
 
 /// Fails `first` until `second` is active, and waits until all nodes have seen it recover.
-async fn fail_over(nodes: &[TestNode], first: &Server, second: &Server) {
+pub(super) async fn fail_over(nodes: &[TestNode], first: &Server, second: &Server) {
     let clients = connect_all(nodes, first).await;
     first.is_healthy.store(false, Relaxed);
     expect_resets(clients).await;

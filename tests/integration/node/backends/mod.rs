@@ -1,6 +1,7 @@
 //! Pools, their sources and their failures.
 
 mod active_standby;
+mod active_standby_edits;
 pub(super) mod backend_down;
 mod database_roles;
 mod discovery;

@@ -43,7 +43,8 @@ impl Electorate {
 
 /// Evaluates the `local` view of a pool together with the recent views of the `peers`.
 pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> Decision {
-    if let Some(newest) = peers.iter().filter_map(|peer| peer.choice).max()
+    if let Some(newest) =
+        peers.iter().filter_map(|peer| peer.choice).filter(|choice| !choice.is_ended()).max()
         && Some(newest) > local.choice
     {
         return Decision::Issue(newest);

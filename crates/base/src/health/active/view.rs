@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 /// A majority advances the version to a multiple of this step, and a single node advances it by 1.
 /// After a partition, the majority's change therefore supersedes those of the minority.
 const MAJORITY_STEP: u64 = 1 << 16;
+/// The backend of an ended choice. Version 0.6.0 takes it for a removed backend, and chooses again.
+const NO_BACKEND: u64 = u64::MAX;
 
 /// The active backend of a pool. A greater choice supersedes a lesser one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -71,6 +73,16 @@ impl Choice {
     /// Whether a majority of at least two nodes has supported this choice.
     pub fn is_confirmed(self) -> bool {
         self.version.is_multiple_of(MAJORITY_STEP)
+    }
+
+    /// The marker that replaces this choice when no node has its pool.
+    pub fn ended(self) -> Choice {
+        self.moved_alone(NO_BACKEND)
+    }
+
+    /// Whether this is only the marker of an ended choice.
+    pub fn is_ended(self) -> bool {
+        self.backend == NO_BACKEND
     }
 
     pub(super) fn confirmed(self) -> Choice {

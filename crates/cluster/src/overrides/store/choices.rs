@@ -3,6 +3,8 @@
 //! Like a split, a choice is the removal of a backend that cannot exist, so released versions store
 //! and forward it without applying it. The row's writer is the ID of the chosen backend. Nodes that
 //! reach the same decision thus write the same row, and rows have the same order as choices.
+//!
+//! An ended choice is a tombstone. The next choice of its pool continues from its version.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -10,7 +12,7 @@ use std::time::Instant;
 use tidegate_base::common::{Actor, BootId, Endpoint, Host, NodeId, RuleName};
 use tidegate_base::health::active::Choice;
 
-use super::{Insertion, OverrideStore, StoreFull};
+use super::{Insertion, OverrideStore, StoreFull, TOMBSTONE_RETENTION};
 use crate::crdt::Register;
 use crate::overrides::entry::{BackendRef, Override, OverrideKey, OverrideValue};
 
@@ -29,37 +31,118 @@ impl OverrideStore {
     pub fn choices(&self) -> HashMap<RuleName, Choice> {
         let mut choices = HashMap::new();
         for (key, register, _) in self.backends.iter() {
-            if let Some(pool) = key.pool_of_choice() {
-                let choice = Choice { version: register.version, backend: register.writer.node.0 };
+            if let Some(pool) = key.pool_of_choice()
+                && let choice = read_choice(register)
+                && !choice.is_ended()
+            {
                 choices.insert(pool.clone(), choice);
             }
         }
         choices
     }
 
-    /// Writes `choice` and returns its key, if it supersedes the stored choice.
+    /// Writes `choice` and returns its key, if it supersedes the stored choice. Any choice supersedes
+    /// an ended one.
     pub(in crate::overrides) fn issue_choice(
+        &mut self,
+        now: Instant,
+        pool: &RuleName,
+        mut choice: Choice,
+    ) -> Result<Option<OverrideKey>, StoreFull> {
+        // A peer with version 0.6.0 reports the marker like any other choice.
+        if choice.is_ended() {
+            return Ok(None);
+        }
+        if let Some(stored) = self.stored_choice(pool)
+            && stored.is_ended()
+        {
+            choice.version = choice.version.max(stored.version + 1);
+        }
+        self.write_choice(now, pool, choice)
+    }
+
+    /// Ends the choice of `pool` and returns its key, if that choice is still `choice`.
+    pub(in crate::overrides) fn end_choice(
+        &mut self,
+        now: Instant,
+        pool: &RuleName,
+        choice: Choice,
+    ) -> Option<OverrideKey> {
+        if self.stored_choice(pool) != Some(choice) {
+            return None;
+        }
+        self.write_choice(now, pool, choice.ended()).ok()?
+    }
+
+    fn stored_choice(&self, pool: &RuleName) -> Option<Choice> {
+        self.backends.register(&choice_key(pool)).map(read_choice)
+    }
+
+    fn write_choice(
         &mut self,
         now: Instant,
         pool: &RuleName,
         choice: Choice,
     ) -> Result<Option<OverrideKey>, StoreFull> {
-        let backend = Endpoint { host: Host::Name(PLACEHOLDER.into()), port: 1 };
-        let key = OverrideKey::Backend(BackendRef { rule: pool.clone(), backend });
+        let (value, retain_until) = match choice.is_ended() {
+            true => (OverrideValue::Lifted, Some(now + TOMBSTONE_RETENTION)),
+            false => (OverrideValue::Remove { fingerprint: 0 }, None),
+        };
         let register = Register {
             version: choice.version,
             writer: Actor { node: NodeId(choice.backend), boot: BootId::new(0) },
             value: Override {
-                value: OverrideValue::Remove { fingerprint: 0 },
+                value,
                 issued_by: "active_standby".into(),
                 expires_at: None,
-                retain_until: None,
+                retain_until,
             },
         };
+        let key = choice_key(pool);
         match self.insert(now, key.clone(), register) {
             Insertion::New => Ok(Some(key)),
             Insertion::Stale => Ok(None),
             Insertion::Full(capacity) => Err(StoreFull(capacity)),
         }
+    }
+}
+
+fn choice_key(pool: &RuleName) -> OverrideKey {
+    let backend = Endpoint { host: Host::Name(PLACEHOLDER.into()), port: 1 };
+    OverrideKey::Backend(BackendRef { rule: pool.clone(), backend })
+}
+
+fn read_choice(register: &Register<Override>) -> Choice {
+    Choice { version: register.version, backend: register.writer.node.0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_base::common::time;
+
+    use super::*;
+    use crate::overrides::Overrides;
+
+    #[test]
+    fn ended_choice_stays_ended_until_its_pool_chooses_again() {
+        let (now, pool) = (time::now(), RuleName::from("db"));
+        let (local, peer) = (Overrides::empty(), Overrides::empty());
+        let old = Choice { version: 1 << 16, ..Choice::first(7) };
+        local.issue_choice(now, &pool, old).unwrap();
+        let outdated_rows = local.rows(now);
+        assert!(!local.end_choice(now, &pool, Choice::first(7)));
+        assert!(local.end_choice(now, &pool, old));
+        local.merge(now, &outdated_rows);
+        assert!(local.with_store(OverrideStore::choices).is_empty());
+
+        peer.merge(now, &local.rows(now));
+        peer.issue_choice(now, &pool, Choice::first(3)).unwrap();
+        assert_eq!(local.merge(now, &peer.rows(now)), 1);
+        let new = local.with_store(OverrideStore::choices)[&pool];
+        assert_eq!(new.backend, 3);
+
+        assert!(local.end_choice(now, &pool, new));
+        local.sweep(now + TOMBSTONE_RETENTION);
+        assert!(local.rows(now).is_empty());
     }
 }

@@ -20,6 +20,7 @@ use super::uses_upstream;
 use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::{RouteTable, is_upstream};
 use crate::change::snapshots::SnapshotPublisher;
+use crate::overrides::choices::active_standby_pools;
 use crate::overrides::pools::PoolOverrides;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use crate::services::{Hook, Service, Startup, done};
@@ -143,8 +144,9 @@ impl MovedPools {
         preview
     }
 
-    /// Copies the overrides of the backends that an upgrade moves.
+    /// Copies the overrides and choices of the backends that an upgrade moves.
     pub(crate) fn inherit_overrides_at_upgrade(&self, map: &PoolMap) {
+        self.pool_overrides.choices.inherit_at_startup(&self.node.config.snapshot(), Some(map));
         if self.may_have_moved_overrides() {
             self.issue_copies(self.copies(map));
         }
@@ -163,6 +165,17 @@ impl MovedPools {
             }
         };
         PoolMap::between(previous, current)
+    }
+
+    /// Copies and applies the choices of the pools that got another key while this node was stopped.
+    pub(crate) fn inherit_choices_at_startup(&self) {
+        let (plan, snapshot) = (self.node.config.plan(), self.node.config.snapshot());
+        if active_standby_pools(&snapshot).next().is_none() {
+            return;
+        }
+        let map = self.saved_layout().map(|layout| self.map_from(Some(layout)));
+        self.pool_overrides.choices.inherit_at_startup(&snapshot, map.as_ref());
+        self.pool_overrides.sync_pool_overrides(&plan, &snapshot);
     }
 
     /// Copies and applies the overrides of the backends that moved while this node was stopped.

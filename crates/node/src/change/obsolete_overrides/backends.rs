@@ -31,13 +31,13 @@ impl ObsoleteOverrides {
     }
 
     /// Identifies the backend overrides that this node's configuration has superseded.
-    pub(crate) fn obsolete_ids(&self) -> HashSet<u64> {
+    pub(super) fn obsolete_backend_ids(&self) -> HashSet<u64> {
         self.locally_obsolete().iter().map(EvaluatedOverride::id).collect()
     }
 
     /// Lifts the backend overrides that are obsolete on this node and on every active peer.
     pub(super) async fn end_obsolete_backend_overrides(&self) {
-        let mut ids = self.obsolete_ids();
+        let mut ids = self.obsolete_backend_ids();
         // An override that never applied here may belong to a backend that only the absent node has.
         if self.may_miss_a_configuration() {
             ids = &ids & &*self.applied_here.lock();
@@ -60,7 +60,7 @@ impl ObsoleteOverrides {
     }
 
     /// Returns the `ids` that are obsolete on all active peers, or `None` if that is unknown.
-    async fn confirm_with_peers(&self, mut ids: HashSet<u64>) -> Option<HashSet<u64>> {
+    pub(super) async fn confirm_with_peers(&self, mut ids: HashSet<u64>) -> Option<HashSet<u64>> {
         for response in self.survey(&PeerQuery::ObsoleteOverrides).await? {
             // An older version cannot report its overrides, but the same configuration supersedes
             // the same overrides.
@@ -100,7 +100,7 @@ impl ObsoleteOverrides {
     }
 
     /// Whether a node is away, and will return with its own rules.
-    fn may_miss_a_configuration(&self) -> bool {
+    pub(super) fn may_miss_a_configuration(&self) -> bool {
         let Some(cluster) = &self.node.cluster else { return false };
         let has_inactive = cluster.members().iter().any(|member| !member.state.is_active());
         self.shared_config.is_none() && (has_inactive || !cluster.absent_peers().is_empty())

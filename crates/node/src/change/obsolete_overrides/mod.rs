@@ -1,9 +1,10 @@
-//! Reports and ends the splits and backend overrides that the configuration has superseded.
+//! Reports and ends the splits, backend overrides and choices that the configuration has superseded.
 //!
 //! An override ends only when no node can apply it. Ending it at the first reload would return the
 //! other nodes to their old configuration, and a failed `apply` could not restore it.
 
 mod backends;
+mod choices;
 mod evaluation;
 mod splits;
 mod warnings;
@@ -71,7 +72,16 @@ impl ObsoleteOverrides {
 
     /// Ends the overrides that match no node's configuration, so that they cannot apply again.
     pub(super) async fn end_obsolete_overrides(&self) {
-        tokio::join!(self.end_obsolete_splits(), self.end_obsolete_backend_overrides());
+        tokio::join!(
+            self.end_obsolete_splits(),
+            self.end_obsolete_backend_overrides(),
+            self.end_obsolete_choices()
+        );
+    }
+
+    /// Identifies the backend overrides and choices that this node's configuration has superseded.
+    pub(crate) fn obsolete_ids(&self) -> HashSet<u64> {
+        &self.obsolete_backend_ids() | &self.obsolete_choice_ids()
     }
 
     /// Whether the running rules are neither on probation nor about to be replaced at startup.

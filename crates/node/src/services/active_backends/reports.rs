@@ -58,11 +58,6 @@ struct Peer {
 }
 
 impl PeerReports {
-    /// Whether `views` contains a pool that the last round did not have.
-    pub(super) fn has_new_pool(&self, views: &BTreeMap<String, PoolView>) -> bool {
-        views.keys().any(|pool| !self.views.contains_key(pool))
-    }
-
     /// Returns the `members` to query now. The caller must pass each result to `record`.
     pub(super) fn start_queries(
         &mut self,

@@ -9,8 +9,8 @@ use tidegate_base::common::{NodeName, time};
 use tidegate_base::health::active::{Decision, Electorate, PoolView, decide};
 use tidegate_proxy::Snapshot;
 
-use super::ActiveBackends;
 use super::reports::Report;
+use super::{ActiveBackends, store};
 use crate::overrides::choices::active_standby_pools;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 
@@ -40,10 +40,6 @@ impl ActiveBackends {
         let (now, snapshot) = (time::now(), self.deps.node.config.snapshot());
         let (views, members) = (views(&snapshot), self.connected_peers());
         let mut reports = self.reports.lock();
-        // A new pool can have an inherited choice, which no round has issued.
-        if reports.has_new_pool(&views) {
-            self.file.mark_changed();
-        }
         for peer in reports.start_queries(now, &members, &views, self.deps.readiness.is_impaired())
         {
             tokio::spawn(Arc::clone(self).query(peer));
@@ -53,6 +49,7 @@ impl ActiveBackends {
             self.move_choices(now, &views, &reports, members.len() + 1);
             self.update_readiness(now, &snapshot, &reports);
         }
+        store::save_changes(&self.file);
         !views.is_empty()
     }
 
@@ -118,7 +115,6 @@ impl ActiveBackends {
         self.blocked.lock().update(blocked);
         if has_issued {
             self.apply_choices();
-            self.file.mark_changed();
         }
     }
 

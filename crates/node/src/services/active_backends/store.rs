@@ -1,11 +1,13 @@
 //! Saves the choices of a standalone node. In a cluster, they are saved with the other overrides.
 
+use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::common::time;
+use parking_lot::Mutex;
+use tidegate_base::common::{RuleName, time};
 use tidegate_base::health::active::Choice;
 use tidegate_cluster::overrides::{OverrideStore, Overrides};
 use tidegate_config::Plan;
@@ -23,18 +25,35 @@ const POLICY: SavePolicy = SavePolicy {
 
 pub(super) type ChoiceFile = Arc<StateFile<Choices>>;
 
-pub(super) struct Choices(Arc<Overrides>);
+pub(super) struct Choices {
+    overrides: Arc<Overrides>,
+    /// The choices when the file was last marked as changed.
+    marked: Mutex<HashMap<RuleName, Choice>>,
+}
 
 pub(super) fn create(plan: &Plan, overrides: Arc<Overrides>) -> ChoiceFile {
     let dir = if plan.cluster.is_none() { plan.acme.state_dir.clone() } else { None };
-    StateFile::new(dir, POLICY, Choices(overrides))
+    StateFile::new(dir, POLICY, Choices { overrides, marked: Mutex::default() })
 }
 
 pub(super) fn restore(file: &ChoiceFile) {
     let Some(dir) = file.dir() else { return };
     for (pool, choice) in json::load::<(String, Choice)>(dir, &ACTIVE_BACKENDS) {
         // The store had room for these choices when they were saved.
-        let _ = file.source().0.issue_choice(time::now(), &pool.as_str().into(), choice);
+        let _ = file.source().overrides.issue_choice(time::now(), &pool.as_str().into(), choice);
+    }
+}
+
+/// Saves the choices in the background if any was issued, inherited or ended since the last call.
+pub(super) fn save_changes(file: &ChoiceFile) {
+    if file.dir().is_none() {
+        return;
+    }
+    let choices = file.source().overrides.with_store(OverrideStore::choices);
+    let mut marked = file.source().marked.lock();
+    if *marked != choices {
+        *marked = choices;
+        file.mark_changed();
     }
 }
 
@@ -44,8 +63,9 @@ impl StateSource for Choices {
     }
 
     fn write(&self, dir: &Path) -> io::Result<SaveOutcome> {
-        let choices = self.0.with_store(OverrideStore::choices);
-        if choices.is_empty() {
+        let choices = self.overrides.with_store(OverrideStore::choices);
+        // An existing file must lose its last choice, or the next start would restore it.
+        if choices.is_empty() && !ACTIVE_BACKENDS.path(dir).exists() {
             return Ok(SaveOutcome::NothingToSave);
         }
         let list: Vec<_> =

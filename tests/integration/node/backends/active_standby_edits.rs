@@ -1,0 +1,137 @@
+//! The choice of an active backend follows its pool through edits, and ends with it.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use tidegate::node::ReloadOutcome;
+
+use super::active_standby::{Server, connect_all, fail_over, rule};
+use crate::node::world::{TestNode, unique_host, wait_until};
+
+/// A rule that keeps a configuration from being empty.
+fn other_rule(host: Ipv4Addr, server: &Server) -> String {
+    format!("rules: [{{ name: other, listen: '{host}:8002', backends: ['{}'] }}]", server.address())
+}
+
+/// Replaces everything after the `cluster` and `state_dir` lines of each node's file.
+async fn edit(nodes: &[TestNode], rules: impl Fn(Ipv4Addr) -> String) {
+    for node in nodes {
+        let config = std::fs::read_to_string(&node.file).unwrap();
+        let is_kept = |line: &&str| line.starts_with("cluster:") || line.starts_with("state_dir:");
+        let kept = Vec::from_iter(config.lines().filter(is_kept)).join("\n");
+        let outcome = node.reload(&format!("{kept}\n{}", rules(node.host))).await;
+        assert_eq!(outcome, ReloadOutcome::Applied);
+    }
+}
+
+/// Starts nodes that save their state in `dir`.
+async fn start(size: usize, dir: &Path, rules: impl Fn(Ipv4Addr) -> String) -> Vec<TestNode> {
+    TestNode::start_group(size, dir, |host| {
+        format!("state_dir: {:?}\n{}", dir.join(host.to_string()), rules(host))
+    })
+    .await
+}
+
+/// Waits until the saved state of each node shows that its only choice has ended.
+async fn wait_until_ended(nodes: &[TestNode], dir: &Path) {
+    let end_marker = u64::MAX.to_string();
+    for node in nodes {
+        let dir = dir.join(node.host.to_string());
+        let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
+        wait_until("the choice has ended", || async {
+            read("active-backends.json") == "[]" || read("state.json").contains(&end_marker)
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_rule_does_not_inherit_the_choice_of_a_deleted_rule() {
+    for size in [1, 3] {
+        let (first, second) = (Server::start().await, Server::start().await);
+        let dir = tempfile::tempdir().unwrap();
+        let nodes = start(size, dir.path(), |host| rule("trial", host, &[&first, &second])).await;
+        fail_over(&nodes, &first, &second).await;
+        edit(&nodes, |host| other_rule(host, &first)).await;
+        edit(&nodes, |host| rule("db", host, &[&first, &second])).await;
+        connect_all(&nodes, &first).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits until the choices end"]
+async fn choice_ends_when_no_node_uses_active_standby_in_its_pool() {
+    for size in [1, 3] {
+        let (first, second) = (Server::start().await, Server::start().await);
+        let dir = tempfile::tempdir().unwrap();
+        let db = |host| rule("db", host, &[&first, &second]);
+        let nodes = start(size, dir.path(), db).await;
+        fail_over(&nodes, &first, &second).await;
+        edit(&nodes, |host| db(host).replace("active_standby", "random")).await;
+        wait_until_ended(&nodes, dir.path()).await;
+        edit(&nodes, db).await;
+        connect_all(&nodes, &first).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn choice_follows_a_rename_and_a_move_into_an_upstream() {
+    for size in [1, 3] {
+        let servers = [Server::start().await, Server::start().await, Server::start().await];
+        let ([first, second, third], dir) = (&servers, tempfile::tempdir().unwrap());
+        let nodes = start(size, dir.path(), |host| rule("db", host, &[first, second])).await;
+        fail_over(&nodes, first, second).await;
+        // Each edit also changes the list, so the new pool is no copy of the old one.
+        let addresses = [first, second].map(Server::address);
+        let edits: [&dyn Fn(Ipv4Addr) -> String; 2] = [
+            &|host| rule("renamed", host, &[third, first, second]),
+            &|host| {
+                format!(
+                    "upstreams: [{{ name: app, backends: {addresses:?}, balance: active_standby }}]\n\
+                     rules: [{{ name: renamed, listen: '{host}:8001', upstream: app }}]"
+                )
+            },
+        ];
+        for rules in edits {
+            for index in 0..size {
+                edit(&nodes[index..=index], rules).await;
+                connect_all(&nodes, second).await;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_node_does_not_bring_the_choice_of_a_deleted_rule_to_a_running_pool() {
+    let (first, second) = (Server::start().await, Server::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = start(3, dir.path(), |host| rule("trial", host, &[&first, &second])).await;
+    fail_over(&nodes, &first, &second).await;
+    let db = |host| rule("db", host, &[&first, &second]);
+    edit(&nodes[..2], |host| other_rule(host, &first)).await;
+    edit(&nodes[..2], db).await;
+    connect_all(&nodes[..2], &first).await;
+    connect_all(&nodes[2..], &second).await;
+    edit(&nodes[2..], db).await;
+    connect_all(&nodes, &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rule_that_is_renamed_by_a_restart_keeps_its_choice() {
+    let (first, second) = (Server::start().await, Server::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let start = async |name: &str| {
+        let host = unique_host();
+        let rules = rule(name, host, &[&first, &second]);
+        [TestNode::start(host, &format!("state_dir: {:?}\n{rules}", dir.path())).await]
+    };
+    let nodes = start("db").await;
+    fail_over(&nodes, &first, &second).await;
+    wait_until("the second choice is saved", || async {
+        let saved = std::fs::read_to_string(dir.path().join("active-backends.json"));
+        saved.is_ok_and(|text| text.contains("\"version\":2"))
+    })
+    .await;
+    drop(nodes);
+    connect_all(&start("renamed").await, &second).await;
+}
