@@ -75,7 +75,8 @@ pub(crate) fn zone_name(text: &str) -> Option<Arc<str>> {
 impl Listing {
     /// Instances with weight 1 and no zone.
     pub(crate) fn of(addresses: &[&str]) -> Listing {
-        let instance = |address| Instance { address, weight: 1, zone: None, draining: false };
+        let instance =
+            |address| Instance { address, name: None, weight: 1, zone: None, draining: false };
         let instances = addresses.iter().map(|text| instance(text.parse().unwrap())).collect();
         Listing { instances, has_entries: !addresses.is_empty(), ..Listing::default() }
     }

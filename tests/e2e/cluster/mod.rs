@@ -8,6 +8,7 @@ mod netns;
 mod overview;
 mod quotas;
 mod rate_limit_service;
+pub(crate) mod writers;
 
 use std::time::{Duration, Instant};
 

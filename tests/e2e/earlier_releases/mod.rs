@@ -8,6 +8,7 @@ mod key_rotation;
 mod mixed;
 mod round_trip;
 mod state;
+mod writer;
 
 use std::env;
 use std::io::{self, Read as _, Write as _};

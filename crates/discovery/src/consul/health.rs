@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use serde::Deserialize;
+use tidegate_base::health::active::NameId;
 use tidegate_proxy::upstream::Instance;
 
 use crate::listing::{Listing, check_count, parse_json, zone_name};
@@ -89,6 +90,12 @@ impl Entry {
         self.host().trim_matches(['[', ']']).parse().ok()
     }
 
+    /// A service ID is unique only within its node.
+    fn name(&self) -> Option<NameId> {
+        let (node, id) = (self.node.node.as_ref()?, self.service.id.as_ref()?);
+        Some(NameId::new(&format!("consul:{node}/{id}")))
+    }
+
     fn has_check(&self, matches: impl Fn(&Check) -> bool) -> bool {
         self.checks.iter().flatten().any(matches)
     }
@@ -106,6 +113,7 @@ impl Entry {
         };
         Instance {
             address: SocketAddr::new(ip.to_canonical(), self.service.port.try_into().unwrap_or(0)),
+            name: self.name(),
             weight: weight.clamp(0, u16::MAX.into()) as u32,
             zone: self.service.zone().or_else(|| self.node.zone()),
             draining: self.has_check(Check::is_maintenance),
@@ -118,6 +126,10 @@ impl Entry {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Registration {
+    /// The name of a node.
+    node: Option<String>,
+    #[serde(rename = "ID")]
+    id: Option<String>,
     address: String,
     port: i64,
     tags: Option<Vec<String>>,
@@ -194,6 +206,15 @@ mod tests {
             {"Node":{"Address":"192.0.2.1"},"Service":{},"Checks":[{"Status":"critical"}]}]"#;
         let listing = Health::parse(body, None).unwrap().listing(&HashMap::new()).unwrap();
         assert!(listing.instances.is_empty() && listing.unhealthy.len() == 1);
+    }
+
+    #[test]
+    fn instance_is_named_by_its_node_and_service_id() {
+        let body = br#"[{"Node":{"Node":"a","Address":"192.0.2.1"},"Service":{"ID":"db"}},
+            {"Node":{"Address":"192.0.2.2"},"Service":{}}]"#;
+        let listing = Health::parse(body, None).unwrap().listing(&HashMap::new()).unwrap();
+        let names: Vec<_> = listing.instances.iter().map(|instance| instance.name).collect();
+        assert_eq!(names, [Some(NameId::new("consul:a/db")), None]);
     }
 
     #[test]

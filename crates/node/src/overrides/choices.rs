@@ -149,7 +149,7 @@ fn newest_listed<'a>(
 ) -> Option<Choice> {
     let view = pool.active_view();
     let candidates = sources.into_iter().filter_map(|name| choices.get(name).copied());
-    candidates.filter(|choice| view.candidate(choice.backend).is_some()).max()
+    candidates.filter(|choice| view.candidate(choice.local_id(&view.names)).is_some()).max()
 }
 
 /// The newest choice among the pools of `snapshot` that have the same servers as `pool`. Without it,

@@ -13,7 +13,7 @@ pub struct Electorate {
     pub connected: usize,
 }
 
-/// The result of [`decide`].
+/// The result of [`decide`](super::decide).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// The choice stays.
@@ -30,7 +30,7 @@ impl Electorate {
         if self.voters <= 2 { self.connected_majority() } else { self.voters / 2 + 1 }
     }
 
-    fn connected_majority(self) -> usize {
+    pub(super) fn connected_majority(self) -> usize {
         self.connected / 2 + 1
     }
 
@@ -41,17 +41,15 @@ impl Electorate {
     }
 }
 
-/// Evaluates the `local` view of a pool together with the recent views of the `peers`.
-pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> Decision {
-    if let Some(newest) =
-        peers.iter().filter_map(|peer| peer.choice).filter(|choice| !choice.is_ended()).max()
-        && Some(newest) > local.choice
-    {
-        return Decision::Issue(newest);
-    }
-    // A peer that follows another backend made its observations before the last change.
+/// Evaluates the `local` view together with the views of the `peers` that follow the same backend.
+/// All views must use the same ID for a backend.
+pub(super) fn decide_with_local_ids(
+    local: &PoolView,
+    peers: &[&PoolView],
+    electorate: Electorate,
+) -> Decision {
     let mut views = vec![local];
-    views.extend(peers.iter().copied().filter(|peer| peer.active() == local.active()));
+    views.extend(peers);
 
     let Some(choice) = local.choice else {
         let needed = electorate.connected_majority();

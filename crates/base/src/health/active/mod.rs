@@ -5,11 +5,15 @@
 //! [`Choice`], and the greatest choice wins everywhere.
 
 mod decision;
+mod identity;
+#[cfg(test)]
+mod identity_tests;
 mod succession;
 #[cfg(test)]
 mod tests;
 mod view;
 
-pub use decision::{Decision, Electorate, decide};
+pub use decision::{Decision, Electorate};
+pub use identity::{BackendName, NameId, decide};
 pub use succession::{RoleHistory, Server, Succession};
 pub use view::{Candidate, Choice, Claim, Observation, PoolView};

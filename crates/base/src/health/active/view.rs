@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::identity::{BackendName, NameId};
+
 /// A majority advances the version to a multiple of this step, and a single node advances it by 1.
 /// After a partition, the majority's change therefore supersedes those of the minority.
 const MAJORITY_STEP: u64 = 1 << 16;
@@ -13,8 +15,11 @@ const NO_BACKEND: u64 = u64::MAX;
 pub struct Choice {
     /// Derived from the previous version rather than from a clock, so that a stale node loses.
     pub version: u64,
-    /// A hash of the backend's address.
+    /// A hash of the backend's address. It identifies the backend only on nodes that lack `name`.
     pub backend: u64,
+    /// The backend's name, if it has one. Version 0.6.0 ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<NameId>,
 }
 
 /// A pool as one node sees it.
@@ -26,6 +31,9 @@ pub struct PoolView {
     pub candidates: Vec<Candidate>,
     /// Some host name has no address, so the list may be incomplete.
     pub has_unresolved_names: bool,
+    /// The names of the candidates that have one. Version 0.6.0 neither sends nor reads them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<BackendName>,
 }
 
 /// A backend as one node sees it.
@@ -67,7 +75,7 @@ pub struct Claim {
 impl Choice {
     /// The first choice of a pool. It loses to any choice that a majority has confirmed.
     pub fn first(backend: u64) -> Choice {
-        Choice { version: 1, backend }
+        Choice { version: 1, backend, name: None }
     }
 
     /// Whether a majority of at least two nodes has supported this choice.
@@ -90,27 +98,28 @@ impl Choice {
     }
 
     pub(super) fn moved_alone(self, backend: u64) -> Choice {
-        Choice { version: self.version + 1, backend }
+        Choice { version: self.version + 1, backend, name: None }
     }
 
     /// The extra step supersedes a concurrent confirmation of the former backend.
     pub(super) fn moved_by_majority(self, backend: u64) -> Choice {
-        Choice { version: self.confirmed().version + MAJORITY_STEP, backend }
+        Choice { version: self.confirmed().version + MAJORITY_STEP, backend, name: None }
     }
 }
 
 impl PoolView {
     /// Whether the node has no reason to query its peers.
     pub fn is_settled(&self) -> bool {
-        let Some(choice) = self.choice else { return false };
+        let (Some(choice), Some(active)) = (self.choice, self.active()) else { return false };
         choice.is_confirmed()
-            && self.claim(choice.backend).is_some()
-            && !self.candidates.iter().any(|other| self.favors(other.id, choice.backend))
+            && !self.can_name_choice()
+            && self.claim(active).is_some()
+            && !self.candidates.iter().any(|other| self.favors(other.id, active))
     }
 
-    /// The ID of the chosen backend.
+    /// The ID that the chosen backend has on this node.
     pub fn active(&self) -> Option<u64> {
-        self.choice.map(|choice| choice.backend)
+        self.choice.map(|choice| choice.local_id(&self.names))
     }
 
     /// The backend with this ID, if the node lists it.

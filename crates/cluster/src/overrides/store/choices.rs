@@ -1,8 +1,9 @@
 //! Stores the active backend of each `active_standby` pool.
 //!
 //! Like a split, a choice is the removal of a backend that cannot exist, so released versions store
-//! and forward it without applying it. The row's writer is the ID of the chosen backend. Nodes that
-//! reach the same decision thus write the same row, and rows have the same order as choices.
+//! and forward it without applying it. The row's writer consists of the hashes of the backend's address
+//! and name. Nodes that reach the same decision thus write the same row, and rows have the same order
+//! as choices. Version 0.6.0 reads only the address, and forwards the name.
 //!
 //! An ended choice is a tombstone. The next choice of its pool continues from its version.
 
@@ -10,7 +11,7 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use tidegate_base::common::{Actor, BootId, Endpoint, Host, NodeId, RuleName};
-use tidegate_base::health::active::Choice;
+use tidegate_base::health::active::{Choice, NameId};
 
 use super::{Insertion, OverrideStore, StoreFull, TOMBSTONE_RETENTION};
 use crate::crdt::Register;
@@ -88,9 +89,10 @@ impl OverrideStore {
             true => (OverrideValue::Lifted, Some(now + TOMBSTONE_RETENTION)),
             false => (OverrideValue::Remove { fingerprint: 0 }, None),
         };
+        let boot = BootId::new(choice.name.map_or(0, NameId::bits));
         let register = Register {
             version: choice.version,
-            writer: Actor { node: NodeId(choice.backend), boot: BootId::new(0) },
+            writer: Actor { node: NodeId(choice.backend), boot },
             value: Override {
                 value,
                 issued_by: "active_standby".into(),
@@ -113,7 +115,8 @@ fn choice_key(pool: &RuleName) -> OverrideKey {
 }
 
 fn read_choice(register: &Register<Override>) -> Choice {
-    Choice { version: register.version, backend: register.writer.node.0 }
+    let Actor { node, boot } = register.writer;
+    Choice { version: register.version, backend: node.0, name: NameId::from_bits(boot.bits()) }
 }
 
 #[cfg(test)]
@@ -122,6 +125,19 @@ mod tests {
 
     use super::*;
     use crate::overrides::Overrides;
+
+    #[test]
+    fn name_is_replicated_and_an_older_version_cannot_remove_it() {
+        let (now, pool) = (time::now(), RuleName::from("db"));
+        let (local, peer) = (Overrides::empty(), Overrides::empty());
+        let named = Choice { name: Some(NameId::new("db1:5432")), ..Choice::first(7) };
+        local.issue_choice(now, &pool, named).unwrap();
+        peer.merge(now, &local.rows(now));
+        peer.issue_choice(now, &pool, Choice::first(7)).unwrap();
+        assert_eq!(peer.with_store(OverrideStore::choices)[&pool], named);
+        let rows = peer.rows(now);
+        assert_eq!((rows[0].version(), rows[0].stamp().writer.node), (1, NodeId(7)));
+    }
 
     #[test]
     fn ended_choice_stays_ended_until_its_pool_chooses_again() {

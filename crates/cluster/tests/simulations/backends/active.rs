@@ -226,7 +226,7 @@ impl World {
         PoolView {
             choice: choices.get(&pool()).copied(),
             candidates: (0..BACKENDS).map(candidate).collect(),
-            has_unresolved_names: false,
+            ..PoolView::default()
         }
     }
 

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use serde::Deserialize;
+use tidegate_base::health::active::NameId;
 use tidegate_proxy::upstream::Instance;
 
 use super::ports::{Port, PortSelector, ServicePort};
@@ -19,18 +20,24 @@ pub struct Slices {
     version: String,
     is_expired: bool,
     slices: BTreeMap<Arc<str>, SliceSummary>,
-    /// The zones of all endpoints by address, readiness and slice. This order makes a listing a
+    /// The details of all endpoints by address, readiness and slice. This order makes a listing a
     /// single pass, in which the best entry of each address comes first.
-    endpoints: BTreeMap<(SocketAddr, Readiness, Arc<str>), Option<Arc<str>>>,
+    endpoints: BTreeMap<(SocketAddr, Readiness, Arc<str>), Details>,
     partial_event: Vec<u8>,
 }
 
-type ZonedEndpoint = ((SocketAddr, Readiness), Option<Arc<str>>);
+type ListedEndpoint = ((SocketAddr, Readiness), Details);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Details {
+    zone: Option<Arc<str>>,
+    pod: Option<NameId>,
+}
 
 #[derive(Default)]
 struct SliceSummary {
     /// Sorted by address and readiness, without duplicates.
-    endpoints: Vec<ZonedEndpoint>,
+    endpoints: Vec<ListedEndpoint>,
     ignored: Ignored,
     has_entries: bool,
     lacks_port: bool,
@@ -88,10 +95,11 @@ impl Slices {
         let has_ready = self.endpoints.keys().any(|key| key.1 == Readiness::Ready);
         // If no endpoint is ready, the terminating endpoints that can still serve get the traffic.
         let active = if has_ready { Readiness::Ready } else { Readiness::Serving };
-        let instances = self.endpoints.iter().map(|((address, readiness, _), zone)| Instance {
+        let instances = self.endpoints.iter().map(|((address, readiness, _), details)| Instance {
             address: *address,
             weight: 1,
-            zone: zone.clone(),
+            name: details.pod,
+            zone: details.zone.clone(),
             draining: *readiness != active,
         });
         let unhealthy = self.slices.values().flat_map(|slice| &slice.unhealthy).copied().collect();
@@ -204,7 +212,8 @@ impl Slices {
                     let address = SocketAddr::new(ip.to_canonical(), port);
                     let zone = endpoint.zone.as_deref().unwrap_or_default();
                     let zone = zones.entry(zone).or_insert_with(|| zone_name(zone)).clone();
-                    summary.endpoints.push(((address, readiness), zone));
+                    let pod = endpoint.target.as_ref().and_then(TargetRef::id);
+                    summary.endpoints.push(((address, readiness), Details { zone, pod }));
                 }
                 (Ok(_), None) => {
                     let reason = match self.port.wanted {
@@ -216,7 +225,7 @@ impl Slices {
                 (Err(_), _) => summary.ignored.add(host, "is not an IP address"),
             }
         }
-        // The last entry of a repeated endpoint determines its zone.
+        // The last entry of a repeated endpoint determines its details.
         summary.endpoints.reverse();
         summary.endpoints.sort_by_key(|(key, _)| *key);
         summary.endpoints.dedup_by_key(|(key, _)| *key);
@@ -249,12 +258,17 @@ impl Slices {
     }
 
     /// Applies only the differences, because an event repeats all endpoints of its slice.
-    fn replace_endpoints(&mut self, name: &Arc<str>, old: &[ZonedEndpoint], new: &[ZonedEndpoint]) {
+    fn replace_endpoints(
+        &mut self,
+        name: &Arc<str>,
+        old: &[ListedEndpoint],
+        new: &[ListedEndpoint],
+    ) {
         for ((address, readiness), _) in difference(old, new) {
             self.endpoints.remove(&(*address, *readiness, Arc::clone(name)));
         }
-        for ((address, readiness), zone) in difference(new, old) {
-            self.endpoints.insert((*address, *readiness, Arc::clone(name)), zone.clone());
+        for ((address, readiness), details) in difference(new, old) {
+            self.endpoints.insert((*address, *readiness, Arc::clone(name)), details.clone());
         }
     }
 }
@@ -313,6 +327,22 @@ struct SliceEndpoint {
     addresses: Vec<String>,
     conditions: Option<Conditions>,
     zone: Option<String>,
+    #[serde(rename = "targetRef")]
+    target: Option<TargetRef>,
+}
+
+#[derive(Clone, Deserialize)]
+struct TargetRef {
+    namespace: Option<String>,
+    name: Option<String>,
+}
+
+impl TargetRef {
+    /// Uses the name rather than the UID, because a StatefulSet recreates a pod under its name.
+    fn id(&self) -> Option<NameId> {
+        let namespace = self.namespace.as_deref().unwrap_or_default();
+        Some(NameId::new(&format!("kubernetes:{namespace}/{}", self.name.as_ref()?)))
+    }
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]

@@ -95,3 +95,16 @@ fn reports_endpoints_that_are_not_ready_or_have_an_ambiguous_port() {
     assert_eq!(listing.unhealthy.len(), 1);
     assert!(listing.ignored.example.unwrap().contains("set `port`"));
 }
+
+#[test]
+fn instance_is_named_by_its_pod() {
+    let target = json!({ "kind": "Pod", "namespace": "shop", "name": "db-0", "uid": "1" });
+    let slice = json!({
+        "ports": [{ "port": 80 }],
+        "endpoints": [{ "addresses": ["192.0.2.1"], "targetRef": target }, { "addresses": ["192.0.2.2"] }],
+    });
+    let list = json!({ "metadata": { "resourceVersion": "7" }, "items": [slice] });
+    let listing = Slices::from_list(list.to_string().as_bytes(), None).unwrap().listing().unwrap();
+    let names: Vec<_> = listing.instances.iter().map(|instance| instance.name).collect();
+    assert_eq!(names, [Some(NameId::new("kubernetes:shop/db-0")), None]);
+}

@@ -12,6 +12,9 @@ use tidegate_base::health::active::PoolView;
 const MIN_QUERY_INTERVAL: Duration = Duration::from_millis(500);
 /// Limits a node in a large cluster to 20 periodic queries per second.
 const QUERY_INTERVAL_PER_PEER: Duration = Duration::from_millis(50);
+/// The added time between queries if only the address of an active backend differs from its choice.
+/// That lasts forever on a host that resolves its own name to a loopback address.
+const ADDRESS_QUERY_DELAY: Duration = Duration::from_secs(10);
 /// How long a decision waits for the remaining responses, which may support a better successor.
 const RESPONSE_WAIT: Duration = Duration::from_millis(200);
 /// A report expires after this many query intervals.
@@ -76,12 +79,16 @@ impl PeerReports {
         let mut due = Vec::new();
         // An impaired node needs the reports to find a peer that can replace it.
         let seeks_replacement = is_impaired && !views.is_empty();
-        if !seeks_replacement && views.values().all(PoolView::is_settled) {
+        let delay = if seeks_replacement || !views.values().all(PoolView::is_settled) {
+            Duration::ZERO
+        } else if views.values().any(PoolView::differs_from_choice) {
+            ADDRESS_QUERY_DELAY
+        } else {
             return due;
-        }
+        };
         for name in members {
             let peer = self.peers.entry(name.clone()).or_default();
-            if !peer.is_in_flight && peer.next_query.is_none_or(|at| at <= now) {
+            if !peer.is_in_flight && peer.next_query.is_none_or(|at| at + delay <= now) {
                 peer.is_in_flight = true;
                 peer.next_query = Some(now + query_interval(members.len()));
                 due.push(name.clone());
@@ -140,6 +147,26 @@ mod tests {
         );
         assert_eq!(reports.current(now).len(), 1);
         assert!(reports.current(now + MIN_QUERY_INTERVAL * REPORT_LIFETIME).is_empty());
+    }
+
+    #[test]
+    fn node_with_another_address_for_the_active_backend_queries_rarely() {
+        let view = r#"{
+            "choice": { "version": 65536, "backend": 1, "name": 5 },
+            "candidates": [{ "id": 2, "is_withdrawn": false,
+                "observation": { "up": { "holds_lock": false, "rank": 0, "is_preferred": true } } }],
+            "names": [{ "name": 5, "id": 2, "is_loopback": true }],
+            "has_unresolved_names": false
+        }"#;
+        let views = BTreeMap::from([("db".to_owned(), serde_json::from_str(view).unwrap())]);
+        let (mut reports, now) = (PeerReports::default(), time::now());
+        let members = [NodeName::from("peer")];
+        assert_eq!(reports.start_queries(now, &members, &views, false), members);
+        reports.record(now, members[0].clone(), None);
+        let usual = now + MIN_QUERY_INTERVAL;
+        assert!(reports.start_queries(usual, &members, &views, false).is_empty());
+        let late = usual + ADDRESS_QUERY_DELAY;
+        assert_eq!(reports.start_queries(late, &members, &views, false), members);
     }
 
     #[test]

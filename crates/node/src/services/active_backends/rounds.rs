@@ -87,7 +87,10 @@ impl ActiveBackends {
         connected: usize,
     ) {
         let (mut blocked, mut has_issued) = (Vec::new(), false);
-        for (pool, local) in views.iter().filter(|(_, view)| !view.is_settled()) {
+        for (pool, local) in views {
+            if local.is_settled() && !local.differs_from_choice() {
+                continue;
+            }
             let peers: Vec<_> =
                 reports.iter().filter_map(|report| report.views.get(pool)).collect();
             // A node without the pool has no vote, for example while a new rule is rolled out.

@@ -60,12 +60,20 @@ impl PoolInner {
     }
 
     /// Replaces the records of the SRV name `name`.
-    pub(super) fn update_srv(self: &Arc<Self>, name: &Endpoint, records: Vec<SrvRecord>) {
+    pub(in crate::upstream) fn update_srv(
+        self: &Arc<Self>,
+        name: &Endpoint,
+        records: Vec<SrvRecord>,
+    ) {
         self.apply_report(&Source::Lookup(name.clone()), |sources| sources.set_srv(name, records));
     }
 
     /// Applies the `latest` state of the service `name`. The caller batches the changes.
-    pub(super) fn update_service(self: &Arc<Self>, name: &Endpoint, latest: ServiceState) {
+    pub(in crate::upstream) fn update_service(
+        self: &Arc<Self>,
+        name: &Endpoint,
+        latest: ServiceState,
+    ) {
         let mut state = self.state.lock();
         let is_repeat = !state.sources.is_pending(name);
         let failed_addresses = Arc::clone(&latest.failed);
@@ -83,7 +91,7 @@ impl PoolInner {
             }
         }
         let now = time::now();
-        self.reconcile(&mut state, HashMap::new(), now);
+        self.refresh(&mut state, now);
         if self.plan.on_down == OnDown::Keep && !failed.is_empty() && !state.has_replacement(now) {
             failed.clear();
         }
@@ -109,7 +117,7 @@ impl PoolInner {
         if matches!(source, Source::Lookup(_)) && state.is_batched() {
             state.has_unmerged_lookups = true;
         } else {
-            self.reconcile(&mut state, HashMap::new(), time::now());
+            self.refresh(&mut state, time::now());
         }
         drop(state);
         self.maintenance.wake();
@@ -121,7 +129,7 @@ impl PoolInner {
         if state.merge_drains != state.drained {
             state.merge_drains.clone_from(&state.drained);
             if !state.aliases.is_empty() && !state.closed {
-                self.reconcile(state, HashMap::new(), time::now());
+                self.refresh(state, time::now());
                 self.maintenance.wake();
             }
         }
@@ -130,7 +138,7 @@ impl PoolInner {
     /// Applies the DNS results that have arrived since the last batch.
     pub(super) fn merge_lookups(self: &Arc<Self>, state: &mut PoolState, now: Instant) {
         if state.has_unmerged_lookups && !state.closed {
-            self.reconcile(state, HashMap::new(), now);
+            self.refresh(state, now);
         }
     }
 
@@ -145,6 +153,14 @@ impl PoolInner {
         let is_first = state.sources.set_error(source, error);
         self.backend_changed(&mut state, time::now());
         is_first
+    }
+
+    /// Reconciles a pool that already has its backends. The active backend may have a new address.
+    fn refresh(self: &Arc<Self>, state: &mut PoolState, now: Instant) {
+        self.reconcile(state, HashMap::new(), now);
+        if let Some(choice) = state.active.as_ref().map(|active| active.choice) {
+            self.follow_choice(state, choice);
+        }
     }
 
     /// Makes the backends match the sources, and publishes the result.
@@ -202,6 +218,9 @@ impl PoolInner {
             state.listed.push(ListedBackend { plan, entries });
         }
         state.positions.sort();
+        if self.plan.active_standby {
+            state.update_names();
+        }
         self.publish_if_changed(state, now, true);
     }
 

@@ -1,12 +1,15 @@
 //! Switches an `active_standby` pool to the backend that the cluster has chosen.
 
+use std::sync::Arc;
+
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::active::{Choice, PoolView};
 
+use crate::upstream::inner::PoolInner;
 use crate::upstream::passive_health::session_health::CutReason;
 use crate::upstream::pool::Pool;
-use crate::upstream::state::ActiveBackend;
+use crate::upstream::state::{ActiveBackend, PoolState};
 
 const LOG_TARGET: &str = "tidegate::upstream::active";
 
@@ -28,38 +31,52 @@ impl Pool {
     #[doc(hidden)]
     pub fn follow_choice(&self, choice: Choice) {
         let pool = self.inner();
-        let mut state = pool.state.lock();
+        pool.follow_choice(&mut pool.state.lock(), choice);
+    }
+}
+
+impl PoolInner {
+    /// Implements [`Pool::follow_choice`]. Call it again whenever the backends change, because the
+    /// chosen backend may have a new address.
+    pub(in crate::upstream) fn follow_choice(&self, state: &mut PoolState, choice: Choice) {
         if state.closed {
             return;
         }
+        let id = state.local_id(choice);
+        let chosen = state.backends().find(|entry| entry.backend.id == id);
+        let counters = chosen.map(|entry| Arc::clone(&entry.backend.counters));
         if let Some(active) = &mut state.active
-            && active.choice.backend == choice.backend
+            && active.continues_with(choice, counters.as_deref())
         {
-            active.choice = choice;
+            let has_changed = std::mem::replace(&mut active.choice, choice) != choice;
+            active.counters = counters.or(active.counters.take());
+            if has_changed {
+                self.publish_if_changed(state, time::now(), false);
+            }
             return;
         }
         let since = time::now();
-        let former = state.active.replace(ActiveBackend { choice, since, counters: None });
-        pool.publish_if_changed(&mut state, since, false);
+        let former = state.active.replace(ActiveBackend { choice, since, counters });
+        self.publish_if_changed(state, since, false);
 
         // This time follows the publication, so it covers every dial that used the previous set.
         let now = time::now();
         for entry in state.backends() {
             entry.check_now();
-            if entry.backend.id != choice.backend {
-                pool.reset_standby(&state, entry, now);
+            if entry.backend.id != id {
+                self.reset_standby(state, entry, now);
                 continue;
             }
-            let (rule, address) = (&pool.plan.rule, entry.address());
+            let (rule, address) = (&self.plan.rule, entry.address());
             tracing::info!(target: LOG_TARGET, %rule, %address, "backend is active");
             if former.is_some() {
-                pool.emit_event(EventKind::BackendChanged, entry, "is now the active backend");
+                self.emit_event(EventKind::BackendChanged, entry, "is now the active backend");
             }
         }
         if let Some(counters) = former.and_then(|former| former.counters)
             && state.owner(&counters.address).is_none()
         {
-            pool.cut_connections(&counters, CutReason::Drained, now);
+            self.cut_connections(&counters, CutReason::Drained, now);
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::Service;
+use tidegate_base::health::active::NameId;
 use tokio::sync::watch;
 
 /// Watches the services that pools list as backends.
@@ -37,6 +38,9 @@ pub struct ServiceState {
 pub struct Instance {
     /// The address that receives traffic.
     pub address: SocketAddr,
+    /// Identifies the instance across changes of its address, if the registry names it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<NameId>,
     /// Relative share of the traffic; 0 receives none.
     pub weight: u32,
     /// The zone in which the instance runs, if known.

@@ -30,25 +30,43 @@ pub(in crate::upstream) struct LatestCheck {
     pub(in crate::upstream) unchanged_since: Instant,
 }
 
+impl ActiveBackend {
+    /// Whether `choice` leads to the same server. `listed` is its address, if the pool has one.
+    pub(in crate::upstream) fn continues_with(
+        &self,
+        choice: Choice,
+        listed: Option<&BackendCounters>,
+    ) -> bool {
+        match (&self.counters, listed) {
+            (Some(current), Some(listed)) => current.address == listed.address,
+            _ => self.choice.has_same_backend(choice),
+        }
+    }
+}
+
 impl PoolState {
     /// Makes every backend except the active one a standby. Call this after `assign_standbys`.
     pub(in crate::upstream) fn restrict_to_active(&mut self, plan: &PoolPlan) {
         let id = match &self.active {
-            Some(active) => Some(active.choice.backend),
+            Some(active) => Some(self.local_id(active.choice)),
             None => self.provisional_backend(plan),
         };
         for entry in self.listed.iter_mut().flat_map(|listed| &mut listed.entries) {
             let is_active = Some(entry.backend.id) == id;
             entry.health.is_standby = !is_active || entry.role_rank(plan).is_none();
-            if is_active && let Some(active) = &mut self.active {
-                active.counters = Some(Arc::clone(&entry.backend.counters));
-            }
         }
     }
 
+    /// The ID that the backend of `choice` has in this pool, which may not list it.
+    pub(in crate::upstream) fn local_id(&self, choice: Choice) -> u64 {
+        choice.local_id(&self.unique_names(Some(choice)))
+    }
+
     pub(in crate::upstream) fn active_view(&self, plan: &PoolPlan) -> PoolView {
+        let choice = self.active.as_ref().map(|active| active.choice);
         let mut view = PoolView {
-            choice: self.active.as_ref().map(|active| active.choice),
+            choice,
+            names: self.unique_names(choice),
             candidates: Vec::new(),
             has_unresolved_names: !self.unresolved_names().is_empty(),
         };
@@ -62,11 +80,12 @@ impl PoolState {
                 is_withdrawn: self.is_withdrawn(entry),
             });
         }
-        if let Some(ActiveBackend { choice, counters: Some(_), .. }) = &self.active
-            && view.candidate(choice.backend).is_none()
+        if let Some(ActiveBackend { counters: Some(_), .. }) = &self.active
+            && let Some(id) = view.active()
+            && view.candidate(id).is_none()
         {
             view.candidates.push(Candidate {
-                id: choice.backend,
+                id,
                 observation: Observation::Down,
                 // A name that has lost its address may have done so only on this node.
                 is_withdrawn: !view.has_unresolved_names,

@@ -3,6 +3,7 @@
 
 mod active;
 mod ejection;
+mod names;
 mod order_keys;
 mod rotation;
 mod standby;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{BackendSocket, Endpoint};
-use tidegate_base::health::active::RoleHistory;
+use tidegate_base::health::active::{BackendName, RoleHistory};
 use tidegate_base::health::failover::{
     Affinity, CheckHistory, CheckScope, EjectionSlot, Exclusions, Suspension,
 };
@@ -71,6 +72,8 @@ pub(super) struct PoolState {
     pub(super) dismissed: HashSet<Endpoint>,
     /// The choice of an `active_standby` pool, once it has one.
     pub(super) active: Option<ActiveBackend>,
+    /// Each address of each name, in an `active_standby` pool.
+    pub(super) names: Vec<BackendName>,
     /// The time at which a retryable request was last seen.
     pub(super) last_retryable_at: Option<Instant>,
     /// The pool was replaced or dropped, and ignores further changes.

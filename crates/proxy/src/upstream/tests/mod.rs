@@ -24,6 +24,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
+mod active_names;
 mod caps;
 mod checks;
 mod circuit_breaker;

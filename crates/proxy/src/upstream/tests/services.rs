@@ -34,7 +34,7 @@ fn address(port: u16) -> SocketAddr {
 }
 
 fn instance(port: u16) -> Instance {
-    Instance { address: address(port), weight: 1, zone: None, draining: false }
+    Instance { address: address(port), name: None, weight: 1, zone: None, draining: false }
 }
 
 fn service_plan() -> PoolPlan {

@@ -1,0 +1,191 @@
+//! Recognizes a backend by its name, although its address differs between nodes or changes.
+//!
+//! A view lists its backends by the addresses that its node uses, which is all that version 0.6.0
+//! reads. This module translates choices and the peers' views to the local addresses, so that the
+//! decision itself compares only IDs.
+
+use serde::{Deserialize, Serialize};
+
+use super::decision::{Decision, Electorate, decide_with_local_ids};
+use super::view::{Choice, PoolView};
+use crate::common::stable_hash;
+
+/// A hash of a host name and port, or of a discovered instance. It is never 0 and has 48 bits, so
+/// that it fits into the row of a choice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NameId(u64);
+
+/// The name of a backend, and its address on one node. The field names are a wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackendName {
+    /// Identifies the backend on all nodes.
+    pub name: NameId,
+    /// A hash of the backend's address.
+    pub id: u64,
+    /// The address leads to another server on every other host.
+    pub is_loopback: bool,
+}
+
+impl NameId {
+    /// Hashes `name`. Choices store this hash, so it must never change.
+    pub fn new(name: &str) -> NameId {
+        NameId((stable_hash(0, name.as_bytes()) >> 16).max(1))
+    }
+
+    /// Reverses [`NameId::bits`]. 0 means that there is no name.
+    pub fn from_bits(bits: u64) -> Option<NameId> {
+        (bits != 0).then_some(NameId(bits))
+    }
+
+    /// The 48-bit value.
+    pub fn bits(self) -> u64 {
+        self.0
+    }
+}
+
+impl Choice {
+    /// The ID of the chosen backend on a node with these `names`. The node may not list that ID.
+    pub fn local_id(self, names: &[BackendName]) -> u64 {
+        local_id(self.backend, self.name, names)
+    }
+
+    /// Whether both choices refer to one backend, perhaps at different addresses.
+    pub fn has_same_backend(self, other: Choice) -> bool {
+        match (self.name, other.name) {
+            (Some(name), Some(other_name)) => name == other_name,
+            _ => self.backend == other.backend,
+        }
+    }
+}
+
+impl PoolView {
+    /// Whether the node uses the active backend under another name or address than the choice has.
+    pub fn differs_from_choice(&self) -> bool {
+        let (Some(choice), Some(id)) = (self.choice, self.active()) else { return false };
+        self.claim(id).is_some() && (id, self.name_of(id)) != (choice.backend, choice.name)
+    }
+
+    /// Whether the choice lacks a name that this node knows, as a choice of version 0.6.0 does.
+    pub(super) fn can_name_choice(&self) -> bool {
+        self.choice
+            .is_some_and(|choice| choice.name.is_none() && self.name_of(choice.backend).is_some())
+    }
+
+    /// The name of the backend with this ID. Among several names, the chosen one takes precedence.
+    fn name_of(&self, id: u64) -> Option<NameId> {
+        let chosen = self.choice.and_then(|choice| choice.name);
+        let names = self.names.iter().filter(|entry| entry.id == id).map(|entry| entry.name);
+        names.min_by_key(|name| Some(*name) != chosen)
+    }
+
+    fn find_name(&self, name: NameId) -> Option<&BackendName> {
+        self.names.iter().find(|entry| entry.name == name)
+    }
+}
+
+/// Evaluates the `local` view of a pool together with the recent views of the `peers`.
+pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> Decision {
+    let newest = peers.iter().filter_map(|peer| live_choice(peer)).max();
+    if let Some(newest) = newest
+        && Some(newest) > local.choice
+    {
+        return Decision::Issue(newest);
+    }
+    // The version stays, so version 0.6.0 sees no change. Of concurrent names, the greatest wins.
+    if let Some(choice) = local.choice
+        && local.can_name_choice()
+    {
+        return Decision::Issue(Choice { name: local.name_of(choice.backend), ..choice });
+    }
+    // A peer that follows another backend made its observations before the last change.
+    let mut peers = peers.to_vec();
+    peers.retain(|peer| match (live_choice(peer), local.choice) {
+        (Some(remote), Some(choice)) => remote.has_same_backend(choice),
+        (remote, choice) => remote == choice,
+    });
+    let translated: Vec<_> = peers.iter().map(|peer| translate(peer, local)).collect();
+    let views = Vec::from_iter(&translated);
+    match decide_with_local_ids(&translate(local, local), &views, electorate) {
+        Decision::Issue(choice) => Decision::Issue(for_all_nodes(choice, local, &peers)),
+        Decision::Keep => {
+            updated_choice(local, &peers, electorate).map_or(Decision::Keep, Decision::Issue)
+        }
+        other => other,
+    }
+}
+
+/// A peer with version 0.6.0 reports the marker of an ended choice like any other choice.
+fn live_choice(peer: &PoolView) -> Option<Choice> {
+    peer.choice.filter(|choice| !choice.is_ended())
+}
+
+/// The ID that a node with these `names` has for the backend that another node knows as `id`.
+fn local_id(id: u64, name: Option<NameId>, names: &[BackendName]) -> u64 {
+    let Some(name) = name else { return id };
+    if let Some(entry) = names.iter().find(|entry| entry.name == name) {
+        return entry.id;
+    }
+    // The address still matches after an edit of the name, unless it is one such as Debian's
+    // 127.0.1.1. The name's hash then serves as an ID that no backend has.
+    if names.iter().any(|entry| entry.id == id && entry.is_loopback) { name.bits() } else { id }
+}
+
+/// Returns `view` with the IDs of the `local` node. Both must follow the same backend.
+fn translate(view: &PoolView, local: &PoolView) -> PoolView {
+    let mut translated = PoolView { names: Vec::new(), ..view.clone() };
+    translated.choice = local.choice.map(|choice| Choice {
+        backend: choice.local_id(&local.names),
+        name: None,
+        ..choice
+    });
+    translated.candidates.clear();
+    for mut candidate in view.candidates.iter().copied() {
+        let name = view.name_of(candidate.id);
+        let is_active = Some(candidate.id) == view.active();
+        let is_known = is_active || name.is_some_and(|name| local.find_name(name).is_some());
+        candidate.id = match local.active() {
+            Some(active) if is_active => active,
+            _ => local_id(candidate.id, name, &local.names),
+        };
+        // A match by name takes precedence over another backend at the same address.
+        if is_known {
+            translated.candidates.retain(|other| other.id != candidate.id);
+        } else if translated.candidate(candidate.id).is_some() {
+            continue;
+        }
+        translated.candidates.push(candidate);
+    }
+    translated
+}
+
+/// Converts a choice with a local ID to the form that is stored.
+fn for_all_nodes(choice: Choice, local: &PoolView, peers: &[&PoolView]) -> Choice {
+    if let Some(current) = local.choice
+        && local.active() == Some(choice.backend)
+    {
+        return Choice { version: choice.version, ..current };
+    }
+    let Some(name) = local.name_of(choice.backend) else { return choice };
+    // Version 0.6.0 reads only the address, so store one that is valid on other hosts.
+    let views = [local].into_iter().chain(peers.iter().copied());
+    let routable = views.filter_map(|view| view.find_name(name)).find(|entry| !entry.is_loopback);
+    let backend = routable.map_or(choice.backend, |entry| entry.id);
+    Choice { backend, name: Some(name), ..choice }
+}
+
+/// The choice with the current name and address of its backend, if enough nodes agree on them. A
+/// rollback to version 0.6.0 needs the address, and the next change of the address needs the name.
+fn updated_choice(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> Option<Choice> {
+    if !local.differs_from_choice() {
+        return None;
+    }
+    let (choice, id) = (local.choice?, local.active()?);
+    let name = local.name_of(id);
+    let agreeing = peers.iter().filter(|peer| {
+        peer.active() == Some(id) && peer.claim(id).is_some() && peer.name_of(id) == name
+    });
+    // Any node that still knows a name would restore it.
+    let needed =
+        if name.is_some() { electorate.connected_majority() } else { electorate.connected };
+    (1 + agreeing.count() >= needed).then(|| Choice { name, ..choice.moved_alone(id) })
+}

@@ -1,0 +1,126 @@
+//! The active backend keeps its identity when its address changes.
+
+use tidegate_base::health::active::{Choice, NameId, Observation};
+use tidegate_base::health::{Role, ServerRole};
+use tidegate_net::resolver::SrvRecord;
+
+use super::*;
+use crate::upstream::sources::discovery::{Instance, ServiceState};
+
+fn name() -> Endpoint {
+    "db.test:5432".parse().unwrap()
+}
+
+fn address(octet: u8) -> SocketAddr {
+    ([127, 0, 3, octet], 5432).into()
+}
+
+/// A pool with a standby at `address(9)`. Lookups of `listed` fail, so the test supplies them.
+fn start(listed: Endpoint, role: Option<Role>) -> Arc<Pool> {
+    let backends = vec![backend(address(9)), backend(listed)];
+    start_pool(PoolPlan { backends, role, active_standby: true, ..plan(&[]) })
+}
+
+fn resolve(pool: &Pool, octets: &[u8]) {
+    let addresses = octets.iter().map(|octet| backend(address(*octet)));
+    pool.update(Source::Lookup(name()), addresses.collect());
+}
+
+/// Chooses the second backend, which must have this `name`.
+fn choose(pool: &Pool, name: &str) {
+    let id = pool.active_view().candidates[1].id;
+    pool.follow_choice(Choice { name: Some(NameId::new(name)), ..Choice::first(id) });
+}
+
+fn selected(pool: &Pool) -> Option<SocketAddr> {
+    pool.try_lease(client(), None)?.address().tcp()
+}
+
+#[tokio::test]
+async fn new_address_keeps_the_choice_and_ends_the_old_connections() {
+    let pool = start(name(), None);
+    resolve(&pool, &[1]);
+    choose(&pool, "db.test:5432");
+    let (started_at, lease) = (time::now(), pool.try_lease(client(), None).unwrap());
+    let is_cut = || lease.cut_reason(|| started_at).is_some();
+    for (octets, expected) in [(&[2, 1][..], Some(1)), (&[], None), (&[1], Some(1))] {
+        resolve(&pool, octets);
+        assert_eq!((selected(&pool), is_cut()), (expected.map(address), false), "{octets:?}");
+    }
+    resolve(&pool, &[2]);
+    assert_eq!((selected(&pool), is_cut()), (Some(address(2)), true));
+    assert_eq!(pool.active_address(), Some(BackendSocket::Tcp(address(2))));
+}
+
+#[tokio::test]
+async fn new_address_serves_only_after_it_has_reported_its_role() {
+    let pool = start(name(), Some(Role::Primary));
+    let report_primary = |octet| {
+        let mut state = pool.inner().state.lock();
+        let entry = state.find(&BackendSocket::Tcp(address(octet))).unwrap();
+        entry.health.role = Some(ServerRole::Primary);
+        pool.inner().publish_if_changed(&mut state, time::now(), false);
+    };
+    resolve(&pool, &[1]);
+    report_primary(1);
+    choose(&pool, "db.test:5432");
+    assert_eq!(selected(&pool), Some(address(1)));
+
+    resolve(&pool, &[2]);
+    let view = pool.active_view();
+    let observation = view.candidate(view.active().unwrap()).unwrap().observation;
+    assert_eq!((selected(&pool), observation), (None, Observation::Pending));
+    report_primary(2);
+    assert_eq!(selected(&pool), Some(address(2)));
+}
+
+#[tokio::test]
+async fn addresses_of_one_name_are_separate_backends() {
+    let pool = start(name(), None);
+    resolve(&pool, &[1, 2]);
+    assert!(pool.active_view().names.is_empty());
+}
+
+#[tokio::test]
+async fn srv_target_keeps_the_choice() {
+    let listed = Endpoint::srv("_db._tcp.test").unwrap();
+    let pool = start(listed.clone(), None);
+    let list = |octets: [u8; 2]| {
+        let record = |(target, octet): (&str, u8)| SrvRecord {
+            priority: 0,
+            target: target.into(),
+            port: 5432,
+            weight: 1,
+            addresses: vec![address(octet).ip()],
+        };
+        pool.inner().update_srv(
+            &listed,
+            ["A.test.", "b.test."].into_iter().zip(octets).map(record).collect(),
+        );
+    };
+    list([1, 2]);
+    choose(&pool, "a.test:5432");
+    list([3, 1]);
+    assert_eq!(selected(&pool), Some(address(3)));
+}
+
+#[tokio::test]
+async fn discovered_instance_keeps_the_choice() {
+    let listed = Endpoint::parse_backend("consul:db").unwrap();
+    let pool = start(listed.clone(), None);
+    let list = |instances: [(&str, u8); 2]| {
+        let instances = instances.map(|(name, octet)| Instance {
+            address: address(octet),
+            name: Some(NameId::new(name)),
+            weight: 1,
+            zone: None,
+            draining: false,
+        });
+        let state = ServiceState { instances: Some(instances.into()), ..ServiceState::default() };
+        pool.inner().update_service(&listed, state);
+    };
+    list([("a", 1), ("b", 2)]);
+    choose(&pool, "a");
+    list([("b", 1), ("a", 3)]);
+    assert_eq!(selected(&pool), Some(address(3)));
+}
