@@ -115,5 +115,12 @@ fn nodes_with_different_addresses_for_each_name_use_one_writer() {
         let writers = Writers::start(&binary(), hosts);
         writers.fail_over(&mut db1, "db2");
         assert!(writers.all_use("db2"));
+
+        // Only the first node knows this address, so its peers must receive the name.
+        writers.nodes[0].cli("drain 127.0.0.12:8002").unwrap();
+        writers.wait_for("db1");
+        let has_drain = || writers.nodes[1].cli("status").ok()?.contains("db2:8002").then_some(());
+        wait_until("the peer has the drain", TIMEOUT, paced(has_drain));
+        writers.nodes[0].cli("undrain 127.0.0.12:8002").unwrap();
     });
 }

@@ -61,7 +61,14 @@ impl BackendPlanner {
             return Err(self.unknown_backend_error(backend, &scope));
         }
         Scope::from_selector(selector, &file_plan).check_covers_upstreams(&pools)?;
+        let names = resolved_names(&self.config.snapshot());
+        let is_loopback = backend.literal().is_some_and(|address| address.ip().is_loopback());
         let drain_override = |pool: &NamedPool<'_>| {
+            // `status` can show the active backend as 127.0.1.1, which is another server on each node.
+            let backend = match names.single_address_hostname(&pool.plan.rule, backend) {
+                Some(hostname) if is_loopback && pool.plan.active_standby => hostname,
+                _ => backend,
+            };
             let fingerprint = backend_overrides::fingerprint(pool.configured_backend(backend));
             (
                 OverrideKey::Drain(pool.backend_ref(backend)),
