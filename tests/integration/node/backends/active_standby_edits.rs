@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
+use serde_json::Value;
 use tidegate::node::ReloadOutcome;
 
 use super::active_standby::{Server, connect_all, fail_over, rule};
@@ -32,14 +33,23 @@ async fn start(size: usize, dir: &Path, rules: impl Fn(Ipv4Addr) -> String) -> V
     .await
 }
 
-/// Waits until the saved state of each node shows that its only choice has ended.
-async fn wait_until_ended(nodes: &[TestNode], dir: &Path) {
-    let end_marker = u64::MAX.to_string();
+/// Whether the saved state of a cluster node shows that the choice of `pool` has ended. Returns `None`
+/// if the state has no such choice.
+fn has_ended(node: &TestNode, dir: &Path, pool: &str) -> Option<bool> {
+    let text = std::fs::read(dir.join(node.host.to_string()).join("state.json")).ok()?;
+    let state: Value = serde_json::from_slice(&text).ok()?;
+    let lists = state["acts"].as_object()?.values().filter_map(Value::as_array);
+    let row = lists.flatten().find(|row| row["rule"] == pool)?;
+    Some(row["stamp"]["keep_ms"].is_u64())
+}
+
+/// Waits until the saved state of each node shows that the choice of `pool` has ended.
+async fn wait_until_ended(nodes: &[TestNode], dir: &Path, pool: &str) {
     for node in nodes {
-        let dir = dir.join(node.host.to_string());
-        let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
+        let standalone = dir.join(node.host.to_string()).join("active-backends.json");
         wait_until("the choice has ended", || async {
-            read("active-backends.json") == "[]" || read("state.json").contains(&end_marker)
+            std::fs::read(&standalone).is_ok_and(|text| text == b"[]")
+                || has_ended(node, dir, pool) == Some(true)
         })
         .await;
     }
@@ -68,7 +78,7 @@ async fn choice_ends_when_no_node_uses_active_standby_in_its_pool() {
         let nodes = start(size, dir.path(), db).await;
         fail_over(&nodes, &first, &second).await;
         edit(&nodes, |host| db(host).replace("active_standby", "random")).await;
-        wait_until_ended(&nodes, dir.path()).await;
+        wait_until_ended(&nodes, dir.path(), "db").await;
         edit(&nodes, db).await;
         connect_all(&nodes, &first).await;
     }

@@ -85,7 +85,7 @@ impl PoolView {
 
 /// Evaluates the `local` view of a pool together with the recent views of the `peers`.
 pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> Decision {
-    let newest = peers.iter().filter_map(|peer| live_choice(peer)).max();
+    let newest = peers.iter().filter_map(|peer| peer.choice).max();
     if let Some(newest) = newest
         && Some(newest) > local.choice
     {
@@ -99,7 +99,7 @@ pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> 
     }
     // A peer that follows another backend made its observations before the last change.
     let mut peers = peers.to_vec();
-    peers.retain(|peer| match (live_choice(peer), local.choice) {
+    peers.retain(|peer| match (peer.choice, local.choice) {
         (Some(remote), Some(choice)) => remote.has_same_backend(choice),
         (remote, choice) => remote == choice,
     });
@@ -112,11 +112,6 @@ pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> 
         }
         other => other,
     }
-}
-
-/// A peer with version 0.6.0 reports the marker of an ended choice like any other choice.
-fn live_choice(peer: &PoolView) -> Option<Choice> {
-    peer.choice.filter(|choice| !choice.is_ended())
 }
 
 /// The ID that a node with these `names` has for the backend that another node knows as `id`.

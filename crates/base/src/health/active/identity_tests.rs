@@ -91,8 +91,9 @@ fn loopback_address_does_not_stand_for_another_name() {
 }
 
 #[test]
-fn ended_choice_of_an_older_peer_is_not_adopted() {
-    let (local, peer) = (view("1 2", None), view("1 2", Some(confirmed("2").ended())));
+fn node_joins_an_older_peer_that_follows_an_ended_choice() {
+    let ended = confirmed("b=2").ended();
+    let (local, peer) = (view("1 2", None), view("1 2", Some(ended)));
     let decision = decide(&local, &[&peer], Electorate { voters: 2, connected: 2 });
-    assert_eq!(decision, Decision::Issue(Choice::first(1)));
+    assert_eq!((decision, ended.backend), (Decision::Issue(ended), 2));
 }

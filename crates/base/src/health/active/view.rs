@@ -7,8 +7,6 @@ use super::identity::{BackendName, NameId};
 /// A majority advances the version to a multiple of this step, and a single node advances it by 1.
 /// After a partition, the majority's change therefore supersedes those of the minority.
 const MAJORITY_STEP: u64 = 1 << 16;
-/// The backend of an ended choice. Version 0.6.0 takes it for a removed backend, and chooses again.
-const NO_BACKEND: u64 = u64::MAX;
 
 /// The active backend of a pool. A greater choice supersedes a lesser one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,14 +81,10 @@ impl Choice {
         self.version.is_multiple_of(MAJORITY_STEP)
     }
 
-    /// The marker that replaces this choice when no node has its pool.
+    /// The successor that is stored as a tombstone when no node has the pool. It keeps the address,
+    /// because version 0.6.0 follows a tombstone like any other choice.
     pub fn ended(self) -> Choice {
-        self.moved_alone(NO_BACKEND)
-    }
-
-    /// Whether this is only the marker of an ended choice.
-    pub fn is_ended(self) -> bool {
-        self.backend == NO_BACKEND
+        self.moved_alone(self.backend)
     }
 
     pub(super) fn confirmed(self) -> Choice {

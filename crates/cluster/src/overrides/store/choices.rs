@@ -33,10 +33,9 @@ impl OverrideStore {
         let mut choices = HashMap::new();
         for (key, register, _) in self.backends.iter() {
             if let Some(pool) = key.pool_of_choice()
-                && let choice = read_choice(register)
-                && !choice.is_ended()
+                && !is_ended(register)
             {
-                choices.insert(pool.clone(), choice);
+                choices.insert(pool.clone(), read_choice(register));
             }
         }
         choices
@@ -50,16 +49,12 @@ impl OverrideStore {
         pool: &RuleName,
         mut choice: Choice,
     ) -> Result<Option<OverrideKey>, StoreFull> {
-        // A peer with version 0.6.0 reports the marker like any other choice.
-        if choice.is_ended() {
-            return Ok(None);
-        }
-        if let Some(stored) = self.stored_choice(pool)
-            && stored.is_ended()
+        if let Some(stored) = self.backends.register(&choice_key(pool))
+            && is_ended(stored)
         {
             choice.version = choice.version.max(stored.version + 1);
         }
-        self.write_choice(now, pool, choice)
+        self.write_choice(now, pool, choice, OverrideValue::Remove { fingerprint: 0 })
     }
 
     /// Ends the choice of `pool` and returns its key, if that choice is still `choice`.
@@ -69,14 +64,11 @@ impl OverrideStore {
         pool: &RuleName,
         choice: Choice,
     ) -> Option<OverrideKey> {
-        if self.stored_choice(pool) != Some(choice) {
+        let stored = self.backends.register(&choice_key(pool))?;
+        if is_ended(stored) || read_choice(stored) != choice {
             return None;
         }
-        self.write_choice(now, pool, choice.ended()).ok()?
-    }
-
-    fn stored_choice(&self, pool: &RuleName) -> Option<Choice> {
-        self.backends.register(&choice_key(pool)).map(read_choice)
+        self.write_choice(now, pool, choice.ended(), OverrideValue::Lifted).ok()?
     }
 
     fn write_choice(
@@ -84,11 +76,9 @@ impl OverrideStore {
         now: Instant,
         pool: &RuleName,
         choice: Choice,
+        value: OverrideValue,
     ) -> Result<Option<OverrideKey>, StoreFull> {
-        let (value, retain_until) = match choice.is_ended() {
-            true => (OverrideValue::Lifted, Some(now + TOMBSTONE_RETENTION)),
-            false => (OverrideValue::Remove { fingerprint: 0 }, None),
-        };
+        let retain_until = (value == OverrideValue::Lifted).then(|| now + TOMBSTONE_RETENTION);
         let boot = BootId::new(choice.name.map_or(0, NameId::bits));
         let register = Register {
             version: choice.version,
@@ -112,6 +102,10 @@ impl OverrideStore {
 fn choice_key(pool: &RuleName) -> OverrideKey {
     let backend = Endpoint { host: Host::Name(PLACEHOLDER.into()), port: 1 };
     OverrideKey::Backend(BackendRef { rule: pool.clone(), backend })
+}
+
+fn is_ended(register: &Register<Override>) -> bool {
+    register.value.value == OverrideValue::Lifted
 }
 
 fn read_choice(register: &Register<Override>) -> Choice {
@@ -150,6 +144,8 @@ mod tests {
         assert!(local.end_choice(now, &pool, old));
         local.merge(now, &outdated_rows);
         assert!(local.with_store(OverrideStore::choices).is_empty());
+        // After a rollback, version 0.6.0 follows the tombstone's backend.
+        assert_eq!(local.rows(now)[0].stamp().writer.node, NodeId(7));
 
         peer.merge(now, &local.rows(now));
         peer.issue_choice(now, &pool, Choice::first(3)).unwrap();
