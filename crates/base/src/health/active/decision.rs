@@ -30,13 +30,13 @@ impl Electorate {
         if self.voters <= 2 { self.connected_majority() } else { self.voters / 2 + 1 }
     }
 
-    pub(super) fn connected_majority(self) -> usize {
+    fn connected_majority(self) -> usize {
         self.connected / 2 + 1
     }
 
     /// Whether `votes` are a majority that no other part of a partitioned cluster can also have.
     /// One node never is, because it may have lost its list of peers.
-    fn is_confirmed_by(self, votes: usize) -> bool {
+    pub(super) fn is_confirmed_by(self, votes: usize) -> bool {
         votes >= self.quorum().max(2)
     }
 }

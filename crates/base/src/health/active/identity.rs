@@ -78,6 +78,10 @@ impl PoolView {
         names.min_by_key(|name| Some(*name) != chosen)
     }
 
+    fn is_loopback(&self, id: u64) -> bool {
+        self.names.iter().any(|entry| entry.id == id && entry.is_loopback)
+    }
+
     fn find_name(&self, name: NameId) -> Option<&BackendName> {
         self.names.iter().find(|entry| entry.name == name)
     }
@@ -107,9 +111,9 @@ pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> 
     let views = Vec::from_iter(&translated);
     match decide_with_local_ids(&translate(local, local), &views, electorate) {
         Decision::Issue(choice) => Decision::Issue(for_all_nodes(choice, local, &peers)),
-        Decision::Keep => {
-            updated_choice(local, &peers, electorate).map_or(Decision::Keep, Decision::Issue)
-        }
+        Decision::Keep => without_loopback(local, &peers)
+            .or_else(|| updated_choice(local, &peers, electorate))
+            .map_or(Decision::Keep, Decision::Issue),
         other => other,
     }
 }
@@ -161,11 +165,26 @@ fn for_all_nodes(choice: Choice, local: &PoolView, peers: &[&PoolView]) -> Choic
         return Choice { version: choice.version, ..current };
     }
     let Some(name) = local.name_of(choice.backend) else { return choice };
-    // Version 0.6.0 reads only the address, so store one that is valid on other hosts.
-    let views = [local].into_iter().chain(peers.iter().copied());
-    let routable = views.filter_map(|view| view.find_name(name)).find(|entry| !entry.is_loopback);
-    let backend = routable.map_or(choice.backend, |entry| entry.id);
+    let backend = routable_id(name, local, peers).unwrap_or(choice.backend);
     Choice { backend, name: Some(name), ..choice }
+}
+
+/// The first address of `name` that is valid on other hosts. Version 0.6.0 reads only the address.
+fn routable_id(name: NameId, local: &PoolView, peers: &[&PoolView]) -> Option<u64> {
+    let views = [local].into_iter().chain(peers.iter().copied());
+    let mut entries = views.filter_map(|view| view.find_name(name));
+    entries.find(|entry| !entry.is_loopback).map(|entry| entry.id)
+}
+
+/// The choice with a routable address, if the stored address is a loopback address. It needs no vote,
+/// because the backend stays the same.
+fn without_loopback(local: &PoolView, peers: &[&PoolView]) -> Option<Choice> {
+    let choice = local.choice?;
+    if !peers.iter().chain([&local]).any(|view| view.is_loopback(choice.backend)) {
+        return None;
+    }
+    let backend = routable_id(choice.name?, local, peers)?;
+    Some(Choice { name: choice.name, ..choice.moved_alone(backend) })
 }
 
 /// The choice with the current name and address of its backend, if enough nodes agree on them. A
@@ -176,11 +195,23 @@ fn updated_choice(local: &PoolView, peers: &[&PoolView], electorate: Electorate)
     }
     let (choice, id) = (local.choice?, local.active()?);
     let name = local.name_of(id);
-    let agreeing = peers.iter().filter(|peer| {
-        peer.active() == Some(id) && peer.claim(id).is_some() && peer.name_of(id) == name
-    });
+    // The active backend's ID on each node that uses it under this name.
+    let mut ids = vec![id];
+    for peer in peers {
+        ids.extend(
+            peer.active().filter(|id| peer.claim(*id).is_some() && peer.name_of(*id) == name),
+        );
+    }
+    // An update by a lone node would compete with a failover on the other side of a partition.
+    let is_agreed = |votes| electorate.voters == 1 || electorate.is_confirmed_by(votes);
     // Any node that still knows a name would restore it.
-    let needed =
-        if name.is_some() { electorate.connected_majority() } else { electorate.connected };
-    (1 + agreeing.count() >= needed).then(|| Choice { name, ..choice.moved_alone(id) })
+    if !is_agreed(ids.len()) || (name.is_none() && ids.len() < electorate.connected) {
+        return None;
+    }
+    let votes = ids.iter().filter(|other| **other == id).count();
+    // A loopback address is valid for all nodes only if they share a host.
+    let is_valid = !local.is_loopback(id) || votes >= electorate.connected.max(2);
+    let backend = if is_valid && is_agreed(votes) { id } else { choice.backend };
+    ((backend, name) != (choice.backend, choice.name))
+        .then(|| Choice { name, ..choice.moved_alone(backend) })
 }

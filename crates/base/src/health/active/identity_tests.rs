@@ -58,6 +58,9 @@ fn nodes_agree_on_a_name_and_store_its_usual_address() {
         ("own host name on two nodes", "a=127 b=2, a=1 b=127", None, "a=1"),
         ("failover", "!a=127 b=2 c=3, !a=1 b=127 c=3, !a=1 b=2 c=127", Some("a=1"), "b=2"),
         ("one broken path", "!a=127 b=2 c=3, a=1 b=127 c=3, a=1 b=2 c=127", Some("a=1"), "a=1"),
+        ("last node of a cluster", "a=127 b=2", Some("a=1"), "a=1"),
+        ("stored loopback address", "a=127 b=2, a=1 b=127", Some("a=127"), "a=1"),
+        ("nodes on one host", "a=127 b=2, a=127 b=2", Some("a=1"), "a=127"),
         ("choice of 0.6.0", debian, Some("2"), "b=2"),
         ("new address", "a=1 b=9", Some("b=2"), "b=9"),
         ("new address on one node", "a=1 b=9, a=1 b=2, a=1 b=2", Some("b=2"), "b=2"),
@@ -96,4 +99,15 @@ fn node_joins_an_older_peer_that_follows_an_ended_choice() {
     let (local, peer) = (view("1 2", None), view("1 2", Some(ended)));
     let decision = decide(&local, &[&peer], Electorate { voters: 2, connected: 2 });
     assert_eq!((decision, ended.backend), (Decision::Issue(ended), 2));
+}
+
+#[test]
+fn node_in_a_partition_does_not_update_the_choice() {
+    for voters in [2, 3] {
+        for backends in ["a=127 b=2", "a=9 b=2", "x=1 b=2"] {
+            let local = view(backends, Some(confirmed("a=1")));
+            let decision = decide(&local, &[], Electorate { voters, connected: 1 });
+            assert_eq!(decision, Decision::Keep, "{backends}, {voters} voters");
+        }
+    }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use rand::RngExt as _;
 use tidegate_base::common::RuleName;
 use tidegate_base::health::active::{
-    Candidate, Choice, Claim, Decision, Electorate, Observation, PoolView, decide,
+    BackendName, Candidate, Choice, Claim, Decision, Electorate, NameId, Observation, PoolView,
+    decide,
 };
 use tidegate_cluster::machine::Input;
 
@@ -15,23 +16,16 @@ use crate::size::cases;
 
 const ROUND: Duration = Duration::from_millis(100);
 const BACKENDS: usize = 3;
+/// The ID of Debian's 127.0.1.1.
+const LOOPBACK: u64 = 127;
 const UP: Observation = Observation::Up(Claim { holds_lock: false, rank: 0, is_preferred: true });
 
 #[test]
 #[ignore = "slow without optimization"]
 fn connected_nodes_converge_and_never_fail_back() {
     for (seed, nodes) in cases([(1, 3), (2, 3), (3, 3), (4, 4), (5, 5), (6, 5), (7, 7)]) {
-        let mut world = World::new(seed, nodes);
-        for _ in 0..80 {
-            if world.fabric.rng.random_bool(0.5) {
-                world.disturb_nodes();
-                world.converge_within(Duration::from_secs(90));
-            } else {
-                world.disturb_backends();
-                world.converge_within(Duration::from_secs(1));
-            }
-        }
-        assert!(world.failovers >= 3, "seed {seed} had only {} failovers", world.failovers);
+        let mut world = World::new(seed, nodes, false);
+        world.disturb_repeatedly(seed);
     }
 }
 
@@ -40,7 +34,7 @@ fn connected_nodes_converge_and_never_fail_back() {
 fn nodes_follow_removals_drains_and_promotions() {
     let limit = Duration::from_secs(90);
     for (seed, nodes) in cases([(1, 3), (2, 4), (3, 5)]) {
-        let mut world = World::new(seed, nodes);
+        let mut world = World::new(seed, nodes, false);
         for node in 0..nodes {
             let active = world.newest.unwrap().backend as usize;
             world.local_removal = Some((node, active));
@@ -67,8 +61,40 @@ fn nodes_follow_removals_drains_and_promotions() {
     }
 }
 
+#[test]
+#[ignore = "slow without optimization"]
+fn nodes_on_the_hosts_of_the_backends_converge_and_never_fail_back() {
+    for (seed, nodes) in cases([(1, 3), (2, 3), (3, 4)]) {
+        World::new(seed, nodes, true).disturb_repeatedly(seed);
+    }
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn loopback_address_of_a_lone_node_does_not_stay_in_the_choice() {
+    let limit = Duration::from_secs(90);
+    for (seed, nodes) in cases([(1, 2), (2, 3)]) {
+        let mut world = World::new(seed, nodes, true);
+        let before = world.newest;
+        // Node 0 runs on the host of the active backend.
+        world.isolate(vec![0]);
+        world.run_for(limit);
+        assert_eq!((world.members_of(0).len(), world.newest), (1, before), "seed {seed}");
+
+        // Node 1 runs on the host of the successor. In a cluster of two, it decides alone.
+        world.is_up[0] = false;
+        world.run_for(Duration::from_secs(5));
+        world.fabric.heal();
+        world.isolated.clear();
+        world.converge_within(limit);
+        assert_eq!((world.failovers, world.newest.unwrap().backend), (1, 1), "seed {seed}");
+    }
+}
+
 struct World {
     fabric: Fabric,
+    /// The backends have names, and each node resolves the name with its own index to [`LOOPBACK`].
+    has_names: bool,
     is_up: [bool; BACKENDS],
     /// A node, and the backend that only this node cannot reach.
     broken_path: Option<(usize, usize)>,
@@ -85,7 +111,7 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, nodes: usize) -> World {
+    fn new(seed: u64, nodes: usize, has_names: bool) -> World {
         let mut fabric = Fabric::new(seed, LOSSY);
         fabric.with_disks = true;
         let mut fabric = fabric.with_nodes(nodes);
@@ -93,6 +119,7 @@ impl World {
         fabric.hosts.iter_mut().for_each(|host| host.seeds.clone_from(&seeds));
         let mut world = World {
             fabric,
+            has_names,
             is_up: [true; BACKENDS],
             broken_path: None,
             local_removal: None,
@@ -104,6 +131,26 @@ impl World {
         };
         world.converge_within(Duration::from_secs(1));
         world
+    }
+
+    fn disturb_repeatedly(&mut self, seed: u64) {
+        for _ in 0..80 {
+            if self.fabric.rng.random_bool(0.5) {
+                self.disturb_nodes();
+                self.converge_within(Duration::from_secs(90));
+            } else {
+                self.disturb_backends();
+                self.converge_within(Duration::from_secs(1));
+            }
+        }
+        assert!(self.failovers >= 3, "seed {seed} had only {} failovers", self.failovers);
+    }
+
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.fabric.now + duration;
+        while self.fabric.now < end {
+            self.run_round();
+        }
     }
 
     fn disturb_nodes(&mut self) {
@@ -129,7 +176,7 @@ impl World {
     }
 
     fn disturb_backends(&mut self) {
-        let active = self.newest.unwrap().backend as usize;
+        let active = backend_of(self.newest.unwrap());
         let node = self.fabric.rng.random_range(0..self.fabric.hosts.len());
         match self.fabric.rng.random_range(0..5) {
             0 | 1 => self.is_up[active] = false,
@@ -170,7 +217,7 @@ impl World {
             side.iter().filter(|peer| self.reaches(**peer, backend)).count() * 2
                 > self.fabric.hosts.len()
         };
-        let is_working = choice.is_some_and(|choice| self.can_serve(choice.backend as usize));
+        let is_working = choice.is_some_and(|choice| self.can_serve(backend_of(choice)));
         let members = self.members_of(node);
         side.iter().all(|peer| members.contains(peer) && self.view(*peer).choice == choice)
             && (is_working || !(0..BACKENDS).any(has_majority))
@@ -180,7 +227,7 @@ impl World {
     fn run_round(&mut self) {
         let views: Vec<_> = (0..self.fabric.hosts.len()).map(|node| self.view(node)).collect();
         for node in self.fabric.running_hosts() {
-            if views[node].is_settled() {
+            if views[node].is_settled() && !views[node].differs_from_choice() {
                 continue;
             }
             let (members, mut peers) = (self.members_of(node), Vec::new());
@@ -204,20 +251,24 @@ impl World {
         let newest = (0..self.fabric.hosts.len()).filter_map(|node| self.view(node).choice).max();
         assert!(newest >= self.newest, "the cluster has lost {:?}", self.newest);
         if let (Some(former), Some(next)) = (self.newest, newest)
-            && former.backend != next.backend
+            && backend_of(former) != backend_of(next)
         {
-            assert!(
-                !self.can_serve(former.backend as usize),
-                "{next:?} replaced a working backend"
-            );
+            assert!(!self.can_serve(backend_of(former)), "{next:?} replaced a working backend");
             self.failovers += 1;
         }
         self.newest = newest;
     }
 
     fn view(&self, node: usize) -> PoolView {
+        let is_local = |backend: usize| self.has_names && backend == node;
+        let id = |backend: usize| if is_local(backend) { LOOPBACK } else { backend as u64 };
+        let named = |backend: usize| BackendName {
+            name: name(backend),
+            id: id(backend),
+            is_loopback: is_local(backend),
+        };
         let candidate = |backend: usize| Candidate {
-            id: backend as u64,
+            id: id(backend),
             observation: self.observe(node, backend),
             is_withdrawn: self.drained == Some(backend)
                 || self.local_removal == Some((node, backend)),
@@ -226,6 +277,7 @@ impl World {
         PoolView {
             choice: choices.get(&pool()).copied(),
             candidates: (0..BACKENDS).map(candidate).collect(),
+            names: if self.has_names { (0..BACKENDS).map(named).collect() } else { Vec::new() },
             ..PoolView::default()
         }
     }
@@ -270,4 +322,14 @@ impl World {
 
 fn pool() -> RuleName {
     "db".into()
+}
+
+fn name(backend: usize) -> NameId {
+    NameId::new(&format!("db{backend}"))
+}
+
+/// The index of the chosen backend.
+fn backend_of(choice: Choice) -> usize {
+    let named = (0..BACKENDS).find(|backend| choice.name == Some(name(*backend)));
+    named.unwrap_or(choice.backend as usize)
 }
