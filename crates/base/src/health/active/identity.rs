@@ -131,13 +131,13 @@ fn local_id(id: u64, name: Option<NameId>, names: &[BackendName]) -> u64 {
 
 /// Returns `view` with the IDs of the `local` node. Both must follow the same backend.
 fn translate(view: &PoolView, local: &PoolView) -> PoolView {
-    let mut translated = PoolView { names: Vec::new(), ..view.clone() };
-    translated.choice = local.choice.map(|choice| Choice {
-        backend: choice.local_id(&local.names),
-        name: None,
-        ..choice
-    });
-    translated.candidates.clear();
+    let choice = local.choice.zip(local.active());
+    let mut translated = PoolView {
+        choice: choice.map(|(choice, backend)| Choice { backend, name: None, ..choice }),
+        has_unresolved_names: view.has_unresolved_names,
+        ..PoolView::default()
+    };
+    let lists_active = view.active().is_some_and(|id| view.candidate(id).is_some());
     for mut candidate in view.candidates.iter().copied() {
         let name = view.name_of(candidate.id);
         let is_active = Some(candidate.id) == view.active();
@@ -146,6 +146,10 @@ fn translate(view: &PoolView, local: &PoolView) -> PoolView {
             Some(active) if is_active => active,
             _ => local_id(candidate.id, name, &local.names),
         };
+        // While DNS swaps two names, a standby can have the name that the active backend has here.
+        if lists_active && !is_active && Some(candidate.id) == local.active() {
+            continue;
+        }
         // A match by name takes precedence over another backend at the same address.
         if is_known {
             translated.candidates.retain(|other| other.id != candidate.id);

@@ -6,12 +6,16 @@ const UP: Observation = Observation::Up(Claim { holds_lock: false, rank: 0, is_p
 /// The ID of Debian's 127.0.1.1.
 const LOOPBACK: u64 = 127;
 
-/// Builds a view from `NAME=ID` or `ID` for each backend. A leading `!` marks a backend as down.
+/// Builds a view from `NAME=ID` or `ID` for each backend. A leading `!` marks a backend as down,
+/// and a trailing `*` marks the backend that the node uses regardless of its name.
 fn view(backends: &str, choice: Option<Choice>) -> PoolView {
     let mut view = PoolView { choice, ..PoolView::default() };
     for text in backends.split(' ') {
         let observation = if text.starts_with('!') { Observation::Down } else { UP };
-        let (id, name) = parse(text.trim_start_matches('!'));
+        let (id, name) = parse(text.trim_matches(['!', '*']));
+        if text.ends_with('*') {
+            view.active_id = Some(id);
+        }
         view.candidates.push(Candidate { id, observation, is_withdrawn: false });
         view.names.extend(name.map(|name| BackendName { name, id, is_loopback: id == LOOPBACK }));
     }
@@ -68,6 +72,11 @@ fn nodes_agree_on_a_name_and_store_its_usual_address() {
         ("new address that is down", "a=1 !b=9", Some("b=2"), "a=1"),
         ("swapped addresses", "a=2 b=1", Some("b=2"), "b=1"),
         ("edited name", "a=1 x=2, a=1 x=2, a=1 b=2", Some("b=2"), "x=2"),
+        ("edited own host name", "x=127* b=2, a=1 b=127, a=1 b=2", Some("a=1"), "a=1"),
+        ("edited own host name on two nodes", "x=127* b=2, x=1 b=127", Some("a=1"), "x=1"),
+        ("edited own host name on one node", "x=127* b=2", Some("a=127"), "x=127"),
+        ("swapped names on one node", "a=2* !b=1, !a=1 b=2*, !a=1 b=2*", Some("b=2"), "b=2"),
+        ("swapped names on a majority", "a=2* !b=1, a=2* !b=1, !a=1 b=2*", Some("b=2"), "a=2"),
         ("name replaced by its address", "1 2, 1 2", Some("b=2"), "2"),
         ("two nodes of 0.6.0", "a=1 b=2, 1 2, 1 2", Some("2"), "b=2"),
         ("failover beside 0.6.0", "a=1 !b=2, 1 !2, 1 2", Some("b=2"), "a=1"),
@@ -110,4 +119,12 @@ fn node_in_a_partition_does_not_update_the_choice() {
             assert_eq!(decision, Decision::Keep, "{backends}, {voters} voters");
         }
     }
+}
+
+#[test]
+fn standby_of_a_peer_with_swapped_names_casts_no_vote_against_the_active_backend() {
+    let choice = Some(confirmed("b=2"));
+    let (local, peer) = (view("a=2* !b=1 c=3", choice), view("b=2* !a=1 c=3", choice));
+    let decision = decide(&local, &[&peer, &peer], Electorate { voters: 3, connected: 3 });
+    assert_eq!(decision, Decision::Keep);
 }

@@ -13,7 +13,8 @@ const MAJORITY_STEP: u64 = 1 << 16;
 pub struct Choice {
     /// Derived from the previous version rather than from a clock, so that a stale node loses.
     pub version: u64,
-    /// A hash of the backend's address. It identifies the backend only on nodes that lack `name`.
+    /// A hash of the backend's address. Version 0.6.0 reads only this field. Later versions use it if
+    /// there is no name, if they do not list the name, or while the address has the pool's role.
     pub backend: u64,
     /// The backend's name, if it has one. Version 0.6.0 ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -32,6 +33,9 @@ pub struct PoolView {
     /// The names of the candidates that have one. Version 0.6.0 neither sends nor reads them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<BackendName>,
+    /// The ID of the backend that the node uses for `choice`. Without it, the ID follows from `names`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub active_id: Option<u64>,
 }
 
 /// A backend as one node sees it.
@@ -113,7 +117,7 @@ impl PoolView {
 
     /// The ID that the chosen backend has on this node.
     pub fn active(&self) -> Option<u64> {
-        self.choice.map(|choice| choice.local_id(&self.names))
+        self.choice.map(|choice| self.active_id.unwrap_or_else(|| choice.local_id(&self.names)))
     }
 
     /// The backend with this ID, if the node lists it.

@@ -42,13 +42,14 @@ impl PoolInner {
         if state.closed {
             return;
         }
-        let id = state.local_id(choice);
+        let id = state.local_id(choice, &self.plan);
         let chosen = state.backends().find(|entry| entry.backend.id == id);
         let counters = chosen.map(|entry| Arc::clone(&entry.backend.counters));
         if let Some(active) = &mut state.active
             && active.continues_with(choice, counters.as_deref())
         {
-            let has_changed = std::mem::replace(&mut active.choice, choice) != choice;
+            let has_changed = (active.choice, active.id) != (choice, id);
+            (active.choice, active.id) = (choice, id);
             active.counters = counters.or(active.counters.take());
             if has_changed {
                 self.publish_if_changed(state, time::now(), false);
@@ -56,7 +57,7 @@ impl PoolInner {
             return;
         }
         let since = time::now();
-        let former = state.active.replace(ActiveBackend { choice, since, counters });
+        let former = state.active.replace(ActiveBackend { choice, id, since, counters });
         self.publish_if_changed(state, since, false);
 
         // This time follows the publication, so it covers every dial that used the previous set.

@@ -14,6 +14,8 @@ use crate::upstream::plan::PoolPlan;
 #[derive(Clone, Debug)]
 pub(in crate::upstream) struct ActiveBackend {
     pub(in crate::upstream) choice: Choice,
+    /// The ID that the backend has on this node, which may not list it.
+    pub(in crate::upstream) id: u64,
     /// When this node switched to the backend.
     pub(in crate::upstream) since: Instant,
     /// Set once the pool has listed the backend. It allows a reset of the connections even after
@@ -48,7 +50,7 @@ impl PoolState {
     /// Makes every backend except the active one a standby. Call this after `assign_standbys`.
     pub(in crate::upstream) fn restrict_to_active(&mut self, plan: &PoolPlan) {
         let id = match &self.active {
-            Some(active) => Some(self.local_id(active.choice)),
+            Some(active) => Some(active.id),
             None => self.provisional_backend(plan),
         };
         for entry in self.listed.iter_mut().flat_map(|listed| &mut listed.entries) {
@@ -58,8 +60,27 @@ impl PoolState {
     }
 
     /// The ID that the backend of `choice` has in this pool, which may not list it.
-    pub(in crate::upstream) fn local_id(&self, choice: Choice) -> u64 {
-        choice.local_id(&self.unique_names(Some(choice)))
+    pub(in crate::upstream) fn local_id(&self, choice: Choice, plan: &PoolPlan) -> u64 {
+        let find = |id: u64| self.backends().find(|entry| entry.backend.id == id);
+        // DNS may swap names such as `primary.db` after a promotion, and not on all nodes together.
+        if plan.role.is_some()
+            && let Some(entry) = find(choice.backend)
+            && entry.role_rank(plan).is_some()
+            && entry.address().tcp().is_some_and(|address| !address.ip().is_loopback())
+        {
+            return choice.backend;
+        }
+        let id = choice.local_id(&self.unique_names(Some(choice)));
+        // After an edit of the name, a node with its own address for the backend matches neither the
+        // stored name nor the stored address.
+        if let Some(active) = &self.active
+            && (active.choice.has_same_backend(choice) || active.choice.backend == choice.backend)
+            && find(id).is_none()
+            && find(active.id).is_some()
+        {
+            return active.id;
+        }
+        id
     }
 
     pub(in crate::upstream) fn active_view(&self, plan: &PoolPlan) -> PoolView {
@@ -67,6 +88,7 @@ impl PoolState {
         let mut view = PoolView {
             choice,
             names: self.unique_names(choice),
+            active_id: self.active.as_ref().map(|active| active.id),
             candidates: Vec::new(),
             has_unresolved_names: !self.unresolved_names().is_empty(),
         };

@@ -124,3 +124,51 @@ async fn discovered_instance_keeps_the_choice() {
     list([("b", 1), ("a", 3)]);
     assert_eq!(selected(&pool), Some(address(3)));
 }
+
+/// Reports that the host name `listed` resolves to `address`.
+fn resolve_name(pool: &Pool, listed: &str, address: SocketAddr) {
+    pool.update(Source::Lookup(listed.parse().unwrap()), vec![backend(address)]);
+}
+
+#[tokio::test]
+async fn edited_name_keeps_the_choice_on_a_node_with_its_own_address() {
+    let (old, new) = ("db.test:5432", "db.example.test:5432");
+    // The stored address is the one that the other nodes use.
+    let choice = |version, name| Choice { version, backend: 7, name: Some(NameId::new(name)) };
+    let before = start(name(), None);
+    resolve(&before, &[1]);
+    before.follow_choice(choice(1, old));
+
+    let backends = vec![backend(address(9)), backend(new.parse::<Endpoint>().unwrap())];
+    let edited = PoolPlan { backends, active_standby: true, ..plan(&[]) };
+    let after = Pool::start(edited, deps(), Some(&before), 2);
+    resolve_name(&after, new, address(1));
+    after.follow_choice(choice(1, old));
+    assert_eq!(selected(&after), Some(address(1)));
+    assert!(after.active_view().candidates.iter().all(|candidate| !candidate.is_withdrawn));
+
+    // The other nodes can also be edited first.
+    before.follow_choice(choice(2, new));
+    assert_eq!(selected(&before), Some(address(1)));
+}
+
+#[tokio::test]
+async fn address_with_the_role_stays_active_when_dns_swaps_the_names() {
+    let (primary, replica) = ("primary.test:5432", "replica.test:5432");
+    // The pool has no health check and dials nothing.
+    let [former, promoted] = [1, 2].map(|octet| SocketAddr::from(([192, 0, 2, octet], 5432)));
+    let backends = [primary, replica].map(|name| backend(name.parse::<Endpoint>().unwrap())).into();
+    let role = Some(Role::Primary);
+    let pool = start_pool(PoolPlan { backends, role, active_standby: true, ..plan(&[]) });
+    resolve_name(&pool, primary, former);
+    resolve_name(&pool, replica, promoted);
+    let socket = BackendSocket::Tcp(promoted);
+    pool.inner().state.lock().find(&socket).unwrap().health.role = Some(ServerRole::Primary);
+    choose(&pool, replica);
+
+    for (listed, address) in [(primary, promoted), (replica, former)] {
+        resolve_name(&pool, listed, address);
+        assert_eq!(selected(&pool), Some(promoted), "after {listed} has changed");
+    }
+    assert_eq!(pool.active_address(), Some(socket));
+}
