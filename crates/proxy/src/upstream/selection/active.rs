@@ -45,6 +45,13 @@ impl PoolInner {
         let id = state.local_id(choice, &self.plan);
         let chosen = state.backends().find(|entry| entry.backend.id == id);
         let counters = chosen.map(|entry| Arc::clone(&entry.backend.counters));
+        // Other nodes have stored an address that this node lacks, so its DNS result may be outdated.
+        if let Some(counters) = &counters
+            && id != choice.backend
+            && state.active.as_ref().is_some_and(|active| active.choice.backend != choice.backend)
+        {
+            state.refresh_name_of(&counters.address);
+        }
         if let Some(active) = &mut state.active
             && active.continues_with(choice, counters.as_deref())
         {

@@ -172,3 +172,17 @@ async fn address_with_the_role_stays_active_when_dns_swaps_the_names() {
     }
     assert_eq!(pool.active_address(), Some(socket));
 }
+
+#[tokio::test]
+async fn new_stored_address_triggers_one_lookup() {
+    let pool = start(name(), None);
+    resolve(&pool, &[1]);
+    choose(&pool, "db.test:5432");
+    let refresh = Arc::new(tokio::sync::Notify::new());
+    pool.inner().state.lock().lookup_tasks.get_mut(&name()).unwrap().refresh = Arc::clone(&refresh);
+    let moved = Choice { version: 2, backend: 7, ..pool.active_view().choice.unwrap() };
+    for expected in [true, false] {
+        pool.follow_choice(moved);
+        assert_eq!(std::pin::pin!(refresh.notified()).enable(), expected);
+    }
+}
