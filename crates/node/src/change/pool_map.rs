@@ -19,6 +19,9 @@ pub(crate) struct PoolMap {
     pub(super) new: RouteTable,
     /// The moves in the routes that keep their name and use an upstream in either table.
     moves: BTreeSet<Move>,
+    /// The pools that take over the clients of each old pool.
+    successors: Successors,
+    /// The successors among inline pools.
     renames: Successors,
     replacements: Successors,
 }
@@ -35,6 +38,7 @@ impl PoolMap {
         let matches = match_routes(&old.routes, &new.routes);
         let (mut moves, mut renames, mut replacements) =
             (BTreeSet::new(), Successors::new(), Successors::new());
+        let (mut successors, mut untraced) = (Successors::new(), BTreeSet::new());
         for before in &old.routes {
             let namesake = matches.new.same_name(before);
             if let Some(after) = namesake {
@@ -43,13 +47,25 @@ impl PoolMap {
                     moves.extend(moves_in_route((&old, before), (&new, after)));
                 }
             }
-            if let Some(after) = matches.new.same_clients(before).first().copied().or(namesake)
-                && !uses_upstream(before, after)
-            {
-                add_renames(&mut renames, before, after);
+            if let Some(after) = matches.new.same_clients(before).first().copied().or(namesake) {
+                add_renames(&mut successors, before, after);
+                if !uses_upstream(before, after) {
+                    add_renames(&mut renames, before, after);
+                }
+            } else if before.id.listen.is_empty() && !before.id.is_mirror() {
+                // Another process does not report the addresses that would reveal a rename.
+                untraced.extend(before.pools.iter().filter(|key| !new.has_pool(key)));
             }
         }
-        PoolMap { old, new, moves, renames, replacements }
+        for (removed, added) in group_by_backends(&old, &new, untraced) {
+            for from in &removed {
+                successors
+                    .entry((*from).clone())
+                    .or_default()
+                    .extend(added.iter().copied().cloned());
+            }
+        }
+        PoolMap { old, new, moves, successors, renames, replacements }
     }
 
     /// The backends that move into or out of an upstream.
@@ -70,13 +86,8 @@ impl PoolMap {
     /// The old pools whose backends have moved to the new pool `to`, or that were renamed to it.
     pub(crate) fn predecessors(&self, to: &RuleName) -> Vec<&RuleName> {
         let moved = self.moves().filter(|moved| moved.to == *to).map(|moved| &moved.from);
-        let renamed = self.renames.iter().filter(|(_, successors)| successors.contains(to));
+        let renamed = self.successors.iter().filter(|(_, successors)| successors.contains(to));
         moved.chain(renamed.map(|(from, _)| from)).collect()
-    }
-
-    /// The old pools that the new configuration lacks.
-    pub(crate) fn removed(&self) -> Vec<&RuleName> {
-        self.old.pools.keys().filter(|key| !self.new.has_pool(key)).collect()
     }
 }
 
@@ -104,6 +115,26 @@ impl<'a> PlanChange<'a> {
 
 fn pool_keys(plan: &Plan) -> HashSet<&RuleName> {
     plan.rules.pools().map(|pool| &pool.rule).collect()
+}
+
+/// Groups the `removed` pools and the added pools that list the same backends.
+fn group_by_backends<'a>(
+    old: &'a RouteTable,
+    new: &'a RouteTable,
+    removed: BTreeSet<&'a RuleName>,
+) -> Vec<(Vec<&'a RuleName>, Vec<&'a RuleName>)> {
+    let mut groups = BTreeMap::<Vec<&String>, (Vec<_>, Vec<_>)>::new();
+    for key in removed {
+        groups.entry(old.backends(key).keys().collect()).or_default().0.push(key);
+    }
+    for (key, backends) in &new.pools {
+        if !old.has_pool(key)
+            && let Some((_, added)) = groups.get_mut(&Vec::from_iter(backends.keys()))
+        {
+            added.push(key);
+        }
+    }
+    groups.into_values().collect()
 }
 
 fn uses_upstream(before: &Route, after: &Route) -> bool {
@@ -141,6 +172,24 @@ mod tests {
     }
 
     #[test]
+    fn pool_of_another_process_is_traced_by_its_backends() {
+        let mut old = table(
+            "rules:
+  - { name: before, listen: '127.0.0.1:1', backends: ['a:1', 'b:1'] }
+  - { name: deleted, listen: '127.0.0.1:2', backends: ['b:1'] }",
+        );
+        old.routes.iter_mut().for_each(|route| route.id.listen.clear());
+        let new = table(
+            "rules:
+  - { name: after, listen: '127.0.0.1:1', backends: ['a:1', 'b:1'] }
+  - { name: added, listen: '127.0.0.1:3', backends: ['c:1', 'b:1'] }",
+        );
+        let map = PoolMap::between(old, new);
+        assert_eq!(map.predecessors(&"after".into()), [&RuleName::from("before")]);
+        assert!(map.predecessors(&"added".into()).is_empty());
+    }
+
+    #[test]
     fn pool_descends_from_the_pool_that_served_its_name_or_its_clients() {
         let old = table(
             "rules:
@@ -160,6 +209,5 @@ rules:
         assert_eq!(names(map.predecessors(&"upstream:app".into())), ["moved"]);
         assert_eq!(names(map.predecessors(&"after".into())), ["before"]);
         assert!(map.predecessors(&"added".into()).is_empty());
-        assert_eq!(names(map.removed()), ["before", "deleted", "moved"]);
     }
 }

@@ -128,8 +128,7 @@ fn pool_names(snapshot: &Snapshot) -> HashSet<&RuleName> {
     active_standby_pools(snapshot).map(|pool| &pool.plan().rule).collect()
 }
 
-/// The choice with which a new `pool` starts, so that a rename or a move causes no failback. A pool
-/// that the same change removes comes last: it may be this pool under another name and address.
+/// The choice with which a new `pool` starts, so that a rename or a move causes no failback.
 fn inherited_choice(
     pool: &Pool,
     choices: &ChoicesByPool,
@@ -138,7 +137,6 @@ fn inherited_choice(
 ) -> Option<Choice> {
     newest_listed(pool, choices, map.predecessors(&pool.plan().rule))
         .or_else(|| choice_of_sibling(pool, choices, siblings))
-        .or_else(|| newest_listed(pool, choices, map.removed()))
 }
 
 /// The newest choice among the pools `sources` that refers to a backend of `pool`.

@@ -69,6 +69,44 @@ async fn new_rule_does_not_inherit_the_choice_of_a_deleted_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unrelated_rule_does_not_inherit_from_a_rule_that_the_same_edit_deletes() {
+    for size in [1, 3] {
+        let servers = [Server::start().await, Server::start().await, Server::start().await];
+        let ([first, second, third], dir) = (&servers, tempfile::tempdir().unwrap());
+        let nodes = start(size, dir.path(), |host| rule("trial", host, &[first, second])).await;
+        fail_over(&nodes, first, second).await;
+        let db = |host| rule("db", host, &[first, second, third]);
+        edit(&nodes, |host| db(host).replace(":8001'", ":8002'")).await;
+        edit(&nodes, db).await;
+        connect_all(&nodes, first).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits until the choices end"]
+async fn choice_does_not_end_while_only_a_peer_has_its_pool() {
+    for is_absent in [false, true] {
+        let (first, second) = (Server::start().await, Server::start().await);
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let mut nodes = start(3, dir, |host| rule("trial", host, &[&first])).await;
+        connect_all(&nodes, &first).await;
+        edit(&nodes[2..], |host| rule("db", host, &[&second])).await;
+        for node in &nodes {
+            wait_until("the choice is saved", || async { has_ended(node, dir, "db").is_some() })
+                .await;
+        }
+        if is_absent {
+            nodes.truncate(2);
+        }
+        // The round that ends the choice of `trial` has also evaluated the choice of `db`.
+        edit(&nodes[..2], |host| other_rule(host, &first)).await;
+        wait_until_ended(&nodes, dir, "trial").await;
+        assert!(nodes.iter().all(|node| has_ended(node, dir, "db") == Some(false)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "waits until the choices end"]
 async fn choice_ends_when_no_node_uses_active_standby_in_its_pool() {
     for size in [1, 3] {
