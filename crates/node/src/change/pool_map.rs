@@ -64,6 +64,13 @@ impl PoolMap {
                     .or_default()
                     .extend(added.iter().copied().cloned());
             }
+            // The drains of several pools could together leave a new pool without backends.
+            if let ([from], [to]) = (&removed[..], &added[..])
+                && !is_upstream(from)
+                && !is_upstream(to)
+            {
+                renames.entry((*from).clone()).or_default().insert((*to).clone());
+            }
         }
         PoolMap { old, new, moves, successors, renames, replacements }
     }

@@ -29,6 +29,20 @@ async fn drain_survives_edits_and_renames() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn drain_survives_a_rename_by_a_restart() {
+    let (site, host, state) = (Site::new().await, unique_host(), tempfile::tempdir().unwrap());
+    let cluster =
+        format!("cluster: {{ bind_addr: '{host}:9090', state_dir: {:?} }}\n", state.path());
+    let config = site.config(host, INLINE, &[HEAVY_B]) + &cluster;
+    let node = TestNode::start(host, &config).await;
+    wait_until("the layout is saved", async || state.path().join("pools.json").exists()).await;
+    site.run(&node, "drain $b", "is drained").await;
+    drop(node);
+    let node = TestNode::start(host, &config.replace("name: x", "name: renamed")).await;
+    expect_backends(&node, "x", "a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn drain_of_an_older_version_survives_edits_only_if_it_is_in_effect() {
     let (site, host, state) = (Site::new().await, unique_host(), tempfile::tempdir().unwrap());
     let cluster =

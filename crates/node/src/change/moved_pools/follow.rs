@@ -147,8 +147,8 @@ impl MovedPools {
     /// Copies the overrides and choices of the backends that an upgrade moves.
     pub(crate) fn inherit_overrides_at_upgrade(&self, map: &PoolMap) {
         self.pool_overrides.choices.inherit_at_startup(&self.node.config.snapshot(), Some(map));
-        if self.may_have_moved_overrides() {
-            self.issue_copies(self.copies(map));
+        if self.pool_overrides.has_backend_overrides() {
+            self.issue_copies(self.copies_with_renames(map));
         }
     }
 
@@ -181,7 +181,7 @@ impl MovedPools {
     /// Copies and applies the overrides of the backends that moved while this node was stopped.
     /// The caller must hold the `listeners` lock.
     pub(crate) async fn inherit_overrides_at_startup(&self) {
-        if !self.may_have_moved_overrides() {
+        if !self.pool_overrides.has_backend_overrides() {
             return;
         }
         let saved = self.saved_layout();
@@ -189,11 +189,13 @@ impl MovedPools {
         // The exception is a cluster whose nodes all start from the state of an older version.
         let may_be_upgraded = self.layout_path().is_some() && !self.has_upstream_overrides();
         if saved.is_some() || self.peer_digests().is_empty() || may_be_upgraded {
-            let copies = self.copies(&self.map_from(saved));
+            let copies = self.copies_with_renames(&self.map_from(saved));
             log_conflicts(&copies);
             self.issue_copies(copies);
         }
-        self.sync_moves_with_peers().await;
+        if self.may_have_moved_overrides() {
+            self.sync_moves_with_peers().await;
+        }
         self.pool_overrides
             .sync_pool_overrides(&self.node.config.plan(), &self.node.config.snapshot());
         self.snapshots.rebuild_pools();
@@ -271,7 +273,11 @@ impl MovedPools {
         if !self.pool_overrides.has_backend_overrides() {
             return Copies::default();
         }
-        let map = change.map();
+        self.copies_with_renames(change.map())
+    }
+
+    /// The overrides to copy when this node's own configuration changes.
+    fn copies_with_renames(&self, map: &PoolMap) -> Copies {
         let mut copies = self.copies(map);
         copies.overrides.extend(self.overrides.with_store(|store| renamed_drains(map, store)));
         copies
