@@ -66,10 +66,11 @@ impl PoolChoices {
         let mut dropped = self.dropped.lock();
         for pool in active_standby_pools(next).filter(|pool| !before.contains(&pool.plan().rule)) {
             let name = &pool.plan().rule;
-            // Peers that already run the pool keep its choice, whatever a late node brings along.
-            // An unchanged choice that this node left behind is outdated, as after undoing a rename.
-            let left_behind = dropped.remove(name);
-            let is_in_use = stored.contains_key(name) && stored.get(name) != left_behind.as_ref();
+            // A stored choice means that peers already run the pool, so it takes precedence. The
+            // exception is a choice that is unchanged since this node removed the pool, as when a
+            // rename is undone.
+            let at_removal = dropped.remove(name);
+            let is_in_use = stored.contains_key(name) && stored.get(name) != at_removal.as_ref();
             if !is_in_use
                 && !running.is_empty()
                 && let Some(choice) = inherited_choice(pool, &running, previous, change.map())

@@ -34,7 +34,7 @@ fn confirmed(text: &str) -> Choice {
     Choice { name, ..Choice::first(backend).confirmed() }
 }
 
-/// Lets the nodes decide in turn, beginning with `first`, until none changes the choice.
+/// Lets the nodes decide in turn, starting with `first`, until none changes the choice.
 fn converge(nodes: &[&str], first: usize, mut choice: Option<Choice>) -> Choice {
     let electorate = Electorate { voters: nodes.len(), connected: nodes.len() };
     for _ in 0..10 {

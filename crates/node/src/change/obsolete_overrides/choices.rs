@@ -25,13 +25,13 @@ impl ObsoleteOverrides {
             if confirmed.contains(&id(&pool, choice))
                 && self.overrides.end_choice(time::now(), &pool, choice)
             {
-                tracing::info!(target: LOG_TARGET, rule = %pool, "active backend forgotten, because no node has its pool");
+                tracing::info!(target: LOG_TARGET, rule = %pool, "unused active backend choice ended");
                 self.pool_overrides.choice_inputs_changed.notify_one();
             }
         }
     }
 
-    /// Identifies the choices that this node's configuration has no use for.
+    /// Identifies the choices that this node's configuration does not use.
     pub(super) fn obsolete_choice_ids(&self) -> HashSet<u64> {
         ids(&self.unused_choices())
     }
