@@ -3,6 +3,7 @@
 //! | Active server | Yields to |
 //! | --- | --- |
 //! | A Galera donor that has blocked writes for 5 s | A node that accepts writes |
+//! | A Galera node whose checks have timed out for 5 s | A node that accepts writes |
 //! | A Redis primary without replicas | A primary with replicas that was a replica since it was last active |
 //! | A server outside Galera whose checks have no result | A replica that was promoted since the last result |
 //!
@@ -13,8 +14,8 @@ use std::time::{Duration, Instant};
 use super::view::{Claim, Observation};
 use crate::health::role::{Role, ServerRole};
 
-/// How long an active donor may block writes. A switch resets all sessions, which costs more than a
-/// brief transfer does.
+/// How long an active Galera node may block writes, as a donor or because it is frozen. A switch
+/// resets all sessions, which costs more than a brief pause does.
 const MAX_BLOCKED_TIME: Duration = Duration::from_secs(5);
 
 /// What one node's checks have shown about the past roles of a server.
@@ -31,6 +32,10 @@ pub struct RoleHistory {
     /// The end of the last check without a result.
     inconclusive_at: Option<Instant>,
     blocked_since: Option<Instant>,
+    /// The last reported role was that of a writable Galera node.
+    is_galera_writer: bool,
+    /// The start of the first and the end of the last of the current run of timeouts.
+    timeouts: Option<(Instant, Instant)>,
 }
 
 /// A database server as one node knows it.
@@ -60,6 +65,7 @@ impl RoleHistory {
             self.promoted_at = Some(now);
         }
         self.is_replica = is_replica;
+        self.is_galera_writer = role.is_galera_writer();
         self.reported_at = Some(started_at);
         if role == ServerRole::BlockedDonor {
             self.blocked_since.get_or_insert(started_at);
@@ -73,6 +79,16 @@ impl RoleHistory {
         self.inconclusive_at = Some(now);
     }
 
+    /// Records a check that has timed out at `now`.
+    pub fn record_timeout(&mut self, started_at: Instant, now: Instant) {
+        self.timeouts.get_or_insert((started_at, now)).1 = now;
+    }
+
+    /// Records any other conclusive result, including a refused connection.
+    pub fn end_timeouts(&mut self) {
+        self.timeouts = None;
+    }
+
     /// Records a refused connection. A replica that is writable after a restart has probably lost
     /// its `read_only` setting, so that is not a promotion.
     pub fn record_refusal(&mut self) {
@@ -82,6 +98,13 @@ impl RoleHistory {
     /// Records that the server is the pool's writer, which uses up its promotion.
     pub fn record_active(&mut self) {
         (self.was_replica, self.promoted_at) = (false, None);
+    }
+
+    /// A frozen node blocks the commits of all nodes until Galera evicts it, which takes 5 s by
+    /// default. An earlier switch would save no write.
+    fn is_briefly_frozen(&self) -> bool {
+        self.is_galera_writer
+            && self.timeouts.is_some_and(|(start, end)| end < start + MAX_BLOCKED_TIME)
     }
 
     /// Checks without a result count too, because blocked writes soon fill a server with connections.
@@ -118,6 +141,7 @@ impl<'a> Succession<'a> {
                 let rank = ServerRole::Synced.rank(Role::Primary).unwrap_or(claim.rank);
                 Observation::Up(Claim { rank, ..claim })
             }
+            Observation::Down if self.incumbent.history.is_briefly_frozen() => Observation::Pending,
             _ => observed,
         }
     }

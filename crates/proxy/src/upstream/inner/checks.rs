@@ -87,6 +87,11 @@ impl CheckedPool for PoolInner {
                 return entry.health.last_check = message;
             }
         };
+        if response == CheckResponse::Missing {
+            entry.health.role_history.record_timeout(started_at, now);
+        } else {
+            entry.health.role_history.end_timeouts();
+        }
         let healthy = response == CheckResponse::Positive;
         let unchanged_since = match entry.health.latest_check {
             Some(previous) if previous.has_passed == healthy => previous.unchanged_since,

@@ -1,5 +1,6 @@
 mod datagram;
 mod identical;
+mod outages;
 mod protocols;
 mod roles;
 mod sharing;

@@ -1,0 +1,97 @@
+//! What the outage of a server does to the choice of a pool, and to its clients.
+//!
+//! The tests supply the check results. They do not yield to the runtime, so no real check runs.
+
+use std::time::Instant;
+
+use tidegate_base::health::active::{Choice, Observation};
+use tidegate_base::health::{Role, RoleReport, ServerRole};
+
+use crate::upstream::health_checks::check::CheckOutcome;
+use crate::upstream::health_checks::checker::CheckedPool as _;
+use crate::upstream::tests::*;
+
+/// A pool of two servers, with a clock that each check advances by 1 s.
+struct Pair {
+    pool: Arc<Pool>,
+    servers: [DeadBackend; 2],
+    now: Instant,
+}
+
+impl Pair {
+    /// Both servers report `role`. In a pool of primaries, the first server is active.
+    fn start(role: ServerRole, configure: impl FnOnce(&mut PoolPlan)) -> Pair {
+        let servers = [dead_backend(), dead_backend()];
+        let is_replica = role == ServerRole::Replica;
+        let mut plan = PoolPlan {
+            role: Some(if is_replica { Role::Replica } else { Role::Primary }),
+            active_standby: !is_replica,
+            ..checked_plan(&[servers[0].1, servers[1].1])
+        };
+        configure(&mut plan);
+        let now = time::now() + Duration::from_secs(3600);
+        let mut pair = Pair { pool: start_pool(plan), servers, now };
+        pair.pass(0, role);
+        pair.pass(1, role);
+        if !is_replica {
+            pair.activate(0);
+        }
+        pair
+    }
+
+    fn activate(&self, index: usize) {
+        let id = {
+            let mut state = self.pool.inner().state.lock();
+            state.find(&self.address(index)).unwrap().backend.id
+        };
+        self.pool.follow_choice(Choice::first(id));
+    }
+
+    fn address(&self, index: usize) -> BackendSocket {
+        BackendSocket::Tcp(self.servers[index].1)
+    }
+
+    fn check(&mut self, index: usize, outcome: CheckOutcome) {
+        let elapsed = Duration::from_secs(1);
+        self.now += elapsed;
+        self.pool.inner().apply_check(&self.address(index), outcome, elapsed, self.now);
+    }
+
+    fn pass(&mut self, index: usize, role: ServerRole) {
+        self.check(index, CheckOutcome::Stated(RoleReport::Serving(role), String::new()));
+    }
+
+    fn time_out(&mut self, index: usize, count: usize) {
+        for _ in 0..count {
+            self.check(index, CheckOutcome::TimedOut(String::new()));
+        }
+    }
+
+    fn first_observation(&self) -> Observation {
+        self.pool.active_view().candidates[0].observation
+    }
+}
+
+#[tokio::test]
+async fn frozen_galera_writer_is_down_only_after_five_seconds() {
+    let mut pair = Pair::start(ServerRole::Synced, |_| ());
+    for _ in 0..2 {
+        pair.pass(0, ServerRole::Synced);
+        pair.time_out(0, 4);
+        assert_eq!(pair.first_observation(), Observation::Pending);
+    }
+    pair.time_out(0, 1);
+    assert_eq!(pair.first_observation(), Observation::Down);
+}
+
+#[tokio::test]
+async fn refusals_and_other_databases_need_only_fall() {
+    let mut galera = Pair::start(ServerRole::Synced, |_| ());
+    galera.time_out(0, 2);
+    galera.check(0, CheckOutcome::Refused(String::new()));
+    assert_eq!(galera.first_observation(), Observation::Down);
+
+    let mut other = Pair::start(ServerRole::Primary, |_| ());
+    other.time_out(0, 3);
+    assert_eq!(other.first_observation(), Observation::Down);
+}
