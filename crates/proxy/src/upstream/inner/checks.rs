@@ -59,6 +59,7 @@ impl CheckedPool for PoolInner {
         let previous_role = entry.health.role;
         let started_at = now.checked_sub(elapsed).unwrap_or(now);
         let is_stated = matches!(outcome, CheckOutcome::Stated(..));
+        let is_reachable = is_reachable(entry, &outcome);
         let (response, message) = match outcome {
             CheckOutcome::Stated(RoleReport::Serving(role), message) => {
                 entry.health.role_history.record_role(role, started_at, now);
@@ -100,6 +101,11 @@ impl CheckedPool for PoolInner {
         entry.health.latest_check =
             Some(LatestCheck { started_at, has_passed: healthy, unchanged_since });
         entry.health.has_reset_sessions &= !healthy;
+        // Checks keep the downtime current while a backend has no traffic.
+        let counters = Arc::clone(&entry.backend.counters);
+        if is_reachable == Some(false) {
+            counters.activity.record_unreachable(counters.age(now));
+        }
         let has_new_standing = self.record_response(entry, response, now);
         let is_first =
             std::mem::take(&mut entry.health.has_new_check) || !entry.health.tracker.checked_once();
@@ -151,6 +157,10 @@ impl CheckedPool for PoolInner {
             // The maintenance task schedules the next fast check.
             self.maintenance.wake();
         }
+        // This follows the publication, because clients wait only for an unreachable backend.
+        if is_reachable == Some(true) {
+            self.record_reachable(&counters);
+        }
         if !healthy && verdict == CombinedVerdict::Bad && self.plan.resets_replaced_backends() {
             self.reset_if_replaced(&mut state, address, started_at, now);
         }
@@ -166,18 +176,7 @@ impl PoolInner {
         response: CheckResponse,
         now: Instant,
     ) -> bool {
-        let (counters, scope) = (&entry.backend.counters, entry.check_scope);
-        // Checks keep the downtime current while a backend has no traffic.
-        if scope != CheckScope::OtherPort {
-            match response {
-                CheckResponse::Refused | CheckResponse::Missing => {
-                    counters.activity.record_unreachable(counters.age(now))
-                }
-                CheckResponse::Positive | CheckResponse::Negative => {
-                    self.record_reachable(counters)
-                }
-            }
-        }
+        let scope = entry.check_scope;
         let checks = &mut entry.health.checks;
         // A backend that was not ready for its last trial may be ready now.
         if response == CheckResponse::Positive
@@ -191,5 +190,21 @@ impl PoolInner {
         let was_last_resort = checks.allows_last_resort(scope, &self.plan.failover);
         checks.record(response, now);
         checks.allows_last_resort(scope, &self.plan.failover) != was_last_resort
+    }
+}
+
+/// Whether `outcome` shows that the backend accepts clients' connections, or `None` if it cannot.
+fn is_reachable(entry: &BackendEntry, outcome: &CheckOutcome) -> Option<bool> {
+    match outcome {
+        // A stopped database may be restarting, so clients wait as they do after a refusal.
+        CheckOutcome::Stated(RoleReport::Stopped, _) => Some(false),
+        // The database is back. Later reports from another port must not hide refused connections.
+        CheckOutcome::Stated(..) if entry.health.role.is_none() => Some(true),
+        _ if entry.check_scope == CheckScope::OtherPort => None,
+        CheckOutcome::Refused(_) | CheckOutcome::TimedOut(_) => Some(false),
+        CheckOutcome::Stated(..) | CheckOutcome::Healthy(_) | CheckOutcome::Unhealthy(_) => {
+            Some(true)
+        }
+        CheckOutcome::Inconclusive(_) => None,
     }
 }

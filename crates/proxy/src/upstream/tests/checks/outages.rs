@@ -5,6 +5,7 @@
 use std::time::Instant;
 
 use tidegate_base::health::active::{Choice, Observation};
+use tidegate_base::health::failover::FailoverPlan;
 use tidegate_base::health::{Role, RoleReport, ServerRole};
 
 use crate::upstream::health_checks::check::CheckOutcome;
@@ -94,4 +95,21 @@ async fn refusals_and_other_databases_need_only_fall() {
     let mut other = Pair::start(ServerRole::Primary, |_| ());
     other.time_out(0, 3);
     assert_eq!(other.first_observation(), Observation::Down);
+}
+
+#[tokio::test]
+async fn clients_wait_for_a_database_that_reports_a_restart() {
+    let api = dead_backend();
+    let mut pair = Pair::start(ServerRole::LockHolder, |plan| {
+        (plan.failover, plan.check.port) = (FailoverPlan::NODE, Some(api.1.port()));
+    });
+    pair.check(0, CheckOutcome::Stated(RoleReport::Stopped, String::new()));
+    let (preamble, context) = (Preamble::default(), WaitContext::default());
+    let result = pair.pool.dial_waiting(client(), None, preamble, context).await;
+    assert!(matches!(result, Err(WaitingDialError::Unreachable(..))), "{result:?}");
+
+    // The next restart must not count as a continuation of this one.
+    pair.pass(0, ServerRole::LockHolder);
+    let lease = pair.pool.try_lease(client(), None).unwrap();
+    assert!(!lease.counters().activity.is_unreachable());
 }
