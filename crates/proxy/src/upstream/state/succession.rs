@@ -20,14 +20,15 @@ impl BackendEntry {
 }
 
 impl PoolState {
-    /// Notes in its history which backend is the writer. Call this after `restrict_to_active`.
+    /// Records in the role history of the active backend that it is the writer. Call this after `restrict_to_active`.
     pub(in crate::upstream) fn record_writer(&mut self) {
         for entry in self.backends_mut().filter(|entry| !entry.health.is_standby) {
             entry.health.role_history.record_active();
         }
     }
 
-    /// The comparison with the active backend, unless the pool has none that it could keep.
+    /// Prepares the comparison of the standbys with the active backend. Returns `None` if the pool
+    /// does not require a primary, or if its active backend is missing or withdrawn.
     pub(super) fn succession(&self, plan: &PoolPlan) -> Option<Succession<'_>> {
         if plan.role != Some(Role::Primary) {
             return None;
@@ -39,18 +40,34 @@ impl PoolState {
         Some(Succession::new(incumbent.server(), standbys.map(BackendEntry::server)))
     }
 
-    /// Adjusts what the checks of `entry` alone have `observed`.
+    /// `observed` is the result of the checks of `entry`. Corrects it for the state of the other
+    /// backends, and for the history of their roles.
     pub(super) fn adjust_observation(
         &self,
         succession: Option<Succession<'_>>,
         entry: &BackendEntry,
-        observed: Observation,
+        mut observed: Observation,
     ) -> Observation {
+        // After a shared outage, a standby can pass while the writer's check awaits its timeout.
+        if observed == Observation::Down
+            && self.is_incumbent(entry)
+            && self.has_recovery_since_check_of(entry)
+        {
+            observed = Observation::Pending;
+        }
         match succession {
             Some(succession) if self.is_incumbent(entry) => succession.observe_incumbent(observed),
             Some(succession) => succession.observe_standby(entry.server(), observed),
             None => observed,
         }
+    }
+
+    /// Whether a backend has started to pass its checks since the latest check of `entry` started.
+    fn has_recovery_since_check_of(&self, entry: &BackendEntry) -> bool {
+        let Some(latest) = entry.health.latest_check else { return false };
+        self.backends()
+            .filter_map(|other| other.health.latest_check)
+            .any(|check| check.has_passed && check.unchanged_since > latest.started_at)
     }
 
     fn is_incumbent(&self, entry: &BackendEntry) -> bool {

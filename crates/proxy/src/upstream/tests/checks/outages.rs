@@ -113,3 +113,19 @@ async fn clients_wait_for_a_database_that_reports_a_restart() {
     let lease = pair.pool.try_lease(client(), None).unwrap();
     assert!(!lease.counters().activity.is_unreachable());
 }
+
+#[tokio::test]
+async fn writer_is_checked_again_after_a_shared_outage() {
+    let mut pair = Pair::start(ServerRole::Primary, |_| ());
+    pair.time_out(1, 3);
+    pair.time_out(0, 3);
+    pair.pass(1, ServerRole::Primary);
+    assert_eq!(pair.first_observation(), Observation::Pending);
+
+    // This check started before the standby recovered.
+    pair.now -= Duration::from_millis(500);
+    pair.time_out(0, 1);
+    assert_eq!(pair.first_observation(), Observation::Pending);
+    pair.time_out(0, 1);
+    assert_eq!(pair.first_observation(), Observation::Down);
+}
