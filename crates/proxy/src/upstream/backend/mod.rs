@@ -116,6 +116,9 @@ pub(super) struct BackendCounters {
     pub(super) last_cut: LastCut,
     /// The last forced close that also ended HTTP requests.
     pub(super) last_request_cut: LastCut,
+    /// The backend has failed a check, or discovery reports it as failed, and it has passed no check
+    /// since. The flag is stored here because the sessions of a removed backend still need it.
+    pub(super) has_failed: AtomicBool,
     pub(super) silent_closes: SilentCloses,
     /// The number of slots that are held for requests whose clients have left.
     abandoned: AtomicU32,
@@ -170,6 +173,7 @@ impl BackendCounters {
             idle: CappedIdle::default(),
             last_cut: LastCut::new(time::now()),
             last_request_cut: LastCut::new(time::now()),
+            has_failed: AtomicBool::new(false),
             silent_closes: SilentCloses::default(),
             abandoned: AtomicU32::new(0),
             circuit: OnceLock::new(),

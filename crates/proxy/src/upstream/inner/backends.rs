@@ -83,20 +83,18 @@ impl PoolInner {
         state.is_running |= is_repeat;
         // A failed instance leaves the pool, so this node's health checks cannot mark it down.
         let mut failed = Vec::new();
-        if self.plan.on_down == OnDown::Reset || self.plan.resets_replaced_backends() {
-            for address in failed_addresses.iter() {
-                if let Some(entry) = state.find(&BackendSocket::Tcp(*address)) {
-                    failed.push(Arc::clone(&entry.backend.counters));
-                }
+        for address in failed_addresses.iter() {
+            if let Some(entry) = state.get(&BackendSocket::Tcp(*address)) {
+                self.record_failed(&state, entry);
+                failed.push(Arc::clone(&entry.backend.counters));
             }
         }
         let now = time::now();
-        self.refresh(&mut state, now);
-        if self.plan.on_down == OnDown::Keep && !failed.is_empty() && !state.has_replacement(now) {
-            failed.clear();
-        }
-        for counters in failed.iter().filter(|counters| state.owner(&counters.address).is_none()) {
-            self.cut_sessions(counters, CutReason::Down, now);
+        self.reconcile(&mut state, HashMap::new(), now);
+        for counters in failed {
+            if self.plan.on_down == OnDown::Reset && state.owner(&counters.address).is_none() {
+                self.cut_sessions(&counters, CutReason::Down, now);
+            }
         }
         // A round of maintenance visits every backend, so request it only if timers can have changed.
         if !self.plan.slow_start.is_zero() || self.plan.breaker.is_some() {
@@ -335,6 +333,10 @@ impl PoolInner {
             download: self.pacer("download", rates.download, cluster_key, previous_download, now),
         });
         let checks_disabled = self.plan.check.kind.is_none();
+        // Without checks, nothing else clears the failure of an instance that has returned.
+        if checks_disabled {
+            backend.counters.has_failed.store(false, Ordering::Relaxed);
+        }
         // Shared verdicts decide whether this node is impaired, and thus whether it is ready.
         let shares_verdict = is_shared && !self.plan.is_mirror;
         let mut resumes_failover = false;

@@ -1,6 +1,7 @@
 //! Applies health check results to a pool.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::BackendSocket;
@@ -133,6 +134,11 @@ impl CheckedPool for PoolInner {
         entry.health.last_check = message;
         let verdict = entry.health.tracker.combined();
         let has_new_role = entry.health.role != previous_role;
+        if healthy {
+            counters.has_failed.store(false, Ordering::Relaxed);
+        } else if let Some(entry) = state.get(address) {
+            self.record_failed(&state, entry);
+        }
         // A name can follow the primary, so a demotion also suggests that it has moved.
         if !healthy || (has_new_role && !is_first) {
             state.refresh_name_of(address);

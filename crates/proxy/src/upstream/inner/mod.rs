@@ -289,6 +289,9 @@ impl PoolInner {
             state.record_writer();
         }
         self.publish_set(state, now, backends_changed);
+        if !self.plan.active_standby {
+            self.reset_removed_replicas(state, now);
+        }
         // Readiness never reverts. A backend that is added later is checked before use anyway.
         if !self.ready.initialized() && state.is_ready(&self.plan) {
             let _ = self.ready.set(());

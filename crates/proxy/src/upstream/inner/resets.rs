@@ -1,5 +1,6 @@
 //! Ends the open sessions of backends that have failed or were replaced.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use tidegate_base::common::BackendSocket;
@@ -26,12 +27,7 @@ impl PoolInner {
 
     /// Marks the TCP connections, tunnels and UDP flows of a backend to be closed by force, and wakes
     /// their tasks. HTTP requests may finish, because the next request selects a backend again.
-    pub(in crate::upstream) fn cut_connections(
-        &self,
-        counters: &BackendCounters,
-        reason: CutReason,
-        now: Instant,
-    ) {
+    fn cut_connections(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
         let connections = counters.active();
         counters.last_cut.record(reason, now);
         for moved in counters.predecessors() {
@@ -46,21 +42,52 @@ impl PoolInner {
         }
     }
 
+    /// Records that `entry` has failed. A withdrawn backend of an `active_standby`
+    /// pool is exempt, because it may close its port while it finishes its requests.
+    pub(super) fn record_failed(&self, state: &PoolState, entry: &BackendEntry) {
+        if !(self.plan.active_standby && state.is_withdrawn(entry)) {
+            entry.backend.counters.has_failed.store(true, Relaxed);
+        }
+    }
+
     /// Ends the sessions of `entry` after another backend has become active. In a planned switch,
-    /// its HTTP requests may finish. The drain can reach this node after the choice does, so a
-    /// switch also counts as planned if the backend still works.
+    /// its HTTP requests may finish. The drain can reach this node after the choice does, so every
+    /// switch counts as planned unless the backend has failed or was demoted.
     pub(in crate::upstream) fn reset_standby(
         &self,
         state: &PoolState,
         entry: &BackendEntry,
         now: Instant,
     ) {
+        let counters = &entry.backend.counters;
         let reason = if state.is_drained(entry) { CutReason::Drained } else { CutReason::Down };
-        let has_failed = entry.health.latest_check.is_some_and(|check| !check.has_passed);
-        if (has_failed || entry.is_demoted(&self.plan)) && !state.is_withdrawn(entry) {
-            self.cut_sessions(&entry.backend.counters, reason, now);
+        let is_demoted = entry.is_demoted(&self.plan) && !state.is_withdrawn(entry);
+        if counters.has_failed.load(Relaxed) || is_demoted {
+            self.cut_sessions(counters, reason, now);
         } else {
-            self.cut_connections(&entry.backend.counters, reason, now);
+            self.cut_connections(counters, reason, now);
+        }
+    }
+
+    /// Like [`Self::reset_standby`], for a former active backend that the pool no longer lists.
+    pub(in crate::upstream) fn reset_removed(&self, counters: &BackendCounters, now: Instant) {
+        if counters.has_failed.load(Relaxed) {
+            self.cut_sessions(counters, CutReason::Down, now);
+        } else {
+            self.cut_connections(counters, CutReason::Drained, now);
+        }
+    }
+
+    /// Ends the sessions of the failed backends that have left a pool of replicas, if another backend
+    /// can take their clients.
+    pub(super) fn reset_removed_replicas(&self, state: &PoolState, now: Instant) {
+        if !self.plan.resets_replaced_backends() || !state.has_replacement(now) {
+            return;
+        }
+        for (address, counters) in self.counters_by_address.lock().iter() {
+            if state.owner(address).is_none() && counters.has_failed.swap(false, Relaxed) {
+                self.cut_sessions(&counters, CutReason::Down, now);
+            }
         }
     }
 
@@ -75,9 +102,8 @@ impl PoolInner {
         now: Instant,
     ) {
         let Some(entry) = state.backends().find(|entry| entry.address() == address) else { return };
-        // After a planned switch, the server may close its port while it finishes its requests.
-        let is_retiring = self.plan.active_standby && state.is_withdrawn(entry);
-        if entry.health.has_reset_sessions || is_retiring || !state.has_replacement(started_at) {
+        let has_failed = entry.backend.counters.has_failed.load(Relaxed);
+        if entry.health.has_reset_sessions || !has_failed || !state.has_replacement(started_at) {
             return;
         }
         self.cut_sessions(&entry.backend.counters, CutReason::Down, now);

@@ -7,7 +7,6 @@ use tidegate_base::common::{BackendSocket, time};
 use tidegate_base::health::active::{Choice, PoolView};
 
 use crate::upstream::inner::PoolInner;
-use crate::upstream::passive_health::session_health::CutReason;
 use crate::upstream::pool::Pool;
 use crate::upstream::state::{ActiveBackend, PoolState};
 
@@ -84,7 +83,7 @@ impl PoolInner {
         if let Some(counters) = former.and_then(|former| former.counters)
             && state.owner(&counters.address).is_none()
         {
-            self.cut_connections(&counters, CutReason::Drained, now);
+            self.reset_removed(&counters, now);
         }
     }
 }

@@ -314,6 +314,12 @@ impl PoolState {
         self.listed.get_mut(listed)?.entries.get_mut(entry)
     }
 
+    /// Like [`PoolState::find`], for reading.
+    pub(super) fn get(&self, address: &BackendSocket) -> Option<&BackendEntry> {
+        let (listed, entry) = self.position(address)?;
+        self.listed.get(listed)?.entries.get(entry)
+    }
+
     /// The listed backend to which `address` belongs.
     pub(super) fn owner(&self, address: &BackendSocket) -> Option<&Endpoint> {
         let (listed, _) = self.position(address)?;

@@ -68,6 +68,20 @@ impl Pair {
         }
     }
 
+    /// Opens a session to the first server. The result returns why its connection and its HTTP
+    /// request were cut.
+    fn open_session(&self) -> impl Fn() -> [Option<CutReason>; 2] + use<> {
+        let first = self.address(0);
+        let is_first = |_: &Endpoint, address: &BackendSocket| *address == first;
+        let (started_at, lease) =
+            (time::now(), self.pool.try_lease(client(), Some(&is_first)).unwrap());
+        move || [lease.cut_reason(|| started_at), lease.request_cut_reason(|| started_at)]
+    }
+
+    fn remove_first(&self) {
+        self.pool.update(Source::Config, vec![backend(self.servers[1].1)]);
+    }
+
     fn first_observation(&self) -> Observation {
         self.pool.active_view().candidates[0].observation
     }
@@ -128,4 +142,68 @@ async fn writer_is_checked_again_after_a_shared_outage() {
     assert_eq!(pair.first_observation(), Observation::Pending);
     pair.time_out(0, 1);
     assert_eq!(pair.first_observation(), Observation::Down);
+}
+
+#[tokio::test]
+async fn drain_spares_requests_only_if_the_writer_worked_until_then() {
+    for (failures_before, expected) in [(0, None), (3, Some(CutReason::Drained))] {
+        let mut pair = Pair::start(ServerRole::Primary, |_| ());
+        let reasons = pair.open_session();
+        pair.time_out(0, failures_before);
+        pair.pool.drain([pair.servers[0].1.into()].into());
+        pair.time_out(0, 1);
+        pair.activate(1);
+        assert_eq!(reasons(), [Some(CutReason::Drained), expected]);
+        pair.time_out(0, 3);
+        assert_eq!(reasons()[1].is_some(), expected.is_some());
+    }
+}
+
+#[tokio::test]
+async fn removal_spares_requests_only_if_the_writer_worked_until_then() {
+    for (failures, expected) in
+        [(0, [Some(CutReason::Drained), None]), (3, [Some(CutReason::Down); 2])]
+    {
+        let mut pair = Pair::start(ServerRole::Primary, |_| ());
+        let reasons = pair.open_session();
+        pair.time_out(0, failures);
+        pair.remove_first();
+        assert_eq!(reasons(), [None; 2]);
+        pair.activate(1);
+        assert_eq!(reasons(), expected);
+    }
+}
+
+#[tokio::test]
+async fn failure_that_discovery_reports_is_not_a_planned_switch() {
+    let mut pair = Pair::start(ServerRole::Primary, |_| ());
+    let (name, first) = (Endpoint::parse_backend("consul:db").unwrap(), pair.servers[0].1);
+    let instance = serde_json::json!({ "address": first, "weight": 1, "draining": false });
+    let instances = Some([serde_json::from_value::<Instance>(instance).unwrap()].into());
+    pair.pool.update(Source::Admin, vec![backend(name.clone())]);
+    pair.pool.inner().update_service(&name, ServiceState { instances, ..ServiceState::default() });
+    pair.remove_first();
+    pair.pass(0, ServerRole::Primary);
+    let reasons = pair.open_session();
+
+    let (instances, failed) = (Some([].into()), Arc::new([first].into()));
+    let latest = ServiceState { instances, failed, ..ServiceState::default() };
+    pair.pool.inner().update_service(&name, latest);
+    assert_eq!(reasons(), [None; 2]);
+    pair.activate(1);
+    assert_eq!(reasons(), [Some(CutReason::Down); 2]);
+}
+
+#[tokio::test]
+async fn removed_replica_is_reset_once_another_works_if_it_had_failed() {
+    for (failures, expected) in [(0, None), (3, Some(CutReason::Down))] {
+        let mut pair = Pair::start(ServerRole::Replica, |_| ());
+        let reasons = pair.open_session();
+        pair.time_out(1, 3);
+        pair.time_out(0, failures);
+        pair.remove_first();
+        assert_eq!(reasons(), [None; 2]);
+        pair.pass(1, ServerRole::Replica);
+        assert_eq!(reasons(), [expected; 2]);
+    }
 }
