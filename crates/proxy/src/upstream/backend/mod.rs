@@ -590,7 +590,7 @@ impl Lease {
         self.counters().last_cut.reason_since(started_at)
     }
 
-    /// Like [`Lease::cut_reason`], for an HTTP request. A planned switch does not end it.
+    /// Like [`Lease::cut_reason`], for an HTTP request. A planned switch ends it only after a grace period.
     pub(crate) fn request_cut_reason(
         &self,
         started_at: impl FnOnce() -> Instant,

@@ -1,14 +1,20 @@
 //! Ends the open sessions of backends that have failed or were replaced.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use tidegate_base::common::BackendSocket;
+use tidegate_base::common::{BackendSocket, spawn_supervised};
+use tokio::time::sleep;
 
 use super::{LOG_TARGET, PoolInner};
 use crate::upstream::backend::BackendCounters;
 use crate::upstream::passive_health::session_health::CutReason;
 use crate::upstream::state::{BackendEntry, PoolState};
+
+/// How long HTTP requests may continue after a planned switch. Without a limit, a stream could write
+/// to the former active backend forever.
+const REQUEST_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 impl PoolInner {
     /// Marks the connections and HTTP requests of a backend to be closed by force.
@@ -18,15 +24,28 @@ impl PoolInner {
         reason: CutReason,
         now: Instant,
     ) {
-        counters.last_request_cut.record(reason, now);
-        for moved in counters.predecessors() {
-            moved.last_request_cut.record(reason, now);
-        }
+        cut_requests(counters, reason, now);
         self.cut_connections(counters, reason, now);
     }
 
+    /// Like [`Self::cut_sessions`], but HTTP requests have [`REQUEST_GRACE_PERIOD`] to finish.
+    fn cut_gracefully(&self, counters: &Arc<BackendCounters>, reason: CutReason, now: Instant) {
+        self.cut_connections(counters, reason, now);
+        // The task is independent of the pool, which a reload may replace in the meantime.
+        let (counters, notify) = (Arc::downgrade(counters), self.cut_notify.get().cloned());
+        let _runtime = self.runtime.enter();
+        spawn_supervised("request grace period", async move {
+            sleep(REQUEST_GRACE_PERIOD).await;
+            let Some(counters) = counters.upgrade() else { return };
+            cut_requests(&counters, reason, now);
+            if let Some(notify) = notify {
+                notify.notify_one();
+            }
+        });
+    }
+
     /// Marks the TCP connections, tunnels and UDP flows of a backend to be closed by force, and wakes
-    /// their tasks. HTTP requests may finish, because the next request selects a backend again.
+    /// their tasks.
     fn cut_connections(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
         let connections = counters.active();
         counters.last_cut.record(reason, now);
@@ -65,16 +84,16 @@ impl PoolInner {
         if counters.has_failed.load(Relaxed) || is_demoted {
             self.cut_sessions(counters, reason, now);
         } else {
-            self.cut_connections(counters, reason, now);
+            self.cut_gracefully(counters, reason, now);
         }
     }
 
     /// Like [`Self::reset_standby`], for a former active backend that the pool no longer lists.
-    pub(in crate::upstream) fn reset_removed(&self, counters: &BackendCounters, now: Instant) {
+    pub(in crate::upstream) fn reset_removed(&self, counters: &Arc<BackendCounters>, now: Instant) {
         if counters.has_failed.load(Relaxed) {
             self.cut_sessions(counters, CutReason::Down, now);
         } else {
-            self.cut_connections(counters, CutReason::Drained, now);
+            self.cut_gracefully(counters, CutReason::Drained, now);
         }
     }
 
@@ -109,6 +128,17 @@ impl PoolInner {
         self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
         if let Some(entry) = state.find(address) {
             entry.health.has_reset_sessions = true;
+        }
+    }
+}
+
+/// Marks the HTTP requests that started until `started_by` to be closed by force.
+fn cut_requests(counters: &BackendCounters, reason: CutReason, started_by: Instant) {
+    let moved = counters.predecessors();
+    for counters in moved.iter().map(Arc::as_ref).chain([counters]) {
+        // The end of a grace period must not undo a later cut.
+        if counters.last_request_cut.reason_since(|| started_by).is_none() {
+            counters.last_request_cut.record(reason, started_by);
         }
     }
 }

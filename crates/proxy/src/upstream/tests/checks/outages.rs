@@ -1,6 +1,7 @@
 //! What the outage of a server does to the choice of a pool, and to its clients.
 //!
-//! The tests supply the check results. They do not yield to the runtime, so no real check runs.
+//! The tests supply the check results. No real check runs, because a test whose pool has checks never
+//! yields to the runtime.
 
 use std::time::Instant;
 
@@ -205,5 +206,25 @@ async fn removed_replica_is_reset_once_another_works_if_it_had_failed() {
         assert_eq!(reasons(), [None; 2]);
         pair.pass(1, ServerRole::Replica);
         assert_eq!(reasons(), [expected; 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn planned_switch_ends_the_remaining_requests_after_a_grace_period() {
+    for is_removed in [false, true] {
+        let pair = Pair::start(ServerRole::Primary, |plan| {
+            (plan.check.kind, plan.role) = (None, None);
+        });
+        let (reasons, wake) = (pair.open_session(), Arc::new(tokio::sync::Notify::new()));
+        pair.pool.wake_on_cut(Arc::clone(&wake));
+        if is_removed {
+            pair.remove_first();
+        }
+        pair.activate(1);
+        wake.notified().await;
+        tokio::time::sleep(Duration::from_secs(29)).await;
+        assert_eq!(reasons()[1], None);
+        tokio::time::timeout(Duration::from_secs(2), wake.notified()).await.unwrap();
+        assert!(reasons()[1].is_some());
     }
 }
