@@ -21,7 +21,8 @@ use super::{CheckOutcome, CheckTarget, run_check};
 /// were kept, one lost connection would fail enough checks to mark a healthy server down.
 const MAX_ABANDONED: u8 = 4;
 /// A proxy may never respond on one connection although new ones work, so a connection is replaced
-/// after this time. The time doubles with each replacement, up to [`MAX_WAIT`].
+/// after this time. MySQL counts abandoned connections, so its time doubles with each replacement,
+/// up to [`MAX_WAIT`].
 const FIRST_WAIT: Duration = Duration::from_secs(5);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// Detects a host that has rebooted or become unreachable. A frozen process passes these probes.
@@ -78,7 +79,7 @@ impl CheckState {
             } else if time::now() < earlier.since + earlier.max_wait {
                 self.unfinished = Some(earlier);
                 return CheckOutcome::timed_out(plan.timeout);
-            } else {
+            } else if matches!(plan.kind, Some(CheckKind::Mysql { .. })) {
                 max_wait = MAX_WAIT.min(earlier.max_wait * 2);
             }
         }
@@ -208,16 +209,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_connection_is_replaced_at_growing_intervals() {
-        let mut server = Frozen::start(mysql()).await;
-        let _open = server.accept_all().await;
-        let unfinished = server.state.unfinished.as_mut().unwrap();
-        assert!(SockRef::from(&unfinished.stream).keepalive().unwrap());
-        let waited = unfinished.max_wait;
-        unfinished.since -= waited;
-        server.plan.timeout = Duration::from_millis(200);
-        server.check().await;
-        assert_eq!(server.accept_all().await.len(), 1);
-        assert_eq!(server.state.unfinished.unwrap().max_wait, waited * 2);
+    async fn silent_connection_is_replaced_at_intervals_that_grow_only_for_mysql() {
+        for (kind, factor) in [(mysql(), 2), (CheckKind::Redis { user: None, password: None }, 1)] {
+            let mut server = Frozen::start(kind).await;
+            let _open = server.accept_all().await;
+            let unfinished = server.state.unfinished.as_mut().unwrap();
+            assert!(SockRef::from(&unfinished.stream).keepalive().unwrap());
+            let waited = unfinished.max_wait;
+            unfinished.since -= waited;
+            server.plan.timeout = Duration::from_millis(200);
+            server.check().await;
+            assert_eq!(server.accept_all().await.len(), 1);
+            assert_eq!(server.state.unfinished.unwrap().max_wait, waited * factor);
+        }
     }
 }
