@@ -53,6 +53,8 @@ pub struct Succession<'a> {
     incumbent: Server<'a>,
     /// A standby was promoted while the incumbent's role could not be read.
     is_superseded: bool,
+    /// A standby was promoted, and has not been active since.
+    has_promoted_standby: bool,
 }
 
 impl RoleHistory {
@@ -128,9 +130,13 @@ impl Server<'_> {
 
 impl<'a> Succession<'a> {
     /// `standbys` are the other servers that pass their checks and are not withdrawn.
-    pub fn new(incumbent: Server<'a>, mut standbys: impl Iterator<Item = Server<'a>>) -> Self {
-        let is_superseded = standbys.any(|standby| standby.supersedes(incumbent));
-        Succession { incumbent, is_superseded }
+    pub fn new(incumbent: Server<'a>, standbys: impl Iterator<Item = Server<'a>>) -> Self {
+        let (mut is_superseded, mut has_promoted_standby) = (false, false);
+        for standby in standbys {
+            is_superseded |= standby.supersedes(incumbent);
+            has_promoted_standby |= standby.history.promoted_at.is_some();
+        }
+        Succession { incumbent, is_superseded, has_promoted_standby }
     }
 
     /// Adjusts the observation of the active server.
@@ -156,10 +162,13 @@ impl<'a> Succession<'a> {
             }
         } else if standby.role == Some(ServerRole::ReplicatedPrimary)
             && !standby.history.was_replica
-            && let Some(rank) = self.incumbent.role.and_then(|role| role.rank(Role::Primary))
         {
             // A former primary can return with a replica, until Sentinel discards its data.
-            claim.rank = claim.rank.min(rank);
+            if let Some(rank) = self.incumbent.role.and_then(|role| role.rank(Role::Primary)) {
+                claim.rank = claim.rank.min(rank);
+            } else if self.has_promoted_standby {
+                claim.rank = 0;
+            }
         }
         Observation::Up(claim)
     }
@@ -257,6 +266,7 @@ mod tests {
             ("it was replaced before this node started", "pp xR", 0),
             ("it has been demoted and promoted again", "rpppp AxRrR", 1),
             ("the successor is down", "rpppx ppppp AxxRR", 2),
+            ("a replica has replaced the successor", "rpppx AxxRR rrrrp", 2),
         ] {
             assert_eq!(writer(servers), expected, "{case}");
         }
