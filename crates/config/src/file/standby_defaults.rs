@@ -1,5 +1,8 @@
 //! The health check defaults of pools with a `role` or with `balance: active_standby`. They are part
-//! of the file, so that the digest distinguishes them from explicit values.
+//! of the file, so that the digest distinguishes them from other explicit values.
+//!
+//! `on_down` is the exception. Its default has the digest of an explicit `reset`, as in 0.6.0,
+//! although the two now behave differently.
 
 use super::*;
 

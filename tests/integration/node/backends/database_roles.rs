@@ -64,7 +64,7 @@ impl Database {
         }
     }
 
-    /// Waits for enough checks that the nodes would have moved their choice, had they wanted to.
+    /// Waits for more checks than a failover needs, so that a test can assert that none happened.
     async fn wait_for_more_checks(&self, nodes: &[TestNode]) {
         let expected = self.backend.connections() + 15 * nodes.len();
         wait_until("more checks have run", async || self.backend.connections() >= expected).await;
