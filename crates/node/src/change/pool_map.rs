@@ -91,7 +91,7 @@ impl PoolMap {
     }
 
     /// The old pools whose backends have moved to the new pool `to`, or that were renamed to it.
-    pub(crate) fn predecessors(&self, to: &RuleName) -> Vec<&RuleName> {
+    pub(crate) fn predecessors(&self, to: &RuleName) -> BTreeSet<&RuleName> {
         let moved = self.moves().filter(|moved| moved.to == *to).map(|moved| &moved.from);
         let renamed = self.successors.iter().filter(|(_, successors)| successors.contains(to));
         moved.chain(renamed.map(|(from, _)| from)).collect()
@@ -192,7 +192,7 @@ mod tests {
   - { name: added, listen: '127.0.0.1:3', backends: ['c:1', 'b:1'] }",
         );
         let map = PoolMap::between(old, new);
-        assert_eq!(map.predecessors(&"after".into()), [&RuleName::from("before")]);
+        assert_eq!(map.predecessors(&"after".into()), BTreeSet::from([&RuleName::from("before")]));
         assert!(map.predecessors(&"added".into()).is_empty());
     }
 
@@ -212,7 +212,8 @@ rules:
   - { name: added, listen: '127.0.0.1:4', backends: ['a:1'] }",
         );
         let map = PoolMap::between(old, new);
-        let names = |pools: Vec<&RuleName>| Vec::from_iter(pools.iter().map(ToString::to_string));
+        let names =
+            |pools: BTreeSet<&RuleName>| Vec::from_iter(pools.iter().map(ToString::to_string));
         assert_eq!(names(map.predecessors(&"upstream:app".into())), ["moved"]);
         assert_eq!(names(map.predecessors(&"after".into())), ["before"]);
         assert!(map.predecessors(&"added".into()).is_empty());
