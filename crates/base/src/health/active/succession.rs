@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | A Galera donor that has blocked writes for 5 s | A node that accepts writes |
 //! | A Galera node whose checks have timed out for 5 s | A node that accepts writes |
-//! | A Redis primary without replicas | A primary with replicas that was a replica since it was last active |
+//! | A Redis primary without replicas | A primary with replicas. After a failover, that server must have been a replica since it was last active |
 //! | A server outside Galera whose checks have no result | A replica that was promoted since the last result |
 //!
 //! These rules only adjust a node's [`Observation`]s, so the nodes vote as in any other failover.
@@ -24,6 +24,8 @@ pub struct RoleHistory {
     /// The server has been a replica since it was last active. A server of unknown history may be a
     /// replaced primary, so this starts as `false`.
     was_replica: bool,
+    /// The server has been a replica at any time. As the writer, it is then the successor in a failover.
+    was_ever_replica: bool,
     /// The last report was that of a replica, and the server has not restarted since.
     is_replica: bool,
     promoted_at: Option<Instant>,
@@ -67,6 +69,7 @@ impl RoleHistory {
             self.promoted_at = Some(now);
         }
         self.is_replica = is_replica;
+        self.was_ever_replica |= is_replica;
         self.is_galera_writer = role.is_galera_writer();
         self.reported_at = Some(started_at);
         if role == ServerRole::BlockedDonor {
@@ -165,7 +168,10 @@ impl<'a> Succession<'a> {
         {
             // A former primary can return with a replica, until Sentinel discards its data.
             if let Some(rank) = self.incumbent.role.and_then(|role| role.rank(Role::Primary)) {
-                claim.rank = claim.rank.min(rank);
+                // Any other incumbent may itself be the former primary, or a new and empty server.
+                if self.incumbent.history.was_ever_replica {
+                    claim.rank = claim.rank.min(rank);
+                }
             } else if self.has_promoted_standby {
                 claim.rank = 0;
             }
@@ -263,7 +269,8 @@ mod tests {
             ("planned failover", "AAp rpR", 1),
             ("replaced primary returns", "rrppp AAxxR", 0),
             ("it was a replica only before its term", "rrppp rAxxR", 0),
-            ("it was replaced before this node started", "pp xR", 0),
+            ("the failover preceded this node's start", "pp RR", 1),
+            ("an empty server took over during a stall", "ppppp AAxxR", 1),
             ("it has been demoted and promoted again", "rpppp AxRrR", 1),
             ("the successor is down", "rpppx ppppp AxxRR", 2),
             ("a replica has replaced the successor", "rpppx AxxRR rrrrp", 2),
