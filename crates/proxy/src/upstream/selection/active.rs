@@ -62,6 +62,14 @@ impl PoolInner {
             }
             return;
         }
+        // A server often listens only shortly after it has got a new address, so `fall` applies.
+        if let Some(counters) = &counters
+            && state.active.as_ref().is_some_and(|active| active.choice.has_same_backend(choice))
+            && let Some(entry) = state.find(&counters.address)
+            && entry.health.latest_check.is_none()
+        {
+            entry.health.was_healthy = Some(true);
+        }
         let since = time::now();
         let former = state.active.replace(ActiveBackend { choice, id, since, counters });
         self.publish_if_changed(state, since, false);

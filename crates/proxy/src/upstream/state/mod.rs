@@ -143,7 +143,7 @@ pub(super) struct BackendHealth {
     pub(super) added_at_runtime: bool,
     /// The check has changed, and has no result yet.
     pub(super) has_new_check: bool,
-    /// The verdict from the carryover, until the first check has finished.
+    /// The verdict from the carryover or from the previous address, until the first check has finished.
     pub(super) was_healthy: Option<bool>,
     pub(super) last_check: String,
 }

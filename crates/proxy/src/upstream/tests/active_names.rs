@@ -5,6 +5,8 @@ use tidegate_base::health::{Role, ServerRole};
 use tidegate_net::resolver::SrvRecord;
 
 use super::*;
+use crate::upstream::health_checks::check::CheckOutcome;
+use crate::upstream::health_checks::checker::CheckedPool as _;
 use crate::upstream::sources::discovery::{Instance, ServiceState};
 
 fn name() -> Endpoint {
@@ -72,6 +74,25 @@ async fn new_address_serves_only_after_it_has_reported_its_role() {
     assert_eq!((selected(&pool), observation), (None, Observation::Pending));
     report_primary(2);
     assert_eq!(selected(&pool), Some(address(2)));
+}
+
+#[tokio::test]
+async fn new_address_is_down_only_after_fall_checks() {
+    let backends = vec![backend(address(9)), backend(name())];
+    let plan = PoolPlan { backends, active_standby: true, ..checked_plan(&[]) };
+    let fall = plan.check.fall;
+    let pool = start_pool(plan);
+    resolve(&pool, &[1]);
+    choose(&pool, "db.test:5432");
+    resolve(&pool, &[2]);
+    for count in 1..=u64::from(fall) {
+        let (outcome, now) =
+            (CheckOutcome::Refused(String::new()), time::now() + Duration::from_secs(count));
+        pool.inner().apply_check(&BackendSocket::Tcp(address(2)), outcome, Duration::ZERO, now);
+        let view = pool.active_view();
+        let observation = view.candidate(view.active().unwrap()).unwrap().observation;
+        assert_eq!(observation == Observation::Down, count == u64::from(fall), "check {count}");
+    }
 }
 
 #[tokio::test]
