@@ -154,13 +154,20 @@ impl Selection<'_> {
         }
     }
 
+    /// Whether a client that has found no backend may wait for one.
+    fn expects_backend(&self) -> bool {
+        let plan = self.pool.plan();
+        if plan.failover.retry_for.is_zero() || self.tried_count > 0 {
+            return false;
+        }
+        self.has_restarting_backend()
+            || plan.active_standby && self.pool.inner().state.lock().awaits_planned_switch(plan)
+    }
+
     /// Whether an allowed backend became unreachable so recently that it may be restarting. The
     /// client can then wait for it, although it cannot be selected until it passes a health check.
     fn has_restarting_backend(&self) -> bool {
         let now = time::now();
-        if self.pool.plan().failover.retry_for.is_zero() || self.tried_count > 0 {
-            return false;
-        }
         let set = self.pool.view().load();
         let mut backends = set.inputs().backends.iter().zip(&set.inputs().eligibility);
         backends.any(|(backend, eligibility)| {
@@ -183,7 +190,7 @@ impl Selection<'_> {
     #[cold]
     fn give_up(&mut self, error: DialError) -> WaitingDialError {
         let Some(failures) = self.failures.take() else {
-            if matches!(error, DialError::NoBackend) && self.has_restarting_backend() {
+            if matches!(error, DialError::NoBackend) && self.expects_backend() {
                 let round = FailedRound { round: Round::default(), elapsed_ms: 0 };
                 return WaitingDialError::Unreachable(error, round);
             }

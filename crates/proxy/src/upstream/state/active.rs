@@ -116,6 +116,19 @@ impl PoolState {
         view
     }
 
+    /// Whether the active backend is drained and a standby can replace it. The nodes then switch
+    /// within moments.
+    pub(in crate::upstream) fn awaits_planned_switch(&self, plan: &PoolPlan) -> bool {
+        let Some(active) = &self.active else { return false };
+        let can_serve = |entry: &BackendEntry| {
+            !self.is_withdrawn(entry)
+                && entry.combined_verdict(plan) == CombinedVerdict::Good
+                && entry.role_rank(plan).is_some()
+        };
+        self.backends().any(|entry| entry.backend.id == active.id && self.is_withdrawn(entry))
+            && self.backends().any(can_serve)
+    }
+
     /// The likely first choice. It serves while the nodes decide, so that a reload that enables
     /// `active_standby` rejects no clients.
     fn provisional_backend(&self, plan: &PoolPlan) -> Option<u64> {

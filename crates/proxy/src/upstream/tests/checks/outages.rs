@@ -228,3 +228,15 @@ async fn planned_switch_ends_the_remaining_requests_after_a_grace_period() {
         assert!(reasons()[1].is_some());
     }
 }
+
+#[tokio::test]
+async fn clients_wait_for_a_planned_switch_only_if_a_standby_can_serve() {
+    let pair = Pair::start(ServerRole::Primary, |plan| plan.failover = FailoverPlan::NODE);
+    for (count, expects_wait) in [(1, true), (2, false)] {
+        pair.pool.drain(pair.servers[..count].iter().map(|server| server.1.into()).collect());
+        let (preamble, context) = (Preamble::default(), WaitContext::default());
+        let result = pair.pool.dial_waiting(client(), None, preamble, context).await;
+        let waits = matches!(result, Err(WaitingDialError::Unreachable(..)));
+        assert_eq!(waits, expects_wait, "{result:?}");
+    }
+}
