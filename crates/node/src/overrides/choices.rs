@@ -83,18 +83,16 @@ impl PoolChoices {
     }
 
     /// Lets the pools without a choice continue with the choices from before a restart or upgrade.
-    /// Without a `map`, every stored choice counts, because the choices of deleted pools have ended.
+    /// A `map` lacks the old listen addresses here, so it can miss a rename. Any unused choice counts
+    /// then, because peers may still follow it, and the choices of deleted pools have ended.
     pub(crate) fn inherit_at_startup(&self, snapshot: &Snapshot, map: Option<&PoolMap>) {
         let (stored, unused) = (self.stored(), self.unused(snapshot));
         for pool in active_standby_pools(snapshot) {
             if stored.contains_key(&pool.plan().rule) {
                 continue;
             }
-            let inherited = match map {
-                Some(map) => inherited_choice(pool, &stored, snapshot, map),
-                None => newest_listed(pool, &unused, unused.keys()),
-            };
-            if let Some(choice) = inherited {
+            let traced = map.and_then(|map| inherited_choice(pool, &stored, snapshot, map));
+            if let Some(choice) = traced.or_else(|| newest_listed(pool, &unused, unused.keys())) {
                 self.issue(pool, choice);
             }
         }

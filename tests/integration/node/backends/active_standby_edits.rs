@@ -36,11 +36,14 @@ async fn start(size: usize, dir: &Path, rules: impl Fn(Ipv4Addr) -> String) -> V
 /// Whether the saved state of a cluster node shows that the choice of `pool` has ended. Returns `None`
 /// if the state has no such choice.
 fn has_ended(node: &TestNode, dir: &Path, pool: &str) -> Option<bool> {
+    Some(saved_choice(node, dir, pool)?["stamp"]["keep_ms"].is_u64())
+}
+
+fn saved_choice(node: &TestNode, dir: &Path, pool: &str) -> Option<Value> {
     let text = std::fs::read(dir.join(node.host.to_string()).join("state.json")).ok()?;
     let state: Value = serde_json::from_slice(&text).ok()?;
     let lists = state["acts"].as_object()?.values().filter_map(Value::as_array);
-    let row = lists.flatten().find(|row| row["rule"] == pool)?;
-    Some(row["stamp"]["keep_ms"].is_u64())
+    lists.flatten().find(|row| row["rule"] == pool).cloned()
 }
 
 /// Waits until the saved state of each node shows that the choice of `pool` has ended.
@@ -182,4 +185,26 @@ async fn rule_that_is_renamed_by_a_restart_keeps_its_choice() {
     .await;
     drop(nodes);
     connect_all(&start("renamed").await, &second).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_of_a_cluster_node_keeps_the_choice_despite_a_new_name_and_backend() {
+    let servers = [Server::start().await, Server::start().await, Server::start().await];
+    let ([first, second, third], dir) = (&servers, tempfile::tempdir().unwrap());
+    let host = unique_host();
+    let state = dir.path().join(host.to_string());
+    let cluster = format!("cluster: {{ bind_addr: '{host}:9090', state_dir: {state:?} }}\n");
+    let nodes =
+        [TestNode::start(host, &(cluster.clone() + &rule("db", host, &[first, second]))).await];
+    let saved = || saved_choice(&nodes[0], dir.path(), "db");
+    wait_until("the layout and the choice are saved", async || {
+        state.join("pools.json").exists() && saved().is_some()
+    })
+    .await;
+    let initial = saved();
+    fail_over(&nodes, first, second).await;
+    wait_until("the second choice is saved", async || saved() != initial).await;
+    drop(nodes);
+    let config = cluster + &rule("renamed", host, &[first, second, third]);
+    connect_all(&[TestNode::start(host, &config).await], second).await;
 }
