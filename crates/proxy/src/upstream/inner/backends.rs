@@ -90,7 +90,7 @@ impl PoolInner {
             }
         }
         let now = time::now();
-        self.reconcile(&mut state, HashMap::new(), now);
+        self.refresh(&mut state, now);
         for counters in failed {
             if self.plan.on_down == OnDown::Reset && state.owner(&counters.address).is_none() {
                 self.cut_sessions(&counters, CutReason::Down, now);
