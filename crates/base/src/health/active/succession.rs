@@ -24,8 +24,8 @@ pub struct RoleHistory {
     /// The server has been a replica since it was last active. A server of unknown history may be a
     /// replaced primary, so this starts as `false`.
     was_replica: bool,
-    /// The server has been a replica at any time. As the writer, it is then the successor in a failover.
-    was_ever_replica: bool,
+    /// The server has been promoted at any time. As the writer, it is then the successor in a failover.
+    was_promoted: bool,
     /// The last report was that of a replica, and the server has not restarted since.
     is_replica: bool,
     promoted_at: Option<Instant>,
@@ -66,10 +66,9 @@ impl RoleHistory {
         if is_replica {
             (self.was_replica, self.promoted_at) = (true, None);
         } else if self.is_replica {
-            self.promoted_at = Some(now);
+            (self.was_promoted, self.promoted_at) = (true, Some(now));
         }
         self.is_replica = is_replica;
-        self.was_ever_replica |= is_replica;
         self.is_galera_writer = role.is_galera_writer();
         self.reported_at = Some(started_at);
         if role == ServerRole::BlockedDonor {
@@ -169,7 +168,7 @@ impl<'a> Succession<'a> {
             // A former primary can return with a replica, until Sentinel discards its data.
             if let Some(rank) = self.incumbent.role.and_then(|role| role.rank(Role::Primary)) {
                 // Any other incumbent may itself be the former primary, or a new and empty server.
-                if self.incumbent.history.was_ever_replica {
+                if self.incumbent.history.was_promoted {
                     claim.rank = claim.rank.min(rank);
                 }
             } else if self.has_promoted_standby {
@@ -271,6 +270,7 @@ mod tests {
             ("it was a replica only before its term", "rrppp rAxxR", 0),
             ("the failover preceded this node's start", "pp RR", 1),
             ("an empty server took over during a stall", "ppppp AAxxR", 1),
+            ("a replica that restarted as a primary took over", "rxppp AAxxR", 1),
             ("it has been demoted and promoted again", "rpppp AxRrR", 1),
             ("the successor is down", "rpppx ppppp AxxRR", 2),
             ("a replica has replaced the successor", "rpppx AxxRR rrrrp", 2),
