@@ -8,12 +8,14 @@ mod decision;
 mod identity;
 #[cfg(test)]
 mod identity_tests;
+mod name;
 mod succession;
 #[cfg(test)]
 mod tests;
 mod view;
 
 pub use decision::{Decision, Electorate};
-pub use identity::{BackendName, NameId, decide};
+pub use identity::decide;
+pub use name::{BackendName, NameId};
 pub use succession::{RoleHistory, Server, Succession};
 pub use view::{Candidate, Choice, Claim, Observation, PoolView};

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::identity::{BackendName, NameId};
+use super::name::{BackendName, NameId, local_id};
 
 /// A majority advances the version to a multiple of this step, and a single node advances it by 1.
 /// After a partition, the majority's change therefore supersedes those of the minority.
@@ -102,6 +102,19 @@ impl Choice {
     /// The extra step supersedes a concurrent confirmation of the former backend.
     pub(super) fn moved_by_majority(self, backend: u64) -> Choice {
         Choice { version: self.confirmed().version + MAJORITY_STEP, backend, name: None }
+    }
+
+    /// The ID of the chosen backend on a node with these `names`. The node may not list that ID.
+    pub fn local_id(self, names: &[BackendName]) -> u64 {
+        local_id(self.backend, self.name, names)
+    }
+
+    /// Whether both choices refer to one backend, perhaps at different addresses.
+    pub fn has_same_backend(self, other: Choice) -> bool {
+        match (self.name, other.name) {
+            (Some(name), Some(other_name)) => name == other_name,
+            _ => self.backend == other.backend,
+        }
     }
 }
 
