@@ -54,6 +54,7 @@ impl Replicator {
         if !self.node.phase.is_serving() {
             return Err(conflict("this node is still starting; retry when it is ready"));
         }
+        self.readiness.state_wait.delay_first_change(Need::Rules).await;
         let local = self.local_status().map_err(unavailable)?.node;
         let mut recorder = Recorder::new(time::now());
         let Poll { statuses, survey, .. } = Box::pin(self.survey()).await;

@@ -51,6 +51,7 @@ impl CredentialService {
             let latest = self.store.file_revocations.current().with(marks);
             marks.retain(|mark| latest.is_revoked(mark.hash));
         }
+        self.state_wait.delay_first_change(Need::Credentials).await;
         let peers = self.live_peers();
         let mut missing = self.absent_nodes(&peers);
 

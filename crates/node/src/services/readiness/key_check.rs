@@ -27,6 +27,8 @@ use crate::storage::state_owner::StateOwner;
 /// Also the delay before the first handshakes, which a node that joins in this time does not need.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Covers the first round of handshakes, even if a peer is silent.
+const FIRST_RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// In a larger cluster, this many peers stand for all of them.
 const MAX_TESTED_PEERS: usize = 16;
 
@@ -90,6 +92,17 @@ impl KeyCheck {
             "locked out: {cause}; replace its key file with the output of `tidegate keys export` on \
              a peer, or set `cluster.ready_when_locked_out`"
         ))
+    }
+
+    /// Waits for the first result of the check, if the node's readiness depends on it.
+    pub(super) async fn wait_for_result(&self) {
+        let deadline = time::now() + FIRST_RESULT_TIMEOUT;
+        while self.status(time::now()) == KeyStatus::Untested
+            && self.not_ready_reason().is_some()
+            && time::now() < deadline
+        {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     fn status(&self, now: Instant) -> KeyStatus {

@@ -82,6 +82,14 @@ impl StateWait {
         }
     }
 
+    /// Delays a change that would create the state for `need` until the gossip keys have been tested.
+    /// A script can make that change as soon as the node has started.
+    pub(crate) async fn delay_first_change(&self, need: Need) {
+        if self.need() == Some(need) {
+            self.key_check.wait_for_result().await;
+        }
+    }
+
     /// Evaluates a change that creates the state for `need`. The caller must first try to fetch
     /// that state from the members.
     pub(crate) fn check_first_change(&self, need: Need) -> FirstChange {
