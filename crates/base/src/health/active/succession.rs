@@ -18,7 +18,7 @@ use crate::health::role::{Role, ServerRole};
 /// resets all sessions, which costs more than a brief pause does.
 const MAX_BLOCKED_TIME: Duration = Duration::from_secs(5);
 
-/// What one node's checks have shown about the past roles of a server.
+/// The past roles of a server, according to one node's checks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RoleHistory {
     /// The server has been a replica since it was last active. A server of unknown history may be a

@@ -13,7 +13,7 @@ const MIN_QUERY_INTERVAL: Duration = Duration::from_millis(500);
 /// Limits a node in a large cluster to 20 periodic queries per second.
 const QUERY_INTERVAL_PER_PEER: Duration = Duration::from_millis(50);
 /// The added time between queries if only the address of an active backend differs from its choice.
-/// That lasts forever on a host that resolves its own name to a loopback address.
+/// The difference is permanent on a host that resolves its own name to a loopback address.
 const ADDRESS_QUERY_DELAY: Duration = Duration::from_secs(10);
 /// How long a decision waits for the remaining responses, which may support a better successor.
 const RESPONSE_WAIT: Duration = Duration::from_millis(200);

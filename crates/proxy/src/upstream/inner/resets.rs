@@ -111,7 +111,7 @@ impl PoolInner {
     }
 
     /// Ends the sessions of the down backend at `address`, if another backend can take its clients.
-    /// That backend must have worked when the failed check `started_at`. Otherwise, the first server
+    /// The other backend must have worked when the failed check started. Otherwise, the first server
     /// to recover from a shared failure would cost all others their sessions.
     pub(super) fn reset_if_replaced(
         &self,

@@ -1,4 +1,4 @@
-//! What the outage of a server does to the choice of a pool, and to its clients.
+//! The effects of a server outage on the choice of a pool, and on its clients.
 //!
 //! The tests supply the check results. No real check runs, because a test whose pool has checks never
 //! yields to the runtime.
