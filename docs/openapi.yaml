@@ -3274,6 +3274,7 @@ components:
         name: {type: "string", description: "Name."}
         outcomes: {type: "object", additionalProperties: {type: "integer"}, description: "Closed connections by reason."}
         panic: {type: "boolean", description: "Whether the rule is below its panic threshold and uses all backends."}
+        plaintext_listen: {type: "array", items: {type: "string"}, description: "The further listeners of `tls.plaintext`, which accept plain HTTP."}
         requests: {type: "integer", description: "Completed requests."}
         routes: {type: "array", items: {$ref: "#/components/schemas/Route"}, description: "Requests by route, in configuration order. The unnamed route is the rule's own backends, and `#none` counts requests for which no route was selected."}
         statuses: {type: "object", additionalProperties: {type: "integer"}, description: "Requests by status class, such as `2xx`."}

@@ -128,6 +128,7 @@ impl FakeNode {
                 rules: vec![Rule {
                     name: "web".into(),
                     listen: vec!["0.0.0.0:8080".into(), "[::]:8080".into()],
+                    plaintext_listen: Vec::new(),
                     balance: "weighted_round_robin".into(),
                     active: 7,
                     connections: 1_200,

@@ -9,6 +9,7 @@ use tidegate_limits::{
 use tidegate_net::HeaderVersion;
 use tidegate_net::tls::{TlsMode, TlsPlan, Trust};
 use tidegate_proxy::RuleSpec;
+use tidegate_proxy::plan::PlaintextAction;
 use tidegate_proxy::plan::WrittenRates;
 use tidegate_proxy::plan::http_plan::StickyPlan;
 use tidegate_proxy::upstream::BackendPlan;
@@ -62,7 +63,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         let nodes = if nodes.is_empty() { "any node".to_owned() } else { nodes.join(", ") };
         let _ = writeln!(out, "floating IP {}: on {nodes}", ip.address);
     }
-    let listeners = plan.rules.iter().map(|rule| rule.listen.len()).sum();
+    let listeners = plan.rules.iter().map(|rule| rule.all_listeners().count()).sum();
     let cluster = match &plan.cluster {
         Some(cluster) => {
             format!("cluster `{}`, {}", cluster.label, pluralize(cluster.peers.len(), "seed"))
@@ -115,6 +116,13 @@ fn features(rule: &RuleSpec) -> Vec<String> {
     }
     if let Some(tls) = &rule.tls {
         features.push(client_tls_text(tls, rule.acme_names.len()));
+    }
+    if let Some(plaintext) = &rule.plaintext {
+        let listen = Vec::from_iter(plaintext.listen.iter().map(ToString::to_string)).join(", ");
+        features.push(match plaintext.action {
+            PlaintextAction::Redirect(_) => format!("redirects plain HTTP on {listen}"),
+            PlaintextAction::Serve => format!("serves plain HTTP on {listen}"),
+        });
     }
     if rule.has_http3() {
         features.push("HTTP/3".to_owned());

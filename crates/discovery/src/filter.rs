@@ -97,7 +97,7 @@ pub(crate) fn rule_listeners(plan: &Plan) -> RuleListeners {
     for rule in plan.rules.iter() {
         let backends = rule.pools().flat_map(|pool| &pool.backends);
         for service in backends.filter_map(|backend| backend.address.service()) {
-            listeners.entry(service.clone()).or_default().extend(rule.listen.iter().copied());
+            listeners.entry(service.clone()).or_default().extend(rule.all_listeners());
         }
     }
     listeners

@@ -51,6 +51,7 @@ impl RulePlan {
             name: self.name.clone(),
             listen: self.listen.clone(),
             listen_ranges: self.listen.iter().copied().map(Into::into).collect(),
+            plaintext: None,
             keep_port: false,
             pool: self.pool.to_internal(),
             tls_pools: Vec::new(),

@@ -48,6 +48,29 @@ fn http_01_is_served_before_access_rules_authentication_limits_and_redirects() {
 
 #[test]
 #[ignore = "needs root and Pebble"]
+fn http_01_works_on_the_plaintext_listeners_of_three_nodes() {
+    scenario(&[], || {
+        let (mut site, ca) = (Site::new(3), Ca::start(&CaOptions::default()));
+        let users = site.write("htpasswd", "user:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n");
+        let config = |names: &[&str], action: &str| {
+            let acme = ca.section(names, ", challenges: [http-01]");
+            let tls = format!("{acme}, plaintext: {{ listen: \"0.0.0.0:80\", action: {action} }}");
+            rules(&tls, "").replace("routes:", &format!("auth: {{ basic: {users:?} }}, routes:"))
+        };
+        let status = |index| http_get((ip(index), 80).into(), "/").map(|(status, _)| status);
+        site.start(&config(&["a.test"], "redirect"));
+        site.wait_for_certificate(&ca, "a.test");
+        assert_eq!([0, 1, 2].map(status), [Some(308); 3]);
+
+        site.point_dns_at(2);
+        site.reload(&config(&["a.test", "b.test"], "serve"));
+        site.wait_for_certificate(&ca, "b.test");
+        assert_eq!([0, 1, 2].map(status), [Some(401); 3]);
+    });
+}
+
+#[test]
+#[ignore = "needs root and Pebble"]
 fn tls_alpn_01_works_on_a_rule_that_requires_client_certificates() {
     scenario(&[], || {
         let (mut site, ca, certs) =

@@ -12,6 +12,7 @@ mod jwt_keys;
 mod mirror;
 mod old_processes;
 mod overload;
+mod plaintext;
 mod port_ranges;
 mod quotas;
 mod revocations;

@@ -28,6 +28,9 @@ pub struct Rule {
     pub name: String,
     /// Listeners.
     pub listen: Vec<String>,
+    /// The further listeners of `tls.plaintext`, which accept plain HTTP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub plaintext_listen: Vec<String>,
     /// Whether this is a UDP rule. Its connections are flows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub udp: bool,
@@ -92,7 +95,9 @@ impl Rule {
             (false, None) => "",
         };
         let addresses = self.listen.iter().map(|address| format!("{address}{suffix}"));
-        addresses.collect::<Vec<_>>().join(", ")
+        let plaintext =
+            self.plaintext_listen.iter().map(|address| format!("{address} (plaintext)"));
+        addresses.chain(plaintext).collect::<Vec<_>>().join(", ")
     }
 }
 

@@ -107,7 +107,7 @@ impl ConfigFacts {
         let state_dir = plan.acme.state_dir.as_deref();
         let admin = [Some(plan.admin.listen), plan.admin.health];
         let cluster = plan.cluster.iter().flat_map(|cluster| [cluster.bind, cluster.sync_bind]);
-        let rules = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
+        let rules = plan.rules.iter().flat_map(|rule| rule.all_listeners());
         let bound = rules.chain(cluster).chain(admin.into_iter().flatten());
         let disks = [(plan.state_dir_key, state_dir), ("access_log.output", log)];
         let plaintext = plan.cluster.as_ref().filter(|cluster| cluster.keys.is_none());

@@ -159,6 +159,17 @@ impl Rule {
         self.listen.iter().flatten().flat_map(|range| range.0.addresses()).collect()
     }
 
+    /// The addresses of `tls.plaintext` as they were written.
+    pub(crate) fn plaintext_ranges(&self) -> Vec<ListenRange> {
+        let plaintext = self.tls.as_ref().and_then(|tls| tls.plaintext.as_ref());
+        plaintext.map(|plaintext| values(&plaintext.listen)).unwrap_or_default()
+    }
+
+    /// The addresses of `listen` and of `tls.plaintext` as they were written.
+    pub(crate) fn all_listen_ranges(&self) -> Vec<ListenRange> {
+        [values(&self.listen), self.plaintext_ranges()].concat()
+    }
+
     /// The rule's HTTP routes, including nested routes.
     pub(crate) fn all_routes(&self) -> impl Iterator<Item = &Route> {
         self.routes.iter().flatten().flat_map(|route| route.routes.iter().flatten().chain([route]))

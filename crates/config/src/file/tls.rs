@@ -1,6 +1,7 @@
 //! The `tls:` and `backend_tls:` sections.
 
 use tidegate_net::tls::CipherSuites;
+use tidegate_proxy::plan::ListenRange;
 
 use super::*;
 use crate::scalars::BackendName;
@@ -17,6 +18,7 @@ section! {
         ocsp: Option<PathBuf> => optional(PATH);
         certificates: Items<Certificate> => optional(List(&Section(Certificate::KEYS)));
         acme: Option<Acme> => optional(Section(Acme::KEYS)), omit_if "Option::is_none";
+        plaintext: Option<Plaintext> => optional(Section(Plaintext::KEYS)), omit_if "Option::is_none";
         strict_sni: bool => guard(Bool, "unknown server names get the default certificate"), omit_if "is_false";
         client_ca: Option<PathBuf> => guard(PATH, NO_CLIENT_AUTH);
         client_auth: Option<ClientAuth>
@@ -50,6 +52,16 @@ pub(crate) enum MinVersion {
     #[serde(rename = "1.3")]
     Tls13,
 }
+
+section! {
+    struct Plaintext {
+        listen: Items<Scalar<ListenRange>> => required(OneOrMore(&Text(any::<ListenRange>)));
+        action: PlaintextMode = PlaintextMode::Redirect => optional(PlaintextMode::KIND);
+        https_port: Option<u16> => optional(PORT);
+    }
+}
+
+keywords! { enum PlaintextMode { Redirect = "redirect", Serve = "serve" } }
 
 section! {
     struct Certificate {

@@ -149,6 +149,10 @@ fn canonical_rule(mut rule: Rule) -> String {
     let mut json = to_json(&rule);
     // Nodes may listen on different addresses, so only the ports count.
     json["listen"] = rule.listen_addresses().iter().map(|address| address.port()).collect();
+    if let Some(listen) = json.pointer_mut("/tls/plaintext/listen") {
+        let addresses = rule.plaintext_ranges().into_iter().flat_map(|range| range.addresses());
+        *listen = addresses.map(|address| address.port()).collect();
+    }
     fill_tls_defaults(&mut json);
     replace_auto(&mut json);
     normalize_panic_threshold(&mut json);

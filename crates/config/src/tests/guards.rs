@@ -46,6 +46,7 @@ rule.rate_limit.overrides.requests_per_second rule.rate_limit.overrides.burst ru
 rule.tls.enabled rule.tls.mode rule.tls.cert rule.tls.key rule.tls.ocsp rule.tls.certificates
 rule.tls.certificates.server_name rule.tls.certificates.key rule.tls.certificates.ocsp rule.tls.alpn rule.tls.forward_client_cert rule.tls.handshake_timeout
 rule.tls.routes rule.tls.routes.not_tls
+rule.tls.plaintext rule.tls.plaintext.action rule.tls.plaintext.https_port
 rule.tls.acme rule.tls.acme.email rule.tls.acme.profile rule.tls.acme.challenges rule.tls.acme.eab rule.tls.acme.dns
 rule.tls.acme.dns.algorithm rule.tls.acme.dns.propagation_delay rule.tls.acme.dns.hook dns_hooks
 rule.tls.acme.on_demand rule.tls.acme.on_demand.max_orders_per_hour rule.tls.acme.on_demand.max_names rule.tls.acme.on_demand.max_asks_per_second

@@ -197,8 +197,6 @@ fn words_of_other_proxies_get_a_valid_setting_with_the_same_meaning() {
         ("retries: 2", "attempts: 3"),
         ("retries: 0", "attempts: 1"),
         ("encode: gzip", "compression:"),
-        ("redirect_to_https: true", "redirect:"),
-        ("http: { force_https: true }", "redirect:"),
         ("hsts: true", "Strict-Transport-Security"),
         ("host_rewrite_literal: a", "Host:"),
         ("grpc_pass: a", "backend_protocol: h2"),

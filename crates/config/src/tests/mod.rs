@@ -18,6 +18,7 @@ mod http3;
 mod likely_mistakes;
 mod networks;
 mod notify;
+mod plaintext;
 mod ports;
 mod quotas;
 mod referenced_files;

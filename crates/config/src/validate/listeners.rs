@@ -92,8 +92,7 @@ fn check_transport<'r>(
     }
     let mut listeners = ListenerIndex::default();
     for (i, rule) in rules {
-        for (listen_index, &range) in rule.listen_ranges.iter().enumerate() {
-            let field = format!("rules[{i}].listen[{listen_index}]");
+        for (field, range) in listen_fields(rule, *i) {
             let earlier_errors = diagnostics.errors.len();
             for listen in range.addresses() {
                 // Only the first overlapping port of a range is reported.
@@ -117,6 +116,19 @@ fn check_transport<'r>(
             check_loop(range, rule, *i, diagnostics);
         }
     }
+}
+
+/// The listen addresses of the rule at index `i`, each with the field that sets it.
+fn listen_fields(rule: &RuleSpec, i: usize) -> Vec<(String, ListenRange)> {
+    let mut fields = Vec::new();
+    for (key, ranges) in
+        [("listen", &rule.listen_ranges[..]), ("tls.plaintext.listen", rule.plaintext_ranges())]
+    {
+        for (index, range) in ranges.iter().enumerate() {
+            fields.push((format!("rules[{i}].{key}[{index}]"), *range));
+        }
+    }
+    fields
 }
 
 /// The address, field and rule of each listener so far. Indexed because there may be tens of
@@ -183,7 +195,7 @@ fn check_overlap(
                     rule.name, owner.name
                 )
             };
-            diagnostics.error(field, message, conflict_hint(rule, owner));
+            diagnostics.error(field, message, conflict_hint(listen, rule, owner));
             return;
         }
         // One rule may listen on both families: `0.0.0.0` and `[::]`.
@@ -201,9 +213,13 @@ fn check_overlap(
 
 /// The fix for two listeners with the same address. nginx users write one rule per site, and want
 /// the sites to share the port.
-fn conflict_hint(rule: &RuleSpec, other: &RuleSpec) -> &'static str {
+fn conflict_hint(listen: SocketAddr, rule: &RuleSpec, other: &RuleSpec) -> &'static str {
+    let is_plaintext =
+        |rule: &RuleSpec| rule.plaintext.as_ref().is_some_and(|plan| plan.contains(listen));
     if std::ptr::eq(rule, other) {
         "remove one of them"
+    } else if is_plaintext(rule) || is_plaintext(other) {
+        "`tls.plaintext` needs the address for itself, so remove it from one of the rules"
     } else if rule.udp.is_some() || other.udp.is_some() {
         "give one of them another address or port"
     } else if [rule, other].iter().all(|rule| rule.http.is_none() && rule.tls.is_some()) {
@@ -236,7 +252,7 @@ pub(super) fn check_own_listeners(
         let address =
             backend.as_ref().and_then(|backend| backend.address.as_ref()?.0.endpoint.literal());
         let Some(address) = address else { continue };
-        for listen in file::values(&rule.listen) {
+        for listen in rule.all_listen_ranges() {
             if reaches_range(listen, address) {
                 let message = format!(
                     "{address} is the rule's own listener {listen}, which would cause a loop"

@@ -313,6 +313,9 @@ fn check_trusted_proxies_are_used(rules: &[(usize, RuleSpec)], diagnostics: &mut
 fn sort_listeners(mut rule: RuleSpec) -> RuleSpec {
     rule.listen.sort_by_key(SocketAddr::is_ipv6);
     rule.listen_ranges.sort_by_key(|range| range.first().is_ipv6());
+    if let Some(plaintext) = &mut rule.plaintext {
+        plaintext.listen.sort_by_key(|range| range.first().is_ipv6());
+    }
     rule
 }
 

@@ -28,7 +28,7 @@ impl PortBudget {
         path: &str,
         diagnostics: &mut Diagnostics<'_>,
     ) -> bool {
-        let counts = rule.listen.iter().flatten().map(|range| range.0.port_count());
+        let counts = rule.all_listen_ranges().into_iter().map(|range| range.port_count());
         let total = self.used + counts.filter(|count| *count > 1).sum::<usize>();
         if total > MAX_RANGE_PORTS {
             let message = format!(

@@ -46,6 +46,9 @@ fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diag
             unsupported.push(key.name);
         }
     }
+    if rule.tls.as_ref().is_some_and(|tls| tls.plaintext.is_some()) {
+        unsupported.push("tls.plaintext");
+    }
     let limits: Vec<_> = rule.rate_limit.iter().flatten().collect();
     if limits.len() > 1 || limits.into_iter().any(requires_http) {
         unsupported.push("rate_limit");

@@ -143,6 +143,7 @@ fn plan<'f>(
         name: context.name.clone(),
         listen: rule.listen_addresses(),
         listen_ranges: values(&rule.listen),
+        plaintext: tls::plaintext::plan(context, diagnostics),
         keep_port: rule.keep_port,
         idle_timeout: rule.idle_timeout.0,
         rates: std::mem::take(&mut diagnostics.rates),

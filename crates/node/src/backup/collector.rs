@@ -109,7 +109,7 @@ impl Collector {
         members.extend(self.attendance.absent_members().into_iter().map(|absent| absent.address));
         let seeds = plan.cluster.iter().flat_map(|cluster| &cluster.peers);
         members.extend(seeds.map(ToString::to_string));
-        let listeners = plan.rules.iter().flat_map(|rule| &rule.listen);
+        let listeners = plan.rules.iter().flat_map(|rule| rule.all_listeners());
         let mut listen_ips: BTreeSet<_> = listeners.map(|address| address.ip()).collect();
         listen_ips.retain(|ip| plan.floating_ips.iter().all(|floating| floating.address != *ip));
         Manifest {

@@ -7,6 +7,7 @@ use tidegate_base::common::{ListenAddr, PoolKey, RuleName, stable_hash};
 use tidegate_http::route::Condition;
 use tidegate_net::tls::TlsRoute;
 use tidegate_proxy::RuleSpec;
+use tidegate_proxy::plan::PlaintextAction;
 use tidegate_proxy::plan::http_plan::{RouteMatch, RoutePlan};
 
 use super::match_hash::{http_match_text, match_hash, tls_match_text};
@@ -21,6 +22,7 @@ pub(crate) struct RouteId {
     pub(crate) request_hash: Option<u64>,
     /// Identifies the match together with the rule's lowest listen address.
     pub(crate) listener_hash: Option<u64>,
+    /// The addresses at which clients reach the route.
     pub(crate) listen: Vec<SocketAddr>,
     /// A UDP route is unrelated to a TCP route on the same address.
     pub(crate) is_udp: bool,
@@ -91,11 +93,15 @@ impl RouteId {
 
     fn in_rule(rule: &RuleSpec, name: RouteName, request_hash: u64, match_text: &str) -> Self {
         let is_udp = rule.udp.is_some();
+        let mut listen = rule.listen.clone();
+        if rule.plaintext.as_ref().is_some_and(|plan| plan.action == PlaintextAction::Serve) {
+            listen.extend(rule.plaintext_listeners());
+        }
         RouteId {
             name: Some(name),
             request_hash: Some(request_hash),
             listener_hash: Some(match_hash(&rule.listen, is_udp, match_text)),
-            listen: rule.listen.clone(),
+            listen,
             is_udp,
         }
     }

@@ -222,7 +222,9 @@ impl Node {
         for rule in &plan.rules {
             let protocol = rule.udp.is_some().then_some("udp");
             let http3 = rule.has_http3().then_some(true);
-            tracing::info!(target: LOG_TARGET, rule = %rule.name, listen = ?rule.listen_ranges, protocol, http3, "listening");
+            let plaintext =
+                rule.plaintext.as_ref().map(|plaintext| tracing::field::debug(&plaintext.listen));
+            tracing::info!(target: LOG_TARGET, rule = %rule.name, listen = ?rule.listen_ranges, plaintext, protocol, http3, "listening");
         }
         tracing::info!(
             target: LOG_TARGET, node = %self.core.node.name,

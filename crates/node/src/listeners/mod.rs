@@ -86,7 +86,7 @@ pub(crate) fn listen_addresses(
 ) -> impl Iterator<Item = SocketAddr> {
     let rules =
         plan.rules.iter().filter(move |rule| rule.udp.is_some() == (transport == Transport::Udp));
-    rules.flat_map(|rule| rule.listen.iter().copied())
+    rules.flat_map(|rule| rule.all_listeners())
 }
 
 impl Listeners {

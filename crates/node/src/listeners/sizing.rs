@@ -26,7 +26,7 @@ pub(super) fn socket_counts(
 ) -> BTreeMap<ListenAddr, usize> {
     let mut counts = BTreeMap::new();
     for rule in plan.rules.iter().filter(|rule| transport_of(rule) == transport) {
-        for &range in &rule.listen_ranges {
+        for range in rule.all_listen_ranges() {
             let count = sockets_per_port(range, workers);
             counts.extend(range.addresses().map(|address| (ListenAddr(address), count)));
         }
@@ -41,7 +41,7 @@ pub(super) fn check_descriptors(plan: &Plan, workers: usize) -> Result<(), Liste
     let mut ranges = Vec::new();
     for rule in &plan.rules {
         let transport = transport_of(rule);
-        for &range in &rule.listen_ranges {
+        for range in rule.all_listen_ranges() {
             needed += descriptors(range, transport, workers);
             if range.port_count() > 1 {
                 ranges.push((range, transport));
@@ -66,7 +66,7 @@ pub(super) fn check_descriptors(plan: &Plan, workers: usize) -> Result<(), Liste
 pub(crate) fn reserve_range_descriptors(plan: &Plan, workers: usize) {
     let mut count = 0;
     for rule in &plan.rules {
-        for &range in rule.listen_ranges.iter().filter(|range| range.port_count() > 1) {
+        for range in rule.all_listen_ranges().filter(|range| range.port_count() > 1) {
             count += descriptors(range, transport_of(rule), workers);
         }
     }

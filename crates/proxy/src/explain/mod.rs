@@ -6,10 +6,10 @@
 pub(crate) mod backends;
 mod handshake;
 pub(crate) mod limits;
+mod listener;
 pub(crate) mod report;
 
-use std::net::IpAddr;
-
+pub use listener::{Listener, listens_on, select_listener};
 pub use report::{
     BackendGroup, Candidate, DryRun, Explanation, GroupMember, LimitUse, SUBSTITUTE_EXTENSION,
     Verdict,
@@ -35,15 +35,16 @@ pub fn explain(snapshot: &Snapshot, rule: &Rule, mut run: DryRun) -> Explanation
         reason: Reason::Ok.label().to_owned(),
         ..Explanation::default()
     };
+    let listener = select_listener(rule, &run);
     if let Some(address) = run.server_address
         && !listens_on(rule, address, run.port)
     {
         out.note(&format!(
             "the rule does not listen on {address}; assumes that this address is forwarded to {}",
-            rule.plan.listen[0]
+            listener.address
         ));
     }
-    if let Err(reason) = explain_connection(snapshot, rule, &mut run, &mut out) {
+    if let Err(reason) = explain_connection(snapshot, rule, listener, &mut run, &mut out) {
         let status = (reason == Reason::NotTls && rule.http.is_some()).then_some(400);
         out.conclude(Verdict::Reject, status, reason.label());
     }
@@ -54,26 +55,22 @@ pub fn explain(snapshot: &Snapshot, rule: &Rule, mut run: DryRun) -> Explanation
 fn explain_connection(
     snapshot: &Snapshot,
     rule: &Rule,
+    listener: Listener,
     run: &mut DryRun,
     out: &mut Explanation,
 ) -> Result<(), Reason> {
     admit(snapshot, rule, run, out)?;
-    handshake::negotiate(rule, run, out)?;
+    if !listener.is_plaintext {
+        handshake::negotiate(rule, run, out)?;
+    } else if run.identity.take().is_some() {
+        out.note("the identity is ignored, because a plaintext client has no certificate");
+    }
     if let Some(http) = rule.http.as_deref() {
         explain_request(snapshot, rule, http, run, out);
         return Ok(());
     }
     check_rate(rule, run, out)?;
     select_backends(rule, run, out)
-}
-
-/// Whether `rule` receives the traffic for `address` and `port`. `[::]` also accepts IPv4.
-pub fn listens_on(rule: &Rule, address: IpAddr, port: u16) -> bool {
-    let address = address.to_canonical();
-    rule.plan.listen.iter().filter(|bound| bound.port() == port).any(|bound| {
-        let has_family = bound.is_ipv6() || address.is_ipv4();
-        bound.ip() == address || bound.ip().is_unspecified() && has_family
-    })
 }
 
 /// Checks the client's address against bans and the rule's access list. If the client is allowed,

@@ -22,7 +22,7 @@ use super::response::end::{deliver, is_blocked};
 use super::response::reply::Reply;
 use super::response::respond::{OutgoingResponse, send_continue, send_response};
 use super::route::Action;
-use super::{cache, mirror};
+use super::{cache, mirror, plaintext};
 use crate::outcome::{Reason, Side};
 use crate::worker::registry::CloseReason;
 
@@ -105,7 +105,10 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
         Some(route) if !cx.session.is_validation_only() => route,
         _ => {
             let Some(response) = cx.request.acme_response.take() else {
-                return Ok(Disposition::Close);
+                return match plaintext::redirect(&cx.rule.plan, cx.request) {
+                    Some(redirect) if !cx.session.is_validation_only() => Err(redirect),
+                    _ => Ok(Disposition::Close),
+                };
             };
             cx.request.is_last |= cx.session.is_validation_only();
             return Err(Reply::AcmeChallenge(response));

@@ -23,6 +23,7 @@ mod filter;
 mod forward;
 mod meter;
 mod mirror;
+mod plaintext;
 mod record;
 mod request;
 mod response;

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::rule::Rule;
+use crate::session_record::SessionRecord;
 
 /// How long a rejection waits for the first message. A CA sends it immediately.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,7 +25,7 @@ const READ_SIZE: usize = 2048;
 /// descriptors. Further ones are rejected immediately.
 static WAITING: Semaphore = Semaphore::const_new(256);
 
-/// The kind of challenge that a rule serves, while one is pending.
+/// The kind of challenge that a listener serves, while one is pending.
 #[derive(Clone, Copy)]
 pub(super) enum PendingChallenges<'a> {
     Http(&'a ManagedCertificates),
@@ -33,17 +33,14 @@ pub(super) enum PendingChallenges<'a> {
 }
 
 impl<'a> PendingChallenges<'a> {
-    /// Returns `None` if a CA has no reason to connect to `rule` now.
-    pub(super) fn for_rule(rule: &'a Rule) -> Option<Self> {
-        match &rule.tls {
-            Some(tls) => {
-                let managed = tls.terminator.as_ref()?.managed()?;
-                managed.has_tls_challenges().then_some(Self::TlsAlpn(managed))
-            }
-            None => {
-                let managed = rule.http.as_ref()?.managed()?;
-                managed.has_http_challenges().then_some(Self::Http(managed))
-            }
+    /// Returns `None` if a CA has no reason to connect to the listener of `record` now.
+    pub(super) fn for_session(record: &'a SessionRecord) -> Option<Self> {
+        if record.uses_tls() {
+            let managed = record.rule.terminator()?.managed()?;
+            managed.has_tls_challenges().then_some(Self::TlsAlpn(managed))
+        } else {
+            let managed = record.rule.http.as_ref()?.managed()?;
+            managed.has_http_challenges().then_some(Self::Http(managed))
         }
     }
 

@@ -6,6 +6,7 @@ pub mod fair_by;
 pub mod http_plan;
 pub mod jwt_plan;
 mod listen_range;
+mod plaintext;
 pub mod sign_in;
 
 use std::collections::{BTreeMap, HashMap};
@@ -23,6 +24,7 @@ use tidegate_limits::{
 use tidegate_net::tls::{CipherSuites, ServedPlan, TlsMode, TlsPlan};
 
 pub use self::listen_range::ListenRange;
+pub use self::plaintext::{PlaintextAction, PlaintextPlan};
 use crate::upstream::PoolPlan;
 
 /// The complete configuration of one rule.
@@ -30,10 +32,13 @@ use crate::upstream::PoolPlan;
 pub struct RuleSpec {
     /// A unique name.
     pub name: RuleName,
-    /// At least one listen address. Each port of a range has an entry.
+    /// At least one listen address. Each port of a range has an entry. These addresses identify the
+    /// rule, and [`RuleSpec::all_listeners`] adds those of `plaintext`.
     pub listen: Vec<SocketAddr>,
     /// The same addresses as they were written.
     pub listen_ranges: Vec<ListenRange>,
+    /// The further listeners of an HTTPS rule, whose clients do not use TLS.
+    pub plaintext: Option<Box<PlaintextPlan>>,
     /// Whether the listener's port replaces the configured port of each backend.
     pub keep_port: bool,
     /// Backends.
@@ -76,7 +81,34 @@ pub struct RuleSpec {
 }
 
 impl RuleSpec {
-    /// Whether the rule also serves HTTP/3, over UDP on its listen addresses.
+    /// Every address on which the rule listens, with or without TLS.
+    pub fn all_listeners(&self) -> impl Iterator<Item = SocketAddr> {
+        self.listen.iter().copied().chain(self.plaintext_listeners())
+    }
+
+    /// Like [`RuleSpec::all_listeners`], but with the addresses as they were written.
+    pub fn all_listen_ranges(&self) -> impl Iterator<Item = ListenRange> {
+        self.listen_ranges.iter().chain(self.plaintext_ranges()).copied()
+    }
+
+    /// The addresses of `tls.plaintext`, with one entry for each port of a range.
+    pub fn plaintext_listeners(&self) -> impl Iterator<Item = SocketAddr> {
+        self.plaintext.iter().flat_map(|plaintext| plaintext.addresses())
+    }
+
+    /// The addresses of `tls.plaintext` as they were written.
+    pub fn plaintext_ranges(&self) -> &[ListenRange] {
+        self.plaintext.as_ref().map_or(&[][..], |plaintext| &plaintext.listen)
+    }
+
+    /// Whether the clients of the rule's `listener` start with a TLS handshake.
+    #[inline]
+    pub fn uses_tls_on(&self, listener: SocketAddr) -> bool {
+        self.tls.is_some()
+            && self.plaintext.as_ref().is_none_or(|plaintext| !plaintext.contains(listener))
+    }
+
+    /// Whether the rule also serves HTTP/3, over UDP on the addresses in `listen`.
     pub fn has_http3(&self) -> bool {
         self.http.as_ref().is_some_and(|http| http.options.http3.is_some())
     }

@@ -11,6 +11,7 @@ use idle_pools::IdlePools;
 use rustls::server::ProducesTickets;
 use tidegate_base::common::cell::ViewGuard;
 use tidegate_base::common::{ListenAddr, View};
+use tidegate_http::forward::client::Scheme;
 use tidegate_http::log_options::LogOptions;
 use tidegate_limits::{Access, Authorization, Bans, ClientPacers, ConnectionCaps, Limiter};
 use tidegate_net::TcpOptions;
@@ -88,11 +89,23 @@ impl Rule {
         [&self.pool].into_iter().chain(self.tls_pools.iter().flatten()).chain(route_pools)
     }
 
-    /// Whether the connections that `previous` accepted suit this rule's use of TLS and of PROXY
-    /// headers. Headers for backends are built during the handshake, and cannot be added later.
-    pub(crate) fn accepts_transport_of(&self, previous: &Rule) -> bool {
-        self.plan.tls.is_some() == previous.plan.tls.is_some()
-            && self.plan.proxy_from.is_some() == previous.plan.proxy_from.is_some()
+    /// Whether the rule has a listener for connections with `scheme`.
+    pub(crate) fn accepts_scheme(&self, scheme: Scheme) -> bool {
+        match scheme {
+            Scheme::Http => self.plan.tls.is_none() || self.plan.plaintext.is_some(),
+            Scheme::Https => self.plan.tls.is_some(),
+        }
+    }
+
+    /// The scheme of the connections to the rule's listener on `address`.
+    fn scheme_on(&self, address: ListenAddr) -> Scheme {
+        if self.plan.uses_tls_on(address.0) { Scheme::Https } else { Scheme::Http }
+    }
+
+    /// Whether the connections that `previous` accepted suit this rule's use of PROXY headers.
+    /// Headers for backends are built during the handshake, and cannot be added later.
+    pub(crate) fn accepts_proxy_protocol_of(&self, previous: &Rule) -> bool {
+        self.plan.proxy_from.is_some() == previous.plan.proxy_from.is_some()
             && (previous.sends_proxy_header() || !self.sends_proxy_header())
     }
 
@@ -111,7 +124,8 @@ impl Rule {
         Arc::ptr_eq(&self.stats, &previous.stats)
             && self.plan.name == previous.plan.name
             && self.http.is_some()
-            && self.accepts_transport_of(previous)
+            && self.plan.tls.is_some() == previous.plan.tls.is_some()
+            && self.accepts_proxy_protocol_of(previous)
             && (previous.forwards_client_cert() || !self.forwards_client_cert())
             && client_requirements(&self.plan) == client_requirements(&previous.plan)
     }
@@ -213,7 +227,7 @@ impl Snapshot {
         let (by_udp_listener, by_listener) = rules
             .iter()
             .flat_map(|rule| {
-                rule.plan.listen.iter().map(|addr| (ListenAddr(*addr), Arc::clone(rule)))
+                rule.plan.all_listeners().map(|addr| (ListenAddr(addr), Arc::clone(rule)))
             })
             .partition(|(_, rule)| rule.plan.udp.is_some());
         let log_options =
@@ -247,25 +261,32 @@ impl Snapshot {
         }
     }
 
-    /// The current version of `rule`, for the next request on a connection to `address`. Returns
-    /// `None` if the address now has another rule or none, or if the handshake requirements have
-    /// changed. The client must then reconnect.
-    pub fn successor(&self, rule: &Arc<Rule>, address: ListenAddr) -> Option<&Arc<Rule>> {
+    /// The current version of `rule`, for the next request on a connection to `address` with
+    /// `scheme`. Returns `None` if the address now has another scheme, another rule or no rule, or if
+    /// the handshake requirements have changed. The client must then reconnect.
+    pub fn successor(
+        &self,
+        rule: &Arc<Rule>,
+        address: ListenAddr,
+        scheme: Scheme,
+    ) -> Option<&Arc<Rule>> {
         // Fast path: this runs for every request, and usually nothing has changed.
         if let Some(current) = self.rules.iter().take(8).find(|current| Arc::ptr_eq(current, rule))
         {
             return Some(current);
         }
         let current = self.by_listener.get(&address)?;
-        (Arc::ptr_eq(current, rule) || current.can_succeed(rule)).then_some(current)
+        let is_suitable = Arc::ptr_eq(current, rule)
+            || current.scheme_on(address) == scheme && current.can_succeed(rule);
+        is_suitable.then_some(current)
     }
 
     /// Whether reloading to `next` forces connected HTTP clients to reconnect, because their rule was
     /// removed from an address or has different handshake requirements.
     pub fn abandons_clients(&self, next: &Snapshot) -> bool {
         for rule in self.rules.iter().filter(|rule| rule.http.is_some()) {
-            for address in &rule.plan.listen {
-                if next.successor(rule, ListenAddr(*address)).is_none() {
+            for address in rule.plan.all_listeners().map(ListenAddr) {
+                if next.successor(rule, address, rule.scheme_on(address)).is_none() {
                     return true;
                 }
             }

@@ -177,6 +177,12 @@ impl SessionRecord {
         self.tls.as_ref()?.identity.as_deref()
     }
 
+    /// Whether the rule expects a TLS handshake on this session's listener.
+    #[inline]
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.rule.plan.uses_tls_on(self.listener.address.0)
+    }
+
     /// Allows the client nothing but the response to an ACME challenge.
     pub(crate) fn restrict_to_validation(&self) {
         self.is_validation_only.store(true, Relaxed);
@@ -273,7 +279,7 @@ impl SessionRecord {
         let [handshake, wait, connect] =
             [self.handshake_us, self.wait_us, self.connect_us].map(from_micros);
         let stats = self.rule.stats.shard(self.listener.worker.index);
-        if self.rule.tls.is_some() || self.rule.plan.proxy_from.is_some() {
+        if self.uses_tls() || self.rule.plan.proxy_from.is_some() {
             stats.observe(Phase::Handshake, handshake);
         }
         stats.observe(Phase::Wait, wait);

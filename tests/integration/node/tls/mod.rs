@@ -8,5 +8,6 @@ mod client_hello;
 mod fallbacks;
 mod modes;
 mod not_tls;
+mod plaintext;
 mod sessions;
 mod tickets;

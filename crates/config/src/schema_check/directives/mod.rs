@@ -89,5 +89,5 @@ type Table = &'static [(&'static str, &'static str)];
 
 const ENABLE_TLS: &str =
     "write `tls: { cert: FILE, key: FILE }`, or `tls: { acme: { domains: [example.com] } }`";
-const REDIRECT_TO_HTTPS: &str = "write `routes: [{ redirect: \"https://{host}{path}{query}\" }]` in a \
-    separate rule that listens on port 80 with `protocol: http`";
+const REDIRECT_TO_HTTPS: &str =
+    "write `plaintext: { listen: \"0.0.0.0:80\", action: redirect }` in the rule's `tls:`";

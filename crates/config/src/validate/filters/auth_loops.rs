@@ -22,7 +22,8 @@ pub(super) fn check(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let listen = context.rule.listen_addresses();
+    let ranges = context.rule.all_listen_ranges();
+    let listen = Vec::from_iter(ranges.into_iter().flat_map(|range| range.addresses()));
     let calls_itself = |options: &HttpOptions| local_service(options, &listen).is_some();
     if !http.all_options().any(calls_itself) {
         return;

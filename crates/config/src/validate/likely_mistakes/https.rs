@@ -5,12 +5,21 @@ use tidegate_proxy::plan::http_plan::{PathMatch, RouteAction, RouteMatch, RouteP
 
 use crate::validate::Diagnostics;
 
+const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 
 /// Warns about an HTTP rule that serves plaintext on the HTTPS port.
 pub(super) fn check_port(rule: &RuleSpec, rule_path: &str, diagnostics: &mut Diagnostics<'_>) {
     // A load balancer that sends PROXY headers may have terminated TLS already.
-    if rule.tls.is_none() && rule.proxy_from.is_none() && has_https_port(rule) {
+    if rule.proxy_from.is_some() {
+        return;
+    }
+    if has_plaintext_port(rule, HTTPS_PORT) {
+        let message = "port 443 serves plain HTTP, but browsers expect TLS there";
+        let hint = "write port 443 in the rule's `listen`, and port 80 here";
+        diagnostics.warn(&format!("{rule_path}.tls.plaintext.listen"), message, hint);
+    }
+    if rule.tls.is_none() && has_https_port(rule) {
         let message = "port 443 serves plain HTTP, because the rule has no `tls`";
         let hint = "add `tls:`, or listen on another port";
         diagnostics.warn(&format!("{rule_path}.listen"), message, hint);
@@ -28,12 +37,25 @@ pub(super) fn check_redirect(
     // The next request can have another method, query or cookie, and so take another route.
     let RouteMatch { methods, headers, .. } = &route.matches;
     let is_conditional = !methods.is_empty() || !headers.is_empty() || !route.conditions.is_empty();
-    if rule.tls.is_some() && !is_conditional && leads_back(to, &route.matches, has_https_port(rule))
-    {
-        let message = "redirects HTTPS requests to the same URL, which causes a loop";
-        let hint = "move the redirect to the rule for plain HTTP, or change its host or path";
-        diagnostics.warn(&format!("{path}.redirect"), message, hint);
+    if rule.tls.is_none() || is_conditional {
+        return;
     }
+    if leads_back(to, &route.matches, has_https_port(rule)) {
+        let message = "redirects HTTPS requests to the same URL, which causes a loop";
+        let hint = "to redirect only plain HTTP, use `tls.plaintext` with `action: redirect`; \
+                    otherwise change the host or path";
+        diagnostics.warn(&format!("{path}.redirect"), message, hint);
+    } else if let Some(url) = to.strip_prefix("http:")
+        && has_plaintext_port(rule, HTTP_PORT)
+        && leads_back(url, &route.matches, true)
+    {
+        let message = "redirects to the same URL on `tls.plaintext`, which causes a loop";
+        diagnostics.warn(&format!("{path}.redirect"), message, "change the host or path");
+    }
+}
+
+fn has_plaintext_port(rule: &RuleSpec, port: u16) -> bool {
+    rule.plaintext_listeners().any(|address| address.port() == port)
 }
 
 fn has_https_port(rule: &RuleSpec) -> bool {

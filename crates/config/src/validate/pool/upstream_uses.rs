@@ -202,7 +202,7 @@ fn check_suitability(
     let name = &rule.name;
     for (i, backend) in pool.backends.iter().enumerate() {
         let Some(address) = backend.address.literal() else { continue };
-        if rule.listen.iter().any(|listen| is_loop(*listen, address)) {
+        if rule.all_listeners().any(|listen| is_loop(listen, address)) {
             let message = format!("rule `{name}` listens on {address}, which would cause a loop");
             let field = format!("{path}.backends[{i}].address");
             diagnostics.error(&field, message, "write the address of the backend server");

@@ -3,6 +3,7 @@
 pub(super) mod acme;
 mod files;
 pub(super) mod originate;
+pub(super) mod plaintext;
 
 use std::collections::HashMap;
 use std::sync::Arc;

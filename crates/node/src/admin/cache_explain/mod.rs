@@ -168,7 +168,7 @@ fn select_rules<'a>(
     let all = snapshot.rules.iter().filter_map(|rule| Some((&**rule, rule.http.as_deref()?)));
     let is_selected = |(rule, _): &(&Rule, &HttpRule)| match name {
         Some(name) => *rule.plan.name.0 == *name,
-        None => rule.plan.listen.iter().any(|address| Some(address.port()) == port),
+        None => rule.plan.all_listeners().any(|address| Some(address.port()) == port),
     };
     let selected: Vec<_> = all.clone().filter(is_selected).collect();
     match name {

@@ -174,9 +174,9 @@ impl BackendPlanner {
             return Err(CommandError::Conflict(problem));
         }
         let is_backend =
-            |listen: &SocketAddr| addresses.iter().any(|address| is_loop(*listen, *address));
+            |listen: SocketAddr| addresses.iter().any(|address| is_loop(listen, *address));
         let mut users = all_pools(&file_plan).filter(|user| user.plan.rule == *name);
-        if let Some(pool) = users.find(|user| user.rule.listen.iter().any(is_backend)) {
+        if let Some(pool) = users.find(|user| user.rule.all_listeners().any(is_backend)) {
             return Err(CommandError::Invalid(format!(
                 "{backend} is the listener of {} itself, which would create a loop",
                 pool.rule.name

@@ -15,7 +15,7 @@ use tidegate_base::common::redact::{MASK, Mask};
 use tidegate_config::effective::SecretMask;
 use tidegate_config::{OfflinePlan, Plan};
 use tidegate_proxy::Snapshot;
-use tidegate_proxy::explain::{DryRun, Explanation, explain};
+use tidegate_proxy::explain::{DryRun, Explanation, explain, select_listener};
 
 use super::cache_explain::CacheExplainer;
 use super::key_usage::LimitKeys;
@@ -158,16 +158,23 @@ fn evaluate(
         )));
     }
     run.uses_tls |= scheme == UrlScheme::Tcp && rule.tls.is_some();
-    let (url_port, listen) = (run.port, &rule.plan.listen);
-    // If the rule does not listen on the URL's port, assume port forwarding in front of the node.
-    let is_translated = listen.iter().all(|address| address.port() != url_port);
-    if is_translated {
-        run.port = listen[0].port();
+    let (url_port, listener) = (run.port, select_listener(rule, &run));
+    if listener.is_plaintext && run.uses_tls && scheme != UrlScheme::Tcp {
+        return Err(CommandError::Invalid(format!(
+            "{} is a plaintext listener of the rule {}, so the handshake would fail; use an \
+             http:// URL",
+            listener.address, rule.plan.name
+        )));
     }
+    run.uses_tls &= !listener.is_plaintext;
+    // If the rule does not listen on the URL's port, assume port forwarding in front of the node.
+    let is_translated = listener.address.port() != url_port;
+    run.port = listener.address.port();
     let mask = SecretMask::new(plan, &run.head).map_err(CommandError::Conflict)?;
     let mut out = explain(snapshot, rule, run);
     if is_translated && url_port != 0 {
-        out.notes.push(format!("assumes that port {url_port} is forwarded to {}", listen[0]));
+        out.notes
+            .push(format!("assumes that port {url_port} is forwarded to {}", listener.address));
     }
     if plan.tracing.is_some() && out.backend_target.is_some() {
         out.notes.push("tracing also sets a new traceparent header".to_owned());

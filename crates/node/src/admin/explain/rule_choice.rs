@@ -1,7 +1,5 @@
 //! Finds the rule that a URL reaches.
 
-use std::net::SocketAddr;
-
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::explain::UrlScheme;
 use tidegate_base::common::text::printable;
@@ -76,10 +74,9 @@ impl Fit {
         let transport = Transport::of(scheme, run);
         let mut ips_on_port = rule
             .plan
-            .listen
-            .iter()
+            .all_listeners()
             .filter(|address| address.port() == run.port)
-            .map(SocketAddr::ip);
+            .map(|address| address.ip());
         match (self, run.server_address) {
             (Fit::Scheme, _) => has_scheme(rule, scheme, transport),
             (Fit::PortWithoutHttp3, _) => {
@@ -102,7 +99,9 @@ fn has_scheme(rule: &Rule, scheme: UrlScheme, transport: Transport) -> bool {
         return rule.plan.has_http3();
     }
     match scheme {
-        UrlScheme::Http => rule.http.is_some() && rule.tls.is_none(),
+        UrlScheme::Http => {
+            rule.http.is_some() && (rule.tls.is_none() || rule.plan.plaintext.is_some())
+        }
         UrlScheme::Https | UrlScheme::Tls => rule.tls.is_some(),
         UrlScheme::Tcp => rule.plan.udp.is_none(),
         UrlScheme::Udp => rule.plan.udp.is_some(),

@@ -45,6 +45,7 @@ fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
     let mut view = api_types::Rule {
         name: rule.plan.name.to_string(),
         listen: rule.plan.listen_ranges.iter().map(ToString::to_string).collect(),
+        plaintext_listen: rule.plan.plaintext_ranges().iter().map(ToString::to_string).collect(),
         udp: rule.plan.udp.is_some(),
         balance: policy_name(&rule.plan.pool).to_owned(),
         active: counts.active,

@@ -90,7 +90,7 @@ impl BackendMonitor {
                     || history.is_in_use(now, &backends)
                     || history.outage.is_some()
                 {
-                    outages.push((&rule.plan.listen, history.outage));
+                    outages.push((&rule.plan, history.outage));
                 }
                 self.pools.insert(key, history);
             }
@@ -98,14 +98,14 @@ impl BackendMonitor {
         let mut by_address = BTreeMap::new();
         for &address in addresses {
             let mut served = Vec::new();
-            for (listen, outage) in &outages {
-                if listen.iter().any(|listener| accepts(listener, address)) {
+            for (rule, outage) in &outages {
+                if rule.all_listeners().any(|listener| accepts(&listener, address)) {
                     served.push(*outage);
                 }
             }
-            let mut listeners = snapshot.rules.iter().flat_map(|rule| rule.plan.listen.iter());
-            let lacks_listener =
-                !snapshot.rules.is_empty() && !listeners.any(|listener| accepts(listener, address));
+            let mut listeners = snapshot.rules.iter().flat_map(|rule| rule.plan.all_listeners());
+            let lacks_listener = !snapshot.rules.is_empty()
+                && !listeners.any(|listener| accepts(&listener, address));
             by_address.insert(address, UnreachablePools { lacks_listener, ..count(now, &served) });
         }
         by_address

@@ -26,7 +26,7 @@ pub(super) fn list(snapshot: &Snapshot, addresses: &[IpAddr]) -> Vec<(IpAddr, Po
             // No client uses a group with weight 0, so its failure is no reason to move.
             let is_served = idle.contains(pool) || pool.snapshot().backends.iter().any(is_healthy);
             for (address, pools) in &mut lists {
-                if rule.plan.listen.iter().any(|listener| accepts(listener, *address)) {
+                if rule.plan.all_listeners().any(|listener| accepts(&listener, *address)) {
                     pools.push(&name, is_served, delay);
                 }
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::common::ListenAddr;
+use tidegate_http::forward::client::Scheme;
 use tidegate_net::tls::{HandshakeFault, Session, Terminator};
 
 use crate::http::error::{ProxyError, RequestReason};
@@ -39,10 +40,11 @@ impl RevocationReason {
 pub(in crate::http) fn follow_reload(
     snapshot: &Snapshot,
     address: ListenAddr,
+    scheme: Scheme,
     rule: &mut Arc<Rule>,
     http: &mut Arc<HttpRule>,
 ) -> bool {
-    let next = snapshot.successor(rule, address);
+    let next = snapshot.successor(rule, address, scheme);
     if let Some(next) = next
         && !Arc::ptr_eq(next, rule)
         && let Some(next_http) = &next.http
@@ -67,11 +69,12 @@ pub(in crate::http) struct Replacement {
 pub(super) fn find_replacement(
     snapshot: &Snapshot,
     address: ListenAddr,
+    scheme: Scheme,
     rule: &Rule,
 ) -> Option<Replacement> {
     let next = snapshot.by_listener.get(&address).or_else(|| snapshot.rule(&rule.plan.name))?;
     let http = next.http.as_ref()?;
-    if !next.accepts_transport_of(rule) {
+    if !next.accepts_scheme(scheme) || !next.accepts_proxy_protocol_of(rule) {
         return None;
     }
     Some(Replacement { rule: Arc::clone(next), http: Arc::clone(http) })

@@ -18,6 +18,7 @@ use super::downstream::connection_access;
 use super::error::{ProxyError, RequestReason};
 use super::exchange;
 use super::filter::Filter;
+use super::plaintext;
 use super::request::{ReadOutcome, Request, RequestReader};
 use super::response::reply::Reply;
 use super::route::Action;
@@ -101,7 +102,15 @@ fn dispatch(
     out: &mut Explanation,
 ) -> Result<(), Reply> {
     request.rejection.map_or(Ok(()), Err)?;
-    let route = request.route.clone().ok_or_else(|| Reply::AcmeChallenge(Box::default()))?;
+    let Some(route) = request.route.clone() else {
+        if request.acme_response.is_none()
+            && let Some(redirect) = plaintext::redirect(&reader.rule.plan, request)
+        {
+            out.note("`tls.plaintext` redirects this request before a route is selected");
+            return Err(redirect);
+        }
+        return Err(Reply::AcmeChallenge(Box::default()));
+    };
     admission::admit(reader, &route, request, run, out)?;
     let forwards_cert = route.filters.iter().any(|filter| matches!(filter, Filter::ClientCert));
     if forwards_cert && run.identity.is_some() {

@@ -1,5 +1,6 @@
 //! Advertises HTTP/3 with `Alt-Svc` (RFC 7838).
 
+use tidegate_http::forward::client::Scheme;
 use tidegate_http::message::encode;
 use tidegate_http::message::field_name::names_equal;
 use tidegate_http::message::sink::FieldSink as _;
@@ -24,11 +25,16 @@ impl AltSvcFilter {
     #[inline(never)]
     pub(super) fn on_response(&self, request: &Request, response: &mut Response<'_>) {
         let Http3Plan { advertise_port, advertise_for } = self.0;
+        let connection = request.origin().connection;
+        // A `tls.plaintext` listener has no UDP port, and HTTP/3 serves only HTTPS URLs.
+        if connection.scheme == Scheme::Http {
+            return;
+        }
         if advertise_for.is_zero() {
             response.added_headers.add("Alt-Svc", b"clear");
             return;
         }
-        let port = advertise_port.unwrap_or_else(|| request.origin().connection.port);
+        let port = advertise_port.unwrap_or(connection.port);
         response.added_headers.add_with("Alt-Svc", |out| {
             out.extend_from_slice(b"h3=\":");
             encode::number(out, port.into());

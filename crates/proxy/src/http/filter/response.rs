@@ -88,7 +88,7 @@ impl<'r> Response<'r> {
     }
 
     /// Keeps the route's edits from changing the headers for which `is_exempt` returns true.
-    pub(super) fn exempt_from_edits(&mut self, is_exempt: impl Fn(&str) -> bool) {
+    pub(in crate::http) fn exempt_from_edits(&mut self, is_exempt: impl Fn(&str) -> bool) {
         if let Cow::Owned(edits) = self.edits.excluding(is_exempt) {
             self.edits = Cow::Owned(edits);
         }

@@ -21,6 +21,7 @@ use super::Request;
 use crate::http::error::{ProxyError, RequestReason};
 use crate::http::fetch::UploadError;
 use crate::http::filter::{Filter, HeadersContext, RoutingContext, ambiguity};
+use crate::http::plaintext;
 use crate::http::route::Route;
 use crate::http::rule::HttpRule;
 use crate::http::stream::{BodyReader, BodyRules, BodyStart, RequestBody};
@@ -181,6 +182,10 @@ impl RequestReader<'_> {
             && let Some(response) = managed.http_response(head.method, head.path)
         {
             request.acme_response = Some(response);
+            return Ok(());
+        }
+        // The request gets no route, so no filter can ask for credentials over plaintext.
+        if plaintext::redirect_target(&self.rule.plan, self.connection.scheme).is_some() {
             return Ok(());
         }
         // A CA cannot send these headers, so its challenges are served first. CORS preflights are

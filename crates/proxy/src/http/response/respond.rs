@@ -24,6 +24,7 @@ use tidegate_net::ByteCounter as _;
 use super::reply::Reply;
 use crate::http::error::RequestReason;
 use crate::http::filter::{RequestContext, Response, ResponseSource};
+use crate::http::plaintext;
 use crate::http::record::RequestRecord;
 use crate::http::request::Request;
 use crate::http::route::Route;
@@ -127,6 +128,7 @@ pub(in crate::http) fn send_response(
             filter.on_response(request, &mut response);
         }
     }
+    plaintext::remove_hsts(&cx.rule.plan, request, &mut response);
 
     let values = |out: &mut Vec<u8>, index: usize| {
         write_edit(cx, edits, out, index);
@@ -237,6 +239,7 @@ pub(in crate::http) fn encode_cached_head(
     for filter in &route.filters {
         filter.on_response(request, &mut response);
     }
+    plaintext::remove_hsts(&cx.rule.plan, request, &mut response);
     let values = |out: &mut Vec<u8>, index: usize| {
         write_edit(cx, edits, out, index);
     };

@@ -55,7 +55,7 @@ pub(crate) struct Admitted {
     pub(crate) pacer: Option<Box<ClientPacer>>,
 }
 
-/// A client that has completed the TLS handshake, if its rule has one.
+/// A client that has completed the TLS handshake, if its listener has one.
 pub(crate) struct Authenticated {
     pub(crate) admitted: Admitted,
     pub(crate) client_tls: Option<Box<ClientTls>>,
@@ -230,7 +230,7 @@ impl Client {
         record: &SessionRecord,
     ) -> Result<Option<Box<Permit>>, Outcome> {
         let ip = self.address.ip();
-        let watch = ClientWatch::new(&self.peer.0.stream, self.received(record.rule.tls.is_some()));
+        let watch = ClientWatch::new(&self.peer.0.stream, self.received(record.uses_tls()));
         let request = Box::pin(admission::request_permit(caps, ip, denial, watch));
         let outcome = match record.with_activity(Activity::Waiting, request).await {
             Ok(permit) => return Ok(Some(Box::new(permit))),
@@ -252,7 +252,7 @@ impl Client {
         if self.is_validation(record).await {
             return Ok(());
         }
-        let received = self.received(record.rule.tls.is_some());
+        let received = self.received(record.uses_tls());
         let Accepted { stream, handshake } = &mut self.peer.0;
         let (watch, client) = (ClientWatch::new(stream, received), self.address.ip().into());
         let limited = RateLimitedClient { limiter, client };
@@ -263,7 +263,7 @@ impl Client {
     /// Whether this client, which is about to be rejected, is a CA that validates a pending ACME
     /// challenge. If so, its connection is restricted to that validation.
     async fn is_validation(&mut self, record: &SessionRecord) -> bool {
-        let Some(challenges) = PendingChallenges::for_rule(&record.rule) else { return false };
+        let Some(challenges) = PendingChallenges::for_session(record) else { return false };
         let Accepted { stream, handshake } = &mut self.peer.0;
         // This wait has its own bound, so that rejected clients cannot occupy the slots of others.
         drop(handshake.take());
@@ -276,13 +276,13 @@ impl Client {
 }
 
 impl Admitted {
-    /// Performs the TLS handshake if the rule has TLS, which yields the SNI name and the client's
+    /// Performs the TLS handshake if the listener has TLS, which yields the SNI name and the client's
     /// identity.
     pub(crate) async fn authenticate(
         self,
         record: &mut SessionRecord,
     ) -> Result<Authenticated, PendingClose> {
-        if record.rule.tls.is_none() {
+        if !record.uses_tls() {
             return Ok(Authenticated { admitted: self, client_tls: None });
         }
         // Boxed, so that the long-lived relay does not keep the handshake's memory.
@@ -407,7 +407,7 @@ impl Authenticated {
 /// Lets a client that the access lists reject continue to [`Client::admit_client`] if it may be a
 /// CA. Returns whether it continues.
 fn defer_rejection(record: &SessionRecord) -> bool {
-    let may_be_validation = PendingChallenges::for_rule(&record.rule).is_some();
+    let may_be_validation = PendingChallenges::for_session(record).is_some();
     if may_be_validation {
         record.restrict_to_validation();
     }

@@ -13,7 +13,7 @@ use crate::validate::Diagnostics;
 /// The listeners that can respond to challenges.
 #[derive(Default)]
 pub(super) struct Listeners {
-    /// An HTTP rule without TLS exists. Port 80 may be forwarded to it.
+    /// An HTTP listener without TLS exists. Port 80 may be forwarded to it.
     has_plain_http: bool,
     has_http_on_80: bool,
     has_tls_on_443: bool,
@@ -35,6 +35,9 @@ impl Listeners {
                 }
                 _ => {}
             }
+            listeners.has_plain_http |= rule.plaintext.is_some();
+            listeners.has_http_on_80 |=
+                rule.plaintext_listeners().any(|address| address.port() == 80);
         }
         listeners
     }
@@ -143,8 +146,8 @@ fn challenges(
             diagnostics.error(&field, "`dns-01` requires `dns`", "add `dns:`, or remove it");
         }
         if kind == ChallengeKind::Http01 && !listeners.has_plain_http {
-            let message = "`http-01` requires an HTTP rule without `tls`";
-            diagnostics.warn(&field, message, "add such a rule on port 80, or remove it");
+            let message = "`http-01` requires `tls.plaintext` or an HTTP rule without `tls`";
+            diagnostics.warn(&field, message, "add either on port 80, or remove it");
         }
         kinds.push(kind);
     }

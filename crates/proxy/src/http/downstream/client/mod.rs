@@ -187,11 +187,11 @@ impl HttpClient {
             loop {
                 let polled = stream.poll_head(cx, |cx, bytes| {
                     let snapshot = session.listener.worker.snapshot.load();
-                    let address = session.listener.address;
-                    has_rule = follow_reload(&snapshot, address, &mut session.rule, http);
+                    let (address, scheme) = (session.listener.address, info.connection.scheme);
+                    has_rule = follow_reload(&snapshot, address, scheme, &mut session.rule, http);
                     let replacement_rule = match has_rule {
                         true => None,
-                        false => find_replacement(&snapshot, address, &session.rule),
+                        false => find_replacement(&snapshot, address, scheme, &session.rule),
                     };
                     let (rule, http) = replacement_rule
                         .as_ref()
@@ -253,7 +253,8 @@ impl HttpClient {
             if std::mem::replace(&mut was_polled, true) && bytes_seen == 0 && !is_last_request {
                 let (snapshot, address) =
                     (session.listener.worker.snapshot.load(), session.listener.address);
-                has_rule = follow_reload(&snapshot, address, &mut session.rule, http);
+                let scheme = info.connection.scheme;
+                has_rule = follow_reload(&snapshot, address, scheme, &mut session.rule, http);
             }
             let is_stopping = session.listener.worker.is_stopping();
             if bytes_seen == 0 && !is_last_request && (!has_rule || is_stopping) {

@@ -151,8 +151,8 @@ impl<'c> MultiplexedClient<'c> {
     /// Switches to the current version of the rule. Returns `false` if there is none.
     fn follow_reload(&mut self) -> bool {
         let listener = &self.session.listener;
-        let snapshot = listener.worker.snapshot.load();
-        follow_reload(&snapshot, listener.address, &mut self.rule, &mut self.http)
+        let (snapshot, scheme) = (listener.worker.snapshot.load(), self.info.connection.scheme);
+        follow_reload(&snapshot, listener.address, scheme, &mut self.rule, &mut self.http)
     }
 
     /// Updates the rule for new streams after a reload. If the original rule is gone, streams that are
@@ -163,9 +163,13 @@ impl<'c> MultiplexedClient<'c> {
             return;
         }
         self.replaced = true;
-        let listener = &self.session.listener;
-        let replacement_rule =
-            find_replacement(&listener.worker.snapshot.load(), listener.address, &self.rule);
+        let (listener, scheme) = (&self.session.listener, self.info.connection.scheme);
+        let replacement_rule = find_replacement(
+            &listener.worker.snapshot.load(),
+            listener.address,
+            scheme,
+            &self.rule,
+        );
         if replacement_rule
             .as_ref()
             .is_some_and(|replacement_rule| Arc::ptr_eq(&replacement_rule.rule, &self.rule))
