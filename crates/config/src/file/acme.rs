@@ -10,6 +10,7 @@ use crate::schema::acme::{
     base64_key, directory, domain, email, hook_name, identifier, key_name, normalize_domain,
     propagation_delay,
 };
+use crate::schema::parsers::server_address;
 
 /// The top-level `dns_hooks:`.
 pub(super) type DnsHooks = BTreeMap<String, Option<PathBuf>>;
@@ -57,7 +58,7 @@ section! {
 
 section! {
     struct AcmeDns {
-        server: Option<Scalar<Endpoint>> => required_unless(Text(any::<Endpoint>), &["hook"]);
+        server: Option<Scalar<Endpoint>> => required_unless(Text(server_address::<53>), &["hook"]);
         key_name: Option<String> => required_unless(Text(key_name), &["hook"]);
         key: Option<String> => required_unless(Kind::Secret(base64_key), &["hook"]);
         algorithm: KeyAlgorithm = KeyAlgorithm::Sha256 => optional(KeyAlgorithm::KIND);

@@ -2,16 +2,16 @@
 
 use super::*;
 use crate::scalars::url::Url;
-use crate::schema::parsers::origin;
+use crate::schema::parsers::{listen_address, origin};
 
 section! {
     struct Admin {
         listen: Scalar<SocketAddr> = Scalar(SocketAddr::from(([127, 0, 0, 1], 9900)))
-            => optional(SOCKET_ADDRESS);
+            => optional(Text(listen_address::<9900>));
         token_file: Option<PathBuf>
             => guard(PATH, "anyone who can reach the admin listener has full access");
         read_token_file: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
-        health_endpoint: Option<Scalar<SocketAddr>> => optional(SOCKET_ADDRESS);
+        health_endpoint: Option<Scalar<SocketAddr>> => optional(Text(listen_address::<9901>));
         tls: Option<AdminTls> => guard(Section(AdminTls::KEYS), "the token is sent in plaintext"),
             omit_if "Option::is_none";
         trusted_origins: Items<Scalar<Url>> => optional(List(&Text(origin))),

@@ -5,17 +5,17 @@ use tidegate_base::health::ALL_BELOW;
 
 use super::*;
 use crate::scalars::Timestamp;
-use crate::schema::parsers::{forget_after, reachable};
+use crate::schema::parsers::{forget_after, listen_address, reachable, server_address};
 
 section! {
     struct Cluster {
         enabled: bool = true => optional(Bool);
         bind_addr: Scalar<SocketAddr> = Scalar(SocketAddr::from(([0, 0, 0, 0], 9090)))
-            => optional(SOCKET_ADDRESS).node_specific();
-        sync_addr: Option<Scalar<SocketAddr>> => optional(SOCKET_ADDRESS).node_specific();
+            => optional(Text(listen_address::<9090>)).node_specific();
+        sync_addr: Option<Scalar<SocketAddr>> => optional(Text(listen_address::<9090>)).node_specific();
         cache_addr: Option<Scalar<SocketAddr>>
-            => optional(SOCKET_ADDRESS).node_specific(), omit_if "Option::is_none";
-        peers: Items<Scalar<Endpoint>> => optional(List(&Text(any::<Endpoint>))).node_specific();
+            => optional(Text(listen_address::<9091>)).node_specific(), omit_if "Option::is_none";
+        peers: Items<Scalar<Endpoint>> => optional(List(&Text(server_address::<9090>))).node_specific();
         node_name: Option<String> => optional(NAME).node_specific();
         zone: Option<String> => optional(NAME).node_specific(), omit_if "Option::is_none";
         advertise_addr: Option<Scalar<SocketAddr>> => optional(Text(reachable)).node_specific();

@@ -1,8 +1,10 @@
 //! The `discovery:` section.
 
 use super::*;
+use crate::error::Problem;
 use crate::scalars::url::Url;
 use crate::schema::parsers::non_empty;
+use crate::schema::parsers::server_url;
 
 section! {
     struct Discovery {
@@ -14,7 +16,7 @@ section! {
 
 section! {
     struct KubernetesApi {
-        server: Option<Scalar<Url>> => optional(Text(any::<Url>));
+        server: Option<Scalar<Url>> => optional(Text(kubernetes_url));
         ca: Option<PathBuf> => guard(PATH, "the default CAs are trusted");
         token_file: Option<PathBuf> => optional(PATH);
         cert: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
@@ -24,11 +26,19 @@ section! {
 
 section! {
     struct ConsulApi {
-        address: Option<Scalar<Url>> => optional(Text(any::<Url>));
+        address: Option<Scalar<Url>> => optional(Text(consul_url));
         ca: Option<PathBuf> => guard(PATH, "the default CAs are trusted");
         token_file: Option<PathBuf> => optional(PATH);
         cert: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
         key: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
         datacenter: Option<String> => optional(Text(non_empty)), omit_if "Option::is_none";
     }
+}
+
+fn kubernetes_url(text: &str) -> Result<(), Problem> {
+    server_url(text, "https://10.0.0.1:6443")
+}
+
+fn consul_url(text: &str) -> Result<(), Problem> {
+    server_url(text, "http://127.0.0.1:8500")
 }

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use tidegate_base::common::Ratio;
 
 use super::*;
+use crate::error::Problem;
 use crate::scalars::url::Url;
+use crate::schema::parsers::server_url;
 use crate::schema::parsers::{header_name, non_empty};
 
 section! {
     struct Tracing {
-        endpoint: Option<Scalar<Url>> => optional(Text(any::<Url>));
+        endpoint: Option<Scalar<Url>> => optional(Text(collector_url));
         protocol: Option<OtlpProtocol> => optional(OtlpProtocol::KIND);
         tls: Option<BackendTls> => guard(Section(BackendTls::KEYS), ANY_CA);
         headers: Option<BTreeMap<String, Option<String>>>
@@ -26,3 +28,7 @@ section! {
 keywords! { enum OtlpProtocol { Http = "http", Grpc = "grpc" } }
 
 keywords! { enum SamplingTrust { TrustedProxies = "trusted_proxies", All = "all" } }
+
+fn collector_url(text: &str) -> Result<(), Problem> {
+    server_url(text, "http://127.0.0.1:4318")
+}

@@ -9,37 +9,14 @@ use tidegate_base::common::{Endpoint, EndpointError, Host};
 use super::{ConfigScalar, matches_keyword};
 use crate::error::{Problem, quote};
 
+/// The port that hints suggest for rules and backends.
+const EXAMPLE_PORT: u16 = 8080;
+
 impl ConfigScalar for SocketAddr {
     /// `0.0.0.0:8080`, `[::]:8080`, `:8080` or `8080` (all IPv4), `localhost:8080`; port 0 lets the
     /// system choose.
     fn parse(text: &str) -> Result<Self, Problem> {
-        if let Ok(addr) = text.parse() {
-            return Ok(addr);
-        }
-        let port = |port: &str| port.parse::<u16>().ok();
-        let shorthand = match text.rsplit_once(':') {
-            None => port(text).map(|port| (Ipv4Addr::UNSPECIFIED, port)),
-            Some(("" | "*", port_text)) => {
-                port(port_text).map(|port| (Ipv4Addr::UNSPECIFIED, port))
-            }
-            Some((host, port_text)) if host.eq_ignore_ascii_case("localhost") => {
-                port(port_text).map(|port| (Ipv4Addr::LOCALHOST, port))
-            }
-            _ => None,
-        };
-        if let Some(addr) = shorthand {
-            return Ok(addr.into());
-        }
-        let message = format!("{} is not a valid listen address", quote(text));
-        let hint = match (parse_unbracketed_ipv6(text), text.parse::<IpAddr>()) {
-            (Some(address), _) => format!("write `{address}` in quotes"),
-            (None, Ok(ip)) => format!("add a port: `{}`", SocketAddr::new(ip, 8080)),
-            _ if text.contains(' ') => {
-                "write only the address and port, without options; `tls:` enables TLS".to_owned()
-            }
-            _ => "write an IP address and a port: `0.0.0.0:8080` or `[::]:8080`".to_owned(),
-        };
-        Err(Problem::new(message, hint))
+        parse_listen_address(text, EXAMPLE_PORT)
     }
 
     fn canonical(&self) -> String {
@@ -51,46 +28,82 @@ impl ConfigScalar for Endpoint {
     /// Parses an address to connect to, such as `10.0.0.1:80`, `[::1]:80` or `app.internal:8082`.
     /// Port 0 and wildcard addresses are rejected.
     fn parse(text: &str) -> Result<Self, Problem> {
-        let port_hint = "write a port from 1 to 65535";
-        if let Some(address) = parse_unbracketed_ipv6(text) {
-            // The address may be wrong for a second reason, such as `[::]:80`.
-            Endpoint::parse(&address.to_string())?;
-            let message = format!("{} is an IPv6 address without brackets", quote(text));
-            return Err(Problem::new(message, format!("write `{address}` in quotes")));
-        }
-        let endpoint = text.parse::<Endpoint>().map_err(|error| match error {
-            EndpointError::NoPort(_) => Problem::new(
-                format!("{} has no port", quote(text)),
-                "write `host:port`, for example `10.0.0.1:8080`",
-            ),
-            EndpointError::BadPort(_) => {
-                Problem::new(format!("{} has an invalid port", quote(text)), port_hint)
-            }
-            EndpointError::BadHost(_) => Problem::new(
-                format!("{} has neither an IP address nor a DNS name", quote(text)),
-                "write `host:port`; IPv6 is written `[::1]:8080`",
-            ),
-        })?;
-        if endpoint.port == 0 {
-            let message = format!("{} has port 0, which cannot be connected to", quote(text));
-            return Err(Problem::new(message, port_hint));
-        }
-        if let Host::Ip(ip) = endpoint.host
-            && ip.is_unspecified()
-        {
-            let message =
-                format!("{} is a wildcard address, which cannot be connected to", quote(text));
-            return Err(Problem::new(
-                message,
-                format!("write `127.0.0.1:{}` for this host", endpoint.port),
-            ));
-        }
-        Ok(endpoint)
+        parse_endpoint(text, EXAMPLE_PORT)
     }
 
     fn canonical(&self) -> String {
         self.to_string()
     }
+}
+
+/// Parses a listen address. Hints suggest `example_port`.
+pub(crate) fn parse_listen_address(text: &str, example_port: u16) -> Result<SocketAddr, Problem> {
+    if let Ok(addr) = text.parse() {
+        return Ok(addr);
+    }
+    let port = |port: &str| port.parse::<u16>().ok();
+    let shorthand = match text.rsplit_once(':') {
+        None => port(text).map(|port| (Ipv4Addr::UNSPECIFIED, port)),
+        Some(("" | "*", port_text)) => port(port_text).map(|port| (Ipv4Addr::UNSPECIFIED, port)),
+        Some((host, port_text)) if host.eq_ignore_ascii_case("localhost") => {
+            port(port_text).map(|port| (Ipv4Addr::LOCALHOST, port))
+        }
+        _ => None,
+    };
+    if let Some(addr) = shorthand {
+        return Ok(addr.into());
+    }
+    let message = format!("{} is not a valid listen address", quote(text));
+    let hint = match (parse_unbracketed_ipv6(text), text.parse::<IpAddr>()) {
+        (Some(address), _) => format!("write `{address}` in quotes"),
+        (None, Ok(ip)) => format!("add a port: `{}`", SocketAddr::new(ip, example_port)),
+        _ if text.contains(' ') => {
+            "write only the address and port, without options; `tls:` enables TLS".to_owned()
+        }
+        _ => format!(
+            "write an IP address and a port: `0.0.0.0:{example_port}` or `[::]:{example_port}`"
+        ),
+    };
+    Err(Problem::new(message, hint))
+}
+
+/// Parses an address to connect to. Hints suggest `example_port`.
+pub(crate) fn parse_endpoint(text: &str, example_port: u16) -> Result<Endpoint, Problem> {
+    let port_hint = "write a port from 1 to 65535";
+    if let Some(address) = parse_unbracketed_ipv6(text) {
+        // The address may be wrong for a second reason, such as `[::]:80`.
+        Endpoint::parse(&address.to_string())?;
+        let message = format!("{} is an IPv6 address without brackets", quote(text));
+        return Err(Problem::new(message, format!("write `{address}` in quotes")));
+    }
+    let endpoint = text.parse::<Endpoint>().map_err(|error| match error {
+        EndpointError::NoPort(_) => Problem::new(
+            format!("{} has no port", quote(text)),
+            format!("write `host:port`, for example `10.0.0.1:{example_port}`"),
+        ),
+        EndpointError::BadPort(_) => {
+            Problem::new(format!("{} has an invalid port", quote(text)), port_hint)
+        }
+        EndpointError::BadHost(_) => Problem::new(
+            format!("{} has neither an IP address nor a DNS name", quote(text)),
+            format!("write `host:port`; IPv6 is written `[::1]:{example_port}`"),
+        ),
+    })?;
+    if endpoint.port == 0 {
+        let message = format!("{} has port 0, which cannot be connected to", quote(text));
+        return Err(Problem::new(message, port_hint));
+    }
+    if let Host::Ip(ip) = endpoint.host
+        && ip.is_unspecified()
+    {
+        let message =
+            format!("{} is a wildcard address, which cannot be connected to", quote(text));
+        return Err(Problem::new(
+            message,
+            format!("write `127.0.0.1:{}` for this host", endpoint.port),
+        ));
+    }
+    Ok(endpoint)
 }
 
 /// A backend in any form: `host:port`, `unix:PATH` or `srv:NAME`.

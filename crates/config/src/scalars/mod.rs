@@ -25,21 +25,26 @@ pub(crate) trait ConfigScalar: Sized {
 
     /// Trims and parses `text`.
     fn read(text: &str) -> Result<Self, Problem> {
-        let text = text.trim();
-        Self::parse(text).map_err(|problem| {
-            match text.starts_with(['“', '”', '„', '‘', '’', '«']) {
-                true => {
-                    let message = "the value is in typographic quotes, which YAML treats as \
-                                ordinary characters";
-                    Problem::new(message, "replace each with `\"`")
-                }
-                false => problem,
-            }
-        })
+        read_with(text, Self::parse)
     }
 
     /// The canonical spelling of the value, used in the digest.
     fn canonical(&self) -> String;
+}
+
+/// Trims `text` and passes it to `parse`.
+pub(crate) fn read_with<T>(
+    text: &str,
+    parse: impl FnOnce(&str) -> Result<T, Problem>,
+) -> Result<T, Problem> {
+    let text = text.trim();
+    let result = parse(text);
+    if result.is_err() && text.starts_with(['“', '”', '„', '‘', '’', '«']) {
+        let message =
+            "the value is in typographic quotes, which YAML treats as ordinary characters";
+        return Err(Problem::new(message, "replace each with `\"`"));
+    }
+    result
 }
 
 /// Parses `true` or `false` in any of YAML's spellings.

@@ -35,15 +35,14 @@ impl Url {
         let host = self.host.to_ascii_lowercase();
         format!("{scheme}://{}", host.strip_suffix(port).unwrap_or(&host))
     }
-}
 
-impl ConfigScalar for Url {
-    fn parse(text: &str) -> Result<Self, Problem> {
-        const EXAMPLE: &str = "write a URL, for example `http://127.0.0.1:9091/verify`";
+    /// Parses a URL. Hints suggest `example`.
+    pub(crate) fn parse_with_example(text: &str, example: &str) -> Result<Self, Problem> {
+        let example = format!("write a URL, for example `{example}`");
         let invalid =
             |reason: &str, hint: &str| Problem::new(format!("{} {reason}", quote(text)), hint);
         let (scheme, rest) =
-            text.split_once("://").ok_or_else(|| invalid("is not a URL", EXAMPLE))?;
+            text.split_once("://").ok_or_else(|| invalid("is not a URL", &example))?;
         let (tls, port) = match &*scheme.to_ascii_lowercase() {
             "http" => (false, 80),
             "https" => (true, 443),
@@ -65,11 +64,16 @@ impl ConfigScalar for Url {
             false => Endpoint::parse(host),
         };
         let endpoint = endpoint.map_err(|problem| {
-            let hint = "write a URL such as `http://127.0.0.1:9091` or `http://[::1]:9091`";
-            Problem::new(problem.message, hint)
+            Problem::new(problem.message, format!("{example}; an IPv6 address needs brackets"))
         })?;
         let slash = if target.starts_with('/') { "" } else { "/" };
         Ok(Url { tls, endpoint, host: host.to_owned(), target: [slash, target].concat() })
+    }
+}
+
+impl ConfigScalar for Url {
+    fn parse(text: &str) -> Result<Self, Problem> {
+        Url::parse_with_example(text, "http://127.0.0.1:9091/verify")
     }
 
     fn canonical(&self) -> String {

@@ -5,7 +5,6 @@ pub(crate) mod acme;
 pub(crate) mod parsers;
 pub(crate) mod walk;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use parsers::{any, bytes, name, non_empty, timeout};
@@ -185,7 +184,6 @@ pub(crate) const NAME: Kind = Kind::Text(name);
 pub(crate) const IDENTIFIER: Kind = Kind::Text(parsers::identifier);
 pub(crate) const PATH: Kind = Kind::Path;
 pub(crate) const NON_EMPTY: Kind = Kind::Verbatim(non_empty);
-pub(crate) const SOCKET_ADDRESS: Kind = Kind::Text(any::<SocketAddr>);
 
 /// The keys with these names. An unknown name is a compile error.
 pub(crate) const fn select<const N: usize>(keys: &[Key], names: [&str; N]) -> [Key; N] {

@@ -14,12 +14,30 @@ use tidegate_limits::{check_name, parse_short};
 use tidegate_net::tls::CipherSuites;
 
 use crate::error::{Problem, quote};
+use crate::scalars::address::{parse_endpoint, parse_listen_address};
 use crate::scalars::url::Url;
-use crate::scalars::{BackendName, ConfigScalar, Size, duration_within, matches_keyword, unescape};
+use crate::scalars::{
+    BackendName, ConfigScalar, Size, duration_within, matches_keyword, read_with, unescape,
+};
 
 /// Accepts any text that parses as `T`.
 pub(crate) fn any<T: ConfigScalar>(text: &str) -> Result<(), Problem> {
     T::read(text).map(drop)
+}
+
+/// A listen address for a service whose usual port is `PORT`, which hints suggest.
+pub(crate) fn listen_address<const PORT: u16>(text: &str) -> Result<(), Problem> {
+    read_with(text, |text| parse_listen_address(text, PORT)).map(drop)
+}
+
+/// The address of a server whose usual port is `PORT`, which hints suggest.
+pub(crate) fn server_address<const PORT: u16>(text: &str) -> Result<(), Problem> {
+    read_with(text, |text| parse_endpoint(text, PORT)).map(drop)
+}
+
+/// The URL of a server. Hints suggest `example`.
+pub(crate) fn server_url(text: &str, example: &str) -> Result<(), Problem> {
+    read_with(text, |text| Url::parse_with_example(text, example)).map(drop)
 }
 
 /// Reads a duration with hints that are valid for a key limited to `range`.

@@ -267,3 +267,27 @@ fn every_synonym_refers_to_a_key_of_its_section() {
         }
     }
 }
+
+#[test]
+fn hint_for_a_missing_port_suggests_the_usual_port_of_the_key() {
+    let dns = "    tls: { acme: { domains: a.com, dns: { server: HOST, key_name: a, key: YQ } } }";
+    for (lines, field, port) in [
+        ("cluster: { peers: [HOST] }", "cluster.peers[0]", 9090),
+        ("cluster: { bind_addr: HOST }", "cluster.bind_addr", 9090),
+        ("cluster: { sync_addr: HOST }", "cluster.sync_addr", 9090),
+        ("cluster: { advertise_addr: HOST }", "cluster.advertise_addr", 9090),
+        ("cluster: { cache_addr: HOST }", "cluster.cache_addr", 9091),
+        ("admin: { listen: HOST }", "admin.listen", 9900),
+        ("admin: { health_endpoint: HOST }", "admin.health_endpoint", 9901),
+        ("tracing: { endpoint: HOST }", "tracing.endpoint", 4318),
+        ("discovery: { consul: { address: HOST } }", "discovery.consul.address", 8500),
+        ("discovery: { kubernetes: { server: HOST } }", "discovery.kubernetes.server", 6443),
+        (dns, "rules[0].tls.acme.dns.server", 53),
+    ] {
+        for host in ["127.0.0.2", "lb2", "'fd00::1'"] {
+            let errors = load_invalid(&(rule("") + &lines.replace("HOST", host)));
+            let hint = &errors.iter().find(|error| error.field == field).expect(field).hint;
+            assert!(hint.contains(&format!(":{port}`")), "{field} {host}: {hint}");
+        }
+    }
+}
