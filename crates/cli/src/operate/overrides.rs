@@ -38,7 +38,7 @@ pub(crate) struct UnbanArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DrainCommandArgs {
-    /// Also close the backend's open connections on every node
+    /// Also close the backend's open connections on every node, and move its sticky clients
     #[arg(long)]
     cut: bool,
     #[command(flatten)]

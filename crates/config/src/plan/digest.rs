@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest as sha256};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
@@ -14,6 +15,7 @@ use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan};
 use super::Plan;
 use crate::file::{File, Http, INHERITED, Route, Rule, Upstream, replace_auto, to_json};
 use crate::referenced_files::overrides;
+use crate::scalars::ConfigScalar as _;
 use crate::schema::{Key, Kind};
 
 /// The cost of one guess at the `require` secrets. Unit tests load thousands of configurations.
@@ -156,6 +158,7 @@ fn canonical_rule(mut rule: Rule) -> String {
     fill_tls_defaults(&mut json);
     replace_auto(&mut json);
     normalize_panic_threshold(&mut json);
+    fill_sticky_ttl(&mut json);
     hide_keys(&mut json, Rule::KEYS);
     let mut http = json["http"].take();
     remove_keys(&mut json, &["http", "routes"]);
@@ -183,6 +186,7 @@ fn canonical_route(mut route: Route, rule: &Value, options: &Value, default: &Va
     remove_equal_keys(&mut json, &Value::Null);
     replace_auto(&mut json);
     normalize_panic_threshold(&mut json);
+    fill_sticky_ttl(&mut json);
     hide_keys(&mut json, Route::KEYS);
     remove_equal_keys(&mut json["http"], options);
     for key in INHERITED {
@@ -209,6 +213,16 @@ fn normalize_panic_threshold(section: &mut Value) {
             Some("0.5") => *threshold = "0".into(),
             _ => {}
         }
+    }
+}
+
+/// Fills in the default that `sticky.ttl` had up to version 0.6.0, so that a file that omits the key
+/// keeps its digest.
+fn fill_sticky_ttl(section: &mut Value) {
+    if let Some(ttl) = section.pointer_mut("/sticky/ttl")
+        && ttl.is_null()
+    {
+        *ttl = Duration::from_secs(3600).canonical().into();
     }
 }
 

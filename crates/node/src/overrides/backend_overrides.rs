@@ -48,7 +48,7 @@ pub(crate) fn fingerprint(configured: Option<&BackendPlan>) -> u64 {
 }
 
 /// A pool whose backends are indexed at the first lookup.
-struct IndexedPool<'a> {
+pub(super) struct IndexedPool<'a> {
     plan: &'a PoolPlan,
     backends: OnceCell<HashMap<&'a Endpoint, &'a BackendPlan>>,
 }
@@ -58,7 +58,7 @@ impl<'a> IndexedPool<'a> {
         IndexedPool { plan, backends: OnceCell::new() }
     }
 
-    fn find(&self, backend: &Endpoint) -> Option<&'a BackendPlan> {
+    pub(super) fn find(&self, backend: &Endpoint) -> Option<&'a BackendPlan> {
         // The order is reversed, so that the first of several entries with one address wins.
         let index = || self.plan.backends.iter().rev().map(|plan| (&plan.address, plan)).collect();
         self.backends.get_or_init(index).get(backend).copied()
@@ -72,7 +72,7 @@ impl<'a> IndexedPool<'a> {
 }
 
 /// All pools, by the names that overrides use.
-fn pools_by_name(plan: &Plan) -> HashMap<&RuleName, IndexedPool<'_>> {
+pub(super) fn pools_by_name(plan: &Plan) -> HashMap<&RuleName, IndexedPool<'_>> {
     plan.rules.pools().map(|pool| (&pool.rule, IndexedPool::new(pool))).collect()
 }
 
@@ -122,7 +122,10 @@ pub(crate) fn value_for(register: &Register<Override>, configured: u64) -> Overr
 }
 
 /// Like [`override_applies`], but also true for every pinned drain.
-fn register_applies(register: &Register<Override>, configured: Option<&BackendPlan>) -> bool {
+pub(super) fn register_applies(
+    register: &Register<Override>,
+    configured: Option<&BackendPlan>,
+) -> bool {
     is_pinned_drain(register) || override_applies(register.value.value, configured)
 }
 

@@ -7,6 +7,7 @@
 pub(crate) mod backend_overrides;
 pub(crate) mod bans;
 pub(crate) mod choices;
+mod drain_starts;
 pub(crate) mod pools;
 pub(crate) mod resolved_names;
 pub(crate) mod split_overrides;

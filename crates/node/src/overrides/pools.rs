@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use super::backend_overrides;
 use super::choices::{PoolChoices, active_standby_pools};
+use super::drain_starts::DrainStarts;
 use super::split_overrides::{self, SplitRoute};
 use crate::change::moved_pools::{self, SupersededOverride};
 use crate::change::route_table::RouteTable;
@@ -30,6 +31,7 @@ pub(crate) struct PoolOverrides {
     overrides: Arc<Overrides>,
     /// The currently applied drains that close open connections, with their versions.
     closing_drains: Mutex<HashMap<BackendRef, u64>>,
+    drain_starts: Mutex<DrainStarts>,
     /// Serializes updates of the pools' drained backends, so that the latest state wins.
     pool_update_lock: Mutex<()>,
     pub(crate) choices: PoolChoices,
@@ -44,6 +46,7 @@ impl PoolOverrides {
             choices: PoolChoices::new(Arc::clone(&overrides)),
             overrides,
             closing_drains: Mutex::default(),
+            drain_starts: Mutex::default(),
             pool_update_lock: Mutex::default(),
             choice_inputs_changed: Arc::default(),
         }
@@ -132,6 +135,8 @@ impl PoolOverrides {
             .with_store(|store| backend_overrides::drained_backends(plan, store, now));
         let closing_drains =
             self.overrides.with_store(|store| backend_overrides::closing_drains(plan, store, now));
+        let mut drain_starts = self.drain_starts.lock();
+        self.overrides.with_store(|store| drain_starts.update(plan, store, now));
         let mut previous = self.closing_drains.lock();
         let is_new =
             |(target, version): &(&BackendRef, &u64)| previous.get(*target) != Some(version);
@@ -141,6 +146,7 @@ impl PoolOverrides {
             let name = &pool.plan().rule;
             let pool_drains = closing_drains.keys().filter(|target| target.rule == *name);
             pool.dismiss_clients(pool_drains.map(|target| target.backend.clone()).collect());
+            pool.set_drain_starts(drain_starts.of_pool(name));
             if let Some(drained) = drained.remove(name) {
                 pool.drain(drained);
             }

@@ -72,6 +72,9 @@ pub use plan::{BackendPlan, BackendProtocol, CheckRequest, CheckTls, OnDown, Poo
 pub use pool::{Pool, Predecessor};
 pub use selection::WaitContext;
 pub use selection::WaitingDialError;
+pub(crate) use selection::drain_timeout::DrainTimeout;
+#[doc(hidden)]
+pub use selection::drain_timeout::STICKY_DRAIN_TIMEOUT_SECS;
 pub(crate) use selection::sticky_backend::StickyBackend;
 pub use selection::subset::BackendFilter;
 pub(crate) use selection::{FlowBackend, FlowBackends, SelectionParams};

@@ -1,6 +1,6 @@
 //! The pool's lifecycle: start, update, drain, status and close. [`super::dial`] adds connecting.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::mem::discriminant;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -137,6 +137,7 @@ impl Pool {
             order_keys: Vec::new(),
             eligibility: Vec::new(),
             tied_eligibility: None,
+            drain_starts: HashMap::new(),
             standings: Vec::new(),
             unresolved: Vec::new(),
             relies_on_unlisted: false,
@@ -300,6 +301,16 @@ impl Pool {
         let mut state = self.inner.state.lock();
         if state.dismissed != dismissed {
             state.dismissed = dismissed;
+            self.inner.publish_if_changed(&mut state, time::now(), false);
+        }
+    }
+
+    /// Sets the Unix time in seconds at which a command drained each backend or set its weight to 0.
+    #[doc(hidden)]
+    pub fn set_drain_starts(&self, drain_starts: HashMap<Endpoint, u32>) {
+        let mut state = self.inner.state.lock();
+        if state.drain_starts != drain_starts {
+            state.drain_starts = drain_starts;
             self.inner.publish_if_changed(&mut state, time::now(), false);
         }
     }

@@ -11,7 +11,7 @@ use super::CURL;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
-use crate::harness::{acquire_permit, binary, run, wait_until};
+use crate::harness::{Requirement, acquire_permit, binary, run, wait_until};
 use crate::pages::example_with;
 use crate::ports::free_port_on_all;
 
@@ -186,4 +186,63 @@ fn stickiness_survives_reload_key_rotation_drain_and_failure() {
             .unwrap()
             .contains("#HttpOnly_shop.test")
     );
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn drain_releases_clients_an_hour_after_its_start_on_all_nodes_despite_a_restart() {
+    let Some(_permit) = acquire_permit(&[CURL, Requirement::Tool("faketime", "faketime")]) else {
+        return;
+    };
+    let mut shop = Shop::start();
+    let directory = shop.directory.path().to_owned();
+    let set_clock = |minutes: u32| {
+        fs::write(directory.join("clock.new"), format!("+{minutes}m")).unwrap();
+        fs::rename(directory.join("clock.new"), directory.join("clock")).unwrap();
+    };
+    let library = run(
+        Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]),
+        DEFAULT_TIMEOUT,
+    );
+    let restart = |node: &mut Node| {
+        // `TIDEGATE_BIN` may be a static binary, which cannot load the library.
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        command.env("LD_PRELOAD", library.trim());
+        command.env("FAKETIME_TIMESTAMP_FILE", directory.join("clock"));
+        command.env("FAKETIME_NO_CACHE", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+        node.relaunch_with(command);
+        node.wait_ready();
+        wait_until("the node has joined", DEFAULT_TIMEOUT, || {
+            node.sees_alive(&NAMES).then_some(())
+        });
+    };
+    let wait_for_drain = |node: &Node| {
+        wait_until("the node has the drain", DEFAULT_TIMEOUT, || {
+            let view = node.api_view("backends");
+            view["backends"].as_array()?.iter().any(|row| row["state"] == "drain").then_some(())
+        });
+    };
+    set_clock(0);
+    shop.nodes.iter_mut().for_each(&restart);
+    let home = shop.backend_for("ann", 0);
+
+    // The client has been idle for two hours when the drain starts.
+    set_clock(120);
+    let address = shop.backend(&home).address().to_string();
+    shop.run_admin_command(&["drain", &address]);
+    shop.nodes.iter().for_each(wait_for_drain);
+    shop.assert_sticks_to("ann", &home);
+
+    set_clock(170);
+    restart(&mut shop.nodes[1]);
+    wait_for_drain(&shop.nodes[1]);
+    shop.assert_sticks_to("ann", &home);
+
+    set_clock(181);
+    for index in 0..NAMES.len() {
+        fs::copy(directory.join("ann"), directory.join("copy")).unwrap();
+        let new_home = shop.backend_for("copy", index);
+        assert_ne!(new_home, home, "node {index}");
+        shop.assert_sticks_to("copy", &new_home);
+    }
 }

@@ -9,8 +9,8 @@ section! {
     struct Sticky {
         by: StickyBy = StickyBy::Cookie => optional(StickyBy::KIND);
         name: String = "tg".to_owned() => optional(Text(cookie_name));
-        /// 0 means a session cookie.
-        ttl: Scalar<Duration> = seconds(3600) => optional(DURATION);
+        /// Both 0 and no value mean a session cookie. With 0, it also outlasts every drain.
+        ttl: Option<Scalar<Duration>> => optional(DURATION);
         path: String = "/".to_owned() => optional(Text(cookie_path));
         domain: Option<ServerName> => optional(Text(cookie_domain));
         secure: Option<bool> => optional(Bool);

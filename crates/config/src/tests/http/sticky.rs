@@ -8,7 +8,7 @@ use super::*;
 fn default_cookie() -> CookiePlan {
     CookiePlan {
         name: "tg".to_owned(),
-        ttl: Duration::from_secs(3600),
+        ttl: Duration::ZERO,
         path: "/".to_owned(),
         domain: None,
         secure: None,
@@ -73,6 +73,30 @@ fn implicit_and_explicit_defaults_have_same_digest() {
     assert_eq!(plan_for("sticky:").digest, plan_for("").digest);
     assert_ne!(plan_for("sticky: cookie").digest, plan_for("").digest);
     assert_ne!(plan_for("sticky: cookie").digest, plan_for("sticky: client").digest);
+}
+
+#[test]
+fn drain_timeout_applies_only_without_ttl() {
+    let text = |sticky: &str| {
+        format!(
+            "sticky: cookie\nroutes: [{{ match: {{ path: /a }}, backends: [\"b:1\"], {sticky} }}]"
+        )
+    };
+    for (sticky, expected) in [
+        ("name: inherits", true),
+        ("sticky: \"cookie:SID\"", true),
+        ("sticky: { ttl: 1h }", false),
+        ("sticky: { ttl: 0 }", false),
+        ("sticky: client", false),
+    ] {
+        let plan = load_rule(&text(sticky)).plan;
+        let options = &plan.rules[0].http.as_ref().unwrap().routes[0].options;
+        assert_eq!(options.has_sticky_drain_timeout, expected, "{sticky}");
+    }
+    // Released versions have the default `ttl: 1h`.
+    let digest = |sticky: &str| load_rule(&text(sticky)).plan.digest;
+    assert_eq!(digest("sticky: { name: a }"), digest("sticky: { name: a, ttl: 1h }"));
+    assert_ne!(digest("sticky: { name: a }"), digest("sticky: { name: a, ttl: 0 }"));
 }
 
 #[test]

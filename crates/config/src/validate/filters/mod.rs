@@ -95,6 +95,7 @@ impl FilterPlanner {
                 diagnostics,
             ),
             session_cookie: session_cookie(rule.sticky.as_ref()),
+            has_sticky_drain_timeout: has_sticky_drain_timeout(rule.sticky.as_ref()),
             sign_in: sign_in(rule.auth.as_deref()),
             rewrites_responses: rewrites::responses_for_rule(context, diagnostics),
             required_headers: cdn::required_headers(context, diagnostics),
@@ -157,6 +158,7 @@ impl FilterPlanner {
                 diagnostics,
             ),
             session_cookie: session_cookie(route.sticky()),
+            has_sticky_drain_timeout: has_sticky_drain_timeout(route.sticky()),
             sign_in: sign_in(route.auth()),
             rewrites_responses: rewrites::responses_for_route(
                 inputs.action,
@@ -214,6 +216,14 @@ impl FilterPlanner {
 fn session_cookie(sticky: Option<&file::Sticky>) -> Option<Arc<str>> {
     let file::StickyBy::SessionCookie(name) = &sticky?.by else { return None };
     Some(name.as_str().into())
+}
+
+fn has_sticky_drain_timeout(sticky: Option<&file::Sticky>) -> bool {
+    sticky.is_some_and(|sticky| {
+        let has_cookie =
+            matches!(sticky.by, file::StickyBy::Cookie | file::StickyBy::SessionCookie(_));
+        has_cookie && sticky.ttl.is_none()
+    })
 }
 
 fn warn_if_session_ignored(

@@ -1,5 +1,7 @@
 //! Validation of `sticky:` on a rule or route.
 
+use std::time::Duration;
+
 use tidegate_base::balance::Policy;
 use tidegate_proxy::plan::http_plan::{CookiePlan, StickyPlan};
 use tidegate_proxy::upstream::PoolPlan;
@@ -113,7 +115,7 @@ fn cookie_plan(
     }
     CookiePlan {
         name: config.name.clone(),
-        ttl: config.ttl.0,
+        ttl: config.ttl.as_ref().map_or(Duration::ZERO, |ttl| ttl.0),
         path: config.path.clone(),
         domain,
         secure,

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::PlannedCommand;
 use super::backend_names::display_name;
-use super::consequences::{Reach, check_last_backend, shared_address_warning};
+use super::consequences::{Reach, check_last_backend, shared_address_warning, sticky_note};
 use super::scope::{NamedPool, Scope, all_pools, join_truncated, upstream_hint};
 use super::undrain::plan_undrain;
 use crate::overrides::backend_overrides;
@@ -75,13 +75,16 @@ impl BackendPlanner {
                 OverrideValue::Drain { fingerprint, close_connections },
             )
         };
-        let warning = check_last_backend(
+        let mut warning = check_last_backend(
             &self.config.snapshot(),
             &pools,
             backend,
             Reach::AllAddresses,
             keep_last,
         )?;
+        if !close_connections {
+            warning.insert_str(0, &sticky_note(&self.config.snapshot(), &pools));
+        }
         let closed_note = if close_connections { "; its open connections are closed" } else { "" };
         let pool_list = join_pool_names(&pools);
         let name = display_name(backend, &pools);
@@ -285,8 +288,10 @@ impl BackendPlanner {
             )?,
             _ => shared_address_warning(&self.config.snapshot(), &pools, backend, Reach::Entry),
         };
+        let clients_note =
+            if weight == 0 { sticky_note(&self.config.snapshot(), &pools) } else { String::new() };
         let message = format!(
-            "{} has weight {weight} in {}{warning}",
+            "{} has weight {weight} in {}{clients_note}{warning}",
             display_name(backend, &pools),
             join_pool_names(&pools)
         );

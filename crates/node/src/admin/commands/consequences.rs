@@ -1,14 +1,16 @@
-//! Warnings about a command's side effects: a pool left without backends, or an override that a
-//! restart would lose.
+//! Warnings about a command's side effects: a pool left without backends, sticky clients that stay,
+//! or an override that a restart would lose.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use tidegate_admin::api::commands::CommandError;
 use tidegate_base::common::Endpoint;
 use tidegate_cluster::Cluster;
 use tidegate_config::Plan;
 use tidegate_proxy::Snapshot;
-use tidegate_proxy::upstream::{BackendStatus, Pool, PoolMemo};
+use tidegate_proxy::plan::http_plan::{HttpOptions, StickyPlan};
+use tidegate_proxy::upstream::{BackendStatus, Pool, PoolMemo, STICKY_DRAIN_TIMEOUT_SECS};
 
 use super::scope::{NamedPool, join_truncated};
 use crate::admin::listed_pools::listed_groups;
@@ -49,18 +51,52 @@ pub(super) fn check_last_backend(
     }
 }
 
-/// Qualifies the warning about rejected clients if a rule with sticky cookies uses one of `pools`.
+/// Qualifies the warning about rejected clients if a route with sticky cookies uses one of `pools`.
 fn sticky_exception(snapshot: &Snapshot, pools: &[NamedPool<'_>]) -> &'static str {
+    match longest_sticky_stay(snapshot, pools) {
+        Some(_) => ", unless their sticky cookie names a backend that was drained without `--cut`",
+        None => "",
+    }
+}
+
+/// Returns a note to append to the response if sticky clients keep using a backend of `pools` that
+/// is drained or has weight 0. Returns an empty string if no route with sticky cookies uses them.
+pub(super) fn sticky_note(snapshot: &Snapshot, pools: &[NamedPool<'_>]) -> String {
+    let duration = match longest_sticky_stay(snapshot, pools) {
+        None => return String::new(),
+        Some(Duration::MAX) => "until their browser session ends".to_owned(),
+        Some(stay) => format!("for up to {}", humantime::format_duration(stay)),
+    };
+    format!(
+        "; clients with a sticky cookie stay on it {duration}; to move them now, drain it with `--cut`"
+    )
+}
+
+/// The longest time for which a sticky cookie keeps a client on a draining backend of `pools`.
+/// `Duration::MAX` means that there is no limit, and `None` that no such cookie exists.
+fn longest_sticky_stay(snapshot: &Snapshot, pools: &[NamedPool<'_>]) -> Option<Duration> {
     let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
+    let mut longest = None;
     for rule in &snapshot.rules {
-        let options = rule.plan.http.iter().flat_map(|http| http.all_options());
-        let has_cookies =
-            options.flat_map(|options| &options.sticky).any(|sticky| !sticky.is_by_hash());
-        if has_cookies && rule.serving_pools().any(|pool| scope.contains(&pool.plan().rule)) {
-            return ", unless their sticky cookie names a backend that was drained without `--cut`";
+        let Some(http) = &rule.plan.http else { continue };
+        if scope.contains(&rule.plan.pool.rule) {
+            longest = longest.max(sticky_stay(&http.options));
+        }
+        for route in &http.routes {
+            if route.action.groups().iter().any(|group| scope.contains(&group.pool.rule)) {
+                longest = longest.max(sticky_stay(&route.options));
+            }
         }
     }
-    ""
+    longest
+}
+
+fn sticky_stay(options: &HttpOptions) -> Option<Duration> {
+    let Some(StickyPlan::Cookie(cookie)) = &options.sticky else { return None };
+    if options.has_sticky_drain_timeout {
+        return Some(Duration::from_secs(STICKY_DRAIN_TIMEOUT_SECS.into()));
+    }
+    Some(if cookie.ttl.is_zero() { Duration::MAX } else { cookie.ttl })
 }
 
 /// Returns a warning to append to the response if some addresses of `backend` are not affected

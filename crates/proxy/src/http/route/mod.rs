@@ -182,7 +182,7 @@ impl Route {
             sticky: sticky.map(|(sticky, pool)| {
                 let name = parts.full_name.as_ref().unwrap_or(&pool.plan().rule);
                 let sessions = StickySessions::new(sticky, &name.0, &parts.cookie_keys);
-                Box::new(sessions.with_session_cookie(plan))
+                Box::new(sessions.with_route_options(plan))
             }),
             protections: Protections::new(
                 plan,

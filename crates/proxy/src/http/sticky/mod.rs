@@ -31,7 +31,9 @@ use tidegate_http::message::{Field, ResponseHead};
 use tidegate_http::template::Values;
 
 use crate::plan::http_plan::{CookiePlan, RoutePlan, StickyPlan};
-use crate::upstream::{Lease, SelectionParams, StickyBackend};
+use crate::upstream::{
+    DrainTimeout, Lease, STICKY_DRAIN_TIMEOUT_SECS, SelectionParams, StickyBackend,
+};
 
 /// Maximum number of cookies decrypted per request, set per response, or deleted per application.
 const MAX_COOKIES: usize = 16;
@@ -44,6 +46,8 @@ pub(super) struct StickySessions {
     scope: u32,
     /// The application's cookie, if sessions follow it.
     session_cookie: Option<SessionCookie>,
+    /// The cookie never expires, but a draining backend releases its clients after a timeout.
+    has_drain_timeout: bool,
 }
 
 /// The hash or cookie that binds one request to a backend.
@@ -87,7 +91,7 @@ struct ParsedCookie {
     backend: StickyBackend,
     /// The cookie names one of the route's backends, healthy or not.
     is_route_backend: bool,
-    /// Half of the cookie's lifetime has passed, so it must be renewed.
+    /// Half of the cookie's lifetime or of the drain timeout has passed, so it must be renewed.
     needs_renewal: bool,
     is_expired: bool,
 }
@@ -105,12 +109,17 @@ impl StickySessions {
             keys: Arc::clone(keys),
             scope: keys.scope(pool_name),
             session_cookie: None,
+            has_drain_timeout: false,
         }
     }
 
-    /// Ties sessions to the application's cookie, if the route names one.
-    pub(super) fn with_session_cookie(self, plan: &RoutePlan) -> Self {
-        StickySessions { session_cookie: SessionCookie::new(plan, &self.keys), ..self }
+    /// Adds the route's drain timeout, and the application's cookie if the route names one.
+    pub(super) fn with_route_options(self, plan: &RoutePlan) -> Self {
+        StickySessions {
+            session_cookie: SessionCookie::new(plan, &self.keys),
+            has_drain_timeout: plan.options.has_sticky_drain_timeout,
+            ..self
+        }
     }
 
     /// Returns the hash key or cookie that ties a request with these `fields` to a backend. `now` is
@@ -244,6 +253,9 @@ impl StickySessions {
         has_backend: impl Fn(&StickyBackend) -> bool,
     ) -> impl Iterator<Item = ParsedCookie> {
         let ttl = ttl_seconds(plan.ttl);
+        // The drain timeout depends on the cookie's age. So do nodes of version 0.6.0, which reject
+        // this cookie after the same time.
+        let renewal_period = if self.has_drain_timeout { STICKY_DRAIN_TIMEOUT_SECS } else { ttl };
         let application = Application::of(own_scope);
         let own =
             plan.sticky_cookies(fields).filter(move |(scope, ..)| application.shares_path(*scope));
@@ -254,14 +266,22 @@ impl StickySessions {
             let placement = self.keys.read(name, value)?;
             // The cookie may come from a node whose clock is ahead.
             let age = now.abs_diff(placement.issued_at);
-            let backend =
-                StickyBackend { address_hash: placement.address, name_hash: placement.name };
+            let drain_timeout = if self.has_drain_timeout {
+                DrainTimeout::for_cookie(age)
+            } else {
+                DrainTimeout::Disabled
+            };
+            let backend = StickyBackend {
+                address_hash: placement.address,
+                name_hash: placement.name,
+                drain_timeout,
+            };
             Some(ParsedCookie {
                 scope,
                 placement,
                 backend,
                 is_route_backend: has_backend(&backend),
-                needs_renewal: ttl > 0 && age >= ttl / 2,
+                needs_renewal: renewal_period > 0 && age >= renewal_period / 2,
                 is_expired: ttl > 0 && age > ttl,
             })
         })
@@ -450,12 +470,12 @@ impl Binding {
             (None, Some(found)) => found.placement.group,
             (None, None) => 0,
         };
-        // The cookie of a draining backend is not renewed, but stays valid until it expires.
+        // The cookie of a draining backend is not renewed, so that its client eventually moves.
         let may_renew = lease.accepts_new_clients();
         cookie.is_unchanged = matching_cookie.is_some_and(|found| {
             found.placement.group == group && !(found.needs_renewal && may_renew)
         });
-        let StickyBackend { address_hash: address, name_hash: name } = match matching_cookie {
+        let StickyBackend { address_hash: address, name_hash: name, .. } = match matching_cookie {
             Some(found) if cookie.is_unchanged => found.backend,
             _ => lease.sticky_backend(),
         };

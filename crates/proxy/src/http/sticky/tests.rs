@@ -70,6 +70,20 @@ fn cookie_is_valid_until_ttl_and_renewed_after_half() {
     assert_eq!(found.map(|found| found.needs_renewal), Some(false));
 }
 
+#[test]
+fn default_cookie_is_valid_at_any_age_and_is_renewed() {
+    let sticky = StickySessions { has_drain_timeout: true, ..sticky("web", 0) };
+    for (age, needs_renewal, drain_timeout) in [
+        (0, false, DrainTimeout::RecentCookie),
+        (HOUR / 2, true, DrainTimeout::RecentCookie),
+        (1000 * HOUR, true, DrainTimeout::OldCookie),
+    ] {
+        let found = read_cookie(&sticky, &[make_cookie("web", 1, age)]).unwrap();
+        assert_eq!(found.needs_renewal, needs_renewal, "{age}");
+        assert_eq!(found.backend.drain_timeout, drain_timeout, "{age}");
+    }
+}
+
 /// The test routes have the backends 1 and 2. A cookie for backend 2 is accepted whichever route set
 /// it, and a cookie for the unknown backend 9 only by the route that set it.
 #[test]

@@ -243,6 +243,8 @@ pub struct HttpOptions {
     pub forwards_client_cert: bool,
     /// The application's cookie, if sticky sessions follow it.
     pub session_cookie: Option<Arc<str>>,
+    /// `sticky.ttl` is not set, so a draining backend keeps its clients only for the drain timeout.
+    pub has_sticky_drain_timeout: bool,
     /// Where a client goes to sign in after a 401 from the auth service.
     pub sign_in: Option<Arc<SignInUrl>>,
     /// `rewrite_responses`.
@@ -302,6 +304,7 @@ impl Default for HttpOptions {
             auto_bans: Vec::new(),
             forwards_client_cert: false,
             session_cookie: None,
+            has_sticky_drain_timeout: false,
             sign_in: None,
             rewrites_responses: false,
             request_buffer: 0,

@@ -304,8 +304,10 @@ impl PoolInner {
         let eligibility = state.eligibility(&self.plan, Affinity::Free, now);
         let tied_eligibility = state.tied_eligibility(&self.plan, &eligibility, now);
         let standings = state.standings(&self.plan, &eligibility, now);
+        let drain_starts = state.drain_starts_by_index();
         let previous = self.publisher.current();
         if !backends_changed
+            && drain_starts == previous.inputs().drain_starts
             && eligibility == state.eligibility
             && tied_eligibility == previous.inputs().tied_eligibility
             && standings == previous.inputs().standings
@@ -322,6 +324,7 @@ impl PoolInner {
             eligibility: eligibility.clone(),
             tied_eligibility,
             standings,
+            drain_starts,
             unresolved: state.unresolved_names(),
             relies_on_unlisted: state.relies_on_unlisted(&eligibility),
             zone_demand: self.zone_demand.clone(),

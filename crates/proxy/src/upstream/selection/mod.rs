@@ -27,6 +27,7 @@ use super::waiting::ticket::Ticket;
 
 mod active;
 mod costly_moves;
+pub(super) mod drain_timeout;
 mod failures;
 mod flows;
 pub(super) mod order;

@@ -28,8 +28,11 @@ impl Pool {
         let is_allowed =
             |index: usize| filter(&backends[index].name, &backends[index].counters.address);
         let order = set.inputs().order_where(policy, params.affinity, is_allowed);
-        let sticky = params.sticky.and_then(|sticky| set.find(sticky));
-        if let Some(index) = sticky.filter(|index| is_allowed(*index)) {
+        if let Some(sticky) = params.sticky
+            && let Some(index) = set.find(sticky)
+            && is_allowed(index)
+            && !set.inputs().has_released(index, sticky)
+        {
             let address = &backends[index].counters.address;
             if set.inputs().is_sticky_primary(index)
                 || !order.last_resort && set.inputs().is_sticky_fallback(index, &order, &[])

@@ -3,7 +3,7 @@
 //! | Backend state | Sticky clients |
 //! | --- | --- |
 //! | Healthy, or not checked yet | Stay |
-//! | Drained, or weight 0 | Stay, so that their sessions can end; no new clients are added |
+//! | Drained, or weight 0 | Stay until their cookie expires or the drain times out; no new clients are added |
 //! | Full | Wait if there is a queue, then use another backend for this request only |
 //! | Backup | Stay while backups are in use |
 //! | Ejected | Stay until the failures have lasted |
@@ -34,6 +34,15 @@ enum StickySlot {
 }
 
 impl SetInputs {
+    /// Whether the backend at `index` has been draining for too long to keep the client of `sticky`.
+    pub(super) fn has_released(&self, index: usize, sticky: &StickyBackend) -> bool {
+        if self.eligibility[index].weight > 0 {
+            return false;
+        }
+        let started_at = self.drain_starts.get(&index).copied();
+        sticky.drain_timeout.has_passed(started_at, (time::unix_ms() / 1000) as u32)
+    }
+
     /// Whether the backend at `index` is a primary that serves its sticky clients.
     pub(super) fn is_sticky_primary(&self, index: usize) -> bool {
         let Eligibility { backup, condition, .. } = self.eligibility_for(Affinity::Tied)[index];
@@ -120,6 +129,9 @@ impl Selection<'_> {
         let pool = self.pool;
         let set = pool.view().load();
         let Some(index) = set.find(sticky) else { return StickySlot::Unavailable };
+        if set.inputs().has_released(index, sticky) {
+            return StickySlot::Unavailable;
+        }
         let backend = &set.inputs().backends[index];
         let address = &backend.counters.address;
         let allowed = self.filter.is_none_or(|filter| filter(&backend.name, address));

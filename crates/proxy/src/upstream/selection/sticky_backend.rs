@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use tidegate_base::common::{Endpoint, id};
 
+use super::drain_timeout::DrainTimeout;
 use crate::upstream::backend::{Lease, PoolBackend};
 
 /// Identifies a backend by hashes that are the same on every node. The address is the primary key,
@@ -14,6 +15,8 @@ pub(crate) struct StickyBackend {
     pub(crate) address_hash: u64,
     /// Hash of the configured endpoint.
     pub(crate) name_hash: u32,
+    /// Whether the client leaves the backend during a long drain.
+    pub(crate) drain_timeout: DrainTimeout,
 }
 
 /// Finds sticky backends in one list. Each table is built on first use, and has pairs of a hash and an
@@ -49,7 +52,11 @@ impl Lease {
     /// The identity of this backend for a sticky cookie.
     pub(crate) fn sticky_backend(&self) -> StickyBackend {
         let backend = self.backend();
-        StickyBackend { address_hash: backend.id, name_hash: name_hash(&backend.name) }
+        StickyBackend {
+            address_hash: backend.id,
+            name_hash: name_hash(&backend.name),
+            drain_timeout: DrainTimeout::Disabled,
+        }
     }
 
     /// Whether this is the backend that `sticky` refers to.

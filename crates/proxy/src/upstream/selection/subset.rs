@@ -41,6 +41,8 @@ pub(in crate::upstream) struct SetInputs {
     pub(in crate::upstream) tied_eligibility: Option<Vec<Eligibility>>,
     /// Indexed like `backends`.
     pub(in crate::upstream) standings: Vec<Standing>,
+    /// The Unix time in seconds since which a command has drained a backend, by index in `backends`.
+    pub(in crate::upstream) drain_starts: HashMap<usize, u32>,
     /// Listed host names that have no backend in this set.
     pub(in crate::upstream) unresolved: Vec<Endpoint>,
     /// Only instances that service discovery no longer lists can serve.

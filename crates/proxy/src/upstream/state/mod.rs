@@ -70,6 +70,8 @@ pub(super) struct PoolState {
     pub(super) merge_drains: HashSet<Endpoint>,
     /// The drained backends that also lose their sticky clients.
     pub(super) dismissed: HashSet<Endpoint>,
+    /// The Unix time in seconds at which a command drained each backend or set its weight to 0.
+    pub(super) drain_starts: HashMap<Endpoint, u32>,
     /// The choice of an `active_standby` pool, once it has one.
     pub(super) active: Option<ActiveBackend>,
     /// Each address of each name, in an `active_standby` pool.

@@ -1,5 +1,6 @@
 //! Which backends are in the rotation, which are held in reserve, and whether another may leave.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -158,6 +159,24 @@ impl PoolState {
                 entry.condition_from_checks(plan, affinity, now)
             },
         }
+    }
+
+    /// The earliest entry of `drain_starts` for each backend that has one, by index in listed order.
+    pub(in crate::upstream) fn drain_starts_by_index(&self) -> HashMap<usize, u32> {
+        let mut by_index = HashMap::new();
+        if self.drain_starts.is_empty() {
+            return by_index;
+        }
+        for (index, entry) in self.backends().enumerate() {
+            let address = entry.address().endpoint();
+            let aliases = self.aliases.get(entry.address()).into_iter().flatten();
+            let aliases = aliases.filter(|alias| alias.can_drain).map(|alias| &alias.name);
+            let names = aliases.chain([&entry.backend.name]).chain(&address);
+            if let Some(start) = names.filter_map(|name| self.drain_starts.get(name)).min() {
+                by_index.insert(index, *start);
+            }
+        }
+        by_index
     }
 
     /// The standing of each backend, in listed order.

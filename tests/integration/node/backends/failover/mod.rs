@@ -2,6 +2,7 @@
 
 mod app;
 mod checks;
+mod drains;
 mod outliers;
 mod resets;
 mod restarts;

@@ -1,0 +1,108 @@
+//! How long a draining backend keeps the clients that have a sticky cookie.
+
+use serde_json::json;
+use tidegate::admin::api::commands::CommandKind;
+use tidegate::http::balancing::sticky_cookie::{CookieKeys, Placement};
+
+use super::app::Mode;
+use super::*;
+use crate::node::http::raw_http::header;
+use crate::node::overrides::run_command;
+
+const HOUR: u32 = 3600;
+/// The status of the backend that the user does not belong to.
+const MOVED: u16 = 202;
+
+/// Two backends, and the unencrypted cookie of a user whose requests go to `home`.
+struct Site {
+    nodes: Vec<TestNode>,
+    home: App,
+    other: App,
+    set_cookie: String,
+}
+
+impl Site {
+    async fn start(node_count: usize, sticky: &str) -> Site {
+        let (first, second) = (App::running().await, App::running().await);
+        let keys = rule_keys(&[&first, &second], &format!("protocol: http, sticky: {sticky}"));
+        let nodes = start_nodes(node_count, &keys).await;
+        let response = send(&nodes[0], 1, "GET /", &[]).await;
+        let set_cookie = header(&response, "set-cookie").unwrap().to_owned();
+        let (home, other) = if first.page_count() == 1 { (first, second) } else { (second, first) };
+        other.set_pages(Mode::Status(MOVED));
+        Site { nodes, home, other, set_cookie }
+    }
+
+    /// The user's `Cookie` header, as if the cookie had been issued `age` seconds earlier.
+    fn cookie(&self, age: u32) -> String {
+        let (name, value) = self.set_cookie.split(';').next().unwrap().split_once('=').unwrap();
+        let keys = CookieKeys::default();
+        let placement = keys.read(name.as_bytes(), value.as_bytes()).unwrap();
+        let placement = Placement { issued_at: placement.issued_at - age, ..placement };
+        let mut value = Vec::new();
+        keys.write(&mut value, name.as_bytes(), placement, [0; 12]);
+        format!("Cookie: {name}={}", String::from_utf8(value).unwrap())
+    }
+
+    /// Asserts the status that every node returns for a cookie of this `age`.
+    async fn assert_status(&self, age: u32, expected: u16) {
+        // Two requests, so that round robin cannot pass by chance.
+        for node in self.nodes.iter().chain(&self.nodes) {
+            let response = send(node, 1, "GET /", &[&self.cookie(age)]).await;
+            assert_eq!(status(&response), expected, "age {age}: {response}");
+        }
+    }
+
+    async fn drain(&self) -> String {
+        let body = json!({ "backend": self.home.address.to_string() });
+        let message = run_command(&self.nodes[0], CommandKind::Drain, body).await.unwrap();
+        for node in &self.nodes {
+            wait_for_state(node, &self.home, "drain").await;
+        }
+        message
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_default_cookie_stays_valid_on_all_nodes_when_a_drain_starts() {
+    let site = Site::start(3, "cookie").await;
+    assert!(!site.set_cookie.contains("Max-Age"), "{}", site.set_cookie);
+    site.assert_status(100 * HOUR, 200).await;
+    let message = site.drain().await;
+    assert!(message.contains("stay on it for up to 1h; to move them now"), "{message}");
+    site.assert_status(100 * HOUR, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_default_cookie_stays_valid_when_a_command_sets_weight_0() {
+    let site = Site::start(1, "cookie").await;
+    let body = json!({ "backend": site.home.address.to_string(), "weight": 0 });
+    let message = run_command(&site.nodes[0], CommandKind::SetWeight, body).await.unwrap();
+    assert!(message.contains("`--cut`"), "{message}");
+    assert_eq!(get(&site.nodes[0]).await, MOVED);
+    site.assert_status(100 * HOUR, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn configured_weight_0_releases_old_cookies_unless_ttl_is_0() {
+    for (sticky, old_status) in [("cookie", MOVED), ("{ ttl: 0 }", 200)] {
+        let site = Site::start(1, sticky).await;
+        let keys = format!(
+            "backends: [{{ address: '{}', weight: 0 }}, '{}'], protocol: http, sticky: {sticky}",
+            site.home.address, site.other.address
+        );
+        site.nodes[0].reload(&web_rule(site.nodes[0].host, &keys)).await;
+        site.assert_status(HOUR / 2, 200).await;
+        site.assert_status(HOUR, old_status).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_reports_how_long_sticky_clients_stay() {
+    for (sticky, expected) in
+        [("{ ttl: 5m }", "for up to 5m;"), ("{ ttl: 0 }", "until their browser session ends;")]
+    {
+        let message = Site::start(1, sticky).await.drain().await;
+        assert!(message.contains(expected), "{message}");
+    }
+}
