@@ -39,8 +39,9 @@ pub use order::{
 };
 pub use peers::{Candidacy, Contact, PeerTable};
 pub use plan::{
-    AcmePlan, AskUrl, DnsPlan, DnsProvider, EabPlan, IssuerPlan, LETSENCRYPT, LETSENCRYPT_STAGING,
-    MAX_NAMES, OnDemandPlan, OrderLimits, TsigAlgorithm, UpdateServer,
+    AcmePlan, AskUrl, DEFAULT_CERTIFICATE_NAME, DnsPlan, DnsProvider, EabPlan, IssuerPlan,
+    LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES, OnDemandPlan, OrderLimits, TsigAlgorithm,
+    UpdateServer,
 };
 pub use record::{
     Backoff, Demand, Obtained, Record, RecordId, RecordKey, Registration, Renewal, TxtValue,

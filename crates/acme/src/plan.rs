@@ -16,6 +16,8 @@ pub const LETSENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 pub const LETSENCRYPT_STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 /// Maximum number of names in all rules together.
 pub const MAX_NAMES: usize = 20_000;
+/// The name in the self-signed default certificate of a rule that lists no `domains`.
+pub const DEFAULT_CERTIFICATE_NAME: &str = "default.tidegate.invalid";
 
 /// The ACME settings of all rules.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,13 +33,20 @@ pub struct AcmePlan {
     pub on_demand: Option<OnDemandPlan>,
 }
 
+impl AcmePlan {
+    /// Whether any certificate can be ordered, for a listed name or on demand.
+    pub fn may_order(&self) -> bool {
+        !self.names.is_empty() || self.on_demand.is_some()
+    }
+}
+
 /// The settings of `on_demand`, which are the same in all rules that have it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct OnDemandPlan {
     /// The endpoint that approves names.
     pub ask: AskUrl,
-    /// A key of [`AcmePlan::names`], whose issuer the on-demand names share.
-    pub issuer_of: String,
+    /// The issuer of the rules that have the section.
+    pub issuer: Arc<IssuerPlan>,
     /// The cluster's limits on orders for names without a certificate.
     pub order_limits: OrderLimits,
     /// The limit on stored names.

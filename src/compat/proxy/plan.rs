@@ -68,6 +68,7 @@ impl RulePlan {
             strict_sni: false,
             cipher_suites: Default::default(),
             acme_names: Vec::new(),
+            has_self_signed_default: false,
             acme_on_demand: false,
             rates: Default::default(),
         }

@@ -14,6 +14,7 @@ mod clocks;
 mod cluster;
 mod dns;
 mod failures;
+mod from_routes;
 mod front;
 mod hooks;
 mod init;

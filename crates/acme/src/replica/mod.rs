@@ -56,6 +56,13 @@ impl Replica {
                 }
             }
         }
+        // On-demand names need an account even if no name is listed.
+        if let Some(on_demand) = &plan.on_demand {
+            let account = RecordKey::account(&on_demand.issuer.directory);
+            if wanted.insert(account.id()) && self.manage(&account, &on_demand.issuer, now_ms) {
+                added.push(account);
+            }
+        }
         for (_, entry) in self.entries.iter_mut().filter(|(id, _)| !wanted.contains(id)) {
             entry.managed = None;
         }

@@ -18,7 +18,8 @@ pub(super) const DNS_HOOKS: Kind = Kind::Map(hook_name, &PATH);
 
 section! {
     struct Acme {
-        domains: Items<Domain> => required(OneOrMore(&Text(domain)));
+        domains: Items<Domain> => required_unless(OneOrMore(&Text(domain)), &["from_routes"]);
+        from_routes: bool => optional(Bool), omit_if "is_false";
         directory: String = "letsencrypt".to_owned()
             => guard(Text(directory), "certificates are ordered from Let's Encrypt");
         ca: Option<PathBuf> => guard(PATH, "every system CA is trusted");

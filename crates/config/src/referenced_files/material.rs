@@ -141,7 +141,9 @@ fn visit_node(plan: &mut Plan, visit: &mut impl FnMut(Material<'_>)) {
     }
     // Many names share one issuer. Each issuer is visited once, and stays shared.
     let mut visited_issuers: HashMap<*const IssuerPlan, Arc<IssuerPlan>> = HashMap::new();
-    for issuer in plan.acme.names.values_mut().filter(|issuer| issuer.ca.is_some()) {
+    let on_demand = plan.acme.on_demand.as_mut().map(|on_demand| &mut on_demand.issuer);
+    for issuer in plan.acme.names.values_mut().chain(on_demand).filter(|issuer| issuer.ca.is_some())
+    {
         let updated = visited_issuers.entry(Arc::as_ptr(issuer)).or_insert_with(|| {
             let mut plan = IssuerPlan::clone(issuer);
             plan.ca.iter_mut().for_each(|ca| visit(Material::Roots(ca)));

@@ -50,7 +50,7 @@ rule.tls.plaintext rule.tls.plaintext.action rule.tls.plaintext.https_port
 rule.tls.acme rule.tls.acme.email rule.tls.acme.profile rule.tls.acme.challenges rule.tls.acme.eab rule.tls.acme.dns
 rule.tls.acme.dns.algorithm rule.tls.acme.dns.propagation_delay rule.tls.acme.dns.hook dns_hooks
 rule.tls.acme.on_demand rule.tls.acme.on_demand.max_orders_per_hour rule.tls.acme.on_demand.max_names rule.tls.acme.on_demand.max_asks_per_second
-rule.tls.acme.on_demand.max_background_orders
+rule.tls.acme.on_demand.max_background_orders rule.tls.acme.from_routes
 rule.access_log rule.access_log.format
 rule.routes rule.backends rule.groups rule.groups.weight rule.redirect rule.redirect.status rule.respond
 rule.respond.status rule.respond.body rule.respond.content_type rule.strip_prefix rule.rewrite_prefix

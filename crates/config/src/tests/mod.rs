@@ -23,6 +23,7 @@ mod ports;
 mod quotas;
 mod referenced_files;
 mod robust;
+mod route_certificates;
 mod spelling;
 mod tls;
 mod udp;

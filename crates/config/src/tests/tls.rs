@@ -565,6 +565,7 @@ fn parses_short_and_long_authorization_rules() {
 #[test]
 fn rejects_authorization_rules_that_never_match() {
     let dir = Dir::new();
+    certs::write(&dir.0.path().join("a"), &["db.test"]);
     let tls = format!(
         "tls: {{ {TLS}, client_ca: ca.crt, routes: [{{ server_name: db.test, backends: [\"db:1\"] }}] }}\n"
     );

@@ -191,7 +191,8 @@ pub(crate) fn plan(
     let trusted = diagnostics.networks.resolve(&file.trusted_proxies);
     let upstreams = pool::upstreams::define(file, tcp, &mut diagnostics);
     let (mut rules, routes) = rule::plans(file, tcp, &trusted, &mut diagnostics);
-    let acme = tls::acme::plan(file, &mut rules, state_dir, &mut diagnostics);
+    let acme = tls::acme::plan(file, &mut rules, &routes, state_dir, &mut diagnostics);
+    tls::coverage::check(file, &rules, &routes, &mut diagnostics);
     pool::upstream_uses::check(file, &rules, &routes, &mut diagnostics);
     diagnostics.bundle = None;
     networks::report_unknown_names(written, &mut diagnostics);

@@ -150,6 +150,7 @@ fn plan<'f>(
         strict_sni: rule.tls.as_ref().is_some_and(|tls| tls.strict_sni),
         cipher_suites: rule.tls.as_ref().map(|tls| tls.selected_suites()).unwrap_or_default(),
         acme_names: Vec::new(),
+        has_self_signed_default: false,
         acme_on_demand: false,
         rate_limit,
         limit_clients: limit_clients.unwrap_or_default(),

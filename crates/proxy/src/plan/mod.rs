@@ -66,8 +66,11 @@ pub struct RuleSpec {
     pub strict_sni: bool,
     /// The cipher suites that clients may use.
     pub cipher_suites: CipherSuites,
-    /// The names whose certificates come from ACME, in file order.
+    /// The names whose certificates come from ACME: `domains` in file order, and then the sorted
+    /// hosts of `from_routes`.
     pub acme_names: Vec<String>,
+    /// The rule has `from_routes` without `domains`, so none of `acme_names` is its default.
+    pub has_self_signed_default: bool,
     /// Whether other names get a certificate during their first handshake.
     pub acme_on_demand: bool,
     /// Authorization by client identity; `None` allows every client to use every backend.

@@ -216,10 +216,10 @@ impl Replica {
     }
 }
 
-/// The issuer settings for on-demand names, copied from the configured name `issuer_of`. A
-/// customer's zone is rarely writable, so dns-01 is kept only if it is the sole challenge type.
+/// The issuer settings for on-demand names. A customer's zone is rarely writable, so dns-01 is kept
+/// only if it is the sole challenge type.
 fn on_demand_issuer(plan: &AcmePlan) -> Option<IssuerPlan> {
-    let mut issuer = IssuerPlan::clone(plan.names.get(&plan.on_demand.as_ref()?.issuer_of)?);
+    let mut issuer = IssuerPlan::clone(&plan.on_demand.as_ref()?.issuer);
     if issuer.challenges != [ChallengeKind::Dns01] {
         issuer.challenges.retain(|kind| *kind != ChallengeKind::Dns01);
         issuer.dns = None;

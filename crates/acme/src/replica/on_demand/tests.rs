@@ -11,7 +11,7 @@ fn plan() -> AcmePlan {
     let server = Endpoint::parse_backend("127.0.0.1:1").unwrap();
     let on_demand = OnDemandPlan {
         ask: AskUrl { is_https: false, server, host: String::new(), target: "/".to_owned() },
-        issuer_of: "app.test".to_owned(),
+        issuer: issuer(),
         order_limits: OrderLimits { per_hour: 1, background: 1 },
         max_names: 1,
         max_asks_per_second: 1,

@@ -137,7 +137,7 @@ cluster: {}
 #[test]
 fn design_example_loads_without_its_conflicting_keys() {
     let dir = tempfile::tempdir().unwrap();
-    certs::write(&dir.path().join("a"), &["localhost"]);
+    certs::write(&dir.path().join("a"), &["*.example.com"]);
     std::fs::write(dir.path().join("htpasswd"), USERS).unwrap();
     let errors = parse_http(DESIGN_EXAMPLE, dir.path()).unwrap_err();
     let messages: Vec<_> =

@@ -1,7 +1,9 @@
 //! Validation of `tls:`: termination, server and client certificates, and SNI routing.
 
 pub(super) mod acme;
+pub(super) mod coverage;
 mod files;
+mod hosts;
 pub(super) mod originate;
 pub(super) mod plaintext;
 

@@ -191,7 +191,12 @@ pub(crate) fn install_certificates(
         if let Some(terminator) = rule.terminator() {
             let files = rule.plan.certificate_files();
             let fallbacks = fallbacks.get(&rule.plan.name).map(Vec::as_slice).unwrap_or_default();
-            terminator.replace_all_certificates(files, fallbacks, &rule.plan.acme_names);
+            // The first managed name is the default of a rule without files.
+            let mut managed_names = rule.plan.acme_names.clone();
+            if rule.plan.has_self_signed_default {
+                managed_names.insert(0, tidegate_acme::DEFAULT_CERTIFICATE_NAME.to_owned());
+            }
+            terminator.replace_all_certificates(files, fallbacks, &managed_names);
             terminator.set_strict_sni(rule.plan.strict_sni);
             terminator.set_on_demand(rule.plan.acme_on_demand);
         }

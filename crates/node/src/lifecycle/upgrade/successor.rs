@@ -112,7 +112,7 @@ impl Successor {
         if takeover.offer.lookups.is_none() {
             // That version does not restore the files that this process has just read.
             let needs_files =
-                self.shared_config.is_some() || !self.node.config.plan().acme.names.is_empty();
+                self.shared_config.is_some() || self.node.config.plan().acme.may_order();
             if needs_files && takeover.is_state_deleted {
                 return Err(
                     "`state_dir` was deleted while the node was running, so shared rules or \

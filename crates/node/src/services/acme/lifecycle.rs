@@ -84,7 +84,7 @@ impl Service for Arc<AcmeService> {
 impl Reloadable for Arc<AcmeService> {
     fn prepare(&self, plan: &Plan, step: Prepare) -> Result<(), BootError> {
         let lacks_keys = self.node.cluster.is_some() && self.acme.deps.channel.is_none();
-        if step == Prepare::Validate && lacks_keys && !plan.acme.names.is_empty() {
+        if step == Prepare::Validate && lacks_keys && plan.acme.may_order() {
             return Err(BootError::AcmeWithoutKeys);
         }
         Ok(())

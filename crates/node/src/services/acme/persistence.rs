@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidegate_acme::{AcmePlan, DnsProvider, RecordId, RecordKey, Store};
+use tidegate_acme::{AcmePlan, DEFAULT_CERTIFICATE_NAME, DnsProvider, RecordId, RecordKey, Store};
 use tidegate_base::common::time;
 use tidegate_config::Plan;
 use tokio::task::spawn_blocking;
@@ -21,7 +21,7 @@ enum FlushScope {
 impl Acme {
     /// Manages the names of `plan`. On return, each has a stored or a self-signed certificate.
     pub(super) async fn configure(self: &Arc<Self>, plan: &Plan) {
-        let is_used = !plan.acme.names.is_empty() || !plan.acme.dns_hooks.is_empty();
+        let is_used = plan.acme.may_order() || !plan.acme.dns_hooks.is_empty();
         if is_used && let Some(state_dir) = &plan.acme.state_dir {
             self.store.get_or_init(|| Store::new(state_dir));
         }
@@ -32,6 +32,9 @@ impl Acme {
             let has_new_directory = state.replica.on_demand_directory() != previous.as_deref();
             self.configure_on_demand(&mut state, &plan.acme);
             state.configure_takeovers(plan);
+            if plan.rules.iter().any(|rule| rule.has_self_signed_default) {
+                self.install_default_certificate(&mut state);
+            }
             for provider in dns_providers(plan) {
                 state.dns_providers.insert(provider.id(), provider);
             }
@@ -68,7 +71,9 @@ impl Acme {
 
     /// Stops serving the names that `plan` lacks. Call it once no rule lists them any more.
     pub(super) fn release_removed_names(&self, plan: &AcmePlan) {
-        self.deps.served.retain(|name| plan.names.contains_key(name));
+        let is_needed =
+            |name: &str| name == DEFAULT_CERTIFICATE_NAME || plan.names.contains_key(name);
+        self.deps.served.retain(is_needed);
         let state = self.state.lock();
         self.deps.served.on_demand().retain(|name| state.replica.on_demand_entry(name).is_some());
     }
@@ -301,6 +306,11 @@ fn dns_providers(plan: &Plan) -> Vec<DnsProvider> {
         {
             providers.push(dns.provider.clone());
         }
+    }
+    if let Some(on_demand) = &plan.acme.on_demand
+        && let Some(dns) = &on_demand.issuer.dns
+    {
+        providers.push(dns.provider.clone());
     }
     providers
 }

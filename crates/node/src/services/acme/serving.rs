@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
 use tidegate_acme::{
-    CertificateError, ChallengeKind, Entry, Record, RecordId, RecordKey, SelfSigner,
-    challenge_server_name,
+    CertificateError, ChallengeKind, DEFAULT_CERTIFICATE_NAME, Entry, Record, RecordId, RecordKey,
+    SelfSigner, challenge_server_name,
 };
 use tidegate_base::common::time;
 use tidegate_net::tls::ChallengeResponses;
@@ -54,6 +54,16 @@ impl Acme {
             && let Some(placeholder) = self.self_sign(|signer| signer.placeholder(name))
         {
             self.deps.served.install_placeholder(name, placeholder);
+        }
+    }
+
+    /// Creates the self-signed default certificate, which then stays the same across reloads.
+    pub(super) fn install_default_certificate(&self, state: &mut State) {
+        if !state.has_default_certificate
+            && let Some(key) = self.self_sign(|signer| signer.placeholder(DEFAULT_CERTIFICATE_NAME))
+        {
+            self.deps.served.install_placeholder(DEFAULT_CERTIFICATE_NAME, key);
+            state.has_default_certificate = true;
         }
     }
 

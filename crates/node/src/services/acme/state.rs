@@ -111,6 +111,8 @@ pub(super) struct State {
     /// When this process last warned about `max_orders_per_hour`.
     pub(super) order_limit_warned_at: Option<Instant>,
     pub(super) challenges: HashMap<RecordId, ServedChallenge>,
+    /// Whether the self-signed default certificate has been installed.
+    pub(super) has_default_certificate: bool,
 }
 
 /// The `on_demand` section, and the client for its `ask` URL.

@@ -1,8 +1,10 @@
 //! Validation of `tls.acme` across all rules: prerequisites, and conflicts between rules.
 
 mod dns;
+mod from_routes;
 mod issuer;
 mod on_demand;
+mod public_ca;
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -15,18 +17,17 @@ use tidegate_acme::{
 use tidegate_proxy::RuleSpec;
 
 use self::issuer::Listeners;
+use super::hosts::{CoveredNames, route_hosts};
 use crate::error::quote;
 use crate::file::{self, File, Mode};
 use crate::validate::Diagnostics;
-
-/// Top-level domains that do not exist in the public DNS.
-const PRIVATE_SUFFIXES: [&str; 8] =
-    ["localhost", "local", "internal", "lan", "home", "test", "example", "invalid"];
+use crate::validate::route_context::RoutesByRule;
 
 /// Builds the ACME settings of `rules`, each of which is paired with its index in the file.
 pub(in crate::validate) fn plan(
     file: &File,
     rules: &mut [(usize, RuleSpec)],
+    routes: &RoutesByRule<'_>,
     state_dir: Option<PathBuf>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> AcmePlan {
@@ -34,17 +35,18 @@ pub(in crate::validate) fn plan(
     let mut plan = AcmePlan { state_dir, dns_hooks, ..AcmePlan::default() };
     let listeners = Listeners::new(rules);
     let mut accounts: HashMap<String, (usize, Arc<IssuerPlan>)> = HashMap::new();
-    let mut rule_by_name: HashMap<&str, usize> = HashMap::new();
+    let mut rule_by_name: HashMap<String, usize> = HashMap::new();
     let mut is_first = true;
     for (index, rule) in rules {
         let tls = file.rules[*index].as_ref().and_then(|rule| rule.tls.as_ref());
-        let tls = tls.filter(|tls| tls.mode == Mode::Terminate);
-        let Some(acme) = tls.and_then(|tls| tls.acme.as_ref()) else { continue };
+        let Some(tls) = tls.filter(|tls| tls.mode == Mode::Terminate) else { continue };
+        let Some(acme) = &tls.acme else { continue };
         let field = format!("rules[{index}].tls.acme");
         if is_first {
             check_prerequisites(file, &field, diagnostics);
         }
         is_first = false;
+        check_has_names(acme, &field, diagnostics);
         let dns = acme
             .dns
             .as_ref()
@@ -59,29 +61,37 @@ pub(in crate::validate) fn plan(
         let has_account_conflict = check_account(&issuer, account, *first, &field, diagnostics);
 
         let had_room = plan.names.len() <= MAX_NAMES;
-        let mut names = Vec::with_capacity(acme.domains.len());
-        for (name, name_field) in unique_names(acme, &field, diagnostics) {
-            check_name(name, &issuer, &name_field, diagnostics);
-            let first = *rule_by_name.entry(name).or_insert(*index);
-            let existing = plan.names.entry(name.to_owned()).or_insert_with(|| Arc::clone(&issuer));
+        let mut wanted = unique_names(acme, &field, diagnostics);
+        if acme.from_routes {
+            let covered = CoveredNames::new(rule, wanted.iter().map(|(name, _)| name.as_str()));
+            let hosts = route_hosts(*index, tls, &routes[&*index]);
+            rule.has_self_signed_default = wanted.is_empty();
+            wanted.extend(from_routes::names(hosts, &covered, &issuer));
+        }
+        let mut names = Vec::with_capacity(wanted.len());
+        for (name, name_field) in wanted {
+            check_name(&name, &issuer, &name_field, diagnostics);
+            let first = *rule_by_name.entry(name.clone()).or_insert(*index);
+            let existing = plan.names.entry(name.clone()).or_insert_with(|| Arc::clone(&issuer));
             if first != *index && **existing != *issuer && !has_account_conflict {
                 let message =
-                    format!("{} has different `acme` settings in rules[{first}]", quote(name));
+                    format!("{} has different `acme` settings in rules[{first}]", quote(&name));
                 let hint =
                     "use the same settings in both rules, because they share one certificate";
                 diagnostics.error(&name_field, message, hint);
             }
-            names.push(name.to_owned());
+            names.push(name);
         }
         // Only the rule that crosses the limit is reported.
         if had_room && plan.names.len() > MAX_NAMES {
             let message = format!("the rules have more than {MAX_NAMES} names in total");
             let hint = "use wildcard names, or split the names between clusters";
-            diagnostics.error(&format!("{field}.domains"), message, hint);
+            let key = if acme.from_routes { "from_routes" } else { "domains" };
+            diagnostics.error(&format!("{field}.{key}"), message, hint);
         }
         listeners.check(&issuer, &names, &field, diagnostics);
-        if let (Some(section), Some(first_name)) = (&acme.on_demand, names.first()) {
-            on_demand::add(section, first_name, &mut plan, &field, diagnostics);
+        if let Some(section) = &acme.on_demand {
+            on_demand::add(section, &issuer, &mut plan, &field, diagnostics);
             rule.acme_on_demand = true;
         }
         rule.acme_names = names;
@@ -100,6 +110,16 @@ fn check_prerequisites(file: &File, field: &str, diagnostics: &mut Diagnostics<'
     if diagnostics.lacks_gossip_keys {
         let message = "requires `cluster.keys_file`, because nodes send private keys to each other";
         diagnostics.error(field, message, crate::validate::cluster::ENCRYPTION_HINT);
+    }
+}
+
+/// Reports a section that has neither `domains` nor `from_routes`, unless the schema check has.
+fn check_has_names(acme: &file::Acme, field: &str, diagnostics: &mut Diagnostics<'_>) {
+    let is_rejected = |key: &str| diagnostics.positions.is_rejected(&format!("{field}.{key}"));
+    let has_error = is_rejected("domains") || is_rejected("from_routes");
+    if acme.domains.is_empty() && !acme.from_routes && !has_error {
+        let hint = "add at least one name, or write `from_routes: true`";
+        diagnostics.error(&format!("{field}.domains"), "the list is empty", hint);
     }
 }
 
@@ -126,17 +146,17 @@ fn check_account(
 }
 
 /// The names of a section with their fields, in file order. Warns about duplicates.
-fn unique_names<'a>(
-    acme: &'a file::Acme,
+fn unique_names(
+    acme: &file::Acme,
     field: &str,
     diagnostics: &mut Diagnostics<'_>,
-) -> Vec<(&'a str, String)> {
+) -> Vec<(String, String)> {
     let (mut seen, mut names) = (HashSet::new(), Vec::new());
     for (index, name) in acme.domains.iter().enumerate() {
         let Some(file::Domain(name)) = name else { continue };
         let field = format!("{field}.domains[{index}]");
         if seen.insert(name) {
-            names.push((name.as_str(), field));
+            names.push((name.clone(), field));
         } else {
             diagnostics.warn(
                 &field,
@@ -168,7 +188,7 @@ fn check_name(name: &str, issuer: &IssuerPlan, field: &str, diagnostics: &mut Di
     }
     let is_private = match name.parse() {
         Ok(address) => !tidegate_cluster::is_public(address),
-        Err(_) => name.rsplit_once('.').is_none_or(|(_, last)| PRIVATE_SUFFIXES.contains(&last)),
+        Err(_) => public_ca::is_private_name(name),
     };
     if is_private {
         let message = format!("{} is not public, so Let's Encrypt will reject it", quote(name));

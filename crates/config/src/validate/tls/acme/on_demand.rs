@@ -1,26 +1,26 @@
 //! Validation of `tls.acme.on_demand`. All rules share one set of on-demand names.
 
-use tidegate_acme::{AcmePlan, AskUrl, OnDemandPlan, OrderLimits};
+use std::sync::Arc;
+
+use tidegate_acme::{AcmePlan, AskUrl, IssuerPlan, OnDemandPlan, OrderLimits};
 
 use crate::file;
 use crate::scalars::url::Url;
 use crate::validate::Diagnostics;
 
-/// Adds a rule's `on_demand` section to `plan`, which already contains the rule's `first_name`.
+/// Adds a rule's `on_demand` section to `plan`.
 pub(super) fn add(
     section: &file::OnDemand,
-    first_name: &str,
+    issuer: &Arc<IssuerPlan>,
     plan: &mut AcmePlan,
     field: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
     let Some(ask) = &section.ask else { return };
     let Url { tls, endpoint, host, target } = ask.0.clone();
-    let issuer_of = plan.on_demand.as_ref().map_or(first_name, |first| first.issuer_of.as_str());
-    let has_same_issuer = plan.names.get(issuer_of) == plan.names.get(first_name);
     let settings = OnDemandPlan {
         ask: AskUrl { is_https: tls, server: endpoint, host, target },
-        issuer_of: issuer_of.to_owned(),
+        issuer: Arc::clone(issuer),
         order_limits: OrderLimits {
             per_hour: section.max_orders_per_hour as usize,
             background: section.max_background_orders as usize,
@@ -30,7 +30,7 @@ pub(super) fn add(
     };
     match &plan.on_demand {
         None => plan.on_demand = Some(settings),
-        Some(first) if *first == settings && has_same_issuer => {}
+        Some(first) if *first == settings => {}
         Some(_) => {
             let message = "an earlier rule uses `on_demand` with different `acme` settings";
             let hint = "use the same settings apart from `domains`, because the rules share their on-demand names";
