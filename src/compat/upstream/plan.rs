@@ -95,7 +95,7 @@ impl PoolPlan {
             backends: self.backends.iter().map(BackendPlan::to_internal).collect(),
             policy: self.policy,
             check: self.check.clone(),
-            on_down: self.on_down,
+            resets: self.on_down.into(),
             outlier: self.outlier,
             breaker: self.breaker,
             panic_threshold: self.panic_threshold,

@@ -68,7 +68,9 @@ pub use memo::PoolMemo;
 pub(crate) use passive_health::feedback::is_failure_status;
 pub(crate) use passive_health::sampling::Sample;
 pub(crate) use passive_health::session_health::CutReason;
-pub use plan::{BackendPlan, BackendProtocol, CheckRequest, CheckTls, OnDown, PoolPlan, QueuePlan};
+pub use plan::{
+    BackendPlan, BackendProtocol, CheckRequest, CheckTls, OnDown, PoolPlan, QueuePlan, ResetPolicy,
+};
 pub use pool::{Pool, Predecessor};
 pub use selection::WaitContext;
 pub use selection::WaitingDialError;

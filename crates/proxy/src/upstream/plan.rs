@@ -71,10 +71,8 @@ pub struct PoolPlan {
     pub check_ports: HashMap<Endpoint, u16>,
     /// How backups are used.
     pub backup_policy: BackupPolicy,
-    /// The action on open connections when health checks mark their backend down.
-    pub on_down: OnDown,
-    /// The pool has standbys, and sets `on_down`. [`OnDown`] is part of the stable API.
-    pub has_explicit_on_down: bool,
+    /// When health checks reset the open connections of a backend.
+    pub resets: ResetPolicy,
     /// Outlier ejection.
     pub outlier: OutlierPlan,
     /// The circuit breaker for HTTP requests. If it opens circuits, it replaces outlier ejection.
@@ -143,8 +141,7 @@ impl PoolPlan {
             check_tls: CheckTls::default(),
             check_ports: HashMap::new(),
             backup_policy: BackupPolicy::default(),
-            on_down: OnDown::Keep,
-            has_explicit_on_down: false,
+            resets: ResetPolicy::Never,
             outlier: OutlierPlan::default(),
             breaker: None,
             panic_threshold: Ratio::percent(DEFAULT_PANIC_THRESHOLD),
@@ -179,12 +176,6 @@ impl PoolPlan {
     /// Whether healthy backends can be standbys, which must receive no clients.
     pub fn has_standbys(&self) -> bool {
         self.active_standby || self.role.is_some()
-    }
-
-    /// Whether a demotion resets connections, and failed checks do so once another backend can take
-    /// the clients. This is the default in a pool with standbys.
-    pub fn resets_replaced_backends(&self) -> bool {
-        self.has_standbys() && !self.has_explicit_on_down
     }
 
     /// Whether an ejected backend keeps its tied clients and outranks the backups at first. An
@@ -270,6 +261,28 @@ pub enum OnDown {
     Keep,
     /// The connections are reset.
     Reset,
+}
+
+/// When health checks reset the open connections of a backend. It extends [`OnDown`], which is part
+/// of the stable API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResetPolicy {
+    /// `on_down: keep`, which is the default in a pool without standbys.
+    Never,
+    /// `on_down: reset`: the backend is down or demoted.
+    WhenDown,
+    /// The default in a pool with standbys: the backend is demoted, or it is down and another backend
+    /// can take its clients.
+    WhenReplaced,
+}
+
+impl From<OnDown> for ResetPolicy {
+    fn from(on_down: OnDown) -> Self {
+        match on_down {
+            OnDown::Keep => ResetPolicy::Never,
+            OnDown::Reset => ResetPolicy::WhenDown,
+        }
+    }
 }
 
 /// One configured backend.

@@ -1,7 +1,7 @@
 //! Health check settings.
 
 use tidegate_base::health::Password;
-use tidegate_proxy::upstream::OnDown;
+use tidegate_proxy::upstream::ResetPolicy;
 
 use crate::tests::*;
 
@@ -124,9 +124,9 @@ fn warns_about_tcp_check_on_mysql_port() {
 
 #[test]
 fn on_down_defaults_to_keep_and_accepts_reset() {
-    let on_down = |text: &str| load_valid(&rule(text)).plan.rules[0].pool.on_down;
-    assert_eq!(on_down(""), OnDown::Keep);
-    assert_eq!(on_down("health_check: { on_down: reset }"), OnDown::Reset);
+    let on_down = |text: &str| load_valid(&rule(text)).plan.rules[0].pool.resets;
+    assert_eq!(on_down(""), ResetPolicy::Never);
+    assert_eq!(on_down("health_check: { on_down: reset }"), ResetPolicy::WhenDown);
 }
 
 /// Anyone who sees the digest could use it to test password guesses.

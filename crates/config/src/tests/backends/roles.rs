@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidegate_base::health::{Password, Role};
-use tidegate_proxy::upstream::{OnDown, PoolPlan};
+use tidegate_proxy::upstream::{PoolPlan, ResetPolicy};
 
 use crate::tests::{load_invalid, load_valid, rule};
 
@@ -23,15 +23,14 @@ fn role_and_active_standby_change_the_defaults() {
         let pool = pool(keys);
         assert_eq!((pool.role, pool.active_standby), (role, active_standby), "{keys}");
         assert_eq!(pool.check.interval, Duration::from_secs(interval), "{keys}");
-        assert_eq!((pool.on_down, pool.outlier.failures), (OnDown::Keep, 0), "{keys}");
-        assert!(pool.resets_replaced_backends(), "{keys}");
+        assert_eq!((pool.resets, pool.outlier.failures), (ResetPolicy::WhenReplaced, 0), "{keys}");
         assert_eq!(pool.check.port, keys.contains("patroni").then_some(8008));
     }
 }
 
 #[test]
 fn explicit_on_down_applies_to_the_routes_that_inherit_its_check() {
-    for (word, on_down) in [("keep", OnDown::Keep), ("reset", OnDown::Reset)] {
+    for (word, resets) in [("keep", ResetPolicy::Never), ("reset", ResetPolicy::WhenDown)] {
         let keys = format!(
             "protocol: http\nbalance: active_standby\nhealth_check: {{ on_down: {word} }}\nroutes:\n\
              - {{ match: {{ path: /a }}, backends: ['a:1'] }}\n\
@@ -40,9 +39,8 @@ fn explicit_on_down_applies_to_the_routes_that_inherit_its_check() {
         let loaded = load_valid(&rule(&keys));
         assert_eq!(loaded.plan.rules.pools().count(), 3);
         for pool in loaded.plan.rules.pools() {
-            let expected =
-                if pool.check.fall == 2 { (OnDown::Keep, true) } else { (on_down, false) };
-            assert_eq!((pool.on_down, pool.resets_replaced_backends()), expected, "{}", pool.rule);
+            let expected = if pool.check.fall == 2 { ResetPolicy::WhenReplaced } else { resets };
+            assert_eq!(pool.resets, expected, "{}", pool.rule);
         }
     }
 }
@@ -69,7 +67,7 @@ fn explicit_settings_replace_the_defaults_and_change_the_digest() {
     let check =
         |keys: &str| format!("health_check: {{ type: mysql, user: u, role: primary{keys} }}");
     let explicit = pool(&check(", password: p, interval: 3s, on_down: keep"));
-    assert_eq!((explicit.check.interval.as_secs(), explicit.on_down), (3, OnDown::Keep));
+    assert_eq!((explicit.check.interval.as_secs(), explicit.resets), (3, ResetPolicy::Never));
     assert_eq!(explicit.mysql_password, Some(Password::new("p")));
     let digest = |keys: &str| load_valid(&rule(&check(keys))).plan.digest;
     assert_eq!(digest(""), digest(", interval: 1s, on_down: reset"));

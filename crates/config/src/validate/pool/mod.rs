@@ -18,7 +18,7 @@ use tidegate_base::health::{BackupPolicy, BreakerPlan, CheckKind, most_out};
 use tidegate_limits::BandwidthPlan;
 use tidegate_net::tls::TlsRoute;
 use tidegate_net::{HeaderVersion, TcpOptions};
-use tidegate_proxy::upstream::{BackendProtocol, OnDown, PoolPlan, QueuePlan};
+use tidegate_proxy::upstream::{BackendProtocol, PoolPlan, QueuePlan, ResetPolicy};
 
 use super::context::RuleContext;
 use super::pool::backends::DefaultTls;
@@ -97,9 +97,9 @@ pub(super) fn apply(
         pool.check_tls = settings::health_check_tls(config, context, diagnostics);
         pool.datagram_check = check::datagram_check(config).map(Arc::new);
         pool.check_request = check::http_request(config).map(Arc::new);
-        pool.on_down = match config.on_down {
-            file::OnDown::Keep => OnDown::Keep,
-            file::OnDown::Reset => OnDown::Reset,
+        pool.resets = match config.on_down {
+            file::OnDown::Keep => ResetPolicy::Never,
+            file::OnDown::Reset => ResetPolicy::WhenDown,
         };
     }
     if let Some(config) = settings.circuit_breaker {

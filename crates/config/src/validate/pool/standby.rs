@@ -1,7 +1,7 @@
 //! Validation of `health_check.role` and `balance: active_standby`.
 
 use tidegate_base::health::{OutlierPlan, Password, Role};
-use tidegate_proxy::upstream::{OnDown, PoolPlan};
+use tidegate_proxy::upstream::{PoolPlan, ResetPolicy};
 
 use crate::file::{Balance, CheckRole, CheckType, HealthCheck, InheritedSettings};
 use crate::validate::Diagnostics;
@@ -43,10 +43,10 @@ pub(super) fn apply(
     let check = checks.iter().find(|check| diagnostics.positions.has(check));
     let has_on_down =
         check.is_some_and(|check| diagnostics.positions.has(&format!("{check}.on_down")));
-    pool.has_explicit_on_down = has_on_down && pool.has_standbys();
-    // The default in the file serves only the digest. See `PoolPlan::resets_replaced_backends`.
+    // The default of `on_down` in the file serves only the digest.
     if !has_on_down {
-        pool.on_down = OnDown::Keep;
+        pool.resets =
+            if pool.has_standbys() { ResetPolicy::WhenReplaced } else { ResetPolicy::Never };
     }
     if pool.active_standby && !is_requested && diagnostics.positions.has(&context.field("balance"))
     {

@@ -25,7 +25,7 @@ use crate::upstream::carryover::SavedBackend;
 use crate::upstream::health_checks::checker::{Demand, Subscriber};
 use crate::upstream::health_checks::verdict_entry::VerdictEntry;
 use crate::upstream::passive_health::session_health::CutReason;
-use crate::upstream::plan::{BackendPlan, BackendProtocol, OnDown};
+use crate::upstream::plan::{BackendPlan, BackendProtocol, ResetPolicy};
 use crate::upstream::selection::order::OrderKey;
 use crate::upstream::sources::discovery::ServiceState;
 use crate::upstream::sources::lists::{Source, Sources};
@@ -92,7 +92,8 @@ impl PoolInner {
         let now = time::now();
         self.refresh(&mut state, now);
         for counters in failed {
-            if self.plan.on_down == OnDown::Reset && state.owner(&counters.address).is_none() {
+            if self.plan.resets == ResetPolicy::WhenDown && state.owner(&counters.address).is_none()
+            {
                 self.cut_sessions(&counters, CutReason::Down, now);
             }
         }

@@ -14,7 +14,7 @@ use super::backends::new_originator;
 use crate::upstream::backend::PoolBackend;
 use crate::upstream::health_checks::check::CheckOutcome;
 use crate::upstream::health_checks::checker::CheckedPool;
-use crate::upstream::plan::{BackendProtocol, CheckTls, PoolPlan};
+use crate::upstream::plan::{BackendProtocol, CheckTls, PoolPlan, ResetPolicy};
 use crate::upstream::state::{BackendEntry, LatestCheck};
 
 impl CheckedPool for PoolInner {
@@ -167,7 +167,10 @@ impl CheckedPool for PoolInner {
         if is_reachable == Some(true) {
             self.record_reachable(&counters);
         }
-        if !healthy && verdict == CombinedVerdict::Bad && self.plan.resets_replaced_backends() {
+        if !healthy
+            && verdict == CombinedVerdict::Bad
+            && self.plan.resets == ResetPolicy::WhenReplaced
+        {
             self.reset_if_replaced(&mut state, address, started_at, now);
         }
     }

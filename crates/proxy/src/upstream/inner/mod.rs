@@ -28,7 +28,7 @@ use super::health_checks::checker::Checker;
 use super::passive_health::moved_clients::MovedClients;
 use super::passive_health::sampler::Sampler;
 use super::passive_health::session_health::CutReason;
-use super::plan::{OnDown, PoolPlan};
+use super::plan::{PoolPlan, ResetPolicy};
 use super::selection::sticky_backend::StickyBackend;
 use super::selection::subset::SetInputs;
 use super::state::{BackendEntry, PoolState};
@@ -155,7 +155,7 @@ impl PoolInner {
                 tracing::warn!(target: LOG_TARGET, %rule, %address, %name, label, reason, "backend is {state}");
             }
         }
-        if verdict == Verdict::Down && self.plan.on_down == OnDown::Reset {
+        if verdict == Verdict::Down && self.plan.resets == ResetPolicy::WhenDown {
             self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
         }
     }

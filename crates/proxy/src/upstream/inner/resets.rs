@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::{LOG_TARGET, PoolInner};
 use crate::upstream::backend::BackendCounters;
 use crate::upstream::passive_health::session_health::CutReason;
+use crate::upstream::plan::ResetPolicy;
 use crate::upstream::state::{BackendEntry, PoolState};
 
 /// How long HTTP requests may continue after a planned switch. Without a limit, a stream could write
@@ -100,7 +101,7 @@ impl PoolInner {
     /// Ends the sessions of the failed backends that have left a pool of replicas, if another backend
     /// can take their clients.
     pub(super) fn reset_removed_replicas(&self, state: &PoolState, now: Instant) {
-        if !self.plan.resets_replaced_backends() || !state.has_replacement(now) {
+        if self.plan.resets != ResetPolicy::WhenReplaced || !state.has_replacement(now) {
             return;
         }
         for (address, counters) in self.counters_by_address.lock().iter() {

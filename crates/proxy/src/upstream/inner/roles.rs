@@ -6,7 +6,7 @@ use tidegate_base::health::ServerRole;
 
 use super::{LOG_TARGET, PoolInner};
 use crate::upstream::passive_health::session_health::CutReason;
-use crate::upstream::plan::OnDown;
+use crate::upstream::plan::ResetPolicy;
 use crate::upstream::state::BackendEntry;
 
 impl PoolInner {
@@ -25,8 +25,7 @@ impl PoolInner {
             let label = entry.backend.label.as_deref();
             tracing::info!(target: LOG_TARGET, %rule, %address, label, role = description, "backend role changed");
         }
-        let resets = self.plan.on_down == OnDown::Reset || self.plan.resets_replaced_backends();
-        if resets && !was_demoted && entry.is_demoted(&self.plan) {
+        if self.plan.resets != ResetPolicy::Never && !was_demoted && entry.is_demoted(&self.plan) {
             self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
         }
     }

@@ -89,7 +89,7 @@ async fn sessions_are_cut_only_with_on_down_reset() {
     for (on_down, expected) in [(OnDown::Keep, None), (OnDown::Reset, Some(CutReason::Down))] {
         let server = Server::start().await;
         let address = server.address;
-        let pool = start_pool(PoolPlan { on_down, ..checked_plan(&[address]) });
+        let pool = start_pool(PoolPlan { resets: on_down.into(), ..checked_plan(&[address]) });
         let cut_notify = Arc::new(tokio::sync::Notify::new());
         pool.wake_on_cut(Arc::clone(&cut_notify));
         pool.first_checks().await;

@@ -28,6 +28,7 @@ impl Pair {
         let mut plan = PoolPlan {
             role: Some(if is_replica { Role::Replica } else { Role::Primary }),
             active_standby: !is_replica,
+            resets: ResetPolicy::WhenReplaced,
             ..checked_plan(&[servers[0].1, servers[1].1])
         };
         configure(&mut plan);

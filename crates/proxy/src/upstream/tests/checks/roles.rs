@@ -45,7 +45,8 @@ impl Redis {
 async fn start_role_pool(role: Role, addresses: &[SocketAddr]) -> Arc<Pool> {
     let kind = CheckKind::Redis { user: None, password: None };
     let check = CheckPlan { rise: 1_000_000, fall: 1_000_000, ..fast_check(kind) };
-    let pool = start_pool(PoolPlan { role: Some(role), check, ..plan(addresses) });
+    let resets = ResetPolicy::WhenReplaced;
+    let pool = start_pool(PoolPlan { role: Some(role), check, resets, ..plan(addresses) });
     pool.first_checks().await;
     pool
 }
@@ -96,8 +97,7 @@ async fn start_replica_pool(on_down: Option<OnDown>, addresses: &[SocketAddr]) -
     let pool = start_pool(PoolPlan {
         role: Some(Role::Replica),
         check: fast_check(CheckKind::Redis { user: None, password: None }),
-        on_down: on_down.unwrap_or_default(),
-        has_explicit_on_down: on_down.is_some(),
+        resets: on_down.map_or(ResetPolicy::WhenReplaced, ResetPolicy::from),
         ..plan(addresses)
     });
     wait_until("all are up", || pool.snapshot().usable == addresses.len()).await;
