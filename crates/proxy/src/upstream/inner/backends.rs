@@ -217,6 +217,7 @@ impl PoolInner {
             state.listed.push(ListedBackend { plan, entries });
         }
         state.positions.sort();
+        state.may_have_removed_backends = true;
         if self.plan.active_standby {
             state.update_names();
         }

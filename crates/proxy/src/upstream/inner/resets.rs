@@ -100,10 +100,14 @@ impl PoolInner {
 
     /// Ends the sessions of the failed backends that have left a pool of replicas, if another backend
     /// can take their clients.
-    pub(super) fn reset_removed_replicas(&self, state: &PoolState, now: Instant) {
-        if self.plan.resets != ResetPolicy::WhenReplaced || !state.has_replacement(now) {
+    pub(super) fn reset_removed_replicas(&self, state: &mut PoolState, now: Instant) {
+        if !state.may_have_removed_backends
+            || self.plan.resets != ResetPolicy::WhenReplaced
+            || !state.has_replacement(now)
+        {
             return;
         }
+        state.may_have_removed_backends = false;
         for (address, counters) in self.counters_by_address.lock().iter() {
             if state.owner(address).is_none() && counters.has_failed.swap(false, Relaxed) {
                 self.cut_sessions(&counters, CutReason::Down, now);
@@ -121,7 +125,7 @@ impl PoolInner {
         started_at: Instant,
         now: Instant,
     ) {
-        let Some(entry) = state.backends().find(|entry| entry.address() == address) else { return };
+        let Some(entry) = state.get(address) else { return };
         let has_failed = entry.backend.counters.has_failed.load(Relaxed);
         if entry.health.has_reset_sessions || !has_failed || !state.has_replacement(started_at) {
             return;

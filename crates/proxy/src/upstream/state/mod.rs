@@ -55,6 +55,8 @@ pub(super) struct PoolState {
     pub(super) aliases: Aliases,
     /// `sources` has DNS results that the next batch will add to `listed`.
     pub(super) has_unmerged_lookups: bool,
+    /// `listed` has changed since the last search for removed backends whose sessions need a reset.
+    pub(super) may_have_removed_backends: bool,
     /// Counted on first use in each batch.
     pub(super) exclusions: Option<Exclusions>,
     /// The task that follows each listed host name or service.
