@@ -83,7 +83,7 @@ impl RoleHistory {
         self.inconclusive_at = Some(now);
     }
 
-    /// Records a check that has timed out at `now`.
+    /// Records a check that has timed out at `now`, which delays the replacement of a Galera writer.
     pub fn record_timeout(&mut self, started_at: Instant, now: Instant) {
         self.timeouts.get_or_insert((started_at, now)).1 = now;
     }

@@ -89,7 +89,8 @@ impl CheckedPool for PoolInner {
                 return entry.health.last_check = message;
             }
         };
-        if response == CheckResponse::Missing {
+        // A frozen Galera writer is kept only to save its sessions, which `on_down: reset` ends anyway.
+        if response == CheckResponse::Missing && self.plan.resets != ResetPolicy::WhenDown {
             entry.health.role_history.record_timeout(started_at, now);
         } else {
             entry.health.role_history.end_timeouts();

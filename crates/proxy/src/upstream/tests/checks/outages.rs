@@ -102,6 +102,17 @@ async fn frozen_galera_writer_is_down_only_after_five_seconds() {
 }
 
 #[tokio::test]
+async fn frozen_galera_writer_needs_only_fall_with_on_down_reset() {
+    for (resets, expected) in
+        [(ResetPolicy::WhenDown, Observation::Down), (ResetPolicy::Never, Observation::Pending)]
+    {
+        let mut pair = Pair::start(ServerRole::Synced, |plan| plan.resets = resets);
+        pair.time_out(0, 3);
+        assert_eq!(pair.first_observation(), expected);
+    }
+}
+
+#[tokio::test]
 async fn refusals_and_other_databases_need_only_fall() {
     let mut galera = Pair::start(ServerRole::Synced, |_| ());
     galera.time_out(0, 2);
