@@ -38,6 +38,7 @@ section! {
             => optional(OneOrMore(&Text(any::<Statuses>)));
         expect_body: Option<String> => optional(NON_EMPTY);
         on_down: OnDown = OnDown::Keep => optional(OnDown::KIND), omit_if "OnDown::is_keep";
+        switch_timeout: Option<Scalar<Duration>> => optional(DURATION), omit_if "Option::is_none";
         send: Option<String> => optional(Verbatim(escaped)), omit_if "Option::is_none";
         expect: Option<String> => optional(Verbatim(escaped)), omit_if "Option::is_none";
         user: Option<String> => optional(Verbatim(account_name)), omit_if "Option::is_none";

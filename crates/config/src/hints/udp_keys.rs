@@ -79,6 +79,7 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
     reject("connect_retry_for", "datagrams are not queued, and clients send them again", REMOVE)
         .shareable(),
     reject("health_check.on_down", "flows always leave a backend that is down", REMOVE).shareable(),
+    reject("health_check.switch_timeout", "it applies only to HTTP requests", REMOVE).shareable(),
     reject("backend_queue", NO_QUEUE, REMOVE).shareable(),
     reject("connection_limit.queue", NO_QUEUE, REMOVE),
     reject("rate_limit.action", NO_QUEUE, "write `drop`").when(|value| value == "delay"),

@@ -22,7 +22,7 @@ rule.health_check.tls.insecure_skip_verify
 rule.health_check rule.health_check.type rule.health_check.interval rule.health_check.timeout
 rule.health_check.rise rule.health_check.fall rule.health_check.port rule.health_check.path
 rule.health_check.host rule.health_check.expect_status rule.health_check.expect_body
-rule.health_check.on_down rule.health_check.send rule.health_check.expect rule.health_check.user
+rule.health_check.on_down rule.health_check.switch_timeout rule.health_check.send rule.health_check.expect rule.health_check.user
 rule.health_check.password rule.health_check.database rule.health_check.service rule.health_check.allow_multiple_primaries
 rule.health_check.name rule.udp rule.udp.balance_each rule.udp.responses rule.udp.max_flows
 rule.http3 rule.http3.enabled rule.http3.advertise_port rule.http3.advertise_for

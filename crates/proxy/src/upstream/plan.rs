@@ -23,6 +23,9 @@ pub const DEFAULT_PANIC_THRESHOLD: f32 = 0.0;
 pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default [`PoolPlan::connect_attempts`].
 pub const DEFAULT_CONNECT_ATTEMPTS: u32 = 3;
+/// The default [`PoolPlan::switch_timeout`]. Without a limit, a stream could write to the former
+/// active backend forever.
+pub const DEFAULT_SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default [`PoolPlan::dns_expire_after`], which is HAProxy's default for `hold nx`.
 const DEFAULT_DNS_EXPIRE_AFTER: Duration = Duration::from_secs(30);
 /// The default [`PoolPlan::hold_abandoned_for`] under an adaptive limit.
@@ -73,6 +76,9 @@ pub struct PoolPlan {
     pub backup_policy: BackupPolicy,
     /// When health checks reset the open connections of a backend.
     pub resets: ResetPolicy,
+    /// How long HTTP requests may continue after a planned switch of the active backend. Zero means
+    /// no limit.
+    pub switch_timeout: Duration,
     /// Outlier ejection.
     pub outlier: OutlierPlan,
     /// The circuit breaker for HTTP requests. If it opens circuits, it replaces outlier ejection.
@@ -142,6 +148,7 @@ impl PoolPlan {
             check_ports: HashMap::new(),
             backup_policy: BackupPolicy::default(),
             resets: ResetPolicy::Never,
+            switch_timeout: DEFAULT_SWITCH_TIMEOUT,
             outlier: OutlierPlan::default(),
             breaker: None,
             panic_threshold: Ratio::percent(DEFAULT_PANIC_THRESHOLD),

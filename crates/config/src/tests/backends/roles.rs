@@ -46,6 +46,14 @@ fn explicit_on_down_applies_to_the_routes_that_inherit_its_check() {
 }
 
 #[test]
+fn switch_timeout_defaults_to_30_seconds() {
+    for (keys, seconds) in [("", 30), ("switch_timeout: 5m", 300), ("switch_timeout: 0", 0)] {
+        let keys = format!("protocol: http\nbalance: active_standby\nhealth_check: {{ {keys} }}");
+        assert_eq!(pool(&keys).switch_timeout, Duration::from_secs(seconds), "{keys}");
+    }
+}
+
+#[test]
 fn route_with_its_own_outlier_section_ejects_no_standby() {
     let keys = "protocol: http\nbalance: active_standby\noutlier: { failures: 3 }\n\
                 routes: [{ backends: ['b:1'], outlier: { max_ejected: 20% } }]";

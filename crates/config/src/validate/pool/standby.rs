@@ -1,6 +1,7 @@
 //! Validation of `health_check.role` and `balance: active_standby`.
 
 use tidegate_base::health::{OutlierPlan, Password, Role};
+use tidegate_proxy::upstream::plan::DEFAULT_SWITCH_TIMEOUT;
 use tidegate_proxy::upstream::{PoolPlan, ResetPolicy};
 
 use crate::file::{Balance, CheckRole, CheckType, HealthCheck, InheritedSettings};
@@ -24,6 +25,8 @@ pub(super) fn apply(
         pool.expects_one_primary = logs_in
             && pool.role == Some(Role::Primary)
             && check.allow_multiple_primaries != Some(true);
+        pool.switch_timeout =
+            check.switch_timeout.as_ref().map_or(DEFAULT_SWITCH_TIMEOUT, |timeout| timeout.0);
     }
     let is_written = |key: &str| {
         context.levels().iter().any(|path| diagnostics.positions.has(&format!("{path}.{key}")))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tidegate_base::common::{BackendSocket, spawn_supervised};
 use tokio::time::sleep;
@@ -12,10 +12,6 @@ use crate::upstream::backend::BackendCounters;
 use crate::upstream::passive_health::session_health::CutReason;
 use crate::upstream::plan::ResetPolicy;
 use crate::upstream::state::{BackendEntry, PoolState};
-
-/// How long HTTP requests may continue after a planned switch. Without a limit, a stream could write
-/// to the former active backend forever.
-const REQUEST_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 impl PoolInner {
     /// Marks the connections and HTTP requests of a backend to be closed by force.
@@ -29,14 +25,18 @@ impl PoolInner {
         self.cut_connections(counters, reason, now);
     }
 
-    /// Like [`Self::cut_sessions`], but HTTP requests have [`REQUEST_GRACE_PERIOD`] to finish.
+    /// Like [`Self::cut_sessions`], but HTTP requests have the `switch_timeout` to finish.
     fn cut_gracefully(&self, counters: &Arc<BackendCounters>, reason: CutReason, now: Instant) {
         self.cut_connections(counters, reason, now);
+        let timeout = self.plan.switch_timeout;
+        if timeout.is_zero() {
+            return;
+        }
         // The task is independent of the pool, which a reload may replace in the meantime.
         let (counters, notify) = (Arc::downgrade(counters), self.cut_notify.get().cloned());
         let _runtime = self.runtime.enter();
         spawn_supervised("request grace period", async move {
-            sleep(REQUEST_GRACE_PERIOD).await;
+            sleep(timeout).await;
             let Some(counters) = counters.upgrade() else { return };
             cut_requests(&counters, reason, now);
             if let Some(notify) = notify {

@@ -241,6 +241,20 @@ async fn planned_switch_ends_the_remaining_requests_after_a_grace_period() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn switch_timeout_changes_or_removes_the_grace_period() {
+    for (timeout, elapsed, is_cut) in [(2, 3, true), (90, 60, false), (0, 3600, false)] {
+        let pair = Pair::start(ServerRole::Primary, |plan| {
+            (plan.check.kind, plan.role) = (None, None);
+            plan.switch_timeout = Duration::from_secs(timeout);
+        });
+        let reasons = pair.open_session();
+        pair.activate(1);
+        tokio::time::sleep(Duration::from_secs(elapsed)).await;
+        assert_eq!(reasons().map(|reason| reason.is_some()), [true, is_cut], "{timeout} s");
+    }
+}
+
 #[tokio::test]
 async fn clients_wait_for_a_planned_switch_only_if_a_standby_can_serve() {
     let pair = Pair::start(ServerRole::Primary, |plan| plan.failover = FailoverPlan::NODE);
