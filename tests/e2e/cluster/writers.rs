@@ -30,6 +30,14 @@ pub(crate) struct Writers {
 impl Writers {
     /// Starts `program` on each node. `hosts` returns the file of the node with this index.
     pub(crate) fn start(program: &Path, hosts: impl Fn(usize) -> String) -> Writers {
+        Self::start_with_balance(program, hosts, "active_standby")
+    }
+
+    fn start_with_balance(
+        program: &Path,
+        hosts: impl Fn(usize) -> String,
+        balance: &str,
+    ) -> Writers {
         let stopped = |name| UpgradableNode::stopped(Host::local(), name, program);
         let mut nodes = Vec::from(NAMES.map(stopped));
         let keys_file = nodes[0].path("cluster.keys");
@@ -42,7 +50,7 @@ impl Writers {
             });
             let rule = json!({
                 "name": "db", "listen": listeners[index], "backends": ["db1:8001", "db2:8002"],
-                "balance": "active_standby", "health_check": { "interval": "200ms", "timeout": "2s" },
+                "balance": balance, "health_check": { "interval": "200ms", "timeout": "2s" },
             });
             node.rewrite_config(&format!("workers: 1\ncluster: {cluster}\nrules: [{rule}]\n"));
             let file = path_string(&node.path("hosts"));
@@ -122,5 +130,45 @@ fn nodes_with_different_addresses_for_each_name_use_one_writer() {
         let has_drain = || writers.nodes[1].cli("status").ok()?.contains("db2:8002").then_some(());
         wait_until("the peer has the drain", TIMEOUT, paced(has_drain));
         writers.nodes[0].cli("undrain 127.0.0.12:8002").unwrap();
+    });
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn drain_by_address_reaches_nodes_with_another_address_for_the_name() {
+    let requirements = [Requirement::Root, Requirement::Tool("ip", "iproute2")];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    isolated(|| {
+        let _servers = [server("db1", "0.0.0.0:8001"), server("db2", "0.0.0.0:8002")];
+        let hosts = |node| {
+            let db1 = if node == 0 { "127.0.1.1" } else { "127.0.0.11" };
+            format!("{db1} db1\n127.0.0.12 db2\n127.0.0.13 db2\n")
+        };
+        let writers = Writers::start_with_balance(&binary(), hosts, "round_robin");
+        let wait_for_drains = |expected: &[&str]| {
+            for node in &writers.nodes {
+                let has_drains = || {
+                    let view = node.api_view("backends");
+                    let drained =
+                        view["backends"].as_array()?.iter().filter(|row| row["state"] == "drain");
+                    let ports =
+                        drained.filter_map(|row| row["address"].as_str()?.rsplit(':').next());
+                    ports.eq(expected.iter().copied()).then_some(())
+                };
+                wait_until(&format!("{expected:?} are drained"), TIMEOUT, paced(has_drains));
+            }
+        };
+        for (issuer, address) in [(1, "127.0.0.11:8001"), (0, "127.0.1.1:8001")] {
+            let output = writers.nodes[issuer].cli(&format!("drain {address}")).unwrap();
+            assert!(output.contains("applies to db1:8001"), "{output}");
+            wait_for_drains(&["8001"]);
+            assert!((0..3).all(|_| writers.all_use("db2")));
+            writers.nodes[2].cli("undrain 127.0.0.11:8001").unwrap();
+            wait_for_drains(&[]);
+        }
+
+        // The other address of this name stays in service.
+        writers.nodes[0].cli("drain 127.0.0.12:8002").unwrap();
+        wait_for_drains(&["8002"]);
     });
 }

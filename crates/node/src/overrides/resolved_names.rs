@@ -1,6 +1,6 @@
 //! The current addresses of backend hostnames. Operators can refer to a backend by either.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use tidegate_base::common::{BackendSocket, Endpoint, RuleName};
 use tidegate_proxy::Snapshot;
@@ -40,6 +40,30 @@ pub(crate) fn resolved_names_with_aliases(snapshot: &Snapshot) -> ResolvedNames 
         }
     }
     names
+}
+
+/// For each pool in which `address` is the only address of a hostname, that hostname. It identifies
+/// the backend on all nodes, whereas a node can have its own address for it, such as 127.0.1.1.
+pub(crate) fn equivalent_hostnames(
+    snapshot: &Snapshot,
+    address: &Endpoint,
+) -> HashMap<RuleName, Endpoint> {
+    let names = resolved_names(snapshot);
+    let pools = names.pools_with(address);
+    let mut hostnames = HashMap::new();
+    for pool in snapshot.pools().filter(|pool| pools.contains(&pool.plan().rule)) {
+        let key = &pool.plan().rule;
+        // A service or an SRV name stands for all its future instances too. A name that shares an
+        // address with another backend would leave that address in service.
+        if let Some(name) = names.single_address_hostname(key, address)
+            && name.has_port()
+            && pool.shared_addresses(name).is_empty()
+            && pool.drain_takeovers(name).is_empty()
+        {
+            hostnames.insert(key.clone(), name.clone());
+        }
+    }
+    hostnames
 }
 
 impl ResolvedNames {
@@ -83,7 +107,8 @@ impl ResolvedNames {
         address: &Endpoint,
     ) -> Option<&Endpoint> {
         let name = self.hostname_of(pool, address)?;
-        (self.addresses(pool, name).count() == 1).then_some(name)
+        // An upstream can run as several pools with one name, each of which lists the address.
+        self.addresses(pool, name).all(|other| other == address).then_some(name)
     }
 
     /// The pools in which a hostname resolves to `address`.

@@ -1,6 +1,6 @@
 //! Plans the overrides that drain, add, remove and reweight backends.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,9 @@ use super::scope::{NamedPool, Scope, all_pools, join_truncated, upstream_hint};
 use super::undrain::plan_undrain;
 use crate::overrides::backend_overrides;
 use crate::overrides::pools::PoolOverrides;
-use crate::overrides::resolved_names::{resolved_names, resolved_names_with_aliases};
+use crate::overrides::resolved_names::{
+    equivalent_hostnames, resolved_names, resolved_names_with_aliases,
+};
 use crate::overrides::split_overrides::backend_weight_note;
 use crate::state::ActiveConfig;
 
@@ -61,14 +63,9 @@ impl BackendPlanner {
             return Err(self.unknown_backend_error(backend, &scope));
         }
         Scope::from_selector(selector, &file_plan).check_covers_upstreams(&pools)?;
-        let names = resolved_names(&self.config.snapshot());
-        let is_loopback = backend.literal().is_some_and(|address| address.ip().is_loopback());
+        let hostnames = equivalent_hostnames(&self.config.snapshot(), backend);
         let drain_override = |pool: &NamedPool<'_>| {
-            // `status` can show the active backend as 127.0.1.1, which is another server on each node.
-            let backend = match names.single_address_hostname(&pool.plan.rule, backend) {
-                Some(hostname) if is_loopback && pool.plan.active_standby => hostname,
-                _ => backend,
-            };
+            let backend = hostnames.get(&pool.plan.rule).unwrap_or(backend);
             let fingerprint = backend_overrides::fingerprint(pool.configured_backend(backend));
             (
                 OverrideKey::Drain(pool.backend_ref(backend)),
@@ -87,6 +84,8 @@ impl BackendPlanner {
         }
         let closed_note = if close_connections { "; its open connections are closed" } else { "" };
         let pool_list = join_pool_names(&pools);
+        let drained_names = pools.iter().filter_map(|pool| hostnames.get(&pool.plan.rule));
+        let warning = hostname_note(drained_names) + &warning;
         let name = display_name(backend, &pools);
         let message = format!("{name} is drained in {pool_list}{closed_note}{warning}");
         Ok((pools.iter().map(drain_override).collect(), None, message))
@@ -380,6 +379,16 @@ impl BackendPlanner {
             join_truncated(available)
         ))
     }
+}
+
+/// The note for a drain of an address that was stored under these `hostnames`.
+fn hostname_note<'a>(hostnames: impl Iterator<Item = &'a Endpoint>) -> String {
+    let names: BTreeSet<String> = hostnames.map(ToString::to_string).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    let names = join_truncated(names.into_iter());
+    format!("; the drain applies to {names}, even if its address changes")
 }
 
 fn has_backend(pool: &PoolPlan, backend: &Endpoint) -> bool {
