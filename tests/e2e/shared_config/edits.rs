@@ -34,16 +34,16 @@ struct Edit {
 }
 
 const EDITS: &[Edit] = &[
-    Edit { name: "rename the route", replacements: &[("app", "shop")], error: ENDS_SPLIT },
-    Edit { name: "rename the rule", replacements: &[("web", "www")], error: ENDS_SPLIT },
+    Edit { name: "rename the route", replacements: &[("app", "shop")], error: None },
+    Edit { name: "rename the rule", replacements: &[("web", "www")], error: None },
+    Edit {
+        name: "change the name and the match",
+        replacements: &[("shop", "app"), ("path: / ", "path: [/, /v2] ")],
+        error: None,
+    },
     Edit {
         name: "give the name to another route",
         replacements: &[("app", "shop"), ("twin", "app")],
-        error: ENDS_SPLIT,
-    },
-    Edit {
-        name: "change the name and the match",
-        replacements: &[("app", "shop"), ("path: / ", "path: /shop ")],
         error: ENDS_SPLIT,
     },
     Edit {
@@ -76,7 +76,7 @@ const EDITS: &[Edit] = &[
     },
     Edit {
         name: "change the match",
-        replacements: &[("path: / ", "path_prefix: / ")],
+        replacements: &[("path: [/, /v2] ", "path_prefix: / ")],
         error: None,
     },
     Edit {

@@ -4,6 +4,7 @@ use super::{HttpConnection, UpgradableNode, get};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::echo_connection::EchoConnection;
+use crate::harness::load::send_request;
 use crate::harness::openssl::run_handshake;
 use crate::harness::server::free_loopback_addr;
 use crate::harness::{Requirement, acquire_permit, binary};
@@ -149,10 +150,14 @@ fn upgrade_cannot_restart_a_stopped_canary() {
     let mut node = UpgradableNode::start("n", &config(&canary));
     node.command("split web/x 1=1 2=0").unwrap();
     node.upgrade();
-    for edited in [config("upstream: next"), config(&canary).replace("name: x", "name: y")] {
-        node.rewrite_config(&edited);
-        let error = node.command("upgrade").unwrap_err();
-        assert!(error.contains("would end its split"), "{error}");
+    node.rewrite_config(&config("upstream: next"));
+    let error = node.command("upgrade").unwrap_err();
+    assert!(error.contains("would end its split"), "{error}");
+
+    node.rewrite_config(&config(&canary).replace("name: x", "name: y"));
+    node.upgrade();
+    for _ in 0..10 {
+        assert_eq!(send_request(web, "/").as_deref(), Ok("stable"));
     }
     node.rewrite_config(&config("upstream: next, weight: 0"));
     node.upgrade();

@@ -95,7 +95,7 @@ impl PlanActivator {
         let plan = Arc::new(plan);
         let change = PlanChange::new(&current, &plan);
         self.moved_pools.copy_overrides_of_moved_backends(&change);
-        let running_plan = self.pool_overrides.plan_for_build(&plan);
+        let running_plan = self.moved_pools.plan_for_build(&change);
         let next =
             build::build_snapshot(&running_plan, &previous, &change.moves(), &self.rule_deps);
         // Later watches must not start with the settings of a rejected plan.
@@ -111,6 +111,7 @@ impl PlanActivator {
         self.memory.configure(plan.max_memory);
         // A command may have arrived during the first health checks.
         self.moved_pools.copy_overrides_of_moved_backends(&change);
+        self.moved_pools.copy_splits_at_reload(&change);
         self.config.set_plan(Arc::clone(&plan));
         self.reloadables.reload(&self.config.plan(), Reload::Switch).await;
         self.snapshots.publish_snapshot(next, &previous, &change);
@@ -146,7 +147,7 @@ impl PlanActivator {
         let previous = self.config.snapshot();
         let (current, plan) = (self.config.plan(), Arc::new(plan));
         let change = PlanChange::new(&current, &plan);
-        let with_overrides = self.pool_overrides.plan_for_build(&plan);
+        let with_overrides = self.moved_pools.plan_for_build(&change);
         let next =
             build::build_snapshot(&with_overrides, &previous, &change.moves(), &self.rule_deps);
         let next = next.map_err(|error| error.to_string())?;

@@ -7,7 +7,7 @@ use tidegate_net::Resolver;
 
 use super::dns_failures::new_name_warning;
 use super::moved_pools::MovedPools;
-use super::moved_splits::check_splits;
+use super::moved_splits::SplitChange;
 use super::obsolete_overrides::ObsoleteOverrides;
 use super::pool_map::{PlanChange, PoolMap};
 use super::warnings::{Activation, LimitSummary, limit_warnings, running_limits};
@@ -65,7 +65,7 @@ impl ChangeCheck {
             // it check the services, in `check_empty_services`, before it hands over its state.
             Change::Upgrade { map, applies_splits } => {
                 if applies_splits {
-                    check_splits(map, &self.pool_overrides.splits())?;
+                    SplitChange::new(map, &self.pool_overrides.splits_and_resets()).check()?;
                 }
                 self.moved_pools.check_merged_pools(map)?;
                 return Ok(ChangeWarnings::default());
@@ -73,21 +73,23 @@ impl ChangeCheck {
         };
         let current = self.config.plan();
         let change = PlanChange::new(&current, next);
-        let warnings = self.change_warnings(&change).await;
+        let mut warnings = self.change_warnings(&change).await;
         // Overrides come last, because a command can arrive during the lookups above.
-        self.check_overrides(&change)?;
+        let split_warnings = self.check_overrides(&change)?;
+        warnings.routing = [split_warnings, warnings.routing].concat();
         Ok(warnings)
     }
 
     /// Checks that `change` does not end or swap an active split by accident, and does not merge
-    /// pools that have different backend overrides.
-    fn check_overrides(&self, change: &PlanChange<'_>) -> Result<(), String> {
-        let splits = self.pool_overrides.splits();
+    /// pools that have different backend overrides. Returns the warnings about splits.
+    fn check_overrides(&self, change: &PlanChange<'_>) -> Result<Vec<String>, String> {
+        let splits = self.pool_overrides.splits_and_resets();
         if splits.is_empty() && !self.pool_overrides.has_backend_overrides() {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        check_splits(change.map(), &splits)?;
-        self.moved_pools.check_merged_pools(change.map())
+        let warnings = SplitChange::new(change.map(), &splits).check()?;
+        self.moved_pools.check_merged_pools(change.map())?;
+        Ok(warnings)
     }
 
     /// Compares the two plans. The lookups run concurrently, so that their timeouts do not add up.
@@ -99,9 +101,8 @@ impl ChangeCheck {
             self.preflight.new_server_warning(next),
             new_name_warning(&self.resolver, current, next),
         );
-        let mut routing = self.obsolete_overrides.split_warnings(change);
         let next_overrides = self.moved_pools.preview_overrides(change);
-        routing.extend(self.obsolete_overrides.backend_warnings(change, &next_overrides));
+        let mut routing = self.obsolete_overrides.backend_warnings(change, &next_overrides);
         routing.extend(
             self.moved_pools.drain_warnings(change).into_iter().chain(services).chain(server),
         );

@@ -28,7 +28,6 @@ pub(crate) struct Counterparts<'a, T> {
     routes: &'a [T],
     by_name: HashMap<&'a RouteName, usize>,
     by_listener: HashMap<u64, usize>,
-    by_requests: HashMap<u64, Vec<usize>>,
     /// All default routes have the same match, so a lookup by address also needs the port.
     by_port_and_requests: HashMap<(u16, u64), Vec<usize>>,
 }
@@ -46,26 +45,9 @@ impl<'a, T: AsRef<RouteId>> RouteMatches<'a, T> {
         let routes = self.new.at(self.new.by_listener.values());
         routes.into_iter().map(|new| (self.old.same_listener(new), new)).collect()
     }
-
-    /// The new routes that have taken over the match of `old` under another name, in any rule.
-    pub(super) fn renamed_to(&self, old: &T) -> Vec<&'a T> {
-        let Some(hash) = old.as_ref().request_hash else { return Vec::new() };
-        // The route still has its name and its match, so it was not renamed.
-        if self.new.namesake_requests(old) == Some(hash) {
-            return Vec::new();
-        }
-        let mut routes = self.new.at(self.new.by_requests.get(&hash).into_iter().flatten());
-        // A route of another rule may have had this match all along.
-        routes.retain(|new| self.old.namesake_requests(new) != Some(hash));
-        routes
-    }
 }
 
 impl<'a, T: AsRef<RouteId>> Counterparts<'a, T> {
-    pub(crate) fn routes(&self) -> &'a [T] {
-        self.routes
-    }
-
     pub(super) fn same_name(&self, route: &T) -> Option<&'a T> {
         let position = self.by_name.get(route.as_ref().name.as_ref()?)?;
         self.routes.get(*position)
@@ -89,7 +71,6 @@ impl<'a, T: AsRef<RouteId>> Counterparts<'a, T> {
             routes,
             by_name: HashMap::new(),
             by_listener: HashMap::new(),
-            by_requests: HashMap::new(),
             by_port_and_requests: HashMap::new(),
         };
         for (position, route) in routes.iter().enumerate() {
@@ -101,7 +82,6 @@ impl<'a, T: AsRef<RouteId>> Counterparts<'a, T> {
                 index.by_listener.insert(hash, position);
             }
             if let Some(hash) = id.request_hash {
-                index.by_requests.entry(hash).or_default().push(position);
                 for port in id.ports() {
                     index.by_port_and_requests.entry((port, hash)).or_default().push(position);
                 }
@@ -113,11 +93,6 @@ impl<'a, T: AsRef<RouteId>> Counterparts<'a, T> {
     fn same_listener(&self, route: &T) -> Option<&'a T> {
         let position = self.by_listener.get(&route.as_ref().listener_hash?)?;
         self.routes.get(*position)
-    }
-
-    /// The request hash of the route that has the name of `route`.
-    fn namesake_requests(&self, route: &T) -> Option<u64> {
-        self.same_name(route)?.as_ref().request_hash
     }
 
     fn at<'p>(&self, positions: impl IntoIterator<Item = &'p usize>) -> Vec<&'a T> {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! old plan ─▶ RouteTable ─┬─▶ PoolMap ─┬─▶ check_change: splits, merged pools, warnings
-//! new plan ─▶ RouteTable ─┘            └─▶ activation: health, overrides, active backends
+//! new plan ─▶ RouteTable ─┘            └─▶ activation: health, overrides, splits, active backends
 //! ```
 //!
 //! Service discovery and the probation of an apply pair their routes with `match_routes`, as the map does.
@@ -23,6 +23,7 @@ pub(crate) mod reload;
 pub(crate) mod reload_status;
 pub(crate) mod round_robin;
 pub(crate) mod route_id;
+mod route_renames;
 pub(crate) mod route_table;
 pub(crate) mod shared_config;
 pub(crate) mod snapshots;

@@ -1,5 +1,5 @@
 //! Relates the pools of an old configuration to the pools of a new one. Health, connections,
-//! overrides and active backends all follow this map when their pool gets another key.
+//! overrides, splits and active backends all follow this map when their pool or route gets another key.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::OnceLock;
@@ -9,6 +9,7 @@ use tidegate_config::Plan;
 
 use super::matching::match_routes;
 use super::moves::{Move, moves_in_route};
+use super::route_renames::RouteRenames;
 use super::route_table::{Route, RouteTable, is_upstream};
 
 type Successors = BTreeMap<RuleName, BTreeSet<RuleName>>;
@@ -24,6 +25,7 @@ pub(crate) struct PoolMap {
     /// The successors among inline pools.
     renames: Successors,
     replacements: Successors,
+    routes: RouteRenames,
 }
 
 /// A change from one plan to another. Most reloads need no map, so it is computed on first use.
@@ -72,7 +74,8 @@ impl PoolMap {
                 renames.entry((*from).clone()).or_default().insert((*to).clone());
             }
         }
-        PoolMap { old, new, moves, successors, renames, replacements }
+        let routes = RouteRenames::find(&old, &new, &matches);
+        PoolMap { old, new, moves, successors, renames, replacements, routes }
     }
 
     /// The backends that move into or out of an upstream.
@@ -83,6 +86,16 @@ impl PoolMap {
     /// The other inline pools of the route that takes over the clients of the inline pool `from`.
     pub(super) fn renamed_to(&self, from: &RuleName) -> impl Iterator<Item = &RuleName> {
         self.renames.get(from).into_iter().flatten()
+    }
+
+    /// The new name of the route `from`, which has several groups, if the change renames it.
+    pub(super) fn renamed_route(&self, from: &RuleName) -> Option<&RuleName> {
+        self.routes.names.get(from)
+    }
+
+    /// The routes with several groups, in any rule, to which the change gives the match `request_hash`.
+    pub(super) fn routes_gaining(&self, request_hash: u64) -> &[RuleName] {
+        self.routes.by_gained_match.get(&request_hash).map_or(&[], Vec::as_slice)
     }
 
     /// The new pools that serve the routes of the old pool `from`, even with other backends.

@@ -178,6 +178,10 @@ impl PoolOverrides {
         self.overrides.with_store(OverrideStore::splits)
     }
 
+    pub(crate) fn splits_and_resets(&self) -> HashMap<RuleName, IssuedSplit> {
+        self.overrides.with_store(OverrideStore::splits_and_resets)
+    }
+
     /// The splits as `status` lists them, including those that do not apply on this node.
     pub(crate) fn split_overrides(&self) -> Vec<BackendOverride> {
         let splits = self.splits();
@@ -185,8 +189,7 @@ impl PoolOverrides {
             return Vec::new();
         }
         let table = RouteTable::of_split_routes(&self.config.plan());
-        let routes: HashMap<_, _> =
-            SplitRoute::all(&table).into_iter().map(|route| (route.name.clone(), route)).collect();
+        let routes = SplitRoute::by_name(&table);
         let describe = |IssuedSplit { split, issued_by, since_ms }| {
             let route = routes.get(&split.route).filter(|route| route.accepts(&split));
             let weights = route.map(|route| route.describe(Some(&split)));

@@ -60,6 +60,10 @@ impl<'a> SplitRoute<'a> {
         table.routes.iter().filter_map(|route| Self::new(table, route)).collect()
     }
 
+    pub(crate) fn by_name(table: &'a RouteTable) -> BTreeMap<RuleName, Self> {
+        Self::all(table).into_iter().map(|route| (route.name.clone(), route)).collect()
+    }
+
     /// Returns `None` unless `route` is an HTTP route with at least two groups.
     fn new(table: &'a RouteTable, route: &'a Route) -> Option<Self> {
         let Some(RouteName::Plain(name)) = &route.id.name else { return None };
@@ -143,8 +147,8 @@ impl<'a> SplitRoute<'a> {
     }
 
     /// Formats the weights in effect, with the backends of each group.
-    pub(crate) fn describe_backends(&self, split: &Split) -> String {
-        let pairs = self.group_names().into_iter().zip(self.weights(Some(split)));
+    pub(crate) fn describe_backends(&self, split: Option<&Split>) -> String {
+        let pairs = self.group_names().into_iter().zip(self.weights(split));
         let groups = pairs.zip(&self.groups).map(|((name, weight), group)| {
             format!("{name}={weight} [{}]", group.addresses().join(", "))
         });

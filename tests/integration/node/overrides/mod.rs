@@ -5,6 +5,7 @@ mod edits;
 mod moved;
 mod routes;
 mod site;
+mod split_renames;
 pub(super) mod splits;
 mod upstream_commands;
 

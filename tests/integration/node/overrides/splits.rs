@@ -14,7 +14,7 @@ use crate::node::overrides::{run_command, wait_for_convergence};
 use crate::node::world::{TestNode, unique_host, wait_until};
 use crate::support::backend::Backend;
 
-async fn backends() -> [Backend; 2] {
+pub(super) async fn backends() -> [Backend; 2] {
     let named = |name: &'static str| {
         http_backend(move |_| {
             format!("HTTP/1.1 200 OK\r\nX-Name: {name}\r\nContent-Length: 0\r\n\r\n")
@@ -51,12 +51,12 @@ pub(crate) async fn expect_output(node: &TestNode, args: &str, expected: &str) {
     assert!(Vec::from_iter(text.split_whitespace()).join(" ").contains(expected), "{args}: {text}");
 }
 
-async fn responder(node: &TestNode, client: u8, path: &str, headers: &[&str]) -> String {
+pub(super) async fn responder(node: &TestNode, client: u8, path: &str, headers: &[&str]) -> String {
     let response = send(node, client, &format!("GET {path}"), headers).await;
     header(&response, "x-name").unwrap_or_default().to_owned()
 }
 
-async fn wait_for_responder(node: &TestNode, name: &str) {
+pub(super) async fn wait_for_responder(node: &TestNode, name: &str) {
     wait_until(name, || async { responder(node, 1, "/", &[]).await == name }).await;
 }
 
@@ -187,7 +187,11 @@ async fn split_and_upstream_drain_persist_across_restart() {
 }
 
 /// A route with the `groups`, which refer to the upstreams `old` and `new`.
-fn named_groups(host: Ipv4Addr, [old, new]: &[Backend; 2], groups: [(&str, u32); 2]) -> String {
+pub(super) fn named_groups(
+    host: Ipv4Addr,
+    [old, new]: &[Backend; 2],
+    groups: [(&str, u32); 2],
+) -> String {
     let groups = groups.map(|(name, weight)| format!("{{ upstream: {name}, weight: {weight} }}"));
     format!("upstreams: [{{ name: old, backends: ['{}'] }}, {{ name: new, backends: ['{}'] }}]
 rules: [{{ name: site, listen: '{host}:8001', protocol: http, routes: [{{ name: shop, groups: [{}] }}] }}]
@@ -203,23 +207,6 @@ async fn split_follows_names_when_groups_are_reordered() {
     node.reload(&named_groups(host, &backends, [("new", 0), ("old", 1)])).await;
     assert_eq!(responder(&node, 1, "/", &[]).await, "new");
     expect_output(&node, "status", "site/shop new=5 old=0: split").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn renaming_a_route_cannot_end_its_split() {
-    let (backends, host) = (backends().await, unique_host());
-    let config = |weights| named_groups(host, &backends, weights);
-    let node = TestNode::start(host, &config([("old", 1), ("new", 1)])).await;
-    expect_output(&node, "split site old=1 new=0", "is split").await;
-    let renamed =
-        |weight| config([("old", 1), ("new", weight)]).replace("name: shop", "name: store");
-    let address = backends[0].address.to_string();
-    let scaled = renamed(1).replace(&address, &format!("{address}', '127.0.0.1:1"));
-    for edited in [renamed(1), scaled] {
-        assert_eq!(node.reload(&edited).await, ReloadOutcome::Rejected);
-        expect_output(&node, "status", "would end its split").await;
-    }
-    assert_eq!(node.reload(&renamed(0)).await, ReloadOutcome::Applied);
 }
 
 #[tokio::test(flavor = "multi_thread")]

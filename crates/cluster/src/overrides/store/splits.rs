@@ -10,6 +10,10 @@ use crate::crdt::Register;
 use crate::overrides::entry::{Override, OverrideKey, OverrideValue};
 use crate::overrides::split::Split;
 
+/// How much later the copy of a split is than its original. The automatic reset that ends a split
+/// is 2 later, so it never replaces the copy, and a copy back to the first route replaces that reset.
+const COPY_VERSION_STEP: u64 = 3;
+
 /// A split and its origin.
 #[derive(Clone, Debug)]
 pub struct IssuedSplit {
@@ -21,9 +25,39 @@ pub struct IssuedSplit {
     pub since_ms: u64,
 }
 
+impl IssuedSplit {
+    /// Whether this restores the configured weights.
+    pub fn is_reset(&self) -> bool {
+        self.split.weights.is_empty()
+    }
+
+    /// The same split for the renamed `route`. Its version is derived from this one, so that a node
+    /// that learns of the rename late cannot undo a newer command.
+    pub fn copy_to(&self, route: &RuleName) -> IssuedSplit {
+        IssuedSplit {
+            split: Split { route: route.clone(), ..self.split.clone() },
+            issued_by: self.issued_by.clone(),
+            since_ms: self.since_ms.saturating_add(COPY_VERSION_STEP),
+        }
+    }
+
+    /// Whether this is the result of [`IssuedSplit::copy_to`] on `original`.
+    pub fn is_copy_of(&self, original: &IssuedSplit) -> bool {
+        let copy = original.copy_to(&self.split.route);
+        copy.since_ms == self.since_ms && copy.split == self.split
+    }
+}
+
 impl OverrideStore {
     /// The latest split of each route, unless it was reset.
     pub fn splits(&self) -> HashMap<RuleName, IssuedSplit> {
+        let mut latest = self.splits_and_resets();
+        latest.retain(|_, issued| !issued.is_reset());
+        latest
+    }
+
+    /// The latest split or reset of each route.
+    pub fn splits_and_resets(&self) -> HashMap<RuleName, IssuedSplit> {
         let mut rows: Vec<_> = self.split_rows().collect();
         // Oldest first, so that each route's latest row overwrites the others.
         rows.sort_by_key(|(_, register)| (register.version, register.writer));
@@ -32,8 +66,6 @@ impl OverrideStore {
             let (issued_by, since_ms) = (register.value.issued_by.clone(), register.version);
             latest.insert(split.route.clone(), IssuedSplit { split, issued_by, since_ms });
         }
-        // A row without weights is a reset.
-        latest.retain(|_, issued| !issued.split.weights.is_empty());
         latest
     }
 

@@ -27,7 +27,7 @@ use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
 
-const LOG_TARGET: &str = "tidegate::node::moved_pools::follow";
+pub(super) const LOG_TARGET: &str = "tidegate::node::moved_pools::follow";
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub(crate) struct MovedPools {
     pub(super) node: Arc<NodeHandles>,
     pub(super) overrides: Arc<Overrides>,
     layout_store: LayoutStore,
-    pool_overrides: Arc<PoolOverrides>,
+    pub(super) pool_overrides: Arc<PoolOverrides>,
     snapshots: Arc<SnapshotPublisher>,
 }
 
@@ -83,7 +83,7 @@ async fn save_layouts(moves: Weak<MovedPools>) {
             return;
         }
         let (store, plan) = (moves.layout_store.clone(), moves.node.config.plan());
-        let has_overrides = moves.pool_overrides.has_backend_overrides();
+        let has_overrides = moves.has_overrides();
         let ticks = moves.node.ticks;
         drop(moves);
         if last_digest.as_ref() != Some(&plan.digest) && !plan.rules.is_empty() {
@@ -147,6 +147,7 @@ impl MovedPools {
     /// Copies the overrides and choices of the backends that an upgrade moves.
     pub(crate) fn inherit_overrides_at_upgrade(&self, map: &PoolMap) {
         self.pool_overrides.choices.inherit_at_startup(&self.node.config.snapshot(), Some(map));
+        self.copy_splits_at_startup(map);
         if self.pool_overrides.has_backend_overrides() {
             self.issue_copies(self.copies_with_renames(map));
         }
@@ -181,7 +182,7 @@ impl MovedPools {
     /// Copies and applies the overrides of the backends that moved while this node was stopped.
     /// The caller must hold the `listeners` lock.
     pub(crate) async fn inherit_overrides_at_startup(&self) {
-        if !self.pool_overrides.has_backend_overrides() {
+        if !self.has_overrides() {
             return;
         }
         let saved = self.saved_layout();
@@ -189,7 +190,9 @@ impl MovedPools {
         // The exception is a cluster whose nodes all start from the state of an older version.
         let may_be_upgraded = self.layout_path().is_some() && !self.has_upstream_overrides();
         if saved.is_some() || self.peer_digests().is_empty() || may_be_upgraded {
-            let copies = self.copies_with_renames(&self.map_from(saved));
+            let map = self.map_from(saved);
+            self.copy_splits_at_startup(&map);
+            let copies = self.copies_with_renames(&map);
             log_conflicts(&copies);
             self.issue_copies(copies);
         }
@@ -297,6 +300,10 @@ impl MovedPools {
         self.pool_overrides.has_backend_overrides()
             && (self.node.config.plan().rules.iter().any(uses_upstream)
                 || self.has_upstream_overrides())
+    }
+
+    fn has_overrides(&self) -> bool {
+        self.pool_overrides.has_backend_overrides() || !self.pool_overrides.splits().is_empty()
     }
 
     fn has_upstream_overrides(&self) -> bool {

@@ -6,6 +6,7 @@ mod ended_drains;
 mod follow;
 mod layout;
 mod renames;
+mod splits;
 mod store;
 
 use std::collections::{HashMap, HashSet};

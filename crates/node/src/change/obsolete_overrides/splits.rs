@@ -7,33 +7,11 @@ use tidegate_base::common::{RuleName, stable_hash, time};
 use tidegate_cluster::overrides::Split;
 
 use super::{LOG_TARGET, ObsoleteOverrides};
-use crate::change::matching::match_routes;
-use crate::change::pool_map::PlanChange;
 use crate::change::route_table::RouteTable;
 use crate::overrides::split_overrides::SplitRoute;
 use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 
 impl ObsoleteOverrides {
-    /// One warning for each active split that `change` ends, or whose inline groups it edits.
-    pub(crate) fn split_warnings(&self, change: &PlanChange<'_>) -> Vec<String> {
-        let splits = self.pool_overrides.splits();
-        if splits.is_empty() {
-            return Vec::new();
-        }
-        let map = change.map();
-        let (old, new) = (SplitRoute::all(&map.old), SplitRoute::all(&map.new));
-        let matches = match_routes(&old, &new);
-        let mut warnings = Vec::new();
-        for route in &old {
-            if let Some(issued) = splits.get(&route.name)
-                && route.accepts(&issued.split)
-            {
-                warnings.extend(split_warning(route, matches.new.same_name(route), &issued.split));
-            }
-        }
-        warnings
-    }
-
     /// Resets the splits that match no node's configuration, so that they cannot apply again.
     pub(super) async fn end_obsolete_splits(&self) {
         let mut splits = self.pool_overrides.splits();
@@ -50,9 +28,12 @@ impl ObsoleteOverrides {
         if self.split_route_ids() != Some(local) {
             return;
         }
+        let active = self.pool_overrides.splits();
         for (route, issued) in splits {
+            // The split of a renamed route continues as its copy, so its end is not reported.
             if !remote.contains(&required_id(&issued.split))
                 && self.overrides.end_split(time::now(), &issued)
+                && !active.values().any(|other| other.is_copy_of(&issued))
             {
                 tracing::warn!(target: LOG_TARGET, %route, "split ended by a configuration change");
                 let text = format!("the split of {route} has ended: its configured groups changed");
@@ -79,7 +60,7 @@ impl ObsoleteOverrides {
             let Some(issued) = splits.get(&route.name) else { continue };
             let split = &issued.split;
             if route.accepts(split) && !route.backend_hashes().starts_with(&split.backend_hashes) {
-                edited.insert((route.name.clone(), route.describe_backends(split)));
+                edited.insert((route.name.clone(), route.describe_backends(Some(split))));
             }
         }
         edited
@@ -109,31 +90,6 @@ impl ObsoleteOverrides {
         }
         Some(ids)
     }
-}
-
-/// Describes the effect on `split` of editing the route `old`, which `new` replaces.
-fn split_warning(
-    old: &SplitRoute<'_>,
-    new: Option<&SplitRoute<'_>>,
-    split: &Split,
-) -> Option<String> {
-    let name = &old.name;
-    let ended = format!(
-        "the configured groups of {name} change, which ends its split {}",
-        old.describe(Some(split))
-    );
-    let Some(new) = new else { return Some(ended) };
-    let weights = new.describe_backends(split);
-    if !new.accepts(split) {
-        return Some(format!("{ended}; the weights become {weights}"));
-    }
-    if new.backend_hashes() == old.backend_hashes() {
-        return None;
-    }
-    Some(format!(
-        "the inline groups of {name} change, and its split still applies by position: {weights}; \
-         change the weights with `tidegate split {name}`"
-    ))
 }
 
 /// The ID of the route that `split` was issued for.
