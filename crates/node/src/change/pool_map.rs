@@ -49,7 +49,13 @@ impl PoolMap {
                     moves.extend(moves_in_route((&old, before), (&new, after)));
                 }
             }
-            if let Some(after) = matches.new.same_clients(before).first().copied().or(namesake) {
+            // A rule's default backends share their clients with a route that matches everything.
+            let successor = matches
+                .new
+                .same_clients(before)
+                .into_iter()
+                .min_by_key(|after| after.id.is_rule_default != before.id.is_rule_default);
+            if let Some(after) = successor.or(namesake) {
                 add_renames(&mut successors, before, after);
                 if !uses_upstream(before, after) {
                     add_renames(&mut renames, before, after);

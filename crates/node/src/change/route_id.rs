@@ -26,6 +26,8 @@ pub(crate) struct RouteId {
     pub(crate) listen: Vec<SocketAddr>,
     /// A UDP route is unrelated to a TCP route on the same address.
     pub(crate) is_udp: bool,
+    /// These are the rule's default backends, which have the same match as a route without one.
+    pub(crate) is_rule_default: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,7 +49,8 @@ impl RouteId {
     /// The default backends of `rule`.
     pub(super) fn default_route(rule: &RuleSpec) -> Self {
         let requests = request_hash(&RouteMatch::default(), &[], &[]);
-        Self::in_rule(rule, RouteName::Plain(rule.name.clone()), requests, "")
+        let id = Self::in_rule(rule, RouteName::Plain(rule.name.clone()), requests, "");
+        RouteId { is_rule_default: true, ..id }
     }
 
     pub(crate) fn http(rule: &RuleSpec, route: &RoutePlan) -> Self {
@@ -103,6 +106,7 @@ impl RouteId {
             listener_hash: Some(match_hash(&rule.listen, is_udp, match_text)),
             listen,
             is_udp,
+            is_rule_default: false,
         }
     }
 }

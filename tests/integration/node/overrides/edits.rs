@@ -29,6 +29,17 @@ async fn drain_survives_edits_and_renames() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn drain_follows_a_renamed_route_without_a_match() {
+    let (site, host) = (Site::new().await, unique_host());
+    let config = site.config(host, INLINE, &[INLINE]).replace("match: { path: /x }, ", "");
+    let node = TestNode::start(host, &config).await;
+    site.run(&node, "drain $b", "is drained").await;
+    let renamed = config.replace("name: x", "name: renamed");
+    assert_eq!(node.reload(&renamed).await, ReloadOutcome::Applied);
+    expect_backends(&node, "x", "a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn drain_survives_a_rename_by_a_restart() {
     let (site, host, state) = (Site::new().await, unique_host(), tempfile::tempdir().unwrap());
     let cluster =
