@@ -8,7 +8,9 @@ use tidegate::http::rewriting::reverse_prefix::{ReversePrefix, UrlOwner};
 use tidegate::http::rewriting::rewrite::Rewrite;
 use tidegate::http::route::{MatchPlan, PathPattern, Router, overrides};
 use tidegate::http::template::captures::CapturePatterns;
-use tidegate::http::uri::path::{interpretations, normalize, replace_prefix};
+use tidegate::http::uri::path::{
+    PathMatching, decode_prefix, decode_slashes, interpretations, normalize, replace_prefix,
+};
 use tidegate::http::uri::query::{decode_component, parameters};
 
 static ROUTER: LazyLock<Router> = LazyLock::new(|| {
@@ -48,6 +50,9 @@ pub fn fuzz(bytes: &[u8]) {
 
     check_interpretations(raw_path, &normalized);
     check_rewrite(&normalized);
+    if PathMatching::Decoded.accepts(raw_path) {
+        check_decoding(raw_path, &normalized);
+    }
 
     let route = |path: &str| ROUTER.find(&get_request(raw_path), path);
     // None of these separates segments.
@@ -83,6 +88,26 @@ fn check_interpretations(raw_path: &str, normalized: &str) {
             "{below:?}"
         );
     }
+}
+
+/// With `http.match_path: decoded`, encoding a slash changes nothing. Captures are encoded again, and
+/// a prefix that matches is removed.
+fn check_decoding(raw_path: &str, normalized: &str) {
+    static PATTERNS: LazyLock<Option<CapturePatterns>> = LazyLock::new(|| {
+        let pattern = PathPattern::regex_for("(?s)^(.*)$", PathMatching::Decoded).unwrap();
+        PathPattern::capture_patterns([&pattern])
+    });
+    let decoded = decode_slashes(normalized);
+    assert!(is_unambiguous(&decoded) && !decoded.contains("%2F"), "{decoded:?}");
+    // The normal form rejects `..` after `//`, which the decoded slashes can produce.
+    if let Ok(expected) = normalize(&raw_path.replace("%2F", "/").replace("%2f", "/")) {
+        assert_eq!(decoded, expected, "{raw_path:?}");
+    }
+    let captures = PATTERNS.as_ref().unwrap().capture(normalized).expect("any path matches");
+    assert_eq!(captures.get(1), PathMatching::Normalized.comparable(&decoded), "{raw_path:?}");
+    let respelled = decode_prefix(raw_path, "/api");
+    let is_below = decoded == "/api" || decoded.starts_with("/api/");
+    assert_eq!(replace_prefix(&respelled, "/api", "").is_some(), is_below, "{raw_path:?}");
 }
 
 /// Uses `text` as an `X-Original-URL` header and as a `_method` query parameter. The extracted

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_http::balancing::sticky_cookie::CookieKeys;
+use tidegate_http::uri::path::PathMatching;
 use tidegate_http::{RequestCounts, RequestStats};
 use tidegate_limits::request_limits::RequestLimit;
 use tidegate_limits::{ClientPacers, ConnectionCaps};
@@ -71,7 +72,7 @@ impl HttpRule {
 
     /// The routes, or parts of routes, that are unreachable because another route shadows them.
     pub fn shadowed_routes(matches: &[RouteMatch]) -> Vec<ShadowedRoute> {
-        internal::find_shadowed(matches, &[])
+        internal::find_shadowed(matches, &[], PathMatching::Normalized)
     }
 
     /// The rate limits of all routes, each once, although the rule's limits apply to every route.

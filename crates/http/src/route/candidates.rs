@@ -81,7 +81,7 @@ impl Candidate {
             mismatches.push(format!("the host is not {host}"));
         }
         let (_, pattern) = plan.path.modifier_and_text();
-        if fails(MatchPlan { path: plan.path.clone(), ..any() }) {
+        if fails(MatchPlan { path: plan.path.clone(), matching: plan.matching, ..any() }) {
             mismatches.push(match plan.path {
                 PathPattern::Exact(_) => format!("the path is not exactly {pattern}"),
                 PathPattern::Regex(_) => format!("the path does not match {pattern}"),

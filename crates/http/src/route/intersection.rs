@@ -5,7 +5,8 @@ use regex_automata::hybrid::dfa::DFA;
 use regex_automata::nfa::thompson;
 use regex_automata::util::syntax;
 
-use super::{HostPattern, PathPattern};
+use super::{HostPattern, PathPattern, PathRegex};
+use crate::uri::path::PathMatching;
 
 impl HostPattern {
     /// The pattern for the hosts that both patterns match, or `None` if there is no such host.
@@ -39,10 +40,8 @@ impl PathPattern {
             (Self::Prefix(prefix), Self::Exact(path) | Self::Prefix(path)) => path
                 .strip_prefix(prefix.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-            (Self::Prefix(prefix), Self::Regex(regex)) => {
-                stays_below(regex.0.as_str(), prefix) == Some(true)
-            }
-            (Self::Regex(regex), Self::Exact(path)) => regex.0.is_match(path.as_bytes()),
+            (Self::Prefix(prefix), Self::Regex(regex)) => stays_below(regex, prefix) == Some(true),
+            (Self::Regex(regex), Self::Exact(path)) => regex.is_match(path),
             _ => self == other,
         }
     }
@@ -50,23 +49,27 @@ impl PathPattern {
 
 /// Whether `regex` matches only `prefix` and paths below it. That is the case if every deviation from
 /// the prefix ends the search. Returns `None` if the automaton is too large.
-fn stays_below(regex: &str, prefix: &str) -> Option<bool> {
+fn stays_below(regex: &PathRegex, prefix: &str) -> Option<bool> {
     // Clearing the cache would invalidate `state`, so a full cache must be an error.
     let dfa = DFA::builder()
         .configure(DFA::config().minimum_cache_clear_count(Some(0)))
         .syntax(syntax::Config::new().unicode(false).utf8(false))
         .thompson(thompson::Config::new().utf8(false))
-        .build(regex)
+        .build(regex.compiled.as_str())
         .ok()?;
     let mut cache = dfa.create_cache();
     let mut state = dfa.start_state_forward(&mut cache, &Input::new("")).ok()?;
-    for (index, expected) in prefix.bytes().chain([b'/']).enumerate() {
+    let prefix = regex.matching().subject(prefix);
+    for (index, expected) in prefix.iter().copied().chain([b'/']).enumerate() {
         // A match here would be a path that is shorter than the prefix.
         if index < prefix.len() && dfa.next_eoi_state(&mut cache, state).ok()?.is_match() {
             return Some(false);
         }
         for byte in (0..=u8::MAX).filter(|byte| *byte != expected) {
-            if !dfa.next_state(&mut cache, state, byte).ok()?.is_dead() {
+            // `^/app(/|$)` counts as below `/app`, although PCRE's `$` accepts a final newline.
+            let is_end =
+                regex.matching() == PathMatching::Decoded && index == prefix.len() && byte == b'\n';
+            if !is_end && !dfa.next_state(&mut cache, state, byte).ok()?.is_dead() {
                 return Some(false);
             }
         }

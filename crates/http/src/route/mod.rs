@@ -25,6 +25,7 @@ mod label;
 mod name_map;
 pub mod overrides;
 mod pattern;
+mod pcre;
 mod query_readings;
 mod rank;
 mod regex_limits;
@@ -46,7 +47,7 @@ use table::{Conditions, PathTable};
 pub use unreachable::{Bypass, Unreachable, bypasses, exceptions, unreachable};
 
 use crate::message::RequestHead;
-use crate::uri::path::to_comparable;
+use crate::uri::path::PathMatching;
 
 /// Maximum number of regex routes per host. Routes without a host count as one host. Each regex
 /// costs about as much as the rest of the route lookup.
@@ -71,6 +72,7 @@ pub struct Router {
     wildcards: NameMap<HostTable>,
     longest_wildcard: usize,
     any_host: PathTable,
+    matching: PathMatching,
 }
 
 /// The routes of one host by port. The entry for any port is last.
@@ -97,6 +99,7 @@ impl Router {
         let mut sorted: Vec<_> = plans.into_iter().collect();
         sorted.sort_by_key(|(index, plan)| plan.precedence(*index));
         for (index, plan) in sorted {
+            router.matching = plan.matching;
             let host = plan.host.as_ref().map_or("every host".to_owned(), HostPattern::to_string);
             if !router.table_mut(plan.host.as_ref()).insert(index, plan) {
                 return Err(RouterError::TooManyRegexes { host });
@@ -106,19 +109,20 @@ impl Router {
     }
 
     /// Finds the most specific route for a request with the normalized `path`. HEAD uses the route
-    /// for GET unless the selected route lists HEAD. Allocates only if the path has an unnecessary
-    /// escape such as `%40`.
+    /// for GET unless the selected route lists HEAD. Allocates only if the path has an escape
+    /// that routes decode, such as `%40`.
     #[inline]
     pub fn find_from(&self, head: &RequestHead<'_>, path: &str, client: &IpAddr) -> Option<usize> {
         if self.exact.is_empty() && self.wildcards.is_empty() && self.any_host.is_empty() {
             return None;
         }
-        self.select(head, &to_comparable(path), client).map(|found| found.index)
+        self.select(head, &self.matching.comparable(path), client).map(|found| found.index)
     }
 
     /// Like [`Router::find_from`], but skips the routes that have a condition on the client.
     pub fn find(&self, head: &RequestHead<'_>, path: &str) -> Option<usize> {
-        self.select_where(head, &to_comparable(path), None, |_| true).map(|found| found.index)
+        self.select_where(head, &self.matching.comparable(path), None, |_| true)
+            .map(|found| found.index)
     }
 
     /// Like [`Router::find_from`], but skips the routes whose index `is_eligible` rejects.
@@ -129,11 +133,11 @@ impl Router {
         client: &IpAddr,
         is_eligible: impl Fn(usize) -> bool + Copy,
     ) -> Option<usize> {
-        self.select_where(head, &to_comparable(path), Some(client), is_eligible)
+        self.select_where(head, &self.matching.comparable(path), Some(client), is_eligible)
             .map(|found| found.index)
     }
 
-    /// Finds the most specific route for a `path` that `to_comparable` has already converted. HEAD
+    /// Finds the most specific route for a `path` that is already in its comparable form. HEAD
     /// uses the route for GET unless the matching route lists HEAD.
     fn select(&self, head: &RequestHead<'_>, path: &str, client: &IpAddr) -> Option<&Conditions> {
         self.select_where(head, path, Some(client), |_| true)

@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use regex::bytes::Regex;
 
 use super::regex_limits::{describe_regex_error, regex_builder, selects_by_case};
-use super::{Condition, HostPattern, Subject, ValueTest};
+use super::{Condition, HostPattern, Subject, ValueTest, pcre};
 use crate::template::captures::CapturePatterns;
-use crate::uri::path::{PathError, normalize, to_comparable};
+use crate::uri::path::{PathError, PathMatching, normalize};
 
 /// The `match` of a route. Omitted conditions match every request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub struct MatchPlan {
     pub host: Option<HostPattern>,
     /// The path.
     pub path: PathPattern,
+    /// The form of the path that `path` was created for. All plans of a router have the same form.
+    pub matching: PathMatching,
     /// The allowed methods, created by [`method`]. Empty allows all. `GET` also covers `HEAD`,
     /// unless a route for `HEAD` matches.
     pub methods: Vec<String>,
@@ -43,7 +46,11 @@ pub enum PathPattern {
 
 /// A compiled regular expression.
 #[derive(Clone, Debug)]
-pub struct PathRegex(pub(super) Regex);
+pub struct PathRegex {
+    pub(super) compiled: Regex,
+    /// The expression as written, if it was translated to match decoded paths.
+    written: Option<Arc<str>>,
+}
 
 /// Why a `match` is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,7 +94,16 @@ impl PathPattern {
     /// # Errors
     /// The path is invalid, or has a `*` that looks like a wildcard.
     pub fn exact(text: &str) -> Result<Self, MatchError> {
-        Ok(PathPattern::Exact(parse_path(text)?))
+        PathPattern::exact_for(text, PathMatching::Normalized)
+    }
+
+    /// Like [`PathPattern::exact`], for either form of the path. `text` is converted like the path of
+    /// a request.
+    ///
+    /// # Errors
+    /// See [`PathPattern::exact`].
+    pub fn exact_for(text: &str, matching: PathMatching) -> Result<Self, MatchError> {
+        Ok(PathPattern::Exact(parse_path(text, matching)?))
     }
 
     /// Matches the path and all paths below it, by whole segments: `/api` matches `/api/v1` but not
@@ -97,7 +113,15 @@ impl PathPattern {
     /// # Errors
     /// See [`PathPattern::exact`].
     pub fn prefix(text: &str) -> Result<Self, MatchError> {
-        let path = parse_path(text)?;
+        PathPattern::prefix_for(text, PathMatching::Normalized)
+    }
+
+    /// Like [`PathPattern::prefix`], for either form of the path.
+    ///
+    /// # Errors
+    /// See [`PathPattern::exact`].
+    pub fn prefix_for(text: &str, matching: PathMatching) -> Result<Self, MatchError> {
+        let path = parse_path(text, matching)?;
         Ok(match path.trim_end_matches('/') {
             "" => PathPattern::Any,
             prefix => PathPattern::Prefix(prefix.to_owned()),
@@ -110,14 +134,29 @@ impl PathPattern {
     /// # Errors
     /// The regex is invalid, too large or not ASCII.
     pub fn regex(text: &str) -> Result<Self, MatchError> {
-        if !text.is_ascii() {
-            return Err(MatchError::RegexNotAscii(text.to_owned()));
-        }
-        let built = regex_builder(text).build();
-        built.map(|regex| PathPattern::Regex(PathRegex(regex))).map_err(|error| MatchError::Regex {
+        PathPattern::regex_for(text, PathMatching::Normalized)
+    }
+
+    /// Like [`PathPattern::regex`], for either form of the path. An expression for decoded paths
+    /// matches bytes, and may have non-ASCII characters.
+    ///
+    /// # Errors
+    /// See [`PathPattern::regex`].
+    pub fn regex_for(text: &str, matching: PathMatching) -> Result<Self, MatchError> {
+        let (built, written) = match matching {
+            PathMatching::Normalized if !text.is_ascii() => {
+                return Err(MatchError::RegexNotAscii(text.to_owned()));
+            }
+            PathMatching::Normalized => (regex_builder(text).build(), None),
+            PathMatching::Decoded => {
+                (regex_builder(&pcre::translate(text)).build(), Some(Arc::from(text)))
+            }
+        };
+        let compiled = built.map_err(|error| MatchError::Regex {
             text: text.to_owned(),
             reason: describe_regex_error(&error),
-        })
+        })?;
+        Ok(PathPattern::Regex(PathRegex { compiled, written }))
     }
 
     /// The expressions of a route with these `patterns`, or `None` unless all are regexes.
@@ -125,7 +164,7 @@ impl PathPattern {
         patterns: impl IntoIterator<Item = &'p PathPattern>,
     ) -> Option<CapturePatterns> {
         let regexes = patterns.into_iter().map(|pattern| match pattern {
-            PathPattern::Regex(regex) => Some(regex.0.clone()),
+            PathPattern::Regex(regex) => Some((regex.compiled.clone(), regex.matching())),
             _ => None,
         });
         regexes.collect::<Option<_>>().map(CapturePatterns::new)
@@ -137,10 +176,11 @@ impl PathPattern {
             PathPattern::Any => PathPattern::Any,
             PathPattern::Exact(path) => PathPattern::Exact(path.to_ascii_lowercase()),
             PathPattern::Prefix(path) => PathPattern::Prefix(path.to_ascii_lowercase()),
-            PathPattern::Regex(PathRegex(regex)) => {
-                let text = regex.as_str();
+            PathPattern::Regex(regex) => {
+                let text = regex.compiled.as_str();
                 let built = regex_builder(text).case_insensitive(!selects_by_case(text)).build();
-                PathPattern::Regex(PathRegex(built.unwrap_or_else(|_| regex.clone())))
+                let compiled = built.unwrap_or_else(|_| regex.compiled.clone());
+                PathPattern::Regex(PathRegex { compiled, written: regex.written.clone() })
             }
         }
     }
@@ -151,7 +191,7 @@ impl PathPattern {
             PathPattern::Any => ("", "/"),
             PathPattern::Exact(path) => ("=", path),
             PathPattern::Prefix(path) => ("", path),
-            PathPattern::Regex(regex) => ("~", regex.0.as_str()),
+            PathPattern::Regex(regex) => ("~", regex.as_str()),
         }
     }
 }
@@ -206,22 +246,38 @@ impl MatchPlan {
     }
 }
 
+impl PathRegex {
+    /// The expression as written.
+    pub(super) fn as_str(&self) -> &str {
+        self.written.as_deref().unwrap_or(self.compiled.as_str())
+    }
+
+    pub(super) fn matching(&self) -> PathMatching {
+        if self.written.is_some() { PathMatching::Decoded } else { PathMatching::Normalized }
+    }
+
+    /// Whether the expression matches a path in its comparable form.
+    pub(super) fn is_match(&self, path: &str) -> bool {
+        self.compiled.is_match(&self.matching().subject(path))
+    }
+}
+
 impl PartialEq for PathRegex {
     fn eq(&self, other: &Self) -> bool {
-        self.0.as_str() == other.0.as_str()
+        self.as_str() == other.as_str() && self.matching() == other.matching()
     }
 }
 
 impl Eq for PathRegex {}
 
 /// Validates a configured path and converts it to the form in which routes compare paths.
-fn parse_path(text: &str) -> Result<String, MatchError> {
+fn parse_path(text: &str, matching: PathMatching) -> Result<String, MatchError> {
     if text.ends_with('*') || text.contains("/*/") {
         return Err(MatchError::UnsupportedWildcard(text.to_owned()));
     }
     let normalized =
         normalize(text).map_err(|reason| MatchError::Path { text: text.to_owned(), reason })?;
-    Ok(to_comparable(&normalized).into_owned())
+    Ok(matching.comparable(&normalized).into_owned())
 }
 
 /// RFC 9110, section 5.6.2.

@@ -8,12 +8,15 @@ use super::name_map::NameMap;
 use super::rank::Rank;
 use super::{Condition, MAX_REGEXES, MatchPlan, PathPattern, ValueTest};
 use crate::message::RequestHead;
+use crate::uri::path::PathMatching;
 
 /// Routes must be inserted in order of precedence, which each list preserves.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PathTable {
     exact: NameMap<Vec<Conditions>>,
     regexes: Vec<(Regex, Conditions)>,
+    /// The form of the path that the regular expressions search.
+    matching: PathMatching,
     /// The empty prefix matches every path.
     prefixes: NameMap<Vec<Conditions>>,
     /// Number of segments in the longest prefix. A request needs at most `max_depth + 1` lookups.
@@ -54,7 +57,10 @@ impl PathTable {
                 self.max_depth = self.max_depth.max(path.matches('/').count());
                 self.prefixes.get_or_insert_with(path, new_list).push(conditions);
             }
-            PathPattern::Regex(regex) => self.regexes.push((regex.0, conditions)),
+            PathPattern::Regex(regex) => {
+                self.matching = regex.matching();
+                self.regexes.push((regex.compiled, conditions));
+            }
         }
         self.regexes.len() <= MAX_REGEXES
     }
@@ -75,9 +81,12 @@ impl PathTable {
         {
             return Some(conditions);
         }
-        for (regex, conditions) in &self.regexes {
-            if accepts(conditions) && regex.is_match(path.as_bytes()) {
-                return Some(conditions);
+        if !self.regexes.is_empty() {
+            let subject = self.matching.subject(path);
+            for (regex, conditions) in &self.regexes {
+                if accepts(conditions) && regex.is_match(&subject) {
+                    return Some(conditions);
+                }
             }
         }
         self.find_prefix(path, accepts)

@@ -4,14 +4,17 @@ use std::ops::Range;
 
 use regex::bytes::Regex;
 
-use crate::uri::path::{decode, is_pchar, to_comparable};
+use crate::uri::path::{PathMatching, decode, is_pchar, push_encoded};
 
 /// The highest group number that a template can use.
 pub const MAX_GROUP: usize = 9;
 
 /// The regular expressions of one route, in the order of its `path_regex` list.
 #[derive(Clone, Debug)]
-pub struct CapturePatterns(Vec<Regex>);
+pub struct CapturePatterns {
+    regexes: Vec<Regex>,
+    matching: PathMatching,
+}
 
 /// The captured parts of one path. They are percent-encoded like the normalized path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,19 +24,26 @@ pub struct Captures {
 }
 
 impl CapturePatterns {
-    pub(crate) fn new(regexes: Vec<Regex>) -> Self {
-        CapturePatterns(regexes)
+    /// All expressions must match the same form of the path.
+    pub(crate) fn new(expressions: Vec<(Regex, PathMatching)>) -> Self {
+        let matching = expressions.first().map(|(_, matching)| *matching).unwrap_or_default();
+        let regexes = expressions.into_iter().map(|(regex, _)| regex).collect();
+        CapturePatterns { regexes, matching }
     }
 
     /// The number of groups that every expression has.
     pub fn group_count(&self) -> usize {
-        self.0.iter().map(|regex| regex.captures_len() - 1).min().unwrap_or(0)
+        self.regexes.iter().map(|regex| regex.captures_len() - 1).min().unwrap_or(0)
     }
 
     /// The groups of the first expression that matches `normalized_path`.
     pub fn capture(&self, normalized_path: &str) -> Option<Captures> {
-        let comparable = to_comparable(normalized_path);
-        let found = self.0.iter().find_map(|regex| regex.captures(comparable.as_bytes()))?;
+        let comparable = self.matching.comparable(normalized_path);
+        let subject = self.matching.subject(&comparable);
+        let found = self.regexes.iter().find_map(|regex| regex.captures(&subject))?;
+        if self.matching == PathMatching::Decoded {
+            return Some(Captures::encode(&found));
+        }
         let has_same_offsets = comparable.len() == normalized_path.len();
         let groups = std::array::from_fn(|index| {
             // Group 0 is the complete match.
@@ -50,6 +60,20 @@ impl CapturePatterns {
 }
 
 impl Captures {
+    /// Encodes the groups of a decoded path again, so that a `%`, a `?` or a newline in a group
+    /// cannot change the structure of a URL or a header.
+    fn encode(found: &regex::bytes::Captures<'_>) -> Self {
+        let mut path = String::new();
+        let groups = std::array::from_fn(|index| {
+            let start = path.len();
+            if let Some(group) = found.get(index + 1) {
+                push_encoded(&mut path, group.as_bytes());
+            }
+            start..path.len()
+        });
+        Captures { path, groups }
+    }
+
     /// Captures in which every group is an ordinary name, for validating a template.
     pub(crate) fn sample() -> Self {
         Captures { path: "a".to_owned(), groups: std::array::from_fn(|_| 0..1) }

@@ -5,6 +5,7 @@ mod ambiguous_requests;
 mod cache;
 mod cache_explain;
 mod cors;
+mod decoded_paths;
 mod grpc;
 mod purges;
 mod quic;

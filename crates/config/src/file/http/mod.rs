@@ -16,6 +16,7 @@ pub(super) mod sticky;
 
 use std::collections::BTreeMap;
 
+use tidegate_http::uri::path::PathMatching;
 use tidegate_proxy::plan::http_plan::HttpOptions;
 use tidegate_proxy::upstream;
 
@@ -28,6 +29,8 @@ section! {
     /// `http:` of a rule or route. Unset keys use the rule's value or the default.
     struct Http {
         path: Option<PathForm> => optional(PathForm::KIND);
+        match_path: Option<MatchPath>
+            => guard(MatchPath::KIND, "routes match the normalized path"), omit_if "Option::is_none";
         reject_ambiguous: Option<bool> => optional(Bool);
         backend_reuse: Option<BackendReuse> => optional(BackendReuse::KIND);
         backend_protocol: Option<BackendProtocol> => optional(BackendProtocol::KIND);
@@ -67,6 +70,14 @@ impl Http {
             "forwarded_headers",
         ],
     );
+
+    /// The form of the path that routes match, if this is the section of a rule.
+    pub(crate) fn path_matching(&self) -> PathMatching {
+        match self.match_path {
+            None | Some(MatchPath::Normalized) => PathMatching::Normalized,
+            Some(MatchPath::Decoded) => PathMatching::Decoded,
+        }
+    }
 }
 
 impl From<HttpOptions> for Http {
@@ -75,6 +86,7 @@ impl From<HttpOptions> for Http {
         let reuse = if options.reuse_backends { BackendReuse::Idle } else { BackendReuse::Never };
         Http {
             path: Some(path),
+            match_path: None,
             reject_ambiguous: Some(options.rejects_ambiguous),
             backend_reuse: Some(reuse),
             backend_protocol: Some(BackendProtocol::H1),
@@ -97,6 +109,7 @@ impl From<HttpOptions> for Http {
 }
 
 keywords! { enum PathForm { AsIs = "as_is", Normalize = "normalize" } }
+keywords! { enum MatchPath { Normalized = "normalized", Decoded = "decoded" } }
 keywords! { enum BackendReuse { Idle = "idle", Never = "never" } }
 keywords! { enum BackendProtocol { H1 = "h1", H2 = "h2", Auto = "auto" } }
 

@@ -4,6 +4,7 @@
 use tidegate_base::common::Endpoint;
 use tidegate_base::common::redact::{Mask, SecretNames};
 use tidegate_http::log_options::{FieldTemplate, LineFilter, LogOptions, SkipMatch, SyslogTarget};
+use tidegate_http::uri::path::PathMatching;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::http::match_plans;
 use tidegate_proxy::plan::http_plan::{HttpPlan, RouteMatch};
@@ -140,8 +141,9 @@ fn skip_match(
         diagnostics.error(field, message, "write a condition such as `path: /healthz`");
     }
     let conditions = conditions::plan(config, diagnostics);
-    check_match(&matches, &conditions, None, field, diagnostics);
-    let plans = match_plans(&matches, &conditions).map_err(|error| error.to_string());
+    let matching = PathMatching::Normalized;
+    check_match(&matches, &conditions, matching, None, field, diagnostics);
+    let plans = match_plans(&matches, &conditions, matching).map_err(|error| error.to_string());
     let entry = plans.and_then(|plans| SkipMatch::new(plans).map_err(|error| error.to_string()));
     let hint = "see docs/reference/routes.md for the syntax";
     entry.map_err(|message| diagnostics.error(field, message, hint)).ok()

@@ -73,7 +73,8 @@ impl Routers {
         let (mut conditional, mut unconditional) = (Vec::new(), Vec::new());
         for (index, route) in http.routes.iter().enumerate() {
             let matches = RouteMatch { headers: Vec::new(), ..route.matches.clone() };
-            let plans = match_plans(&matches, &[]).ok()?.into_iter().map(|plan| (index, plan));
+            let plans = match_plans(&matches, &[], http.options.path_matching).ok()?;
+            let plans = plans.into_iter().map(|plan| (index, plan));
             if route.matches.headers.is_empty() && route.conditions.is_empty() {
                 unconditional.extend(plans);
             } else if calls_itself(&route.options) {

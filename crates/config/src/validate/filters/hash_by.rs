@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tidegate_base::balance::Policy;
 use tidegate_http::balancing::hash_by::HashBy;
+use tidegate_http::uri::path::PathMatching;
 use tidegate_proxy::http::capture_patterns;
 use tidegate_proxy::plan::http_plan::{Group, HttpOptions, RouteMatch, StickyPlan};
 use tidegate_proxy::upstream::PoolPlan;
@@ -19,7 +20,8 @@ pub(super) fn rule_key(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<HashBy>> {
     let text = context.rule.hash_by.as_deref()?;
-    parse(text, &RouteMatch::default(), &context.field("hash_by"), diagnostics)
+    let matching = context.rule.http.path_matching();
+    parse(text, &RouteMatch::default(), matching, &context.field("hash_by"), diagnostics)
 }
 
 /// Returns the message and hint if `hash_by` would have no effect on the rule's default backends.
@@ -52,7 +54,7 @@ pub(super) fn for_route(
     }
     let field = route.position.field("hash_by");
     match (&route.config.hash_by, find_conflict(options, pools)) {
-        (Some(text), None) => parse(text, matches, &field, diagnostics),
+        (Some(text), None) => parse(text, matches, options.path_matching, &field, diagnostics),
         (Some(_), Some((message, hint))) => {
             diagnostics.error(&field, message, hint);
             None
@@ -124,11 +126,12 @@ pub(super) fn ignored_input(options: &HttpOptions) -> Option<(&str, &'static str
 fn parse(
     text: &str,
     matches: &RouteMatch,
+    matching: PathMatching,
     field: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<HashBy>> {
     let hash_by = HashBy::parse(text)?;
-    if let Err(error) = capture_patterns(matches, hash_by.max_group()) {
+    if let Err(error) = capture_patterns(matches, hash_by.max_group(), matching) {
         diagnostics.error(
             field,
             error.to_string(),

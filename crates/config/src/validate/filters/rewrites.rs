@@ -22,7 +22,7 @@ pub(in crate::validate) fn rewrite(
         diagnostics.error(&field, message, "keep one; `rewrite` replaces the whole path");
     }
     let checked = Rewrite::parse(text).and_then(|rewrite| {
-        capture_patterns(matches, rewrite.max_group())?;
+        capture_patterns(matches, rewrite.max_group(), context.rule.http.path_matching())?;
         Ok(rewrite)
     });
     let hint = "see docs/reference/routes.md for the syntax";

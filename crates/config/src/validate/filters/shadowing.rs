@@ -18,7 +18,8 @@ pub(super) fn check(
 ) {
     let (mut route_indexes, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
     for (index, route) in http.routes.iter().enumerate() {
-        plans.extend(match_plans(&route.matches, &route.conditions).unwrap_or_default());
+        let matching = http.options.path_matching;
+        plans.extend(match_plans(&route.matches, &route.conditions, matching).unwrap_or_default());
         // A route can have several plans, and each of them gets the route's index.
         route_indexes.resize(plans.len(), index);
     }
@@ -64,8 +65,9 @@ fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<Shadowing> {
     found
 }
 
-/// Whether a route accepts a path without its trailing slash or with encoded slashes, as the routes
-/// that `tidegate import` adds do. Other hosts have no use for such a route.
+/// Whether a route accepts a path without its trailing slash or with encoded slashes.
+/// `tidegate import` adds the first kind, and added the second up to 0.6.0. Other hosts have no use for
+/// such a route.
 fn is_other_spelling(route: &RoutePlan) -> bool {
     exceptions::only_adds_slash(route)
         || matches!(&route.matches.paths[..], [PathMatch::Regex(text)] if text.contains("(?:/|%2F|$)"))

@@ -3,6 +3,7 @@
 use std::iter;
 
 use tidegate_http::route::Condition;
+use tidegate_http::uri::path::PathMatching;
 use tidegate_proxy::ShadowedRoute;
 use tidegate_proxy::http::find_shadowed;
 use tidegate_proxy::plan::http_plan::{PathMatch, RouteMatch, RoutePlan};
@@ -115,11 +116,13 @@ impl RuleMatches {
         &self,
         plans: &[RoutePlan],
         routes: &[RouteRecord<'_>],
+        matching: PathMatching,
         diagnostics: &mut Diagnostics<'_>,
     ) {
         let paths = self.indexes.iter().map(|index| routes[*index].path.as_str());
         regex_limit::check(paths.zip(&self.matches), diagnostics);
-        for ShadowedRoute { route, behind, part } in find_shadowed(&self.matches, &self.conditions)
+        for ShadowedRoute { route, behind, part } in
+            find_shadowed(&self.matches, &self.conditions, matching)
         {
             let (route, behind) = (self.indexes[route], self.indexes[behind]);
             // Nested routes are meant to take requests from their parent.

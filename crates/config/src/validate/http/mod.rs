@@ -79,7 +79,7 @@ pub(super) fn plan<'f>(
     let RouteList { plans: routes, records, matches } =
         RouteList::build(&rule.routes, &planner, &inherited, context, diagnostics);
     conditions::check(&records, context, diagnostics);
-    matches.check(&routes, &records, diagnostics);
+    matches.check(&routes, &records, base.options.path_matching, diagnostics);
     if matches.has_catch_all() {
         warn_about_default_backends(backends.inline, context, diagnostics);
     }

@@ -1,6 +1,7 @@
 //! Combines the match of a nested route with the match of its parent.
 
 use tidegate_http::route::{Condition, HostPattern, PathPattern, Subject};
+use tidegate_http::uri::path::PathMatching;
 use tidegate_proxy::http::match_plans;
 use tidegate_proxy::plan::http_plan::{PathMatch, RouteMatch, RoutePlan};
 
@@ -53,7 +54,7 @@ fn combine(
     )?;
     Ok(RouteMatch {
         hosts: common_hosts(&parent.matches.hosts, &nested.hosts)?,
-        paths: common_paths(&parent.matches.paths, &nested.paths)?,
+        paths: common_paths(&parent.matches.paths, &nested.paths, parent.options.path_matching)?,
         methods: common_methods(&parent.matches.methods, &nested.methods)?,
         headers: union(&parent.matches.headers, &nested.headers),
     })
@@ -82,12 +83,18 @@ fn common_hosts(parent: &[String], nested: &[String]) -> Result<Vec<String>, Con
 
 /// Returns the paths that both a nested route and its parent match. An empty list matches every
 /// path. Fails if a nested path lies outside the parent's paths, or overlaps them only in part.
-fn common_paths(parent: &[PathMatch], nested: &[PathMatch]) -> Result<Vec<PathMatch>, Conflict> {
+fn common_paths(
+    parent: &[PathMatch],
+    nested: &[PathMatch],
+    matching: PathMatching,
+) -> Result<Vec<PathMatch>, Conflict> {
     if parent.is_empty() || nested.is_empty() {
         return Ok([parent, nested].concat());
     }
     // An invalid path is reported with the route that has it.
-    let (Some(outer), Some(inner)) = (path_patterns(parent), path_patterns(nested)) else {
+    let (Some(outer), Some(inner)) =
+        (path_patterns(parent, matching), path_patterns(nested, matching))
+    else {
         return Ok(nested.to_vec());
     };
     let mut paths = Vec::new();
@@ -117,9 +124,9 @@ fn common_paths(parent: &[PathMatch], nested: &[PathMatch]) -> Result<Vec<PathMa
 }
 
 /// Compiles `paths` to the router's patterns. Returns `None` if any path is invalid.
-fn path_patterns(paths: &[PathMatch]) -> Option<Vec<PathPattern>> {
+fn path_patterns(paths: &[PathMatch], matching: PathMatching) -> Option<Vec<PathPattern>> {
     let matches = RouteMatch { paths: paths.to_vec(), ..RouteMatch::default() };
-    Some(match_plans(&matches, &[]).ok()?.into_iter().map(|plan| plan.path).collect())
+    Some(match_plans(&matches, &[], matching).ok()?.into_iter().map(|plan| plan.path).collect())
 }
 
 /// Returns a hint if the patterns can overlap in a way that no single pattern describes.

@@ -47,6 +47,7 @@ impl OptionsPlanner {
             diagnostics,
         );
         let mut options = merge_options(&rule.http, &HttpOptions::default());
+        options.path_matching = rule.http.path_matching();
         options.geoip = diagnostics.geoip.clone();
         options.error_pages = pages::plan(&rule.error_pages, &Arc::default(), context, diagnostics);
         if let Some(section) = &rule.sticky {

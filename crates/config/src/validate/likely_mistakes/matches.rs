@@ -2,6 +2,7 @@
 //! which may be secrets.
 
 use tidegate_http::route::{Condition, PathPattern, Subject, ValueTest};
+use tidegate_http::uri::path::PathMatching;
 use tidegate_proxy::http::{find_shadowed, matched_identity_headers};
 use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RouteAction, RouteMatch, RoutePlan};
 
@@ -13,7 +14,15 @@ use crate::validate::route_context::RouteRecord;
 /// Warns about the conditions of the route at `path` that no real request meets.
 pub(super) fn check(route: &RoutePlan, path: &str, diagnostics: &mut Diagnostics<'_>) {
     let (field, allowed) = (format!("{path}.match"), &route.options.allow_methods);
-    check_match(&route.matches, &route.conditions, Some(&allowed[..]), &field, diagnostics);
+    let matching = route.options.path_matching;
+    check_match(
+        &route.matches,
+        &route.conditions,
+        matching,
+        Some(&allowed[..]),
+        &field,
+        diagnostics,
+    );
     if forwards_all_encoded_paths(route) {
         let message = "takes every path with an escape such as `%20`, so these requests bypass the \
                        `auth`, limits and backends of the other routes";
@@ -35,6 +44,7 @@ fn forwards_all_encoded_paths(route: &RoutePlan) -> bool {
 pub(in crate::validate) fn check_match(
     matches: &RouteMatch,
     conditions: &[Condition],
+    matching: PathMatching,
     allowed_methods: Option<&[String]>,
     field: &str,
     diagnostics: &mut Diagnostics<'_>,
@@ -45,7 +55,7 @@ pub(in crate::validate) fn check_match(
         }
     };
     for path in &matches.paths {
-        warn("path_regex", check_path(path));
+        warn("path_regex", check_path(path, matching));
     }
     for method in &matches.methods {
         warn("method", check_method(method, allowed_methods));
@@ -62,12 +72,12 @@ pub(in crate::validate) fn check_match(
 /// Warns about routes that are unreachable only because a header's value ignores case. This is not
 /// an error, because earlier releases distinguished such routes.
 pub(super) fn check_letter_case(
-    routes: &[RoutePlan],
+    http: &HttpPlan,
     records: &[RouteRecord<'_>],
     diagnostics: &mut Diagnostics<'_>,
 ) {
     let (mut indexes, mut matches, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
-    for (index, route) in routes.iter().enumerate() {
+    for (index, route) in http.routes.iter().enumerate() {
         let route_conditions = all_conditions(&route.matches, &route.conditions);
         if route_conditions.iter().any(Condition::ignores_case) {
             indexes.push(index);
@@ -75,7 +85,8 @@ pub(super) fn check_letter_case(
             conditions.push(route_conditions);
         }
     }
-    for shadowed in find_shadowed(&matches, &conditions).iter().filter(|item| item.part.is_none()) {
+    let found = find_shadowed(&matches, &conditions, http.options.path_matching);
+    for shadowed in found.iter().filter(|item| item.part.is_none()) {
         let message = format!(
             "never matches, because the header's value ignores case and {} matches first",
             records[indexes[shadowed.behind]].label()
@@ -101,13 +112,26 @@ pub(super) fn check_identity_headers(
     }
 }
 
-/// Returns a warning if `path` is a regular expression that no normalized path matches.
-fn check_path(path: &PathMatch) -> Option<Problem> {
+/// Returns a warning if `path` is a regular expression that no path matches, or that was written for
+/// another form of the path.
+fn check_path(path: &PathMatch, matching: PathMatching) -> Option<Problem> {
     let PathMatch::Regex(text) = path else { return None };
     // `foreign_syntax` reports nginx's location modifiers.
     let has_modifier = text.starts_with("~ ") || text.starts_with("~* ");
-    if has_modifier || !PathPattern::regex(text).ok()?.matches_no_path() {
+    if matching == PathMatching::Decoded && has_escape(text) {
+        return Some(Problem::new(
+            format!("{} has a percent-escape, but `http.match_path` is `decoded`", quote(text)),
+            r"write the character itself, or `\x25` for a `%` that remains after decoding",
+        ));
+    }
+    if has_modifier || !PathPattern::regex_for(text, matching).ok()?.matches_no_path() {
         return None;
+    }
+    if matching == PathMatching::Decoded {
+        return Some(Problem::new(
+            format!("{} never matches a decoded path", quote(text)),
+            "a path starts with `/` and has no `//`; test the rest of the URL with `host` and `query`",
+        ));
     }
     Some(Problem::new(
         format!("{} never matches a normalized path", quote(text)),
@@ -163,12 +187,16 @@ fn check_parameter(condition: &Condition) -> Option<Problem> {
         let message = "never matches, because a key is not the plain name of a parameter";
         return Some(Problem::new(message, "for `?v=2`, write `query: { v: 2 }`"));
     }
-    let is_escape = |bytes: &[u8]| bytes[0] == b'%' && bytes[1..].iter().all(u8::is_ascii_hexdigit);
     let mut texts = exact_values(condition).iter().chain([name]);
-    texts.any(|text| text.as_bytes().windows(3).any(is_escape)).then(|| {
+    texts.any(|text| has_escape(text)).then(|| {
         let hint = "write it without percent-encoding, or use `regex` for a literal `%`";
         never_matches(name, "parameters are compared after decoding", hint)
     })
+}
+
+fn has_escape(text: &str) -> bool {
+    let is_escape = |bytes: &[u8]| bytes[0] == b'%' && bytes[1..].iter().all(u8::is_ascii_hexdigit);
+    text.as_bytes().windows(3).any(is_escape)
 }
 
 fn never_matches(subject: &str, reason: &str, hint: &str) -> Problem {

@@ -41,6 +41,6 @@ pub(super) fn check(
         }
         access::check_inherited(rule, &routes[i], diagnostics);
         matches::check_identity_headers(http, &rule_path, diagnostics);
-        matches::check_letter_case(&http.routes, &routes[i], diagnostics);
+        matches::check_letter_case(http, &routes[i], diagnostics);
     }
 }

@@ -48,7 +48,7 @@ pub enum Alternative {
 pub struct Reading<'a> {
     /// The method, host, query and headers as the backend reads them.
     pub head: &'a RequestHead<'a>,
-    /// The path as the backend reads it.
+    /// The path as the backend reads it. With `http.match_path: decoded`, it can contain a newline.
     pub path: &'a str,
     /// The route that this reading selects.
     pub alternative: Alternative,
@@ -156,12 +156,12 @@ impl Alternatives {
         let fields = without_replaced_overrides(request);
         let methods = self.other_methods(&RequestHead { fields: &fields[..], ..*head });
         let hosts = self.other_hosts(router, request)?;
-        let paths = self.other_paths(request, &fields)?;
+        let paths = self.other_paths(router, request, &fields)?;
         let queries = self.query_names.other_readings(head.query.unwrap_or_default());
         let headers = self.header_names.other_readings(head, edits)?;
         let headers =
             self.header_names.with_simpler_values(headers, head, edits, |before, after| {
-                let path = to_comparable(normalized_path);
+                let path = router.matching.comparable(normalized_path);
                 let selected = router.select(
                     &RequestHead { fields: before, ..*head },
                     &path,
@@ -181,7 +181,7 @@ impl Alternatives {
             return Some(());
         }
         let original = Candidate {
-            path: to_comparable(normalized_path),
+            path: router.matching.comparable(normalized_path),
             unrouted: Some(Alternative::Unrouted),
         };
         let paths = || [&original].into_iter().chain(&paths);
@@ -348,7 +348,8 @@ impl Alternatives {
             // A request that names the port it arrived on belongs to the routes of that port.
             && !host.matches_port(Some(origin.connection.port))
         {
-            let selected = router.select(head, &to_comparable(normalized_path), &origin.client);
+            let path = router.matching.comparable(normalized_path);
+            let selected = router.select(head, &path, &origin.client);
             let selected_rank = selected.map_or(HostRank::Any, |route| route.rank.host());
             let ports = router.ports(host).filter(|(_, port)| !host.matches_port(Some(*port)));
             // Routes with the same host pattern and different ports are distinct on purpose.
@@ -367,19 +368,29 @@ impl Alternatives {
         Some(hosts)
     }
 
-    /// The other paths that a backend may serve for the request: lenient readings of its path, and
-    /// the paths in override headers such as `X-Original-URL`. Returns `None` if there are too many
-    /// overrides or one is invalid.
+    /// The other paths that a backend may serve for the request: lenient readings of its path, the
+    /// undecoded path, and the paths in override headers such as `X-Original-URL`. Returns `None` if
+    /// there are too many overrides or one is invalid.
     fn other_paths<'a>(
         &self,
+        router: &Router,
         request: &RoutedRequest<'a>,
         fields: &[Field<'_>],
     ) -> Option<Vec<Candidate<'a>>> {
         let mut paths = Vec::new();
+        let is_decoded = router.matching.decodes_separator(request.normalized_path);
+        // Any interpretations include the undecoded path, but a newline alone causes none.
+        if is_decoded
+            && request.interpretations.is_empty()
+            && request.normalized_path.contains("%0A")
+        {
+            let path = to_comparable(request.normalized_path);
+            paths.push(Candidate { path, unrouted: Some(Alternative::Unrouted) });
+        }
         for interpretation in request
             .interpretations
             .iter()
-            .filter(|interpretation| interpretation.path != request.normalized_path)
+            .filter(|interpretation| is_decoded || interpretation.path != request.normalized_path)
         {
             let unrouted = if interpretation.keeps_dot_segments {
                 Alternative::IncidentallyUnrouted
@@ -496,8 +507,8 @@ fn simpler_hosts(router: &Router, request: &RoutedRequest<'_>) -> Vec<String> {
     if name == head.host {
         return Vec::new();
     }
-    let selected =
-        router.select(head, &to_comparable(request.normalized_path), &request.origin.client);
+    let path = router.matching.comparable(request.normalized_path);
+    let selected = router.select(head, &path, &request.origin.client);
     let mut hosts = vec![name.to_owned()];
     hosts.extend(port.map(|port| format!("{name}:{port}")));
     hosts.retain(|host| {

@@ -62,7 +62,7 @@ fn path_rank(pattern: &PathPattern, path: &str) -> Option<(u8, Reverse<usize>)> 
     match pattern {
         PathPattern::Any => Some((2, Reverse(0))),
         PathPattern::Exact(exact) => (path == exact).then_some((0, Reverse(0))),
-        PathPattern::Regex(regex) => regex.0.is_match(path.as_bytes()).then_some((1, Reverse(0))),
+        PathPattern::Regex(regex) => regex.is_match(path).then_some((1, Reverse(0))),
         PathPattern::Prefix(prefix) => (path == prefix || path.starts_with(&format!("{prefix}/")))
             .then_some((2, Reverse(prefix.len()))),
     }

@@ -60,7 +60,7 @@ pub fn bypasses(
     if !(0..plans.len()).any(&is_protected) {
         return found;
     }
-    let mut search = PathSearch::default();
+    let mut search = PathSearch::new(plans[0].matching);
     let stems = Vec::from_iter(plans.iter().map(|plan| search.stem(&plan.path)));
     let all = StemIndex::new(plans, &stems, |_| true);
     let mut unreported = StemIndex::new(plans, &stems, is_protected);
@@ -106,7 +106,7 @@ pub fn exceptions(
     if !(0..plans.len()).any(&is_protected) {
         return found;
     }
-    let mut search = PathSearch::default();
+    let mut search = PathSearch::new(plans[0].matching);
     let stems = Vec::from_iter(plans.iter().map(|plan| search.stem(&plan.path)));
     let all = StemIndex::new(plans, &stems, |_| true);
     let candidates = StemIndex::new(plans, &stems, is_protected);
@@ -284,6 +284,6 @@ fn matches(pattern: &PathPattern, path: &str) -> bool {
         PathPattern::Prefix(prefix) => path
             .strip_prefix(prefix.as_str())
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-        PathPattern::Regex(regex) => regex.0.is_match(path.as_bytes()),
+        PathPattern::Regex(regex) => regex.is_match(path),
     }
 }

@@ -10,6 +10,7 @@ pub use bypass::{Bypass, bypasses, exceptions};
 use path_search::PathSearch;
 
 use super::{Condition, MatchPlan, PathPattern};
+use crate::uri::path::PathMatching;
 
 /// Regular expressions that match every path.
 const MATCH_ALL_REGEXES: [&str; 9] = ["", "/", "^/", ".*", "^.*", "^/.*", "/.*", "^.*$", "^/.*$"];
@@ -31,7 +32,9 @@ pub fn unreachable(plans: &[MatchPlan]) -> Vec<Unreachable> {
     for (index, plan) in plans.iter().enumerate() {
         let path = plan.path.modifier_and_text();
         by_host_and_path.entry((&plan.host, Some(path))).or_default().push(index);
-        if path.0 == "~" && MATCH_ALL_REGEXES.contains(&path.1) {
+        // In a decoded path, `.*` cannot get past a newline to reach `$`.
+        let misses_newlines = plan.matching == PathMatching::Decoded && path.1.ends_with('$');
+        if path.0 == "~" && MATCH_ALL_REGEXES.contains(&path.1) && !misses_newlines {
             by_host_and_path.entry((&plan.host, None)).or_default().push(index);
         }
     }
@@ -52,17 +55,20 @@ pub fn unreachable(plans: &[MatchPlan]) -> Vec<Unreachable> {
 }
 
 impl PathPattern {
-    /// Whether the pattern provably matches neither a normalized path nor the `*` of OPTIONS.
+    /// Whether the pattern provably matches neither a path nor the `*` of OPTIONS.
     pub fn matches_no_path(&self) -> bool {
         let PathPattern::Regex(regex) = self else { return false };
+        let matching = regex.matching();
         // Escapes in a normalized path are uppercase.
-        let lowercase_escape = if regex.0.as_str().contains('%') {
-            PathPattern::regex("%[0-9A-F]?[a-f]").ok()
-        } else {
-            None
-        };
+        let lowercase_escape =
+            if matching == PathMatching::Normalized && regex.as_str().contains('%') {
+                PathPattern::regex("%[0-9A-F]?[a-f]").ok()
+            } else {
+                None
+            };
         let excluded = Vec::from_iter(&lowercase_escape);
-        !regex.0.is_match(b"*") && PathSearch::default().find("/", &[self], &excluded) == Ok(None)
+        let mut search = PathSearch::new(matching).with_newlines();
+        !regex.is_match("*") && search.find("/", &[self], &excluded) == Ok(None)
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each pattern is a deterministic automaton. A breadth-first search runs them side by side, so it
 //! finds the shortest such path or proves that there is none.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::rc::Rc;
@@ -13,6 +14,7 @@ use regex_automata::nfa::thompson;
 use regex_automata::util::{start, syntax};
 
 use crate::route::PathPattern;
+use crate::uri::path::{PathMatching, push_encoded};
 
 /// The characters of normalized paths. Example paths prefer the earlier ones.
 const ALPHABET: &[u8] =
@@ -28,9 +30,11 @@ const MAX_STEM_LEN: usize = 256;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TooComplex;
 
-/// Runs searches, and keeps the compiled expressions between them.
-#[derive(Default)]
+/// Runs searches, and keeps the compiled expressions between them. It takes and returns paths in their
+/// comparable form, whereas the automata read the bytes that expressions search.
 pub(super) struct PathSearch<'p> {
+    matching: PathMatching,
+    alphabet: Vec<u8>,
     compiled: HashMap<&'p str, Rc<Expression>>,
     /// The number of states that all searches have visited.
     pub(super) visited_states: usize,
@@ -42,7 +46,7 @@ struct Expression {
 }
 
 enum Automaton<'p> {
-    Literal { text: &'p [u8], is_prefix: bool },
+    Literal { text: Cow<'p, [u8]>, is_prefix: bool },
     Regex(Rc<Expression>),
 }
 
@@ -58,13 +62,33 @@ enum State {
 }
 
 impl<'p> PathSearch<'p> {
+    /// Prepares searches among the paths without a newline. The ambiguity check keeps a newline from
+    /// bypassing a route.
+    pub(super) fn new(matching: PathMatching) -> Self {
+        let mut alphabet = ALPHABET.to_vec();
+        if matching == PathMatching::Decoded {
+            let others = (b' '..=u8::MAX).chain(1..b' ');
+            alphabet.extend(others.filter(|byte| *byte != b'\n' && !ALPHABET.contains(byte)));
+        }
+        PathSearch { matching, alphabet, compiled: HashMap::new(), visited_states: 0 }
+    }
+
+    /// Extends the searches to the decoded paths that have a newline.
+    pub(super) fn with_newlines(mut self) -> Self {
+        if self.matching == PathMatching::Decoded {
+            self.alphabet.push(b'\n');
+        }
+        self
+    }
+
     /// A text with which every path that matches `pattern` starts.
     pub(super) fn stem(&mut self, pattern: &'p PathPattern) -> String {
         match pattern {
             PathPattern::Any => "/".to_owned(),
             PathPattern::Exact(text) | PathPattern::Prefix(text) => text.clone(),
             PathPattern::Regex(_) => {
-                let stem = self.compile(pattern).and_then(|automaton| automaton.stem());
+                let stem =
+                    self.compile(pattern).and_then(|automaton| self.common_start(&automaton));
                 stem.unwrap_or_else(|TooComplex| "/".to_owned())
             }
         }
@@ -83,7 +107,8 @@ impl<'p> PathSearch<'p> {
             let (required, excluded) = states.split_at(required.len());
             !required.contains(&State::Rejected) && !excluded.contains(&State::Accepted)
         };
-        let start = automata.iter().map(|automaton| automaton.read(stem));
+        let subject = self.matching.subject(stem);
+        let start = automata.iter().map(|automaton| automaton.read(&subject));
         let mut next = start.collect::<Result<Vec<_>, _>>()?;
         // Search breadth-first, running all automata in step.
         let mut queue = VecDeque::new();
@@ -96,7 +121,7 @@ impl<'p> PathSearch<'p> {
             let Some((path, states)) = queue.pop_front() else { return Ok(None) };
             self.visited_states += 1;
             // `None` is the end of the path, at which each automaton accepts or rejects.
-            for byte in [None].into_iter().chain(next_bytes(&path).map(Some)) {
+            for byte in [None].into_iter().chain(next_bytes(&self.alphabet, &path).map(Some)) {
                 for (index, automaton) in automata.iter().enumerate() {
                     next[index] = automaton.step(states[index], byte)?;
                 }
@@ -107,7 +132,7 @@ impl<'p> PathSearch<'p> {
                 let seen = &mut seen[usize::from(byte == b'/')];
                 if !seen.contains(&next) {
                     seen.insert(next.clone());
-                    queue.push_back((format!("{path}{}", char::from(byte)), next.clone()));
+                    queue.push_back((self.extended(&path, byte), next.clone()));
                 }
             }
         }
@@ -117,13 +142,16 @@ impl<'p> PathSearch<'p> {
     /// Returns an automaton that matches the same paths as `pattern`. Up to `MAX_COMPILED` regular
     /// expressions are cached.
     fn compile(&mut self, pattern: &'p PathPattern) -> Result<Automaton<'p>, TooComplex> {
-        let literal =
-            |text: &'p str, is_prefix| Automaton::Literal { text: text.as_bytes(), is_prefix };
+        let matching = self.matching;
+        let literal = |text: &'p str, is_prefix| Automaton::Literal {
+            text: matching.subject(text),
+            is_prefix,
+        };
         let text = match pattern {
             PathPattern::Any => return Ok(literal("", true)),
             PathPattern::Prefix(text) => return Ok(literal(text, true)),
             PathPattern::Exact(text) => return Ok(literal(text, false)),
-            PathPattern::Regex(regex) => regex.0.as_str(),
+            PathPattern::Regex(regex) => regex.compiled.as_str(),
         };
         if !self.compiled.contains_key(text) {
             if self.compiled.len() == MAX_COMPILED {
@@ -141,11 +169,35 @@ impl<'p> PathSearch<'p> {
         }
         Ok(Automaton::Regex(Rc::clone(&self.compiled[text])))
     }
+
+    /// Returns the prefix that all paths which match `automaton` share, up to `MAX_STEM_LEN` bytes. It
+    /// ends where a path could end, or could continue in more than one way.
+    fn common_start(&self, automaton: &Automaton<'_>) -> Result<String, TooComplex> {
+        let (mut stem, mut state) = ("/".to_owned(), automaton.read(b"/")?);
+        while stem.len() < MAX_STEM_LEN && automaton.step(state, None)? == State::Rejected {
+            let mut viable = next_bytes(&self.alphabet, &stem)
+                .filter(|byte| automaton.step(state, Some(*byte)) != Ok(State::Rejected));
+            let (Some(byte), None) = (viable.next(), viable.next()) else { break };
+            state = automaton.step(state, Some(byte))?;
+            stem = self.extended(&stem, byte);
+        }
+        Ok(stem)
+    }
+
+    /// Returns `path` followed by the comparable form of `byte`.
+    fn extended(&self, path: &str, byte: u8) -> String {
+        let mut path = path.to_owned();
+        match self.matching {
+            PathMatching::Normalized => path.push(char::from(byte)),
+            PathMatching::Decoded => push_encoded(&mut path, &[byte]),
+        }
+        path
+    }
 }
 
 impl Automaton<'_> {
     /// The state after reading `text` as the start of a path.
-    fn read(&self, text: &str) -> Result<State, TooComplex> {
+    fn read(&self, text: &[u8]) -> Result<State, TooComplex> {
         let start = match self {
             Automaton::Literal { .. } => State::Offset(0),
             Automaton::Regex(regex) => {
@@ -154,7 +206,7 @@ impl Automaton<'_> {
                 State::Regex(start.map_err(|_| TooComplex)?)
             }
         };
-        text.bytes().try_fold(start, |state, byte| self.step(state, Some(byte)))
+        text.iter().try_fold(start, |state, byte| self.step(state, Some(*byte)))
     }
 
     /// The state after `byte`, or after the end of the path if it is `None`.
@@ -184,24 +236,16 @@ impl Automaton<'_> {
             _ => state,
         })
     }
-
-    /// Returns the prefix that all matching paths share, up to `MAX_STEM_LEN` bytes. It ends where
-    /// a path could end, or could continue in more than one way.
-    fn stem(&self) -> Result<String, TooComplex> {
-        let (mut stem, mut state) = ("/".to_owned(), self.read("/")?);
-        while stem.len() < MAX_STEM_LEN && self.step(state, None)? == State::Rejected {
-            let mut viable = next_bytes(&stem)
-                .filter(|byte| self.step(state, Some(*byte)) != Ok(State::Rejected));
-            let (Some(byte), None) = (viable.next(), viable.next()) else { break };
-            state = self.step(state, Some(byte))?;
-            stem.push(char::from(byte));
-        }
-        Ok(stem)
-    }
 }
 
-/// The bytes that can follow `path` in a normalized path.
-fn next_bytes(path: &str) -> impl Iterator<Item = u8> + use<> {
+/// The bytes of `alphabet` that can follow `path`.
+fn next_bytes<'a>(alphabet: &'a [u8], path: &str) -> impl Iterator<Item = u8> + use<'a> {
     let ends_in_slash = path.ends_with('/');
-    ALPHABET.iter().copied().filter(move |byte| !(ends_in_slash && *byte == b'/'))
+    alphabet.iter().copied().filter(move |byte| !(ends_in_slash && *byte == b'/'))
+}
+
+impl Default for PathSearch<'_> {
+    fn default() -> Self {
+        PathSearch::new(PathMatching::Normalized)
+    }
 }

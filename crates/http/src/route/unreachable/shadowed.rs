@@ -137,7 +137,7 @@ fn index_key(path: &PathPattern) -> Option<&str> {
 /// `None` for regex routes. A regex `path` is represented by its literal prefix.
 fn covering_keys(path: &PathPattern) -> impl Iterator<Item = Option<&str>> {
     let text = match path {
-        PathPattern::Regex(regex) => literal_prefix(regex.0.as_str()).map_or("", |(text, _)| text),
+        PathPattern::Regex(regex) => literal_prefix(regex.as_str()).map_or("", |(text, _)| text),
         _ => index_key(path).unwrap_or_default(),
     };
     let parents = text.match_indices('/').map(move |(slash, _)| &text[..slash]);
@@ -166,11 +166,11 @@ fn is_broader(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
     }
     match (&competitor.path, &plan.path) {
         (PathPattern::Any | PathPattern::Prefix(_), _) => true,
-        (PathPattern::Regex(regex), PathPattern::Exact(path)) => regex.0.is_match(path.as_bytes()),
+        (PathPattern::Regex(regex), PathPattern::Exact(path)) => regex.is_match(path),
         (PathPattern::Regex(regex), PathPattern::Prefix(prefix)) => {
-            let scope = unbounded_scope(regex.0.as_str());
+            let scope = unbounded_scope(regex.as_str());
             scope.is_some_and(|scope| prefix.starts_with(scope))
-                || regex.0.is_match(format!("{prefix}/").as_bytes())
+                || regex.is_match(&format!("{prefix}/"))
         }
         _ => false,
     }
@@ -181,7 +181,7 @@ fn is_broader(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
 /// unknown.
 fn scope_at_any_depth(plan: &MatchPlan) -> Option<&str> {
     match &plan.path {
-        PathPattern::Regex(regex) => unbounded_scope(regex.0.as_str()),
+        PathPattern::Regex(regex) => unbounded_scope(regex.as_str()),
         PathPattern::Exact(_) => None,
         _ if plan.methods.is_empty() && plan.condition_count() == 0 => None,
         path => index_key(path),
@@ -269,7 +269,7 @@ fn conditions_conflict(plan: &MatchPlan, other: &MatchPlan) -> bool {
 
 /// The literal text after the `^` of an anchored expression, and the rest of the expression.
 fn literal_prefix(regex: &str) -> Option<(&str, &str)> {
-    let regex = regex.trim_start_matches("(?i)").strip_prefix('^')?;
+    let regex = regex.trim_start_matches("(?i)").trim_start_matches("(?s)").strip_prefix('^')?;
     let is_literal = |c: char| c.is_ascii_alphanumeric() || "/_-".contains(c);
     Some(regex.split_at(regex.find(|c| !is_literal(c)).unwrap_or(regex.len())))
 }

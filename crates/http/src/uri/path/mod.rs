@@ -8,10 +8,13 @@
 //! because the backend might serve a different path than the one that was authorized. Differences
 //! that matter only for some routes are listed by `interpretations`.
 
+mod decoded;
 mod interpretations;
 
 use std::borrow::Cow;
 
+pub(crate) use decoded::push_encoded;
+pub use decoded::{PathMatching, decode_prefix, decode_slashes};
 pub use interpretations::{Interpretation, interpretations};
 
 /// Why a path is rejected. The result is a 400 for a request, or a configuration error.

@@ -90,7 +90,7 @@ fn describe_finding(cx: &HeadersContext<'_>, finding: &Finding<'_>) -> String {
 /// Omits the values of headers and query parameters, which can be secret.
 fn describe_reading(cx: &HeadersContext<'_>, reading: &Reading<'_>) -> String {
     let (sent, read) = (cx.routed_head, reading.head);
-    let mut text = format!("`{} {}`", read.method, reading.path);
+    let mut text = format!("`{} {}`", read.method, reading.path.replace('\n', "%0A"));
     if read.host != sent.host {
         text += &format!(" for the host `{}`", read.host);
     }

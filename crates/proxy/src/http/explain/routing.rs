@@ -3,7 +3,7 @@
 use tidegate_http::message::RequestHead;
 use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::route::unselected_routes;
-use tidegate_http::uri::path;
+use tidegate_http::uri::path::{self, PathMatching};
 
 use super::ambiguity;
 use crate::explain::limits::add_concurrency;
@@ -77,8 +77,9 @@ fn describe_routes(
         return;
     };
     let selected = plan.routes.iter().position(|route| Some(&route.name) == out.route.as_ref());
+    let matching = plan.options.path_matching;
     let matches = plan.routes.iter().enumerate().flat_map(|(index, route)| {
-        let plans = match_plans(&route.matches, &route.conditions).unwrap_or_default();
+        let plans = match_plans(&route.matches, &route.conditions, matching).unwrap_or_default();
         plans.into_iter().map(move |plan| (index, plan))
     });
     for (index, why) in
@@ -97,7 +98,14 @@ fn describe_routes(
             add_concurrency(parent.caps, &format!("requests to {}", parent.name), out);
         }
     }
-    out.path = Some(path.into_owned());
+    if matching == PathMatching::Decoded && path.contains('%') {
+        let comparable = matching.comparable(&path);
+        let decoded = matching.subject(&comparable).escape_ascii().to_string();
+        out.note(&format!("routes match `{decoded}`, because `http.match_path` is `decoded`"));
+        out.path = Some(path::decode_slashes(&path));
+    } else {
+        out.path = Some(path.into_owned());
+    }
 }
 
 fn describe_cors(

@@ -197,6 +197,9 @@ impl RequestReader<'_> {
         }
         let normal_path = path::normalize(head.path)
             .map_err(|_| ProxyError::client(400, RequestReason::BadPath))?;
+        if !self.http.options.path_matching.accepts(head.path) {
+            return Err(ProxyError::client(400, RequestReason::BadPath));
+        }
         let (trusted_fields, filtered_head);
         let routed_head = if !origin.trusted && self.http.matches_trusted_header {
             trusted_fields = self.fields_from_untrusted_peer(head.fields);

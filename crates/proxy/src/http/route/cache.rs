@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tidegate_base::common::stable_hash;
 use tidegate_http::cache::{Caches, RouteCounters, Store};
 use tidegate_http::template::has_placeholder;
+use tidegate_http::uri::path::PathMatching;
 
 use crate::plan::http_plan::{CacheSettings, RoutePlan};
 
@@ -64,6 +65,9 @@ impl RouteCache {
         // Other routes keep the digest that nodes without these settings compute.
         if !plan.conditions.is_empty() || plan.rewrite.is_some() {
             relevant += &format!("{:?}", (&plan.conditions, &plan.rewrite));
+        }
+        if options.path_matching == PathMatching::Decoded {
+            relevant += " decoded";
         }
         relevant += settings.key_headers.as_deref().unwrap_or_default();
         if let Some(ttls) = &settings.status_ttls {

@@ -9,7 +9,7 @@ use tidegate_http::message::field_name::names_equal;
 use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::route::overrides::PATH_HEADERS;
 use tidegate_http::template::{EditVariable, Template, TemplateError, Values};
-use tidegate_http::uri::path;
+use tidegate_http::uri::path::{self, PathMatching};
 use tidegate_limits::geoip::GeoIp;
 use tidegate_limits::request_limits::RequestLimit;
 use tidegate_limits::request_limits::charge::CostSource;
@@ -33,6 +33,7 @@ pub(in crate::http) struct RouteEdits {
 pub(in crate::http) struct PrefixRewrite {
     pub(in crate::http) strip: String,
     pub(in crate::http) replacement: String,
+    matching: PathMatching,
 }
 
 impl RouteEdits {
@@ -150,13 +151,35 @@ impl RouteEdits {
 }
 
 impl PrefixRewrite {
-    pub(super) fn new(strip: Option<&str>, replacement: Option<&str>) -> Option<Self> {
+    pub(super) fn new(
+        strip: Option<&str>,
+        replacement: Option<&str>,
+        matching: PathMatching,
+    ) -> Option<Self> {
         let replacement = replacement.unwrap_or_default().to_owned();
-        Some(PrefixRewrite { strip: strip?.to_owned(), replacement })
+        let strip = match matching {
+            PathMatching::Normalized => strip?.to_owned(),
+            PathMatching::Decoded => path::decode_slashes(strip?),
+        };
+        Some(PrefixRewrite { strip, replacement, matching })
+    }
+
+    /// Spells `path` so that it starts with the prefix whenever routes read it as below the prefix.
+    #[inline]
+    pub(in crate::http) fn respell<'p>(&self, path: &'p str) -> Cow<'p, str> {
+        match self.matching {
+            PathMatching::Normalized => Cow::Borrowed(path),
+            PathMatching::Decoded => path::decode_prefix(path, &self.strip),
+        }
     }
 
     pub(in crate::http) fn replace<'p>(&self, path: &'p str) -> Cow<'p, str> {
-        path::replace_prefix(path, &self.strip, &self.replacement).unwrap_or(Cow::Borrowed(path))
+        let replaced = match self.respell(path) {
+            Cow::Borrowed(path) => path::replace_prefix(path, &self.strip, &self.replacement),
+            Cow::Owned(path) => path::replace_prefix(&path, &self.strip, &self.replacement)
+                .map(|replaced| Cow::Owned(replaced.into_owned())),
+        };
+        replaced.unwrap_or(Cow::Borrowed(path))
     }
 }
 

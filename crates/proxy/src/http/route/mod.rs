@@ -103,7 +103,9 @@ impl Route {
         identity_headers: &IdentityHeaders,
     ) -> Result<Route, HttpPlanError> {
         let route = Route::without_captures(plan, parent, parts, rule_filters, identity_headers)?;
-        Ok(Route { capture_patterns: capture_patterns(&plan.matches, route.max_group())?, ..route })
+        let patterns =
+            capture_patterns(&plan.matches, route.max_group(), plan.options.path_matching)?;
+        Ok(Route { capture_patterns: patterns, ..route })
     }
 
     /// Like [`Route::new`], for requests whose captures have been taken already.
@@ -162,6 +164,7 @@ impl Route {
             prefix: PrefixRewrite::new(
                 plan.strip_prefix.as_deref(),
                 plan.rewrite_prefix.as_deref(),
+                options.path_matching,
             ),
             uses_backend_host: request_edits.uses_backend_host()
                 || response_edits.uses_backend_host(),

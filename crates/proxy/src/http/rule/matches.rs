@@ -8,6 +8,7 @@ use tidegate_http::route::{
 };
 use tidegate_http::template::TemplateError;
 use tidegate_http::template::captures::CapturePatterns;
+use tidegate_http::uri::path::PathMatching;
 
 use super::plan_error::HttpPlanError;
 use crate::plan::http_plan::{PathMatch, RouteMatch};
@@ -27,10 +28,11 @@ pub struct ShadowedRoute {
 pub fn match_plans(
     plan: &RouteMatch,
     conditions: &[Condition],
+    matching: PathMatching,
 ) -> Result<Vec<MatchPlan>, HttpPlanError> {
     let hosts = plan.hosts.iter().map(|host| HostPattern::parse(host).map(Some));
     let hosts = or_wildcard(hosts.collect::<Result<Vec<_>, _>>()?);
-    let paths = or_wildcard(plan.paths.iter().map(path_pattern).collect::<Result<Vec<_>, _>>()?);
+    let paths = or_wildcard(path_patterns(plan, matching)?);
     let methods: Vec<_> = plan.methods.iter().map(|text| method(text)).collect::<Result<_, _>>()?;
     let mut headers = Vec::with_capacity(plan.headers.len());
     for (name, values) in &plan.headers {
@@ -43,6 +45,7 @@ pub fn match_plans(
             plans.push(MatchPlan {
                 host: host.clone(),
                 path: path.clone(),
+                matching,
                 methods: methods.clone(),
                 headers: headers.clone(),
                 conditions: conditions.to_vec(),
@@ -57,12 +60,13 @@ pub fn match_plans(
 pub fn capture_patterns(
     plan: &RouteMatch,
     max_group: usize,
+    matching: PathMatching,
 ) -> Result<Option<CapturePatterns>, TemplateError> {
     if max_group == 0 {
         return Ok(None);
     }
     // An invalid pattern is reported with the match.
-    let Ok(paths) = plan.paths.iter().map(path_pattern).collect::<Result<Vec<_>, _>>() else {
+    let Ok(paths) = path_patterns(plan, matching) else {
         return Ok(None);
     };
     let patterns = PathPattern::capture_patterns(&paths);
@@ -72,12 +76,16 @@ pub fn capture_patterns(
 
 /// Finds the routes that other routes shadow. `conditions` has the further conditions of each
 /// route, and may be shorter than `matches`.
-pub fn find_shadowed(matches: &[RouteMatch], conditions: &[Vec<Condition>]) -> Vec<ShadowedRoute> {
+pub fn find_shadowed(
+    matches: &[RouteMatch],
+    conditions: &[Vec<Condition>],
+    matching: PathMatching,
+) -> Vec<ShadowedRoute> {
     let (mut route_indices, mut plans, mut plan_counts) = (Vec::new(), Vec::new(), Vec::new());
     for (route, matches) in matches.iter().enumerate() {
         // An invalid match is reported elsewhere.
         let conditions = conditions.get(route).map_or(&[][..], Vec::as_slice);
-        let Ok(route_plans) = match_plans(matches, conditions) else { return Vec::new() };
+        let Ok(route_plans) = match_plans(matches, conditions, matching) else { return Vec::new() };
         plan_counts.push(route_plans.len());
         route_indices.resize(route_indices.len() + route_plans.len(), route);
         plans.extend(route_plans);
@@ -110,12 +118,16 @@ pub(in crate::http) fn matches_delimiter(matches: &RouteMatch) -> bool {
     })
 }
 
-fn path_pattern(path: &PathMatch) -> Result<PathPattern, MatchError> {
-    match path {
-        PathMatch::Exact(path) => PathPattern::exact(path),
-        PathMatch::Prefix(path) => PathPattern::prefix(path),
-        PathMatch::Regex(text) => PathPattern::regex(text),
-    }
+fn path_patterns(
+    plan: &RouteMatch,
+    matching: PathMatching,
+) -> Result<Vec<PathPattern>, MatchError> {
+    let patterns = plan.paths.iter().map(|path| match path {
+        PathMatch::Exact(path) => PathPattern::exact_for(path, matching),
+        PathMatch::Prefix(path) => PathPattern::prefix_for(path, matching),
+        PathMatch::Regex(text) => PathPattern::regex_for(text, matching),
+    });
+    patterns.collect()
 }
 
 /// Replaces an empty list with the default pattern, which matches anything.
@@ -130,6 +142,7 @@ fn or_wildcard<T: Default>(mut patterns: Vec<T>) -> Vec<T> {
 mod tests {
     use std::slice;
 
+    use super::PathMatching::Normalized;
     use super::*;
 
     fn route_match(hosts: &[&str], prefixes: &[&str]) -> RouteMatch {
@@ -144,7 +157,7 @@ mod tests {
     fn detects_fully_and_partly_shadowed_routes() {
         let target = route_match(&["a.example", "b.example"], &["/x", "/y"]);
         let shadowed_after = |others: &[RouteMatch]| {
-            find_shadowed(&[others, slice::from_ref(&target)].concat(), &[])
+            find_shadowed(&[others, slice::from_ref(&target)].concat(), &[], Normalized)
         };
         let shadowed = |behind, route, part: Option<&str>| {
             vec![ShadowedRoute { route, behind, part: part.map(str::to_owned) }]
@@ -162,14 +175,18 @@ mod tests {
         ];
         assert_eq!(shadowed_after(&halves), shadowed(0, 2, None));
         let duplicate_host = route_match(&["a.example", "A.example"], &["/x"]);
-        assert_eq!(find_shadowed(slice::from_ref(&duplicate_host), &[]), []);
-        assert_eq!(find_shadowed(&[target.clone(), duplicate_host], &[]), shadowed(0, 1, None));
+        assert_eq!(find_shadowed(slice::from_ref(&duplicate_host), &[], Normalized), []);
+        assert_eq!(
+            find_shadowed(&[target.clone(), duplicate_host], &[], Normalized),
+            shadowed(0, 1, None)
+        );
     }
 
     #[test]
     fn header_without_values_matches_no_request() {
         let headers = vec![("x-canary".to_owned(), Vec::new())];
-        let plans = match_plans(&RouteMatch { headers, ..RouteMatch::default() }, &[]).unwrap();
+        let plans =
+            match_plans(&RouteMatch { headers, ..RouteMatch::default() }, &[], Normalized).unwrap();
         assert_eq!(plans[0].headers, [("x-canary".to_owned(), Vec::new())]);
     }
 }

@@ -74,9 +74,10 @@ impl HttpRule {
         parts: Vec<RouteParts>,
         cache: Option<RuleCache>,
     ) -> Result<HttpRule, HttpPlanError> {
+        let matching = plan.options.path_matching;
         let mut matches = Vec::with_capacity(plan.routes.len());
         for (index, route) in plan.routes.iter().enumerate() {
-            let plans = match_plans(&route.matches, &route.conditions)?;
+            let plans = match_plans(&route.matches, &route.conditions, matching)?;
             matches.extend(plans.into_iter().map(|plan| (index, plan)));
         }
         let router = Router::from_indexed(matches.iter().cloned())?;
@@ -102,7 +103,7 @@ impl HttpRule {
         let fallback = default_parts.map(|parts| build(&plan.default_route(), parts));
         let response_edits = RouteEdits::for_responses(&plan.response_headers, &plan.options)?;
         // This only validates: requests without a route have no captures for these edits to use.
-        capture_patterns(&RouteMatch::default(), response_edits.max_group())?;
+        capture_patterns(&RouteMatch::default(), response_edits.max_group(), matching)?;
         // Dry-run limits protect nothing, but must count the same requests as enforced limits.
         let is_protected = routes
             .iter()
@@ -162,7 +163,7 @@ impl HttpRule {
     /// # Errors
     /// The route has an invalid pattern, template or header edit.
     pub fn validate_route(route: &RoutePlan) -> Result<(), HttpPlanError> {
-        match_plans(&route.matches, &route.conditions)?;
+        match_plans(&route.matches, &route.conditions, route.options.path_matching)?;
         let parts = RouteParts::default();
         Route::new(route, None, parts, &RuleFilters::default(), &IdentityHeaders::default())
             .map(drop)

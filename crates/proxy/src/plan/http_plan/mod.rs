@@ -41,6 +41,7 @@ use tidegate_http::retry::RetryPlan;
 use tidegate_http::rewriting::header_rewrites::HeaderRewrites;
 use tidegate_http::rewriting::rewrite::Rewrite;
 use tidegate_http::route::Condition;
+use tidegate_http::uri::path::PathMatching;
 use tidegate_limits::NetworkSet;
 use tidegate_limits::auto_ban::AutoBanPlan;
 use tidegate_limits::fair_order::Priority;
@@ -187,6 +188,8 @@ pub struct Http3Plan {
 pub struct HttpOptions {
     /// Whether backends receive the normalized path instead of the original.
     pub normalize_path: bool,
+    /// `http.match_path`, which is the same for all routes of a rule.
+    pub path_matching: PathMatching,
     /// Whether a request is rejected if another reading of it could evade a protection.
     pub rejects_ambiguous: bool,
     /// Whether backend connections are reused.
@@ -277,6 +280,7 @@ impl Default for HttpOptions {
     fn default() -> Self {
         HttpOptions {
             normalize_path: false,
+            path_matching: PathMatching::Normalized,
             rejects_ambiguous: true,
             reuse_backends: true,
             max_body: Some(100 << 20),

@@ -69,7 +69,10 @@ pub(in crate::http) fn examine(cx: &HeadersContext<'_>, report: &mut dyn FnMut(F
         return;
     }
     let prefix = route.prefix.as_ref().map(|prefix| (&*prefix.strip, &*prefix.replacement));
-    let Some(paths) = interpretations(cx.forwarded_path, prefix) else {
+    // The backend does not see how a stripped prefix was spelled.
+    let respelled = route.prefix.as_ref().map(|prefix| prefix.respell(cx.forwarded_path));
+    let Some(paths) = interpretations(respelled.as_deref().unwrap_or(cx.forwarded_path), prefix)
+    else {
         // The possible interpretations cannot be listed, so the worst case is assumed.
         let is_confined = prefix.is_some_and(|(_, new)| !new.trim_end_matches('/').is_empty());
         if is_confined {

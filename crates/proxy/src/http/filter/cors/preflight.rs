@@ -135,10 +135,10 @@ impl HeaderNameRouter {
     /// headers.
     fn new(plan: &HttpPlan) -> Option<Self> {
         let names: HashSet<_> = plan.matched_headers().map(str::to_ascii_lowercase).collect();
-        let mut matches = Vec::new();
+        let (mut matches, matching) = (Vec::new(), plan.options.path_matching);
         for (index, route) in plan.routes.iter().enumerate() {
             // The rule's own router has already reported any error in the matches.
-            for mut plan in match_plans(&route.matches, &route.conditions).ok()? {
+            for mut plan in match_plans(&route.matches, &route.conditions, matching).ok()? {
                 for (_, values) in &mut plan.headers {
                     values.push(ANNOUNCED.to_owned());
                 }
