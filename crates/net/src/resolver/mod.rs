@@ -28,6 +28,7 @@ use self::answer::{DnsAnswer, LookupResult, combine_answers, sort_and_dedup};
 pub use self::endpoint::resolve_endpoint;
 pub use self::families::Family;
 use self::families::HostConnectivity;
+use self::hosts::HostsIndex;
 pub use self::interfaces::addresses as interface_addresses;
 use self::name_servers::NameServers;
 use self::search::Search;
@@ -90,6 +91,7 @@ impl From<ResolveError> for LookupFailure {
 #[derive(Clone, Debug)]
 pub struct Resolver {
     hosts: Arc<PathBuf>,
+    hosts_index: Arc<Mutex<HostsIndex>>,
     servers: Arc<ServerSource>,
     families: fn() -> HostConnectivity,
 }
@@ -177,6 +179,7 @@ impl Resolver {
         let current = Mutex::default();
         Resolver {
             hosts: Arc::new(hosts),
+            hosts_index: Arc::default(),
             servers: Arc::new(ServerSource::ResolvConf { path, environment, port, current }),
             families: HostConnectivity::detect,
         }
@@ -196,6 +199,7 @@ impl Resolver {
             NameServers::new(settings, false).expect("a fixed name server needs no system files");
         Resolver {
             hosts: Arc::new(PathBuf::new()),
+            hosts_index: Arc::default(),
             servers: Arc::new(ServerSource::Fixed(Arc::new(servers))),
             families: || HostConnectivity::ALL,
         }
@@ -226,7 +230,7 @@ impl Resolver {
         let lookup_error = |error: String| ResolveError::Failed { name: Arc::clone(name), error };
         let families = (self.families)();
         let text = read_optional_file(&self.hosts).map_err(lookup_error)?;
-        let mut hosts_addresses = hosts::find_addresses(&text, name);
+        let mut hosts_addresses = self.hosts_index.lock().find(&text, name);
         hosts_addresses.retain(|ip| families.can_reach(*ip));
         if !hosts_addresses.is_empty() {
             let (addresses, valid_for) = (sort_and_dedup(hosts_addresses), HOSTS_TTL);
