@@ -6,8 +6,8 @@ use std::process::Command;
 use super::{TIMEOUT, UpgradableNode};
 use crate::harness::backend::Backend;
 use crate::harness::load::send_request;
-use crate::harness::server::{free_loopback_addr, path_string, temp_dir};
-use crate::harness::{Requirement, acquire_permit, run};
+use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
+use crate::harness::{Requirement, acquire_permit, run, wait_until};
 use crate::namespace::isolated;
 use crate::protocols::backend_kinds::start_dnsmasq;
 
@@ -81,4 +81,74 @@ fn unresolvable_name_is_applied_with_a_warning_and_reported_as_a_problem() {
         let output = node.command("upgrade").unwrap();
         assert!(output.contains("warning: DNS lookup failed"), "{output}");
     });
+}
+
+#[test]
+#[ignore = "needs root and dnsmasq: run with cargo test --test e2e -- --ignored"]
+fn address_kept_across_an_upgrade_is_lost_to_a_new_container_but_not_to_a_hosts_entry() {
+    let tools = [Requirement::Tool("dnsmasq", "dnsmasq-base"), Requirement::Tool("ip", "iproute2")];
+    let Some(_permit) = acquire_permit(&[Requirement::Root, tools[0], tools[1]]) else { return };
+    isolated(|| {
+        let directory = temp_dir();
+        for (name, text) in [
+            ("resolv.conf", "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n"),
+            ("hosts", "127.0.0.1 pinned\n"),
+        ] {
+            let file = path_string(&directory.path().join(name));
+            fs::write(&file, text).unwrap();
+            run(Command::new("mount").args(["--bind", &file, &format!("/etc/{name}")]), TIMEOUT);
+        }
+        let (backend, listen) = (Backend::http("b"), free_loopback_addr());
+        let port = backend.address().port();
+        let config = |names: &[&str]| {
+            let route = |name: &&str| {
+                format!(
+                    "{{ name: {name}, match: {{ path: /{name} }}, backends: ['{name}:{port}'] }}, "
+                )
+            };
+            let routes: String = names.iter().map(route).collect();
+            format!(
+                "workers: 1
+rules:
+  - listen: '{listen}'
+    protocol: http
+    dns_expire_after: 1h
+    connect_retry_for: 0
+    routes: [{routes}{{ name: shop, backends: ['shop:{port}'] }}]"
+            )
+        };
+        let dnsmasq = start_docker_dns("shop");
+        let mut node = UpgradableNode::start("n", &config(&[]));
+        node.wait_for_metric("tidegate_rule_backends_usable", &[], 1.0);
+
+        drop(dnsmasq);
+        node.upgrade();
+        node.replace_config(&config(&["pinned"]));
+        node.command("reload").unwrap();
+        let dnsmasq = start_docker_dns("office");
+        let shows =
+            |text: &str| node.command("status --json").unwrap().contains(text).then_some(());
+        wait_until("the shop is reported as gone", TIMEOUT, || shows("`shop` has no address"));
+        assert_eq!(send_request(listen, "/").as_deref(), Ok("b"));
+
+        node.replace_config(&config(&["pinned", "office"]));
+        node.command("reload").unwrap();
+        wait_until("the shop loses its address", TIMEOUT, || send_request(listen, "/").err());
+        let status = node.command("status --json").unwrap();
+        assert!(status.contains("127.0.0.1 now belongs to `office`"), "{status}");
+
+        drop(dnsmasq);
+        let _dnsmasq = start_docker_dns("shop");
+        wait_until("the shop returns", TIMEOUT, || send_request(listen, "/").ok());
+    });
+}
+
+/// Starts a name server that knows only `container`, with Docker's TTL.
+fn start_docker_dns(container: &str) -> Server {
+    let mut command = Command::new("dnsmasq");
+    command.args(["--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--user=root"]);
+    command.args(["--no-resolv", "--no-hosts", "--local=/#/", "--log-facility=-"]);
+    command.args(["--listen-address=127.0.0.1", "--bind-interfaces"]);
+    command.arg(format!("--host-record={container},127.0.0.1,600"));
+    Server::launch(command, ([127, 0, 0, 1], 53).into(), temp_dir())
 }

@@ -9,7 +9,7 @@ use tidegate_proxy::upstream::PoolPlan;
 
 use super::http::hash_by::HASH_BY;
 use super::*;
-use crate::schema::parsers::{non_empty_header_value, route_name, route_path};
+use crate::schema::parsers::{interval, non_empty_header_value, route_name, route_path};
 
 // The largest sections are boxed, because a file can have thousands of routes without them.
 rule_and_route! {
@@ -46,6 +46,8 @@ rule_and_route! {
     inherited connect_attempts: OrAuto<u32> => optional(Kind::OrAuto(&Int(1, 100)));
     inherited connect_retry_for: Scalar<Duration> = Scalar(FailoverPlan::NODE.retry_for)
         => optional(DURATION), omit_if "is_default_retry_for";
+    inherited dns_refresh: OrAuto<Scalar<Duration>>
+        => optional(Kind::OrAuto(&Text(interval))), omit_if "OrAuto::is_auto";
     inherited dns_expire_after: Scalar<Duration> = Scalar(default_pool().dns_expire_after)
         => optional(DURATION), omit_if "is_default_dns_expiry";
     rule idle_timeout: Scalar<Duration> = seconds(600) => optional(DURATION);

@@ -26,6 +26,8 @@ section! {
         connect_attempts: OrAuto<u32> => rule_key("connect_attempts");
         connect_retry_for: Scalar<Duration> = Rule::default().connect_retry_for
             => rule_key("connect_retry_for"), omit_if "is_default_retry_for";
+        dns_refresh: OrAuto<Scalar<Duration>>
+            => rule_key("dns_refresh"), omit_if "OrAuto::is_auto";
         dns_expire_after: Scalar<Duration> = Rule::default().dns_expire_after
             => rule_key("dns_expire_after"), omit_if "is_default_dns_expiry";
         backend_connection_limit: Option<BackendConnectionLimit>
@@ -62,6 +64,7 @@ impl Upstream {
             connect_timeout: self.connect_timeout,
             connect_attempts: self.connect_attempts,
             connect_retry_for: self.connect_retry_for,
+            dns_refresh: self.dns_refresh,
             dns_expire_after: self.dns_expire_after,
             backend_connection_limit: self.backend_connection_limit,
             backend_queue: self.backend_queue,

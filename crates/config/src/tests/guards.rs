@@ -30,7 +30,7 @@ rule.outlier rule.outlier.failures rule.outlier.eject_for rule.outlier.max_eject
 rule.circuit_breaker.failures rule.circuit_breaker.open_for rule.circuit_breaker.error_rate
 rule.circuit_breaker.min_requests rule.circuit_breaker.max_latency
 rule.panic_threshold rule.slow_start rule.connect_timeout rule.connect_attempts rule.idle_timeout
-rule.keep_port rule.connect_retry_for rule.dns_expire_after rule.health_check.fast_interval
+rule.keep_port rule.connect_retry_for rule.dns_refresh rule.dns_expire_after rule.health_check.fast_interval
 rule.backend_queue rule.backend_queue.size rule.backend_queue.timeout rule.backend_queue.order
 rule.hold_abandoned_for rule.signal_abandoned rule.fair_by rule.queue_priority
 rule.connection_limit.queue rule.connection_limit.queue.size rule.connection_limit.queue.timeout

@@ -10,7 +10,7 @@ use crate::hints::udp_keys::restrictions;
 /// The keys that take effect in a UDP rule. `.*` includes all nested keys.
 const SUPPORTED: &str = "
 name listen keep_port protocol udp.* balance upstream backup_policy outlier.* panic_threshold slow_start connect_attempts
-dns_expire_after idle_timeout bandwidth_limit.* access.* health_check.* proxy_protocol proxy_protocol.send
+dns_refresh dns_expire_after idle_timeout bandwidth_limit.* access.* health_check.* proxy_protocol proxy_protocol.send
 backends backends.address backends.srv backends.name backends.weight backends.backup backends.max_connections
 hash_ignore_port prefer_zone backends.zone backends.kubernetes backends.port backends.consul backends.tag
 backends.check_port backend_connection_limit backend_connection_limit.limit backend_connection_limit.scope

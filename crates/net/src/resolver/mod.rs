@@ -268,6 +268,13 @@ impl Resolver {
         Err(LookupFailure { error: ResolveError::NoAddress(Arc::clone(name)), is_denied })
     }
 
+    /// Whether `/etc/hosts` lists `name`.
+    #[doc(hidden)]
+    pub fn is_in_hosts_file(&self, name: &str) -> bool {
+        let text = read_optional_file(&self.hosts).unwrap_or_default();
+        !self.hosts_index.lock().find(&text, name).is_empty()
+    }
+
     /// Returns the target of the CNAME record of exactly this name, if it has one.
     #[cfg(feature = "node")]
     #[doc(hidden)]

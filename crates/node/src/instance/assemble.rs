@@ -16,7 +16,7 @@ use tidegate_net::Resolver;
 use tidegate_net::socket_registry::SocketRegistry;
 use tidegate_net::tls::TicketKeys;
 use tidegate_proxy::Workers;
-use tidegate_proxy::upstream::Checker;
+use tidegate_proxy::upstream::{BackendNames, Checker};
 use tokio::sync::mpsc::Receiver;
 
 use super::wiring::{Core, Stores};
@@ -171,6 +171,7 @@ fn standalone_deps(
         resolver: Resolver::from_system()?,
         carryover: takeover.map(Takeover::carryover).unwrap_or_default(),
         checker: Checker::default(),
+        names: BackendNames::default(),
         mirror_budget: Arc::default(),
         verdicts: Arc::default(),
         votes: Arc::new(NoVotes),

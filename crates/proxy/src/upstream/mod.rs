@@ -81,6 +81,7 @@ pub(crate) use selection::sticky_backend::StickyBackend;
 pub use selection::subset::BackendFilter;
 pub(crate) use selection::{FlowBackend, FlowBackends, SelectionParams};
 pub use sources::discovery::{Discovery, Instance, ServiceState};
+pub use sources::dns::BackendNames;
 pub use sources::lists::Source;
 pub use sources::lookups::Lookups;
 pub use status::{BackendState, BackendStatus, CircuitStatus, EjectionStatus, PoolStatus};

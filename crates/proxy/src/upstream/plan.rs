@@ -93,8 +93,10 @@ pub struct PoolPlan {
     pub connect_attempts: u32,
     /// How refusals, restarts and slow health checks are handled.
     pub failover: FailoverPlan,
+    /// The longest time between the lookups of a name. With `None`, it depends on the name.
+    pub dns_refresh: Option<Duration>,
     /// How long a name keeps its addresses while the name servers deny that it exists. Zero keeps
-    /// them indefinitely.
+    /// them indefinitely, even if another name acquires them.
     pub dns_expire_after: Duration,
     /// Maximum number of concurrent connections per backend.
     pub connection_limit: Option<NonZeroU32>,
@@ -156,6 +158,7 @@ impl PoolPlan {
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
             connect_attempts: DEFAULT_CONNECT_ATTEMPTS,
             failover: FailoverPlan::default(),
+            dns_refresh: None,
             dns_expire_after: DEFAULT_DNS_EXPIRE_AFTER,
             connection_limit: None,
             adaptive: false,

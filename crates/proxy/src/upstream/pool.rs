@@ -28,6 +28,7 @@ use super::passive_health::session_health::CutReason;
 use super::plan::{BackendPlan, PoolPlan};
 use super::selection::subset::{SetInputs, Subset};
 use super::selection::zone_demand;
+use super::sources::dns::BackendNames;
 use super::sources::lists::Source;
 use super::sources::lookups::Lookups;
 use super::state::{BackendEntry, InheritedState, PoolState};
@@ -106,8 +107,8 @@ impl Pool {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn start(plan: PoolPlan, deps: PoolDeps, previous: Option<&Pool>, seed: u64) -> Arc<Pool> {
-        let (carryover, checker) = Default::default();
-        Pool::start_in_node(plan, carryover, checker, deps, previous, seed)
+        let (carryover, checker, names) = Default::default();
+        Pool::start_in_node(plan, carryover, checker, names, deps, previous, seed)
     }
 
     /// Like [`Pool::start`], with the state that all pools of a node share.
@@ -116,6 +117,7 @@ impl Pool {
         plan: PoolPlan,
         carryover: SharedCarryover,
         checker: Checker,
+        names: BackendNames,
         deps: PoolDeps,
         predecessor: impl Into<Predecessor<'a>>,
         seed: u64,
@@ -173,6 +175,7 @@ impl Pool {
             deps,
             carryover,
             checker,
+            names,
             queue: previous.map_or_else(SharedQueue::default, |old| Arc::clone(&old.inner.queue)),
             counters_by_address: previous
                 .map(|old| Arc::clone(&old.inner.counters_by_address))

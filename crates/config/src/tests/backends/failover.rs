@@ -1,6 +1,7 @@
 //! The failover defaults, and the keys that turn them off.
 
 use tidegate_base::health::failover::FailoverPlan;
+use tidegate_proxy::plan::auth_plan::AuthMethod;
 
 use crate::tests::*;
 
@@ -40,6 +41,7 @@ fn auto_is_the_same_as_an_omitted_key() {
     for (written, omitted) in [
         ("connect_attempts: auto", ""),
         ("panic_threshold: Auto", ""),
+        ("dns_refresh: auto", ""),
         ("outlier: { failures: auto }", ""),
         ("health_check: { type: http, timeout: auto }", "health_check: { type: http }"),
         ("health_check: { timeout: auto }", ""),
@@ -108,4 +110,38 @@ rules:
     for expected in [inherited, overridden, FailoverPlan { fails_open: false, ..NODE }] {
         assert!(plans.contains(&expected), "{expected:?} is not in {plans:?}");
     }
+}
+
+#[test]
+fn dns_refresh_reaches_routes_upstreams_mirrors_and_auth_services() {
+    let text = "
+upstreams: [{ name: app, backends: ['upstream:1'], dns_refresh: 7s }]
+rules:
+  - listen: '127.0.0.1:80'
+    protocol: http
+    dns_refresh: 5s
+    auth: { forward: 'http://auth:1/verify' }
+    routes:
+      - { match: { path: /a }, backends: ['inherited:1'], mirror: { backends: ['mirror:1'] } }
+      - { match: { path: /b }, backends: ['automatic:1'], dns_refresh: auto }
+      - { upstream: app }
+";
+    let plan = load_valid(text).plan;
+    let auth = plan.rules[0].http.as_ref().unwrap().routes[0].options.auth.as_ref().unwrap();
+    let AuthMethod::Forward(forward) = &auth.by else { panic!("{auth:?}") };
+    let pools: Vec<_> = plan.rules.pools().chain([&forward.pool]).collect();
+    for (name, seconds) in [
+        ("upstream:1", Some(7)),
+        ("inherited:1", Some(5)),
+        ("mirror:1", Some(5)),
+        ("auth:1", Some(5)),
+        ("automatic:1", None),
+    ] {
+        let mut pools = pools.iter();
+        let pool = pools.find(|pool| pool.backends.iter().any(|b| b.address.to_string() == name));
+        assert_eq!(pool.unwrap().dns_refresh, seconds.map(Duration::from_secs), "{name}");
+    }
+    let digest = |keys| load_valid(&rule(keys)).plan.digest.clone();
+    assert_ne!(digest("dns_refresh: 2s"), digest(""));
+    assert!(error_lines(&rule("dns_refresh: 0s"))[0].contains("too short"));
 }

@@ -135,6 +135,7 @@ fn forward_plan(
             retry_for: context.rule.connect_retry_for.0,
             ..FailoverPlan::NODE
         },
+        dns_refresh: context.rule.dns_refresh.value().map(|time| time.0),
         dns_expire_after: context.rule.dns_expire_after.0,
         ..PoolPlan::new(rule)
     };

@@ -272,6 +272,7 @@ fn inline_pool(
         send_proxy: primary.send_proxy,
         protocol: primary.protocol,
         tcp: primary.tcp,
+        dns_refresh: primary.dns_refresh,
         dns_expire_after: primary.dns_expire_after,
         ..PoolPlan::new(PoolKey::Mirror { rule: site.rule_name, route: site.route_name }.to_name())
     }

@@ -26,7 +26,7 @@ use tidegate_net::{Resolver, prefetch};
 use tidegate_proxy::jwt_keys::KeyRegistry;
 use tidegate_proxy::plan::http_plan::HttpPlan;
 use tidegate_proxy::upstream::{
-    Checker, Discovery, Pool, PoolDeps, PoolPlan, Predecessor, SharedCarryover,
+    BackendNames, Checker, Discovery, Pool, PoolDeps, PoolPlan, Predecessor, SharedCarryover,
 };
 use tidegate_proxy::{
     AccessLog, HttpPlanError, MirrorBudget, PasswordThreads, Rule, RuleSpec, RuleTls, Snapshot,
@@ -47,6 +47,7 @@ pub(crate) struct RuleDeps {
     pub(crate) resolver: Resolver,
     pub(crate) carryover: SharedCarryover,
     pub(crate) checker: Checker,
+    pub(crate) names: BackendNames,
     pub(crate) mirror_budget: Arc<MirrorBudget>,
     pub(crate) verdicts: Arc<LocalVerdicts>,
     pub(crate) votes: Arc<dyn VoteSource>,
@@ -318,7 +319,9 @@ fn start_pool<'a>(
     };
     let seed = u64::from(deps.round_robin_start) << 32 | u64::from(rand::random::<u32>());
     let (carryover, checker) = (Arc::clone(&deps.carryover), deps.checker.clone());
-    let pool = Pool::start_in_node(plan.clone(), carryover, checker, pool_deps, previous, seed);
+    let names = deps.names.clone();
+    let pool =
+        Pool::start_in_node(plan.clone(), carryover, checker, names, pool_deps, previous, seed);
     pool.wake_on_cut(Arc::clone(&deps.close_notify));
     pool
 }

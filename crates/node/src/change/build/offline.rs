@@ -8,7 +8,7 @@ use tidegate_base::health::NoVotes;
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
 use tidegate_proxy::Snapshot;
-use tidegate_proxy::upstream::{Checker, SharedCarryover};
+use tidegate_proxy::upstream::{BackendNames, Checker, SharedCarryover};
 
 use super::pools::Pools;
 use super::{BuildError, RuleDeps, build_rule, build_rule_tls, install_certificates};
@@ -43,6 +43,7 @@ fn build(plan: &Plan) -> Result<Snapshot, BuildError> {
 pub(super) fn rule_deps() -> RuleDeps {
     RuleDeps {
         checker: Checker::default(),
+        names: BackendNames::default(),
         mirror_budget: Arc::default(),
         resolver: Resolver::with_nameserver(([127, 0, 0, 1], 1).into()),
         carryover: SharedCarryover::default(),

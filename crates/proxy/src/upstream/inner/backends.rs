@@ -8,18 +8,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use tidegate_base::balance::Policy;
-use tidegate_base::common::{
-    BackendKey, BackendSocket, Endpoint, KeyHash, id, spawn_supervised, time,
-};
+use tidegate_base::common::{BackendKey, BackendSocket, Endpoint, KeyHash, id, time};
 use tidegate_base::health::BreakerPlan;
 use tidegate_base::health::failover::Cause;
 use tidegate_limits::{AdaptiveCap, CapKey, Pacer, SharedCap};
 use tidegate_net::resolver::SrvRecord;
 use tidegate_net::tls::{OriginatePlan, Originator};
-use tokio::sync::Notify;
 
 use super::previous_entries::PreviousEntries;
-use super::{LOG_TARGET, PoolInner, dns, service, srv};
+use super::{LOG_TARGET, PoolInner, dns, service};
 use crate::upstream::backend::{BackendCounters, PoolBackend};
 use crate::upstream::carryover::SavedBackend;
 use crate::upstream::health_checks::checker::{Demand, Subscriber};
@@ -104,7 +101,11 @@ impl PoolInner {
     }
 
     /// Stores a report of `source` with `store`, which returns whether anything changed.
-    fn apply_report(self: &Arc<Self>, source: &Source, store: impl FnOnce(&mut Sources) -> bool) {
+    pub(super) fn apply_report(
+        self: &Arc<Self>,
+        source: &Source,
+        store: impl FnOnce(&mut Sources) -> bool,
+    ) {
         let mut state = self.state.lock();
         // A source's first report is part of the pool's startup.
         let is_repeat = state.sources.has_reported(source);
@@ -150,7 +151,10 @@ impl PoolInner {
             return false;
         }
         let is_first = state.sources.set_error(source, error);
-        self.backend_changed(&mut state, time::now());
+        // A repeated failure changes no backend, and an outage repeats it for every name.
+        if is_first {
+            self.backend_changed(&mut state, time::now());
+        }
         is_first
     }
 
@@ -261,19 +265,12 @@ impl PoolInner {
         state.lookup_tasks.retain(|name, _| names.contains(name));
         for name in names {
             state.lookup_tasks.entry(name).or_insert_with_key(|name| {
-                let (pool, refresh) = (Arc::clone(self), Arc::new(Notify::new()));
-                let task = if let Some(service) = name.service() {
-                    service::start(pool, &service, &mut state.sources)
-                } else if name.srv_name().is_some() {
-                    spawn_supervised(
-                        "SRV refresh",
-                        srv::run(pool, name.clone(), Arc::clone(&refresh)),
-                    )
-                } else {
-                    let lookups = dns::run(pool, name.clone(), Arc::clone(&refresh));
-                    spawn_supervised("backend DNS refresh", lookups)
+                let pool = Arc::clone(self);
+                let Some(service) = name.service() else {
+                    return dns::start(pool, name, &state.sources);
                 };
-                LookupTask { _task: AbortOnDropTask(task), refresh }
+                let task = service::start(pool, &service, &mut state.sources);
+                LookupTask { _task: AbortOnDropTask(task), refresh: Arc::default() }
             });
         }
     }

@@ -1,81 +1,128 @@
-//! The DNS source: a task on the control runtime that keeps one host name resolved.
+//! The DNS source: a task on the control runtime that applies the lookups of one host name or SRV
+//! name to the pool.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::common::{Endpoint, time};
-use tidegate_net::resolver::{CacheUse, LookupFailure};
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tidegate_base::common::{Endpoint, spawn_supervised, time};
+use tidegate_net::resolver::SrvRecord;
 
 use super::{LOG_TARGET, PoolInner};
 use crate::upstream::plan::BackendPlan;
-use crate::upstream::sources::lists::Source;
+use crate::upstream::sources::dns::{Failure, Reassigned, Records, Subscriber, Subscription};
+use crate::upstream::sources::lists::{Source, Sources};
+use crate::upstream::state::{AbortOnDropTask, LookupTask};
 
-/// Bounds on the time between lookups, whatever the record's TTL.
-pub(super) const MIN_TTL: Duration = Duration::from_secs(1);
-pub(super) const MAX_TTL: Duration = Duration::from_secs(60);
-/// Maximum delay before a failed lookup is retried.
-pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// The same for a name that does not exist. It appears as soon as its container starts, and the name
-/// server is in good health.
-const MAX_DENIAL_BACKOFF: Duration = Duration::from_secs(2);
-
-/// Resolves `name` whenever its TTL expires or `refresh` is notified, and reports the addresses to
-/// the pool. A failed lookup keeps the previous addresses, but only for a while if the name no longer
-/// exists. If only one address family fails, that family's are kept.
-pub(super) async fn run(pool: Arc<PoolInner>, name: Endpoint, refresh: Arc<Notify>) {
-    let (rule, source) = (&pool.plan.rule, Source::Lookup(name.clone()));
-    let inherited = pool.state.lock().sources.addresses(&name);
-    let mut known_ips: Vec<IpAddr> = inherited.iter().map(SocketAddr::ip).collect();
-    let (mut backoff, mut cache_use) = (MIN_TTL, CacheUse::Allow);
-    loop {
-        let delay = match pool.deps.resolver.lookup(&name.host, cache_use).await {
-            Ok(resolved) => {
-                let ips = resolved.with_known(&known_ips);
-                let addresses: Vec<_> =
-                    ips.iter().map(|ip| SocketAddr::new(*ip, name.port)).collect();
-                if ips != known_ips {
-                    tracing::info!(target: LOG_TARGET, %rule, %name, ?addresses, "backend name resolved");
-                }
-                known_ips = ips;
-                pool.update(source.clone(), addresses.into_iter().map(BackendPlan::new).collect());
-                backoff = MIN_TTL;
-                resolved.valid_for.clamp(MIN_TTL, MAX_TTL)
-            }
-            Err(LookupFailure { error, is_denied }) => {
-                if pool.hold_records(&name, is_denied) == Some(Duration::ZERO) {
-                    tracing::warn!(target: LOG_TARGET, %rule, %name, "backend name no longer exists; removing its addresses");
-                    known_ips.clear();
-                    pool.update(source.clone(), Vec::new());
-                }
-                let (kept, reason) = (known_ips.len(), error.to_string());
-                if pool.source_failed(source.clone(), reason.clone()) {
-                    tracing::warn!(target: LOG_TARGET, %rule, %name, kept, reason, "cannot resolve backend name");
-                }
-                let delay = if is_denied { backoff.min(MAX_DENIAL_BACKOFF) } else { backoff };
-                backoff = (backoff * 2).min(MAX_BACKOFF);
-                delay
-            }
-        };
-        cache_use = wait_for_next_lookup(delay, &refresh).await;
-    }
+/// Subscribes `pool` to the lookups of `name`. This happens before the task first runs, so that the
+/// name's history persists when the previous pool is closed.
+pub(super) fn start(pool: Arc<PoolInner>, name: &Endpoint, sources: &Sources) -> LookupTask {
+    let inherited_at = pool.carryover.lock().lookups.exported_at(name);
+    let subscription = pool.names.subscribe(Subscriber {
+        name,
+        refresh: pool.plan.dns_refresh,
+        inherited: sources.records(name),
+        inherited_at,
+        resolver: &pool.deps.resolver,
+        seed: pool.seed,
+    });
+    let refresh = subscription.refresh_signal();
+    let task = spawn_supervised("backend DNS updates", run(pool, name.clone(), subscription));
+    LookupTask { _task: AbortOnDropTask(task), refresh }
 }
 
-/// Waits for `delay`, or until one of the name's addresses fails, but at least for [`MIN_TTL`].
-pub(super) async fn wait_for_next_lookup(delay: Duration, refresh: &Notify) -> CacheUse {
-    sleep(MIN_TTL).await;
-    match timeout(delay.saturating_sub(MIN_TTL), refresh.notified()).await {
-        Ok(()) => CacheUse::Bypass,
-        Err(_) => CacheUse::Allow,
+async fn run(pool: Arc<PoolInner>, name: Endpoint, mut subscription: Subscription) {
+    let (keeps_addresses, none) = (pool.plan.dns_expire_after.is_zero(), Reassigned::new());
+    while let Some(update) = subscription.next().await {
+        let reassigned = if keeps_addresses { &none } else { &update.reassigned };
+        pool.remove_reassigned(&name, reassigned);
+        match &update.result {
+            Ok(records) => {
+                let mut records = records.clone();
+                records.retain(|ip| !reassigned.contains_key(ip));
+                pool.apply_records(&name, records);
+            }
+            Err(failure) => pool.apply_failure(&name, failure, reassigned),
+        }
     }
 }
 
 impl PoolInner {
-    /// Records a lookup of `name` that found nothing, and returns the time until its records expire.
-    pub(super) fn hold_records(&self, name: &Endpoint, is_denied: bool) -> Option<Duration> {
-        let expire_after = self.plan.dns_expire_after;
-        self.state.lock().sources.hold_records(name, is_denied, expire_after, time::now())
+    /// Removes the kept addresses of `name` that now belong to other names.
+    fn remove_reassigned(self: &Arc<Self>, name: &Endpoint, reassigned: &Reassigned) {
+        if reassigned.is_empty() {
+            return;
+        }
+        let rule = &self.plan.rule;
+        self.apply_report(&Source::Lookup(name.clone()), |sources| {
+            let mut has_changed = false;
+            for address in sources.records(name).ips() {
+                let Some(new_name) = reassigned.get(&address) else { continue };
+                let new_name = new_name.name();
+                tracing::warn!(target: LOG_TARGET, %rule, %name, %address, new_name, "backend address now belongs to another name; removing it");
+                has_changed = true;
+            }
+            sources.retain_addresses(name, |ip| !reassigned.contains_key(ip));
+            has_changed
+        });
+    }
+
+    fn apply_records(self: &Arc<Self>, name: &Endpoint, records: Records) {
+        let has_changed = self.state.lock().sources.records(name) != records;
+        if name.srv_name().is_some() {
+            if has_changed {
+                self.log_srv_records(name, &records.srv);
+            }
+            self.update_srv(name, records.srv);
+            return;
+        }
+        let addresses: Vec<_> = records.ips().map(|ip| SocketAddr::new(ip, name.port)).collect();
+        if has_changed {
+            let rule = &self.plan.rule;
+            tracing::info!(target: LOG_TARGET, %rule, %name, ?addresses, "backend name resolved");
+        }
+        let backends = addresses.into_iter().map(BackendPlan::new).collect();
+        self.update(Source::Lookup(name.clone()), backends);
+    }
+
+    /// Keeps the previous records, but only for a while if the name no longer exists.
+    fn apply_failure(
+        self: &Arc<Self>,
+        name: &Endpoint,
+        failure: &Failure,
+        reassigned: &Reassigned,
+    ) {
+        let (rule, source) = (&self.plan.rule, Source::Lookup(name.clone()));
+        let (is_denied, expire_after) = (failure.is_denied, self.plan.dns_expire_after);
+        let remaining =
+            self.state.lock().sources.hold_records(name, is_denied, expire_after, time::now());
+        if remaining == Some(Duration::ZERO) {
+            if name.srv_name().is_some() {
+                tracing::warn!(target: LOG_TARGET, %rule, %name, "SRV name no longer exists; removing its backends");
+                self.update_srv(name, Vec::new());
+            } else {
+                tracing::warn!(target: LOG_TARGET, %rule, %name, "backend name no longer exists; removing its addresses");
+                self.update(source.clone(), Vec::new());
+            }
+        }
+        let mut reason = failure.reason.clone();
+        if let Some((address, new_name)) = reassigned.first_key_value() {
+            reason += &format!("; its address {address} now belongs to `{}`", new_name.name());
+        }
+        if self.source_failed(source, reason.clone()) {
+            let records = self.state.lock().sources.records(name);
+            let kept = records.addresses.len() + records.srv.len();
+            tracing::warn!(target: LOG_TARGET, %rule, %name, kept, reason, "cannot resolve backend name");
+        }
+    }
+
+    fn log_srv_records(&self, name: &Endpoint, records: &[SrvRecord]) {
+        let rule = &self.plan.rule;
+        tracing::info!(target: LOG_TARGET, %rule, %name, records = records.len(), "SRV name resolved");
+        let mut unresolved = records.iter().filter(|record| record.addresses.is_empty());
+        if let Some(record) = unresolved.next() {
+            let (first, count) = (&record.target, 1 + unresolved.count());
+            tracing::warn!(target: LOG_TARGET, %rule, %name, count, %first, "skipping SRV targets without an address");
+        }
     }
 }

@@ -31,6 +31,7 @@ use super::passive_health::session_health::CutReason;
 use super::plan::{PoolPlan, ResetPolicy};
 use super::selection::sticky_backend::StickyBackend;
 use super::selection::subset::SetInputs;
+use super::sources::dns::BackendNames;
 use super::state::{BackendEntry, PoolState};
 use super::waiting::queue::SharedQueue;
 use super::waiting::request_cap::RequestCap;
@@ -48,7 +49,6 @@ mod readmission;
 mod resets;
 mod roles;
 mod service;
-mod srv;
 
 pub(super) use circuits::{ProbeRequest, StartedProbe};
 pub(super) use ejections::Evidence;
@@ -67,6 +67,7 @@ pub(super) struct PoolInner {
     pub(super) deps: PoolDeps,
     pub(super) carryover: SharedCarryover,
     pub(super) checker: Checker,
+    pub(super) names: BackendNames,
     pub(super) queue: SharedQueue,
     pub(super) counters_by_address: CountersByAddress,
     /// The backend of each `keep_port` client that has an open connection to its configured port.

@@ -12,7 +12,7 @@
 //! an IP address. A service is a name whose addresses come from [`super::discovery`].
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,7 @@ use tidegate_base::common::{BackendSocket, Endpoint, Service};
 use tidegate_net::resolver::SrvRecord;
 
 use super::discovery::{Instance, ServiceState};
+use super::dns::Records;
 use super::target::Target;
 use crate::upstream::plan::BackendPlan;
 
@@ -64,8 +65,6 @@ struct Report {
     instances: Arc<[Instance]>,
     /// See [`ServiceState::is_unlisted`].
     is_unlisted: bool,
-    /// The name under which the SRV records were found, including its search domain.
-    srv_owner: Option<String>,
     /// The start of an unbroken series of lookups that denied the name's records.
     denied_since: Option<Instant>,
     /// The error of the last refresh. The list is then the last successful result.
@@ -86,8 +85,7 @@ impl Sources {
     ) -> bool {
         let unavailable = || "the SRV record declares the service unavailable".to_owned();
         let error = srv_records.is_empty().then(unavailable);
-        let srv_owner = self.srv_owner(name);
-        let report = Report { srv_records, srv_owner, error, ..Report::default() };
+        let report = Report { srv_records, error, ..Report::default() };
         self.replace(Source::Lookup(name.clone()), report)
     }
 
@@ -132,14 +130,25 @@ impl Sources {
         self.lookup(name).map_or(&[], |report| &report.instances)
     }
 
-    /// The name under which the records of the SRV name `name` were last found.
-    pub(in crate::upstream) fn srv_owner(&self, name: &Endpoint) -> Option<String> {
-        self.lookup(name)?.srv_owner.clone()
+    /// The last known records of the host name or SRV name `name`.
+    pub(in crate::upstream) fn records(&self, name: &Endpoint) -> Records {
+        let addresses = self.addresses(name).iter().map(SocketAddr::ip).collect();
+        Records { addresses, srv: self.srv_records(name).to_vec() }
     }
 
-    pub(in crate::upstream) fn set_srv_owner(&mut self, name: &Endpoint, owner: String) {
-        if let Some(report) = self.0.get_mut(&Source::Lookup(name.clone())) {
-            report.srv_owner = Some(owner);
+    /// Keeps only the addresses of `name` for which `is_kept` returns true. The name's error and the
+    /// expiry of its other addresses are not affected.
+    pub(in crate::upstream) fn retain_addresses(
+        &mut self,
+        name: &Endpoint,
+        is_kept: impl Fn(&IpAddr) -> bool,
+    ) {
+        let Some(report) = self.0.get_mut(&Source::Lookup(name.clone())) else { return };
+        report.backends.retain(|record| {
+            record.address.literal().is_some_and(|address| is_kept(&address.ip()))
+        });
+        for record in &mut report.srv_records {
+            record.addresses.retain(&is_kept);
         }
     }
 
@@ -202,9 +211,9 @@ impl Sources {
     pub(in crate::upstream) fn dns_failures(&self) -> Vec<String> {
         let failures = self.0.iter().filter_map(|(source, report)| {
             let (Source::Lookup(name), Some(error)) = (source, &report.error) else { return None };
-            let effect = match report.backends.is_empty() && report.srv_records.is_empty() {
-                true => "receives no traffic",
-                false => "keeps its last known addresses",
+            let effect = match self.records(name).ips().next() {
+                None => "receives no traffic",
+                Some(_) => "keeps its last known addresses",
             };
             name.service().is_none().then(|| format!("backend {name} {effect}: {error}"))
         });

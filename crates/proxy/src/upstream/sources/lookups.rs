@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::common::Endpoint;
+use tidegate_base::common::{Endpoint, time};
 use tidegate_net::resolver::SrvRecord;
 
 use super::discovery::{Instance, ServiceState};
@@ -25,6 +26,9 @@ struct Lookup {
     instances: Vec<Instance>,
     /// The latest lookup has failed.
     is_stale: bool,
+    /// When a pool of this process last used the addresses.
+    #[serde(skip)]
+    exported_at: Option<Instant>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,6 +49,7 @@ impl Lookups {
                 srv_targets: sources.srv_records(&name).iter().map(Into::into).collect(),
                 instances: sources.instances(&name).to_vec(),
                 is_stale: sources.lookup_error(&name).is_some(),
+                exported_at: Some(time::now()),
             };
             if !lookup.addresses.is_empty()
                 || !lookup.srv_targets.is_empty()
@@ -58,6 +63,11 @@ impl Lookups {
     /// A name that has addresses although it does not resolve at the moment.
     pub fn stale_name(&self) -> Option<&str> {
         self.0.iter().find(|(_, lookup)| lookup.is_stale).map(|(name, _)| name.as_str())
+    }
+
+    /// When the addresses of `name` were last in use, unless they are from another process.
+    pub(in crate::upstream) fn exported_at(&self, name: &Endpoint) -> Option<Instant> {
+        self.0.get(&name.to_string())?.exported_at
     }
 
     /// Gives each name in `sources` that has not been looked up yet its inherited result.

@@ -170,7 +170,8 @@ async fn backend_with_slow_checks_stays_a_last_resort_across_an_upgrade() {
     old.inner().state.lock().backends_mut().for_each(|entry| entry.health.checks.adopt_positive());
     let carryover = SharedCarryover::default();
     old.export_health(&mut carryover.lock().health);
-    let new = Pool::start_in_node(plan, carryover, Checker::default(), deps(), None, 1);
+    let (checker, names) = (Checker::default(), BackendNames::default());
+    let new = Pool::start_in_node(plan, carryover, checker, names, deps(), None, 1);
     wait_until("the check has timed out again", || is_down(&new)).await;
     assert!(new.is_last_resort());
 }
@@ -266,6 +267,7 @@ async fn failover_persists_across_an_upgrade() {
     let carryover = SharedCarryover::default();
     old.export_health(&mut carryover.lock().health);
     let plan = PoolPlan::clone(old.plan());
-    let new = Pool::start_in_node(plan, carryover, Checker::default(), deps(), None, 1);
+    let (checker, names) = (Checker::default(), BackendNames::default());
+    let new = Pool::start_in_node(plan, carryover, checker, names, deps(), None, 1);
     assert_ne!(new.try_lease(client(), None).unwrap().address(), lease.address());
 }

@@ -42,6 +42,7 @@ mod reload;
 mod scale;
 mod selection;
 mod services;
+mod shared_names;
 mod sources;
 mod srv;
 mod sticky;

@@ -108,6 +108,7 @@ async fn reload_and_upgrade_keep_the_instances_while_the_registry_fails() {
         service_plan(),
         carryover,
         Checker::default(),
+        BackendNames::default(),
         failing.deps(),
         None::<&Pool>,
         1,

@@ -91,6 +91,7 @@ async fn pools_follow_votes_without_a_task_each() {
             plan.clone(),
             Arc::default(),
             checker.clone(),
+            BackendNames::default(),
             deps.clone(),
             None::<&Pool>,
             seed,

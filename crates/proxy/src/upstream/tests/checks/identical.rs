@@ -27,7 +27,8 @@ impl Fixture {
     }
 
     fn start(&self, plan: PoolPlan, previous: Option<&Pool>) -> Arc<Pool> {
-        Pool::start_in_node(plan, Arc::default(), self.checker.clone(), deps(), previous, 1)
+        let (checker, names) = (self.checker.clone(), BackendNames::default());
+        Pool::start_in_node(plan, Arc::default(), checker, names, deps(), previous, 1)
     }
 
     async fn next_check(&self) -> TcpStream {

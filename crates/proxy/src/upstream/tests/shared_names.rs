@@ -1,0 +1,221 @@
+//! Several pools of one node, whose names exchange addresses.
+
+use std::net::{IpAddr, UdpSocket};
+
+use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::rr::{RData, Record, RecordType};
+
+use super::*;
+
+/// How the name server treats the queries for a name.
+#[derive(Clone, Copy, Debug)]
+enum Reply {
+    /// The last octet of a loopback address, with a TTL of 600 s.
+    Address(u8),
+    Error(ResponseCode),
+    Silence,
+}
+
+const SERVFAIL: Reply = Reply::Error(ResponseCode::ServFail);
+/// A `dns_refresh` for the names whose changes a test waits for.
+const FAST: Option<Duration> = Some(Duration::from_millis(20));
+
+/// The name server and the shared lookups of a node.
+struct Node {
+    /// The reply for each name, and the number of its A queries.
+    zone: Arc<Mutex<HashMap<String, (Reply, usize)>>>,
+    names: BackendNames,
+    carryover: SharedCarryover,
+    deps: PoolDeps,
+}
+
+impl Node {
+    fn new(replies: &[(&str, u8)]) -> Node {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let resolver = Resolver::with_nameserver(socket.local_addr().unwrap());
+        let node = Node {
+            zone: Arc::default(),
+            names: BackendNames::default(),
+            carryover: SharedCarryover::default(),
+            deps: PoolDeps { resolver, ..deps() },
+        };
+        replies.iter().for_each(|(name, octet)| node.set(name, Reply::Address(*octet)));
+        let zone = Arc::clone(&node.zone);
+        std::thread::spawn(move || {
+            let mut buffer = [0; 1500];
+            while let Ok((length, peer)) = socket.recv_from(&mut buffer) {
+                let request = Message::from_vec(&buffer[..length]).unwrap();
+                if let Some(response) = respond(&request, &mut zone.lock()) {
+                    socket.send_to(&response.to_vec().unwrap(), peer).unwrap();
+                }
+            }
+        });
+        node
+    }
+
+    fn set(&self, name: &str, reply: Reply) {
+        self.zone.lock().entry(format!("{name}.")).or_insert((reply, 0)).0 = reply;
+    }
+
+    fn query_count(&self, name: &str) -> usize {
+        self.zone.lock()[&format!("{name}.")].1
+    }
+
+    fn start(&self, plan: PoolPlan, previous: Option<&Pool>) -> Arc<Pool> {
+        let (carryover, names) = (Arc::clone(&self.carryover), self.names.clone());
+        let deps = self.deps.clone();
+        Pool::start_in_node(plan, carryover, Checker::default(), names, deps, previous, 1)
+    }
+
+    /// Starts a pool, and waits until it has an address.
+    async fn start_resolved(&self, plan: PoolPlan) -> Arc<Pool> {
+        let pool = self.start(plan, None);
+        wait_until("the name is resolved", || !octets(&pool).is_empty()).await;
+        pool
+    }
+
+    /// Waits for more queries than one lookup of `name` can send, so that a lookup has ended.
+    async fn wait_for_lookup(&self, name: &str) {
+        let count = self.query_count(name);
+        wait_until("the name is looked up", || self.query_count(name) > count + 4).await;
+    }
+}
+
+fn respond(request: &Message, zone: &mut HashMap<String, (Reply, usize)>) -> Option<Message> {
+    let query = request.queries[0].clone();
+    let (reply, count) = zone.get_mut(&query.name().to_ascii())?;
+    let is_ipv4 = query.query_type() == RecordType::A;
+    *count += usize::from(is_ipv4);
+    let mut response = Message::new(request.metadata.id, MessageType::Response, OpCode::Query);
+    response.metadata.recursion_available = true;
+    match *reply {
+        Reply::Address(octet) if is_ipv4 => {
+            let data = RData::from(IpAddr::from([127, 0, 4, octet]));
+            response.add_answer(Record::from_rdata(query.name().clone(), 600, data));
+        }
+        Reply::Address(_) => {}
+        Reply::Error(code) => response.metadata.response_code = code,
+        Reply::Silence => return None,
+    }
+    response.add_query(query);
+    Some(response)
+}
+
+fn named_plan(name: &str, dns_refresh: Option<Duration>) -> PoolPlan {
+    let backends = vec![backend(name.parse::<Endpoint>().unwrap())];
+    PoolPlan { rule: name.into(), backends, dns_refresh, ..plan(&[]) }
+}
+
+/// The last octet of each address of `pool`.
+fn octets(pool: &Pool) -> Vec<u8> {
+    let addresses = pool.snapshot().backends.into_iter().filter_map(|entry| entry.address?.tcp());
+    let octet = |address: SocketAddr| match address.ip() {
+        IpAddr::V4(ip) => ip.octets()[3],
+        IpAddr::V6(ip) => panic!("unexpected address {ip}"),
+    };
+    addresses.map(octet).collect()
+}
+
+#[tokio::test]
+async fn names_without_a_dot_follow_a_swap_although_nothing_fails() {
+    let node = Node::new(&[("shop", 1), ("office", 2)]);
+    let shop = node.start_resolved(named_plan("shop:80", None)).await;
+    let office = node.start_resolved(named_plan("office:80", None)).await;
+    node.set("shop", Reply::Address(2));
+    node.set("office", Reply::Address(1));
+    wait_until("both have moved", || octets(&shop) == [2] && octets(&office) == [1]).await;
+}
+
+#[tokio::test]
+async fn acquired_address_is_dropped_however_the_lookup_of_its_old_name_fails() {
+    for failure in [Reply::Error(ResponseCode::NXDomain), SERVFAIL, Reply::Silence] {
+        let node = Node::new(&[("shop.test", 1), ("office.test", 2)]);
+        let shop = node.start_resolved(named_plan("shop.test:80", None)).await;
+        let plan = PoolPlan { dns_expire_after: Duration::ZERO, ..shop.plan().clone() };
+        let keeping = node.start_resolved(plan).await;
+        let _office = node.start_resolved(named_plan("office.test:81", FAST)).await;
+        let lease = shop.try_lease(client(), None).unwrap();
+        assert!(lease.backend().allows_reuse());
+
+        let started_at = time::now();
+        node.set("shop.test", failure);
+        node.set("office.test", Reply::Address(1));
+        wait_until("the address is dropped", || octets(&shop).is_empty()).await;
+        assert!(!lease.backend().allows_reuse(), "idle connections are closed");
+        assert_eq!(lease.cut_reason(|| started_at), None, "running requests finish");
+        let failures = shop.dns_failures();
+        assert!(failures[0].ends_with("127.0.4.1 now belongs to `office.test`"), "{failures:?}");
+        wait_until("the other pool has the result", || keeping.has_failed_lookup()).await;
+        assert_eq!(octets(&keeping), [1], "{failure:?}");
+    }
+}
+
+#[tokio::test]
+async fn names_that_share_an_address_keep_it_through_an_outage_and_a_reload() {
+    let node = Node::new(&[("www.test", 1), ("api.test", 1)]);
+    let www = node.start(named_plan("www.test:80", None), None);
+    let api = node.start(named_plan("api.test:80", FAST), None);
+    wait_until("both are resolved", || octets(&www) == [1] && octets(&api) == [1]).await;
+    node.set("www.test", SERVFAIL);
+    node.set("api.test", SERVFAIL);
+    let www = node.start(www.plan().clone(), Some(&*www));
+    wait_until("both fail", || www.has_failed_lookup() && api.has_failed_lookup()).await;
+    assert_eq!([octets(&www), octets(&api)], [[1], [1]]);
+
+    // A name that recovers first acquires nothing.
+    node.set("api.test", Reply::Address(1));
+    wait_until("one name recovers", || !api.has_failed_lookup()).await;
+    let www = node.start(www.plan().clone(), Some(&*www));
+    wait_until("the other still fails", || www.has_failed_lookup()).await;
+    assert_eq!(octets(&www), [1]);
+}
+
+#[tokio::test]
+async fn address_from_another_process_is_lost_to_a_new_name() {
+    let node = Node::new(&[("office.test", 1)]);
+    node.set("shop.test", SERVFAIL);
+    let saved = r#"{ "shop.test:80": { "addresses": ["127.0.4.1:80"] } }"#;
+    node.carryover.lock().lookups = serde_json::from_str(saved).unwrap();
+    let shop = node.start(named_plan("shop.test:80", None), None);
+    wait_until("the lookup fails", || shop.has_failed_lookup()).await;
+    assert_eq!(octets(&shop), [1]);
+    let _office = node.start(named_plan("office.test:80", None), None);
+    wait_until("the address is dropped", || octets(&shop).is_empty()).await;
+}
+
+#[tokio::test]
+async fn rollback_during_an_outage_restores_a_shared_address() {
+    let node = Node::new(&[("www.test", 1), ("api.test", 1)]);
+    let _api = node.start_resolved(named_plan("api.test:80", None)).await;
+    let earlier = Node::new(&[("www.test", 1)]);
+    let removed = earlier.start_resolved(named_plan("www.test:80", None)).await;
+    removed.export_lookups(&mut node.carryover.lock().lookups);
+    node.set("www.test", SERVFAIL);
+    let www = node.start(removed.plan().clone(), None);
+    wait_until("the lookup fails", || www.has_failed_lookup()).await;
+    assert_eq!(octets(&www), [1]);
+}
+
+#[tokio::test]
+async fn pools_share_lookups_and_unchanged_results_publish_nothing() {
+    let node = Node::new(&[("shop.test", 1), ("clock.test", 2)]);
+    let start = |port| node.start(named_plan(&format!("shop.test:{port}"), None), None);
+    let pools: Vec<_> = (1..=50).map(start).collect();
+    wait_until("all are resolved", || pools.iter().all(|pool| octets(pool) == [1])).await;
+    // A query is sent again if its response is late.
+    assert!(node.query_count("shop.test") < 10, "{}", node.query_count("shop.test"));
+
+    // The shortest `dns_refresh` applies, but only while its pool runs.
+    let set = pools[0].view().load_full();
+    let fast = node.start(named_plan("shop.test:80", FAST), None);
+    node.wait_for_lookup("shop.test").await;
+    assert!(Arc::ptr_eq(&set, &pools[0].view().load()));
+    node.set("shop.test", Reply::Address(3));
+    wait_until("all have moved", || pools.iter().all(|pool| octets(pool) == [3])).await;
+    fast.close();
+    let _clock = node.start(named_plan("clock.test:80", FAST), None);
+    node.wait_for_lookup("clock.test").await;
+    let count = node.query_count("shop.test");
+    node.wait_for_lookup("clock.test").await;
+    assert!(node.query_count("shop.test") <= count + 1);
+}
