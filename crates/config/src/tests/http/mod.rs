@@ -164,7 +164,7 @@ fn design_example_loads_without_its_conflicting_keys() {
     let retries = http.options.retries.as_deref().expect("it has retries");
     let per_try_timeout = Duration::from_secs(5);
     assert_eq!(*retries, RetryPlan { per_try_timeout, ..RetryPlan::default() });
-    let sticky = plan("backends: [\"b:1\"]\nsticky: {}").options.sticky.clone();
+    let sticky = plan("backends: [\"b:1\"]\nsticky: { ttl: 1h }").options.sticky.clone();
     assert_eq!(http.options.compression.as_deref(), Some(&CompressionPlan::default()));
     let options = HttpOptions { retries: None, compression: None, ..(*http.options).clone() };
     let defaults = HttpOptions { sticky, resends_after_reset: false, ..HttpOptions::default() };
