@@ -6,7 +6,7 @@ use tidegate_proxy::plan::ListenRange;
 use super::*;
 use crate::scalars::BackendName;
 use crate::schema::parsers::{
-    application_protocol, cipher_suite, sni_pattern, tls_name, tls_version,
+    application_protocol, cipher_suite, listen_range, sni_pattern, tls_name, tls_version,
 };
 
 section! {
@@ -55,7 +55,7 @@ pub(crate) enum MinVersion {
 
 section! {
     struct Plaintext {
-        listen: Items<Scalar<ListenRange>> => required(OneOrMore(&Text(any::<ListenRange>)));
+        listen: Items<Scalar<ListenRange>> => required(OneOrMore(&Text(listen_range::<80>)));
         action: PlaintextMode = PlaintextMode::Redirect => optional(PlaintextMode::KIND);
         https_port: Option<u16> => optional(PORT);
     }

@@ -10,7 +10,7 @@ use super::{ConfigScalar, matches_keyword};
 use crate::error::{Problem, quote};
 
 /// The port that hints suggest for rules and backends.
-const EXAMPLE_PORT: u16 = 8080;
+pub(super) const EXAMPLE_PORT: u16 = 8080;
 
 impl ConfigScalar for SocketAddr {
     /// `0.0.0.0:8080`, `[::]:8080`, `:8080` or `8080` (all IPv4), `localhost:8080`; port 0 lets the

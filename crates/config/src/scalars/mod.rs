@@ -4,7 +4,7 @@
 pub(crate) mod address;
 mod escape;
 mod http;
-mod listen_range;
+pub(crate) mod listen_range;
 pub(crate) mod max_memory;
 mod ratio;
 mod size;

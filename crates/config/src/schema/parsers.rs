@@ -15,6 +15,7 @@ use tidegate_net::tls::CipherSuites;
 
 use crate::error::{Problem, quote};
 use crate::scalars::address::{parse_endpoint, parse_listen_address};
+use crate::scalars::listen_range::parse_listen_range;
 use crate::scalars::url::Url;
 use crate::scalars::{
     BackendName, ConfigScalar, Size, duration_within, matches_keyword, read_with, unescape,
@@ -28,6 +29,11 @@ pub(crate) fn any<T: ConfigScalar>(text: &str) -> Result<(), Problem> {
 /// A listen address for a service whose usual port is `PORT`, which hints suggest.
 pub(crate) fn listen_address<const PORT: u16>(text: &str) -> Result<(), Problem> {
     read_with(text, |text| parse_listen_address(text, PORT)).map(drop)
+}
+
+/// Like [`listen_address`], but the port may be a range.
+pub(crate) fn listen_range<const PORT: u16>(text: &str) -> Result<(), Problem> {
+    read_with(text, |text| parse_listen_range(text, PORT)).map(drop)
 }
 
 /// The address of a server whose usual port is `PORT`, which hints suggest.

@@ -282,6 +282,7 @@ fn hint_for_a_missing_port_suggests_the_usual_port_of_the_key() {
         ("tracing: { endpoint: HOST }", "tracing.endpoint", 4318),
         ("discovery: { consul: { address: HOST } }", "discovery.consul.address", 8500),
         ("discovery: { kubernetes: { server: HOST } }", "discovery.kubernetes.server", 6443),
+        ("    tls: { plaintext: { listen: [HOST] } }", "rules[0].tls.plaintext.listen[0]", 80),
         (dns, "rules[0].tls.acme.dns.server", 53),
     ] {
         for host in ["127.0.0.2", "lb2", "'fd00::1'"] {
