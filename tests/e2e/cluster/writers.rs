@@ -1,7 +1,7 @@
 //! Three nodes with an `active_standby` rule, each with its own `/etc/hosts`.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -30,19 +30,21 @@ pub(crate) struct Writers {
 impl Writers {
     /// Starts `program` on each node. `hosts` returns the file of the node with this index.
     pub(crate) fn start(program: &Path, hosts: impl Fn(usize) -> String) -> Writers {
-        Self::start_with_balance(program, hosts, "active_standby")
+        Self::start_with_balance(program, hosts, "active_standby", Ipv4Addr::LOCALHOST)
     }
 
     fn start_with_balance(
         program: &Path,
         hosts: impl Fn(usize) -> String,
         balance: &str,
+        first_node_ip: Ipv4Addr,
     ) -> Writers {
         let stopped = |name| UpgradableNode::stopped(Host::local(), name, program);
         let mut nodes = Vec::from(NAMES.map(stopped));
         let keys_file = nodes[0].path("cluster.keys");
         keys::generate(&keys_file).unwrap();
-        let [peers, listeners] = [(); 2].map(|()| NAMES.map(|_| free_loopback_addr()));
+        let [mut peers, listeners] = [(); 2].map(|()| NAMES.map(|_| free_loopback_addr()));
+        peers[0].set_ip(first_node_ip.into());
         for (index, node) in nodes.iter_mut().enumerate() {
             let cluster = json!({
                 "node_name": NAMES[index], "bind_addr": peers[index], "peers": peers,
@@ -139,12 +141,16 @@ fn drain_by_address_reaches_nodes_with_another_address_for_the_name() {
     let requirements = [Requirement::Root, Requirement::Tool("ip", "iproute2")];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     isolated(|| {
+        let added =
+            Command::new("ip").args(["address", "add", "10.9.0.1/24", "dev", "lo"]).status();
+        assert!(added.unwrap().success());
         let _servers = [server("db1", "0.0.0.0:8001"), server("db2", "0.0.0.0:8002")];
         let hosts = |node| {
-            let db1 = if node == 0 { "127.0.1.1" } else { "127.0.0.11" };
-            format!("{db1} db1\n127.0.0.12 db2\n127.0.0.13 db2\n")
+            let db1 = if node == 0 { "127.0.1.1" } else { "10.9.0.1" };
+            format!("{db1} db1\n10.9.0.2 db2\n")
         };
-        let writers = Writers::start_with_balance(&binary(), hosts, "round_robin");
+        let first_node_ip = Ipv4Addr::new(10, 9, 0, 1);
+        let writers = Writers::start_with_balance(&binary(), hosts, "round_robin", first_node_ip);
         let wait_for_drains = |expected: &[&str]| {
             for node in &writers.nodes {
                 let has_drains = || {
@@ -158,17 +164,19 @@ fn drain_by_address_reaches_nodes_with_another_address_for_the_name() {
                 wait_until(&format!("{expected:?} are drained"), TIMEOUT, paced(has_drains));
             }
         };
-        for (issuer, address) in [(1, "127.0.0.11:8001"), (0, "127.0.1.1:8001")] {
+        for (issuer, address) in [(1, "10.9.0.1:8001"), (0, "127.0.1.1:8001")] {
             let output = writers.nodes[issuer].cli(&format!("drain {address}")).unwrap();
             assert!(output.contains("applies to db1:8001"), "{output}");
             wait_for_drains(&["8001"]);
             assert!((0..3).all(|_| writers.all_use("db2")));
-            writers.nodes[2].cli("undrain 127.0.0.11:8001").unwrap();
+            writers.nodes[2].cli("undrain 10.9.0.1:8001").unwrap();
             wait_for_drains(&[]);
         }
 
-        // The other address of this name stays in service.
-        writers.nodes[0].cli("drain 127.0.0.12:8002").unwrap();
+        // This server is not on a node's host, so its replacement is another backend.
+        writers.nodes[0].cli("drain 10.9.0.2:8002").unwrap();
         wait_for_drains(&["8002"]);
+        writers.replace_hosts("10.9.0.1 db1\n10.9.0.3 db2\n");
+        wait_for_drains(&[]);
     });
 }

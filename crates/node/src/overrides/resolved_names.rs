@@ -1,6 +1,7 @@
 //! The current addresses of backend hostnames. Operators can refer to a backend by either.
 
 use std::collections::{HashMap, HashSet};
+use std::net::IpAddr;
 
 use tidegate_base::common::{BackendSocket, Endpoint, RuleName};
 use tidegate_proxy::Snapshot;
@@ -42,12 +43,19 @@ pub(crate) fn resolved_names_with_aliases(snapshot: &Snapshot) -> ResolvedNames 
     names
 }
 
-/// For each pool in which `address` is the only address of a hostname, that hostname. It identifies
-/// the backend on all nodes, whereas a node can have its own address for it, such as 127.0.1.1.
+/// For each pool, the hostname under which all nodes know the backend at `address`, if they may
+/// disagree about the address. That is the case for a backend on one of the `node_hosts`, because a
+/// host can resolve its own name to a loopback address such as 127.0.1.1.
+///
+/// Any other address stands for itself, so that a container's replacement is another backend.
 pub(crate) fn equivalent_hostnames(
     snapshot: &Snapshot,
     address: &Endpoint,
+    node_hosts: &[IpAddr],
 ) -> HashMap<RuleName, Endpoint> {
+    if !is_on_node_host(address, node_hosts) {
+        return HashMap::new();
+    }
     let names = resolved_names(snapshot);
     let pools = names.pools_with(address);
     let mut hostnames = HashMap::new();
@@ -64,6 +72,11 @@ pub(crate) fn equivalent_hostnames(
         }
     }
     hostnames
+}
+
+fn is_on_node_host(address: &Endpoint, node_hosts: &[IpAddr]) -> bool {
+    let Some(socket) = address.literal() else { return false };
+    socket.ip().is_loopback() || node_hosts.contains(&socket.ip())
 }
 
 impl ResolvedNames {

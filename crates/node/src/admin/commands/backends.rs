@@ -1,7 +1,7 @@
 //! Plans the overrides that drain, add, remove and reweight backends.
 
 use std::collections::{BTreeSet, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,10 +46,12 @@ impl BackendPlanner {
     }
 
     /// Plans a drain of the backend in every selected pool that contains it. With `keep_last`,
-    /// fails if clients would be left without a usable backend.
+    /// fails if clients would be left without a usable backend. `node_hosts` are the IP addresses
+    /// of the cluster's members.
     pub(super) fn drain_backend(
         &self,
         selector: &BackendSelector,
+        node_hosts: &[IpAddr],
         keep_last: bool,
         close_connections: bool,
     ) -> Result<PlannedCommand, CommandError> {
@@ -63,7 +65,7 @@ impl BackendPlanner {
             return Err(self.unknown_backend_error(backend, &scope));
         }
         Scope::from_selector(selector, &file_plan).check_covers_upstreams(&pools)?;
-        let hostnames = equivalent_hostnames(&self.config.snapshot(), backend);
+        let hostnames = equivalent_hostnames(&self.config.snapshot(), backend, node_hosts);
         let drain_override = |pool: &NamedPool<'_>| {
             let backend = hostnames.get(&pool.plan.rule).unwrap_or(backend);
             let fingerprint = backend_overrides::fingerprint(pool.configured_backend(backend));

@@ -11,6 +11,7 @@ mod renew;
 mod scope;
 mod undrain;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,7 +97,8 @@ impl Commands {
             Command::DeleteCertificate { name } => return self.renewals.delete_certificate(&name),
             Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
-                self.planner.drain_backend(&resolve(selector)?, keep_last, close_connections)?
+                let (selector, hosts) = (resolve(selector)?, self.node_hosts());
+                self.planner.drain_backend(&selector, &hosts, keep_last, close_connections)?
             }
             Command::Undrain(selector) => self.planner.undrain_backend(&resolve(selector)?)?,
             Command::Add { selector, weight } => {
@@ -171,6 +173,12 @@ impl Commands {
             sync_moves
         );
         disk.unwrap_or_default() + &peers + &moves
+    }
+
+    /// The IP addresses of the cluster's members.
+    fn node_hosts(&self) -> Vec<IpAddr> {
+        let Some(cluster) = &self.node.cluster else { return Vec::new() };
+        cluster.members().iter().map(|member| member.sync_address.ip().to_canonical()).collect()
     }
 
     /// Fails on a node that is waiting for its cluster's rules. Such a node does not know the
