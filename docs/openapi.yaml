@@ -1707,6 +1707,7 @@ components:
         node: {type: [string, 'null']}
         rule: {type: string}
         route: {type: [string, 'null'], description: Empty for the default backends.}
+        file: {type: string, description: 'The file and line of the route, if the configuration is a directory.'}
         action: {type: string, enum: [forward, cache, redirect, respond, reject]}
         status: {type: [integer, 'null'], description: Null unless tidegate generates the response.}
         reason: {type: string, description: As in the access log.}
@@ -1720,6 +1721,7 @@ components:
             type: object
             properties:
               route: {type: string}
+              file: {type: string}
               why: {type: string}
         access: {type: string}
         auth: {type: [string, 'null']}

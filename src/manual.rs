@@ -37,6 +37,7 @@ pub(crate) const PAGES: &[ManualPage] = pages![
     "routing",
     "runbook",
     "security",
+    "sites",
     "tls",
     "troubleshooting",
     "upgrades",

@@ -150,7 +150,8 @@ fn parse_texts(
     let mut loaded = draft?.into_loaded(name, dir, copies, None)?;
     loaded.warnings.extend(closed);
     loaded.warnings.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
-    let written = PlanSource::new(source.clone(), name, dir, loaded.fingerprints.clone());
+    let fingerprints = loaded.fingerprints.clone();
+    let written = loaded.plan.written.with_source(source.clone(), name, dir, fingerprints);
     Ok(Loaded { source, plan: Plan { written, ..loaded.plan }, ..loaded })
 }
 
@@ -204,8 +205,7 @@ impl Draft {
         files: Vec<std::sync::Arc<str>>,
         name: &str,
     ) -> Result<Draft, ConfigErrors> {
-        let (checked, positions, mut errors) = schema_check::check(&tree, File::KEYS, files);
-        drop(tree);
+        let (checked, positions, mut errors) = schema_check::check(tree, File::KEYS, files);
         release_after_step(positions.fields.len());
         match File::from_checked(&checked) {
             Ok(file) => Ok(Draft { file, written: checked, positions, errors }),
@@ -229,7 +229,10 @@ impl Draft {
         release_after_step(field_count);
         let validate::Validated { mut plan, errors, mut warnings, fingerprints } =
             validate::plan(&self.file, &self.written, &self.positions, dir, copies, shared);
-        let all_errors: Vec<ConfigError> = self.errors.into_iter().chain(errors).collect();
+        let mut all_errors: Vec<ConfigError> = self.errors.into_iter().chain(errors).collect();
+        for error in all_errors.iter_mut().chain(&mut warnings) {
+            self.positions.sites.restore_field(&mut error.field);
+        }
         if !all_errors.is_empty() {
             return Err(ConfigErrors::new(name, all_errors).with_fingerprints(fingerprints));
         }

@@ -1,6 +1,6 @@
 //! The source of a plan, kept so that the configuration can be displayed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
+use tidegate_base::common::{PoolKey, RuleName};
 
 use crate::bundle::shared_rules::{SharedRules, is_shared_field};
 use crate::source::{FileCopies, Source};
@@ -32,6 +33,8 @@ pub struct PlanSource {
     hashes: Arc<BTreeMap<PathBuf, ContentHash>>,
     /// The saved copies that were read instead of the referenced files.
     pub(crate) copies: Arc<FileCopies>,
+    /// The file and line of each HTTP route, by its full name. Empty for a single file.
+    route_locations: Arc<HashMap<RuleName, String>>,
 }
 
 /// The source of a plan, in a form from which another process on this host can load it.
@@ -57,7 +60,14 @@ impl fmt::Debug for PlanSource {
 }
 
 impl PlanSource {
-    pub(crate) fn new(
+    /// A source of which only the locations of the routes are known so far.
+    pub(crate) fn from_route_locations(locations: HashMap<RuleName, String>) -> Self {
+        PlanSource { route_locations: Arc::new(locations), ..PlanSource::default() }
+    }
+
+    /// Completes the result of [`PlanSource::from_route_locations`].
+    pub(crate) fn with_source(
+        &self,
         source: Source,
         name: &str,
         dir: &Path,
@@ -71,7 +81,14 @@ impl PlanSource {
             fingerprints: Arc::new(fingerprints),
             hashes,
             copies: Arc::default(),
+            route_locations: Arc::clone(&self.route_locations),
         }
+    }
+
+    /// The file and line of an HTTP route, such as `conf.d/shop.yaml:4`. Returns `None` if the
+    /// configuration is a single file.
+    pub fn route_location(&self, rule: &str, route: &str) -> Option<String> {
+        self.route_locations.get(&PoolKey::route(rule, route).to_name()).cloned()
     }
 
     /// Whether the referenced files were read from saved copies.

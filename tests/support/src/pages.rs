@@ -95,12 +95,14 @@ pub fn fenced_blocks(page: &Path, language: &str) -> Vec<(usize, String, String)
     blocks
 }
 
-/// Expands a block into a complete configuration. `yaml top` marks top-level keys and `yaml rule`
-/// marks rule keys. Returns `None` for other YAML, such as a Compose file.
+/// Expands a block into a complete configuration. `yaml top` marks top-level keys, `yaml rule` marks
+/// rule keys, and `yaml site` marks a file that extends the rule `web`. Returns `None` for other
+/// YAML, such as a Compose file.
 fn complete_config(kind: &str, block: &str) -> Option<String> {
     match kind {
         "" => block.lines().any(|line| line.starts_with("rules:")).then(|| block.to_owned()),
         "top" => Some(format!("{BASE_RULE}{block}")),
+        "site" => Some(format!("{block}  - {{ name: web, listen: 8080, protocol: http }}\n")),
         "rule" => {
             Some(block.lines().fold(BASE_RULE.to_owned(), |text, line| text + "    " + line + "\n"))
         }

@@ -20,7 +20,10 @@ pub fn render_explanation(response: &RequestExplanation) -> String {
         None if steps.path.is_some() => Some("(none)"),
         None => None,
     };
-    let candidates = steps.candidates.iter().map(|other| format!("{}: {}", other.route, other.why));
+    let candidates = steps
+        .candidates
+        .iter()
+        .map(|other| format!("{}: {}", with_file(&other.route, other.file.as_deref()), other.why));
     let headers = steps.backend_headers.iter().map(|(name, value)| format!("{name}: {value}"));
     add(&mut lines, "result", [result(steps)]);
     add(&mut lines, "node", &response.node);
@@ -28,7 +31,7 @@ pub fn render_explanation(response: &RequestExplanation) -> String {
     add(&mut lines, "client", [&steps.client]);
     add(&mut lines, "tls", &steps.tls);
     add(&mut lines, "path", &steps.path);
-    add(&mut lines, "route", route);
+    add(&mut lines, "route", route.map(|route| with_file(route, steps.file.as_deref())));
     add(&mut lines, "other routes", candidates);
     add(&mut lines, "access", [&steps.access]);
     add(&mut lines, "cors", &steps.cors);
@@ -48,6 +51,13 @@ pub fn render_explanation(response: &RequestExplanation) -> String {
 fn add(lines: &mut KeyValueLines, mut label: &str, values: impl IntoIterator<Item: AsRef<str>>) {
     for value in values {
         lines.add(std::mem::take(&mut label), &masked(value.as_ref()));
+    }
+}
+
+fn with_file(route: &str, file: Option<&str>) -> String {
+    match file {
+        Some(file) => format!("{route} ({file})"),
+        None => route.to_owned(),
     }
 }
 

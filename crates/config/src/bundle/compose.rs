@@ -39,7 +39,7 @@ impl Plan {
         // Only the shared settings are replaced, so warnings about the others are irrelevant.
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
         rules.refer_to_originals(&mut loaded.warnings);
-        let mut written = PlanSource::new(source, name, dir, loaded.fingerprints);
+        let mut written = loaded.plan.written.with_source(source, name, dir, loaded.fingerprints);
         written.copies = Arc::clone(copies);
         let plan = Plan { node: self.node.clone(), written, ..loaded.plan };
         Ok((plan, loaded.warnings))

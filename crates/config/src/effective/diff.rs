@@ -88,9 +88,9 @@ impl ParsedConfig {
     /// Parses the text again, which is cheaper than keeping the tree in memory between reloads.
     pub(crate) fn from_source(written: &PlanSource) -> Option<ParsedConfig> {
         let (tree, names) = written.source.expand(|_, _| {}).ok()?;
-        let (checked, positions, _) = schema_check::check(&tree, File::KEYS, names);
+        let (checked, positions, _) = schema_check::check(tree, File::KEYS, names);
         let field_count = positions.fields.len();
-        drop((tree, positions));
+        drop(positions);
         release_after_step(field_count);
         let mut files: HashMap<_, Files> = HashMap::new();
         for_each_text(&checked, |value| {

@@ -47,7 +47,7 @@ impl SecretMask {
             let describe = |errors| ConfigErrors::new(&plan.written.name, errors).to_string();
             let (tree, files) = source.expand(|_, _| {}).map_err(describe)?;
             secrets =
-                secrets.with_required_headers(&schema_check::check(&tree, File::KEYS, files).0);
+                secrets.with_required_headers(&schema_check::check(tree, File::KEYS, files).0);
         }
         let mut spellings = all_spellings(plan);
         // A value that is not secret stays visible if the request itself contains it.

@@ -30,6 +30,7 @@ use crate::file::{File, Yaml};
 use crate::load::release_after_step;
 use crate::plan::Plan;
 use crate::schema_check;
+use crate::syntax::positions::top_level_route;
 use crate::written::PlanSource;
 
 /// The memory that [`show_as`] needs for each colon, comma and line of the source text.
@@ -98,11 +99,7 @@ pub fn settings_at(plan: &Plan, fields: &[String]) -> Result<serde_json::Value, 
 /// Replaces the routes that none of `fields` refers to with null, so that the remaining routes keep
 /// their indexes. A field that names a whole rule or its `routes` keeps all routes of that rule.
 fn clear_other_routes(file: &mut Yaml, fields: &[String]) {
-    // Cut each field at its second dot: `rules[0].routes[1].auth` becomes `rules[0].routes[1]`.
-    let fields: HashSet<&str> = fields
-        .iter()
-        .map(|field| &field[..field.match_indices('.').nth(1).map_or(field.len(), |(end, _)| end)])
-        .collect();
+    let fields: HashSet<&str> = fields.iter().map(|field| top_level_route(field)).collect();
     let is_needed = |field: String| fields.contains(field.as_str());
     for (i, rule) in list_mut(file, "rules").enumerate() {
         if is_needed(format!("rules[{i}]")) || is_needed(format!("rules[{i}].routes")) {
@@ -140,8 +137,7 @@ fn show_with(
         unexpanded.extend(secrets::collect_unexpanded(tree, environment));
     });
     let (tree, files) = expanded.map_err(errors)?;
-    let (mut checked, positions, _) = schema_check::check(&tree, File::KEYS, files);
-    drop(tree);
+    let (mut checked, positions, _) = schema_check::check(tree, File::KEYS, files);
     let field_count = positions.fields.len();
     release_after_step(field_count);
     let walk = Walker {

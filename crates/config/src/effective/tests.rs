@@ -57,7 +57,7 @@ fn routes_get_their_defaults_one_at_a_time() {
 ";
     assert_eq!(line(&effective_yaml(text, true), "weight"), "weight: 7 # line 6");
     let (tree, files) = plan(text).written.source.expand(|_, _| {}).unwrap();
-    let (checked, ..) = schema_check::check(&tree, File::KEYS, files);
+    let (checked, ..) = schema_check::check(tree, File::KEYS, files);
     let (rule, _) = expansion::Expander::for_list("rules").unwrap().expand(&checked["rules"][0]);
     assert!(rule["routes"][0].is_null() && rule["idle_timeout"].is_string());
 }

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use tidegate_base::common::manual::ManualPage;
 
 use crate::file::File;
-use crate::schema::{Key, Kind, Presence, Word};
+use crate::schema::{Key, Kind, NAME, Presence, Word, required};
 
 /// The JSON Schema of a configuration file, with the descriptions from `manual`.
 pub fn json_schema(manual: &[ManualPage]) -> Value {
@@ -21,6 +21,7 @@ pub fn json_schema(manual: &[ManualPage]) -> Value {
     let mut root = builder.object(File::KEYS, &Scope::top_level());
     let variable = json!({ "type": "string", "pattern": r"\$\{.+\}" });
     builder.definitions.insert("variable".to_owned(), variable);
+    root["properties"]["rules"]["anyOf"] = builder.rules_with_sites().into();
     // In a configuration directory, the rules may be in another file.
     root.remove("required");
     let mut root = Value::from(root);
@@ -37,6 +38,40 @@ struct Builder {
 }
 
 impl Builder {
+    /// Adds the forms that the expansion of `extend` accepts to the definition of a rule. Returns
+    /// the JSON Schemas of the ways to write `rules`.
+    fn rules_with_sites(&mut self) -> Vec<Value> {
+        let awaits_sites = json!({
+            "required": ["name", "protocol"],
+            "properties": { "protocol": any_of(or_variable(vec![json!({ "const": "http" })])) },
+        });
+        if let Some(destinations) = self.definitions["rules"]["anyOf"].as_array_mut() {
+            destinations.push(awaits_sites);
+        }
+
+        let scope = self.reference.enter(&Scope::top_level(), "rules");
+        let extend = self.property(&Key { name: "extend", ..required(NAME) }, &scope);
+        let has_host =
+            json!({ "required": ["match"], "properties": { "match": { "required": ["host"] } } });
+        let mut routes = self.definitions["rules"]["properties"]["routes"].clone();
+        // `items` applies to a list, and the other keywords apply to a single route.
+        routes["allOf"] = json!([{ "items": has_host }, has_host]);
+        let site = json!({
+            "type": "object",
+            "properties": { "extend": extend, "routes": routes },
+            "required": ["extend", "routes"],
+            "additionalProperties": false,
+        });
+        self.definitions.insert("site".to_owned(), site);
+
+        let mut forms = list_or_single(vec![
+            json!({ "$ref": "#/$defs/rules" }),
+            json!({ "$ref": "#/$defs/site" }),
+        ]);
+        forms[0]["minItems"] = 1.into();
+        forms
+    }
+
     /// Builds the JSON Schema of a mapping with `keys`. `scope` locates their descriptions in the
     /// reference manual.
     fn object(&mut self, keys: &[Key], scope: &Scope) -> Map<String, Value> {

@@ -162,7 +162,7 @@ fn export(plan: &Plan, is_wanted: fn(&SpannedNode) -> bool) -> Result<Yaml, Stri
     }
     variables::substitute(&mut tree, &|name| source.variable(name));
     // The file was valid when it was loaded, so the check only normalizes it.
-    let (settings, _, _) = schema_check::check(&tree, File::KEYS, files);
+    let (settings, _, _) = schema_check::check(tree, File::KEYS, files);
     Ok(settings)
 }
 

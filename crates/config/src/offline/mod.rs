@@ -20,7 +20,6 @@ use crate::file::{File, Yaml};
 use crate::load::{Draft, base_dir, display_name, open_argument, process_env, read_texts};
 use crate::plan::Plan;
 use crate::source::{FileCopies, is_secret_variable};
-use crate::written::PlanSource;
 
 /// A configuration that was loaded only to be inspected.
 pub struct OfflinePlan {
@@ -48,7 +47,7 @@ impl OfflinePlan {
             draft.file.imply_node_settings();
         }
         let loaded = draft.into_loaded(&name, dir, &FileCopies::new(), None)?;
-        let written = PlanSource::new(source, &name, dir, loaded.fingerprints);
+        let written = loaded.plan.written.with_source(source, &name, dir, loaded.fingerprints);
         Ok(OfflinePlan {
             plan: Plan { written, ..loaded.plan },
             missing: unset.into_inner().into_keys().chain(files.missing.drain(..)).collect(),

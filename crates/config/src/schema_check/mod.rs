@@ -6,6 +6,7 @@ mod directives;
 mod implied;
 mod keyed_list;
 mod rate;
+mod sites;
 pub(crate) mod synonyms;
 mod unknown;
 mod values;
@@ -14,6 +15,7 @@ use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use sites::child;
 pub use unknown::nearest;
 use unknown::{
     has_overrides, hidden_key_error, key_list, may_be_override, may_be_secret, unknown_key_error,
@@ -33,10 +35,10 @@ use crate::syntax::yaml::{SpannedNode, Value};
 /// Sections that a release reserved, and in which it accepted anything next to `enabled: false`.
 const ONCE_RESERVED: [&str; 2] = ["cache", "compression"];
 
-/// Checks the document against `schema`. Returns the valid values, the position of each field,
-/// and the errors. `files` names the files of a configuration directory.
+/// Expands `extend`, and checks the document against `schema`. Returns the valid values, the
+/// position of each field, and the errors. `files` names the files of a configuration directory.
 pub(crate) fn check(
-    root: &SpannedNode,
+    mut root: SpannedNode,
     schema: &'static [Key],
     files: Vec<Arc<str>>,
 ) -> (Yaml, Positions, Vec<ConfigError>) {
@@ -46,16 +48,19 @@ pub(crate) fn check(
         disabled: false,
         enclosing_keys: Vec::new(),
     };
-    let checked = checker.section(schema, root, "").unwrap_or(Yaml::Mapping(Mapping::new()));
+    let hostless = checker.expand_sites(&mut root);
+    let has_invalid_sites = !checker.errors.is_empty();
+    let checked = checker.section(schema, &root, "").unwrap_or(Yaml::Mapping(Mapping::new()));
+    checker.reject_hostless(&hostless);
+    // If there are only sites, their errors already explain that the rule is missing.
+    if has_invalid_sites && checked.get("rules").is_none() {
+        checker.errors.retain(|error| error.field != "rules");
+    }
     (checked, checker.positions, checker.errors)
 }
 
 /// Whether the file enables `cluster.shared_config`, in which case it needs no rules of its own.
 fn shares_config(root: &SpannedNode) -> bool {
-    fn child<'a>(node: &'a SpannedNode, name: &str) -> Option<&'a SpannedNode> {
-        let Value::Map(pairs) = &node.value else { return None };
-        pairs.iter().find(|(key, _)| has_text(key, name)).map(|(_, value)| value)
-    }
     let Some(cluster) = child(root, "cluster") else { return false };
     if is_disabled(cluster) {
         return false;
@@ -449,6 +454,12 @@ impl Checker {
     /// caller to return.
     fn reject(&mut self, node: &SpannedNode, field: &str, problem: Problem) -> Option<Yaml> {
         self.positions.reject(field);
+        self.report(node, field, problem);
+        None
+    }
+
+    /// Records an error at `node`.
+    fn report(&mut self, node: &SpannedNode, field: &str, problem: Problem) {
         self.errors.push(ConfigError {
             file: self.positions.file(node.position),
             line: Some(node.position.line),
@@ -457,7 +468,6 @@ impl Checker {
             message: problem.message,
             hint: problem.hint,
         });
-        None
     }
 }
 

@@ -4,18 +4,26 @@ use std::fs;
 
 use super::*;
 
-struct Dir(tempfile::TempDir);
+pub(super) struct Dir(tempfile::TempDir);
 
 impl Dir {
-    fn with_files(files: &[(&str, &str)]) -> Dir {
+    pub(super) fn with_files(files: &[(&str, &str)]) -> Dir {
         let dir = tempfile::tempdir().unwrap();
         files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
         Dir(dir)
     }
 
-    fn load(&self) -> Result<Loaded, String> {
-        let dir = format!("{}/", self.0.path().display());
-        load(self.0.path()).map_err(|errors| errors.to_string().replace(&dir, ""))
+    pub(super) fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub(super) fn load(&self) -> Result<Loaded, String> {
+        load(self.path()).map_err(|errors| self.shorten(&errors.to_string()))
+    }
+
+    /// Removes the directory from the paths in `text`.
+    pub(super) fn shorten(&self, text: &str) -> String {
+        text.replace(&format!("{}/", self.path().display()), "")
     }
 }
 

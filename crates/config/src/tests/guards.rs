@@ -127,7 +127,7 @@ impl KeySite {
     pub(super) fn errors_for(&self, value: &str) -> Vec<ConfigError> {
         let text = self.config_with(value);
         let (_, _, mut errors) =
-            schema_check::check(&crate::syntax::yaml::read(&text).unwrap(), File::KEYS, Vec::new());
+            schema_check::check(crate::syntax::yaml::read(&text).unwrap(), File::KEYS, Vec::new());
         errors.retain(|error| error.field == self.field);
         errors
     }

@@ -261,6 +261,7 @@ pub(crate) fn plan(
     };
     udp::loops::check(&rules, &node, &mut diagnostics);
     udp::check(file, written, &rules, &mut diagnostics);
+    let route_locations = rule::route_locations(&rules, &routes, positions);
     let rules = rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect();
     let plan = Plan {
         node,
@@ -273,7 +274,7 @@ pub(crate) fn plan(
         acme,
         digest: String::new(),
         settings_digest: String::new(),
-        written: PlanSource::default(),
+        written: PlanSource::from_route_locations(route_locations),
     };
     let Diagnostics { errors, warnings, cache, .. } = diagnostics;
     Validated { plan, errors, warnings, fingerprints: cache.fingerprints }

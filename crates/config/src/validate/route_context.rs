@@ -10,6 +10,7 @@ use tidegate_proxy::upstream::PoolPlan;
 use super::context::RuleContext;
 use super::pool::backends::DefaultTls;
 use crate::file;
+use crate::syntax::positions::Positions;
 
 /// The route whose plan is being built.
 #[derive(Clone, Copy)]
@@ -81,6 +82,7 @@ pub(super) struct RouteRecord<'f> {
     pub(super) inherits_action: bool,
     /// The field path, such as `rules[0].routes[1]`.
     pub(super) path: String,
+    label: String,
     pub(super) name: String,
     pub(super) options: Arc<HttpOptions>,
     pools: Vec<Arc<PoolPlan>>,
@@ -92,21 +94,25 @@ impl<'f> RouteRecord<'f> {
         parent: Option<&'f file::Route>,
         path: String,
         plan: &RoutePlan,
+        positions: &Positions,
     ) -> Self {
+        let path_in_rule = path.split_once('.').map_or(path.as_str(), |(_, rest)| rest);
+        let label = positions.route_label(&path, path_in_rule);
         RouteRecord {
             config,
             parent,
             inherits_action: plan.inherits_action(),
             path,
+            label,
             name: plan.name.clone(),
             options: Arc::clone(&plan.options),
             pools: plan.action.groups().iter().map(|group| Arc::clone(&group.pool)).collect(),
         }
     }
 
-    /// The field path within the rule, such as `routes[1].routes[0]`. Messages use it as a name.
+    /// The name of the route in messages, such as `routes[1].routes[0]` or `the route at a.yaml:4`.
     pub(super) fn label(&self) -> &str {
-        self.path.split_once('.').map_or(self.path.as_str(), |(_, label)| label)
+        &self.label
     }
 
     /// The pool of each group. A route that does not forward requests has none.

@@ -18,6 +18,7 @@ use super::route_context::{RouteRecord, RoutesByRule};
 use super::{Diagnostics, authorization, filters, http, limits, pool, ports, protocol, tls, udp};
 use crate::error::quote;
 use crate::file::{self, File, Protocol, values};
+use crate::syntax::positions::Positions;
 
 /// Builds the plan of each rule, paired with the rule's index in the file.
 pub(super) fn plans<'f>(
@@ -82,6 +83,23 @@ pub(super) fn plans<'f>(
     check_route_names(&plans, diagnostics);
     mirror::withhold_secrets(&mut plans);
     (plans, routes_by_rule)
+}
+
+/// The file and line of each HTTP route, by its full name.
+pub(super) fn route_locations(
+    rules: &[(usize, RuleSpec)],
+    routes: &RoutesByRule<'_>,
+    positions: &Positions,
+) -> HashMap<RuleName, String> {
+    let mut locations = HashMap::new();
+    for (index, rule) in rules {
+        for route in &routes[index] {
+            if let Some(location) = positions.location(&route.path) {
+                locations.insert(PoolKey::route(&rule.name.0, &route.name).to_name(), location);
+            }
+        }
+    }
+    locations
 }
 
 /// Whether a connection or bandwidth limit of the rule has `scope: cluster`.

@@ -44,7 +44,9 @@ use name_map::NameMap;
 pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};
 use rank::HostRank;
 use table::{Conditions, PathTable};
-pub use unreachable::{Bypass, Unreachable, bypasses, exceptions, unreachable};
+pub use unreachable::{
+    Bypass, Exceptions, Unreachable, bypasses, exceptions, takeovers, unreachable,
+};
 
 use crate::message::RequestHead;
 use crate::uri::path::PathMatching;

@@ -118,7 +118,11 @@ fn select_backends(rule: &Rule, run: &DryRun, out: &mut Explanation) -> Result<(
             Some(_) => "matches, but the selected route is more specific or comes first",
             None => "the client uses none of its ALPN protocols",
         };
-        out.candidates.push(Candidate { route: route_label(other), why: why.to_owned() });
+        out.candidates.push(Candidate {
+            route: route_label(other),
+            file: None,
+            why: why.to_owned(),
+        });
     }
     let pool = selected.and_then(|route| rule.tls_pool(route)).unwrap_or(&rule.pool);
     let is_routed = |(name, _): &(Endpoint, _)| routes_to_backend(selected, &rule.plan, name);

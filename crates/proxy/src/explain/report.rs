@@ -44,6 +44,9 @@ pub struct Explanation {
     pub rule: String,
     /// The selected route; empty for the rule's default backends.
     pub route: Option<String>,
+    /// The file and line of the route, if the configuration is a directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
     /// The result.
     pub action: Verdict,
     /// The status of a response that the proxy generates.
@@ -106,6 +109,9 @@ pub enum Verdict {
 pub struct Candidate {
     /// The route.
     pub route: String,
+    /// The file and line of an HTTP route, if the configuration is a directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
     /// The conditions that fail, or the reason for its lower priority.
     pub why: String,
 }

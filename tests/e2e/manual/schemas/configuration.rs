@@ -52,6 +52,18 @@ const FILE_MISTAKES: &[(&str, &str)] = &[
         "rule: [{ listen: 80, backends: \"a:1\" }]",
     ),
     ("rules: [{ listen: 80, backends: \"https://a\" }]", "rules: []"),
+    ("rules: { name: a, listen: 80, protocol: http }", "rules: { listen: 80, protocol: http }"),
+    ("rules: { name: a, listen: 80, protocol: http }", "rules: { name: a, listen: 80 }"),
+];
+
+/// The keys of a site next to its `extend`, written correctly and incorrectly.
+const SITE_MISTAKES: &[(&str, &str)] = &[
+    ("routes: []", "routes: [], listen: 81"),
+    ("routes: [{ match: { host: a }, respond: 200 }]", "routes: [{ respond: 200 }]"),
+    (
+        "routes: { match: { host: a }, respond: 200 }",
+        "routes: { match: { path: / }, respond: 200 }",
+    ),
 ];
 
 fn schema() -> Value {
@@ -106,8 +118,15 @@ fn schema_and_loader_agree_on_typical_mistakes() {
     let rules = RULE_MISTAKES.iter().map(|(correct, wrong)| (rule(correct), rule(wrong)));
     let files =
         FILE_MISTAKES.iter().map(|(correct, wrong)| (correct.to_string(), wrong.to_string()));
-    let texts: Vec<_> =
-        rules.chain(files).flat_map(|(correct, wrong)| [(correct, true), (wrong, false)]).collect();
+    let site = |keys: &str| {
+        format!("rules: [{{ name: web, listen: 80, protocol: http }}, {{ extend: web, {keys} }}]")
+    };
+    let sites = SITE_MISTAKES.iter().map(|(correct, wrong)| (site(correct), site(wrong)));
+    let texts: Vec<_> = rules
+        .chain(files)
+        .chain(sites)
+        .flat_map(|(correct, wrong)| [(correct, true), (wrong, false)])
+        .collect();
     let cases: Vec<_> = texts.iter().map(|(text, _)| json!({ "yaml": text })).collect();
     let mut disagreements = Vec::new();
     for ((text, valid), errors) in texts.iter().zip(validate(&schema(), &cases)) {

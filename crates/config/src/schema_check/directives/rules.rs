@@ -27,7 +27,7 @@ pub(super) const TOP_LEVEL: Table = &[
     ),
     (
         "include includes import",
-        "put the files into one directory, and pass the directory to `--config`",
+        "put the files into one directory, and pass the directory to `--config`; `extend` adds a file's routes to a rule",
     ),
     ("user group daemon pid pidfile", "remove it; the service manager controls the process"),
     (
@@ -51,6 +51,7 @@ pub(super) const UPSTREAM: Table = &[
 ];
 
 pub(super) const RULE: Table = &[
+    ("extends", "write `extend: NAME` with `routes:` to add routes to another rule"),
     ("log logging httplog", "write `access_log: stdout` at the top level"),
     (
         "server_name server_names host hosts hostname domain domains",

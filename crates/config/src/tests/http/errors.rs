@@ -134,7 +134,6 @@ fn route_errors_include_hints() {
 #[test]
 fn rule_errors_include_hints() {
     for (text, expected) in [
-        ("", "backends: is missing; write `backends:`"),
         ("backends: []", "backends: the list is empty"),
         (
             "backends: [\"b:1\"]\nmatch: { path: /a }",

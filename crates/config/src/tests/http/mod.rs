@@ -13,6 +13,7 @@ mod nested;
 mod pages;
 mod rewrites;
 mod silent_settings;
+mod sites;
 mod sticky;
 
 use std::sync::Arc;

@@ -28,10 +28,17 @@ pub(super) fn check(
     let mut routes = Vec::new();
     for (plan, record) in http.routes.iter().zip(records) {
         let pools = plan.action.groups().iter().map(|group| &*group.pool);
-        routes.push(ComparedRoute::new(record.label(), plan, http.parent_of(plan), pools));
+        routes.push(ComparedRoute::new(
+            record.label(),
+            &record.path,
+            plan,
+            http.parent_of(plan),
+            pools,
+        ));
     }
     if !pool.backends.is_empty() {
-        routes.push(ComparedRoute::new("the default backends", &default_route, None, [pool]));
+        let label = "the default backends";
+        routes.push(ComparedRoute::new(label, context.path, &default_route, None, [pool]));
     }
     let protected = Vec::from_iter(routes.iter().filter(|route| !route.barriers.is_empty()));
     let lenient = routes
@@ -47,13 +54,14 @@ pub(super) fn check(
             diagnostics.warn(&context.field("http.reject_ambiguous"), message, hint);
             return;
         }
-        let field = format!("{}.http.reject_ambiguous", route.label);
-        diagnostics.warn(&context.field(&field), message, hint);
+        diagnostics.warn(&format!("{}.http.reject_ambiguous", route.path), message, hint);
     }
 }
 
 struct ComparedRoute<'a> {
     label: &'a str,
+    /// The field path of the route or rule.
+    path: &'a str,
     plan: &'a RoutePlan,
     barriers: Protections,
     backends: HashSet<&'a Endpoint>,
@@ -62,13 +70,15 @@ struct ComparedRoute<'a> {
 impl<'a> ComparedRoute<'a> {
     fn new(
         label: &'a str,
+        path: &'a str,
         plan: &'a RoutePlan,
         parent: Option<&RoutePlan>,
         pools: impl IntoIterator<Item = &'a PoolPlan>,
     ) -> Self {
         let backends = pools.into_iter().flat_map(|pool| &pool.backends);
         let backends = backends.map(|backend| &backend.address).collect();
-        ComparedRoute { label, plan, barriers: Protections::barriers_of(plan, parent), backends }
+        let barriers = Protections::barriers_of(plan, parent);
+        ComparedRoute { label, path, plan, barriers, backends }
     }
 
     /// Describes the first protection that a request for this route could evade.

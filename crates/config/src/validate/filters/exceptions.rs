@@ -10,15 +10,15 @@ use super::{Diagnostics, RouteRecord};
 use crate::error::quote;
 
 /// A protection that a route can state explicitly.
-struct Barrier {
+pub(super) struct Barrier {
     /// The name from [`Protections::all_missing_from`].
-    name: &'static str,
+    pub(super) name: &'static str,
     /// A route that has one of these keys has made its own decision.
-    stated_by: &'static [&'static str],
-    opt_out: &'static str,
+    pub(super) stated_by: &'static [&'static str],
+    pub(super) opt_out: &'static str,
 }
 
-static BARRIERS: [Barrier; 4] = [
+pub(super) static BARRIERS: [Barrier; 4] = [
     Barrier { name: "`auth`", stated_by: &["auth"], opt_out: "auth: { enabled: false }" },
     Barrier {
         name: "`require_claims`",

@@ -13,6 +13,7 @@ mod hash_by;
 mod header_rewrites;
 mod rewrites;
 mod shadowing;
+mod site_overlaps;
 
 use std::sync::Arc;
 

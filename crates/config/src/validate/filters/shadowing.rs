@@ -6,6 +6,7 @@ use tidegate_http::route::{Bypass, MatchPlan, PathPattern, bypasses};
 use tidegate_proxy::http::{Protections, match_plans};
 use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RoutePlan};
 
+use super::site_overlaps::{SiteRoutes, describe_paths};
 use super::{Diagnostics, RouteRecord, exceptions};
 use crate::error::quote;
 
@@ -27,6 +28,17 @@ pub(super) fn check(
     let mut found = shadowed_by_host(&plans);
     found.retain(|found| !is_other_spelling(&http.routes[route_indexes[found.shadowed]]));
     found.extend(bypassed_protections(http, &plans, &route_indexes));
+    if let Some(sites) =
+        SiteRoutes::new(http, routes, &plans, &route_indexes, diagnostics.positions)
+    {
+        sites.check_hosts(diagnostics);
+        let bypassed = sites.check_protections(diagnostics);
+        // The sites that bypass a route have their own warnings.
+        found.retain(|found| {
+            let (route, winner) = (route_indexes[found.shadowed], route_indexes[found.winner]);
+            !bypassed.contains(&route) || !sites.is_site_apart_from(winner, route)
+        });
+    }
     let mut warned = HashSet::new();
     for Shadowing { shadowed, winner, reason, hint } in found {
         let (route, winner) = (route_indexes[shadowed], route_indexes[winner]);
@@ -96,10 +108,7 @@ fn bypassed_protections(
     let mut found = Vec::new();
     for Bypass { protected, winner, example } in bypasses(plans, is_protected, is_weaker) {
         let Some(key) = by_plan[protected].missing_from(by_plan[winner]) else { continue };
-        let paths = match example {
-            Some(path) => format!("paths such as {}", quote(&path)),
-            None => "any path that both match".to_owned(),
-        };
+        let paths = describe_paths(example.as_deref());
         let reason = format!("for {paths}, which bypasses this route's {key}");
         let hint = "protect that route too, narrow its `match`, or add a route with a higher priority for \
                     the requests that both match";

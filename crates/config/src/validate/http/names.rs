@@ -24,6 +24,10 @@ pub(super) fn name_routes<'f>(
 ) -> Vec<NamedRoute<'f>> {
     let mut index_by_name: HashMap<String, usize> = HashMap::new();
     let mut named = Vec::with_capacity(routes.len());
+    let positions = diagnostics.positions;
+    let label = |index: &usize| {
+        positions.route_label(&format!("{owner_path}.routes[{index}]"), &format!("routes[{index}]"))
+    };
     for (index, config) in routes.iter().enumerate() {
         let Some(config) = config else { continue };
         let path = format!("{owner_path}.routes[{index}]");
@@ -33,7 +37,7 @@ pub(super) fn name_routes<'f>(
         }
         match index_by_name.get(&name) {
             Some(first) if config.name.is_some() => {
-                let message = format!("{} is already the name of routes[{first}]", quote(&name));
+                let message = format!("{} is already the name of {}", quote(&name), label(first));
                 diagnostics.error(
                     &format!("{path}.name"),
                     message,
@@ -44,8 +48,9 @@ pub(super) fn name_routes<'f>(
             Some(_) if !has_valid_match(&path, diagnostics) => {}
             Some(first) => {
                 let message = format!(
-                    "the name {} generated from its `match` is already used by routes[{first}]",
-                    quote(&name)
+                    "the name {} generated from its `match` is already used by {}",
+                    quote(&name),
+                    label(first)
                 );
                 diagnostics.error(&path, message, "add `name:`");
             }

@@ -59,7 +59,13 @@ impl<'f> RouteList<'f> {
                 list.add_nested(config, planner, &inherited, position, diagnostics);
             }
             list.matches.add(list.plans.len(), &plan.matches, route, diagnostics);
-            list.records.push(RouteRecord::new(config, None, named.path, &plan));
+            list.records.push(RouteRecord::new(
+                config,
+                None,
+                named.path,
+                &plan,
+                diagnostics.positions,
+            ));
             list.plans.push(plan);
         }
         list
@@ -91,6 +97,7 @@ impl<'f> RouteList<'f> {
                 Some(parent_config),
                 named.path,
                 &plan,
+                diagnostics.positions,
             ));
             self.plans.push(plan);
         }

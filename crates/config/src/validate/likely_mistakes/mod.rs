@@ -26,6 +26,7 @@ pub(super) fn check(
     backends::check(written, diagnostics);
     key_columns::check(rules, routes, diagnostics);
     no_effect::check(file, routes, diagnostics);
+    check_empty_rules(file, diagnostics);
     for (i, rule) in rules {
         let rule_path = format!("rules[{i}]");
         access::check(&rule.access, &rule_path, diagnostics);
@@ -42,5 +43,22 @@ pub(super) fn check(
         access::check_inherited(rule, &routes[i], diagnostics);
         matches::check_identity_headers(http, &rule_path, diagnostics);
         matches::check_letter_case(http, &routes[i], diagnostics);
+    }
+}
+
+/// Warns about HTTP rules without backends and routes in a single file. In a directory, such a rule
+/// is waiting for its first site.
+fn check_empty_rules(file: &File, diagnostics: &mut Diagnostics<'_>) {
+    let positions = diagnostics.positions;
+    if !positions.is_single_file() {
+        return;
+    }
+    for &index in &positions.sites.awaiting_rules {
+        if file.rules.get(index).and_then(Option::as_ref).is_some_and(|rule| rule.routes.is_empty())
+        {
+            let message = "has no backends and no routes, so every request gets 404";
+            let hint = "add `backends:` or `routes:`, or add sites to it with `extend`";
+            diagnostics.warn(&format!("rules[{index}]"), message, hint);
+        }
     }
 }

@@ -32,7 +32,9 @@ pub(super) fn check(file: &File, routes: &RoutesByRule<'_>, diagnostics: &mut Di
     for (i, rule) in file.rules.iter().enumerate() {
         let Some(rule) = rule else { continue };
         let records = routes.get(&i).map_or(&[][..], Vec::as_slice);
-        Level { path: &format!("rules[{i}]"), diagnostics }.check_rule(rule, records);
+        let awaits_sites =
+            records.is_empty() && diagnostics.positions.sites.awaiting_rules.contains(&i);
+        Level { path: &format!("rules[{i}]"), diagnostics }.check_rule(rule, records, awaits_sites);
         for record in records {
             Level { path: &record.path, diagnostics }.check_route(record);
         }
@@ -46,7 +48,8 @@ struct Level<'a, 'd> {
 }
 
 impl Level<'_, '_> {
-    fn check_rule(&mut self, rule: &Rule, routes: &[RouteRecord<'_>]) {
+    /// A rule that `awaits_sites` may have settings for their backends.
+    fn check_rule(&mut self, rule: &Rule, routes: &[RouteRecord<'_>], awaits_sites: bool) {
         self.check_backend_settings(&rule.into());
         self.check_limits(&rule.rate_limit, &rule.connection_limit);
         self.check_auth(rule.auth.as_deref());
@@ -59,7 +62,7 @@ impl Level<'_, '_> {
         let has_backends = rule.upstream.is_some()
             || rule.backends.iter().flatten().next().is_some()
             || routes.iter().any(|route| route.pools().next().is_some());
-        if rule.protocol == Protocol::Http && !has_backends {
+        if rule.protocol == Protocol::Http && !has_backends && !awaits_sites {
             let reason = "neither the rule nor its routes have backends";
             // Thousands of redirects would be expensive to serialize.
             let settings = Rule { routes: Vec::new(), ..rule.clone() };

@@ -255,6 +255,10 @@ fn suggest_upstreams(
         for addresses in route.pools().filter_map(limited_addresses) {
             let first = first_paths.entry(addresses).or_insert(Some(route.path.clone()));
             if let Some(first) = first.take_if(|first| *first != route.path) {
+                let first = match first.contains(".routes[") {
+                    true => diagnostics.positions.route_label(&first, &first),
+                    false => first,
+                };
                 let message =
                     format!("repeats the backends of {first}, so their connection limits add up");
                 let hint = "list them once under `upstreams`, and refer to them with `upstream`";

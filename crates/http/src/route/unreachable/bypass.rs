@@ -49,6 +49,15 @@ pub struct Bypass {
     pub example: Option<String>,
 }
 
+/// Whether [`takeovers`] also returns the pairs that [`exceptions`] finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exceptions {
+    /// An exception counts like any other route.
+    Include,
+    /// An exception is not returned.
+    Skip,
+}
+
 /// Finds at most one bypass for each of the `plans` that `is_protected`. `is_weaker` receives the
 /// indexes of a winner and a protected route, and returns whether the winner lacks a protection.
 pub fn bypasses(
@@ -82,7 +91,8 @@ pub fn bypasses(
             if precedes(plans, winner, protected)
                 && overlaps(plan, &plans[protected])
                 && is_weaker(winner, protected)
-                && let Some(example) = analysis.lost_path(winner, protected).transpose()
+                && let Some(example) =
+                    analysis.lost_path(winner, protected, Exceptions::Skip).transpose()
             {
                 found.push(Bypass { protected, winner, example: example.ok() });
             }
@@ -120,15 +130,57 @@ pub fn exceptions(
                 break;
             }
             analysis.comparisons += 1;
-            // A site with its own host is not below the route that serves all remaining hosts.
-            let other = &plans[protected];
-            let is_other_site = plan.host != other.host && matches(&other.path, "/");
-            if !is_other_site
+            if !is_other_site(plan, &plans[protected])
                 && precedes(plans, winner, protected)
                 && is_weaker(winner, protected)
                 && matches!(analysis.is_exception(winner, protected), Ok(true))
             {
                 found.push((winner, protected));
+                break;
+            }
+        }
+    }
+    found
+}
+
+/// Like [`bypasses`], but finds at most one bypass for each winner. A winner with its own host also
+/// counts as a bypass of a route that serves all remaining hosts.
+pub fn takeovers(
+    plans: &[MatchPlan],
+    exceptions: Exceptions,
+    is_protected: impl Fn(usize) -> bool,
+    is_weaker: impl Fn(usize, usize) -> bool,
+) -> Vec<Bypass> {
+    let mut found = Vec::new();
+    if !(0..plans.len()).any(&is_protected) {
+        return found;
+    }
+    let mut search = PathSearch::new(plans[0].matching);
+    let stems = Vec::from_iter(plans.iter().map(|plan| search.stem(&plan.path)));
+    let all = StemIndex::new(plans, &stems, |_| true);
+    let index = StemIndex::new(plans, &stems, is_protected);
+    let mut analysis = Analysis { plans, stems: &stems, all, search, comparisons: 0 };
+    let ports = WildcardPorts::new(plans);
+    for (winner, plan) in plans.iter().enumerate() {
+        let stem = stems[winner].as_str();
+        let broader = plan.host.as_ref().map(|host| ports.broader_hosts(host)).unwrap_or_default();
+        let hosts = [&plan.host].into_iter().chain(&broader);
+        for protected in
+            hosts.flat_map(|host| index.above(host, stem).chain(index.below(host, stem)))
+        {
+            if analysis.work() > BASE_BUDGET + winner * BUDGET_PER_ROUTE {
+                break;
+            }
+            analysis.comparisons += 1;
+            let other = &plans[protected];
+            let exceptions =
+                if is_other_site(plan, other) { Exceptions::Include } else { exceptions };
+            if precedes(plans, winner, protected)
+                && overlaps(plan, other)
+                && is_weaker(winner, protected)
+                && let Some(example) = analysis.lost_path(winner, protected, exceptions).transpose()
+            {
+                found.push(Bypass { protected, winner, example: example.ok() });
                 break;
             }
         }
@@ -150,8 +202,13 @@ impl Analysis<'_> {
         self.comparisons + self.search.visited_states * STATE_COST
     }
 
-    /// A path for which `winner` takes requests from `protected`, other than as an exception.
-    fn lost_path(&mut self, winner: usize, protected: usize) -> Result<Option<String>, TooComplex> {
+    /// A path for which `winner` takes requests from `protected`.
+    fn lost_path(
+        &mut self,
+        winner: usize,
+        protected: usize,
+        exceptions: Exceptions,
+    ) -> Result<Option<String>, TooComplex> {
         let (plans, stems) = (self.plans, self.stems);
         let (plan, other) = (&plans[winner], &plans[protected]);
         // One stem starts with the other, so the greater one is the longer one.
@@ -160,7 +217,10 @@ impl Analysis<'_> {
         let mut excluded = Vec::new();
         while let Some(path) = self.search.find(stem, &[&plan.path, &other.path], &excluded)? {
             // The result does not depend on the path, so it is checked only in the first round.
-            if excluded.is_empty() && self.is_exception(winner, protected)? {
+            if exceptions == Exceptions::Skip
+                && excluded.is_empty()
+                && self.is_exception(winner, protected)?
+            {
                 break;
             }
             if matches(&HIDDEN_DOT, &path) {
@@ -247,6 +307,12 @@ impl<'p> StemIndex<'p> {
             by_stem.remove(stem);
         }
     }
+}
+
+/// Whether `plan` has its own host, and `other` serves the remaining hosts. Such a site is not below
+/// that route, and so is no exception to it.
+fn is_other_site(plan: &MatchPlan, other: &MatchPlan) -> bool {
+    plan.host != other.host && matches(&other.path, "/")
 }
 
 /// Whether the route `first` gets the requests that `second` also matches.

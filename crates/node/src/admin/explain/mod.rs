@@ -179,8 +179,17 @@ fn evaluate(
     if plan.tracing.is_some() && out.backend_target.is_some() {
         out.notes.push("tracing also sets a new traceparent header".to_owned());
     }
+    add_route_files(&mut out, plan);
     mask_request(&mut out, &mask);
     Ok((out, mask))
+}
+
+/// Adds the file and line of each route, which the data plane does not know.
+fn add_route_files(out: &mut Explanation, plan: &Plan) {
+    out.file = out.route.as_ref().and_then(|route| plan.written.route_location(&out.rule, route));
+    for candidate in &mut out.candidates {
+        candidate.file = plan.written.route_location(&out.rule, &candidate.route);
+    }
 }
 
 /// Masks the credentials and variables in the parts of the request and in configured values.

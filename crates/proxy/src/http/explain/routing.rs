@@ -90,7 +90,7 @@ fn describe_routes(
             Some(parent) if parent.index == index => "is the parent of the selected route".into(),
             _ => why,
         };
-        out.candidates.push(Candidate { route: plan.routes[index].name.clone(), why });
+        out.candidates.push(Candidate { route: plan.routes[index].name.clone(), file: None, why });
     }
     if let Some(index) = selected {
         add_concurrency(plan.routes[index].caps, "requests", out);

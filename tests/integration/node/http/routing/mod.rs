@@ -10,4 +10,5 @@ mod request_buffer;
 mod response_buffer;
 mod rewrites;
 mod site;
+mod site_files;
 mod trace_context;

@@ -1,0 +1,161 @@
+//! Warnings for sites that take requests from the routes of other files. Each warning is at the
+//! route that takes the requests, so that every new file gets its own.
+
+use std::collections::HashSet;
+
+use tidegate_http::route::{Bypass, Exceptions, MatchPlan, takeovers};
+use tidegate_proxy::http::Protections;
+use tidegate_proxy::plan::http_plan::HttpPlan;
+
+use super::exceptions::{BARRIERS, Barrier, only_adds_slash};
+use super::{Diagnostics, RouteRecord};
+use crate::error::quote;
+use crate::syntax::positions::Positions;
+
+/// The routes of a rule that has sites.
+pub(super) struct SiteRoutes<'a> {
+    http: &'a HttpPlan,
+    records: &'a [RouteRecord<'a>],
+    plans: &'a [MatchPlan],
+    /// The route of each of the `plans`.
+    route_indexes: &'a [usize],
+    /// The origin of each route.
+    origins: Vec<Origin>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Origin {
+    file_index: usize,
+    is_site: bool,
+}
+
+impl<'a> SiteRoutes<'a> {
+    /// Returns `None` if no site extends the rule.
+    pub(super) fn new(
+        http: &'a HttpPlan,
+        records: &'a [RouteRecord<'a>],
+        plans: &'a [MatchPlan],
+        route_indexes: &'a [usize],
+        positions: &Positions,
+    ) -> Option<Self> {
+        let origin = |record: &RouteRecord<'_>| Origin {
+            file_index: positions.fields.get(&record.path).map_or(0, |at| at.file_index),
+            is_site: positions.sites.contains(&record.path),
+        };
+        let origins = Vec::from_iter(records.iter().map(origin));
+        let has_sites = origins.iter().any(|origin| origin.is_site);
+        has_sites.then_some(SiteRoutes { http, records, plans, route_indexes, origins })
+    }
+
+    /// Whether `route` belongs to a site, and `other` was written elsewhere.
+    pub(super) fn is_site_apart_from(&self, route: usize, other: usize) -> bool {
+        self.origins[route].is_site && self.origins[route] != self.origins[other]
+    }
+
+    /// Warns about the sites that bypass a protected route. Returns the bypassed routes.
+    pub(super) fn check_protections(&self, diagnostics: &mut Diagnostics<'_>) -> HashSet<usize> {
+        let (protections, positions) = (Protections::of_routes(self.http), diagnostics.positions);
+        let bypassed_key = |winner: usize, protected: usize| {
+            let (winner, protected) = (self.route_indexes[winner], self.route_indexes[protected]);
+            if !self.is_site_apart_from(winner, protected)
+                || only_adds_slash(&self.http.routes[winner])
+            {
+                return None;
+            }
+            protections[protected].all_missing_from(&protections[winner]).find(|key| {
+                match barrier(key) {
+                    Some(barrier) => !self.states(winner, barrier, positions),
+                    // An error response or a limit for all remaining hosts is not meant for sites.
+                    None => !self.http.routes[protected].is_catch_all(),
+                }
+            })
+        };
+        let is_protected = |plan: usize| !protections[self.route_indexes[plan]].is_empty();
+        let is_weaker = |winner: usize, protected: usize| bypassed_key(winner, protected).is_some();
+        let found = takeovers(self.plans, Exceptions::Skip, is_protected, is_weaker);
+        let mut bypassed = HashSet::new();
+        for bypass in self.first_of_each_file(found) {
+            let Some(key) = bypassed_key(bypass.winner, bypass.protected) else { continue };
+            let protected = self.route_indexes[bypass.protected];
+            let message = format!(
+                "{} bypasses the {key} of {} for {}, because only one route serves a request",
+                quote(&self.plans[bypass.winner].label()),
+                self.records[protected].label(),
+                describe_paths(bypass.example.as_deref())
+            );
+            let hint = match barrier(key) {
+                Some(barrier) if self.http.routes[protected].is_catch_all() => format!(
+                    "copy that setting here, or write `{}` for a public site",
+                    barrier.opt_out
+                ),
+                _ => "nest a copy of that route here, or move the setting to the rule".to_owned(),
+            };
+            diagnostics.warn(&self.match_field(bypass.winner), message, hint);
+            bypassed.insert(protected);
+        }
+        bypassed
+    }
+
+    /// Warns about the routes that take requests for a host that another file serves.
+    pub(super) fn check_hosts(&self, diagnostics: &mut Diagnostics<'_>) {
+        let has_host = |plan: usize| self.plans[plan].host.is_some();
+        let is_in_other_file = |winner: usize, shadowed: usize| {
+            let [one, other] = [winner, shadowed].map(|plan| self.origin_of(plan));
+            one.file_index != other.file_index
+        };
+        let found = takeovers(self.plans, Exceptions::Include, has_host, is_in_other_file);
+        for Bypass { protected: shadowed, winner, example } in self.first_of_each_file(found) {
+            let message = format!(
+                "{} shadows {} of {} for {}",
+                quote(&self.plans[winner].label()),
+                quote(&self.plans[shadowed].label()),
+                self.records[self.route_indexes[shadowed]].label(),
+                describe_paths(example.as_deref())
+            );
+            let hint = "correct the host, or move both routes into one file if this is intended";
+            diagnostics.warn(&self.match_field(winner), message, hint);
+        }
+    }
+
+    /// Keeps one finding for each file and each route that loses requests to that file.
+    fn first_of_each_file(&self, mut found: Vec<Bypass>) -> Vec<Bypass> {
+        // Nested routes precede their parent, which is the better place for a warning.
+        found.sort_by_key(|bypass| {
+            self.http.routes[self.route_indexes[bypass.winner]].parent.is_some()
+        });
+        let mut seen = HashSet::new();
+        found.retain(|bypass| {
+            seen.insert((self.origin_of(bypass.winner), self.route_indexes[bypass.protected]))
+        });
+        found
+    }
+
+    /// Whether `route` or its parent makes its own decision about `barrier`.
+    fn states(&self, route: usize, barrier: &Barrier, positions: &Positions) -> bool {
+        let parent = self.http.routes[route].parent.map(|parent| parent.index);
+        parent.into_iter().chain([route]).any(|level| {
+            let path = &self.records[level].path;
+            barrier.stated_by.iter().any(|key| positions.has(&format!("{path}.{key}")))
+        })
+    }
+
+    fn origin_of(&self, plan: usize) -> Origin {
+        self.origins[self.route_indexes[plan]]
+    }
+
+    fn match_field(&self, plan: usize) -> String {
+        format!("{}.match", self.records[self.route_indexes[plan]].path)
+    }
+}
+
+/// Describes the paths of a [`Bypass`] with this `example`.
+pub(super) fn describe_paths(example: Option<&str>) -> String {
+    match example {
+        Some(path) => format!("paths such as {}", quote(path)),
+        None => "any path that both match".to_owned(),
+    }
+}
+
+fn barrier(key: &str) -> Option<&'static Barrier> {
+    BARRIERS.iter().find(|barrier| barrier.name == key)
+}
