@@ -199,8 +199,8 @@ fn render_validated(
     Ok((text, keys, warnings.chain(loop_warning(options)).chain(rules_note(options)).collect()))
 }
 
-/// Warns about a local backend on a port that the generated rules occupy. Validation accepts this
-/// for a host name or for another rule's listener, which can be intended in a handwritten file.
+/// Warns about a local backend on a port that the generated rule occupies. Validation accepts this
+/// for a host name, which can be intended in a handwritten file.
 fn loop_warning(options: &InitOptions) -> Option<String> {
     let listen = options.listen.ip();
     let is_on_localhost = listen == Ipv4Addr::LOCALHOST || listen == Ipv6Addr::LOCALHOST;
@@ -210,7 +210,7 @@ fn loop_warning(options: &InitOptions) -> Option<String> {
             name.eq_ignore_ascii_case("localhost") && (listen.is_unspecified() || is_on_localhost)
         }
     };
-    // With `--domain`, a generated redirect rule also listens on port 80.
+    // With `--domain`, the generated rule also listens on port 80.
     let is_occupied =
         |port: u16| port == options.listen.port() || port == 80 && !options.domains.is_empty();
     let mut backends = options.backends.iter();

@@ -207,9 +207,9 @@ fn domain_combines_with_cluster_options_and_the_package_layout() {
     let plan = tidegate_config::load(&options.file).unwrap().plan;
     assert_eq!(plan.node.cluster.unwrap().state_dir.as_deref(), Some(Path::new(PACKAGE_STATE_DIR)));
     assert_eq!(plan.acme.names["203.0.113.7"].profile.as_deref(), Some("shortlived"));
-    assert_eq!(plan.rules[1].listen, ["[::]:80".parse().unwrap()]);
+    assert_eq!(plan.rules.len(), 1);
     let text = fs::read_to_string(&options.file).unwrap();
-    assert!(text.contains("\"https://{host}:8443{path}{query}\""), "{text}");
+    assert!(text.contains("plaintext: { listen: \"[::]:80\", action: redirect }"), "{text}");
     assert_eq!(text.matches("state_dir").count(), 1, "{text}");
 }
 
@@ -349,7 +349,7 @@ fn vm_example_has_the_settings_that_init_writes() {
 #[test]
 fn local_backend_on_an_occupied_port_gets_a_warning() {
     for (backend, warns) in [
-        ("127.0.0.1:80", true),
+        ("localhost:80", true),
         ("localhost:443", true),
         ("localhost:81", false),
         ("app:80", false),
@@ -363,6 +363,18 @@ fn local_backend_on_an_occupied_port_gets_a_warning() {
         let (_, warnings) = render_for_stdout(&options).unwrap();
         assert_eq!(warnings.iter().any(|text| text.contains("cause a loop")), warns, "{backend}");
     }
+}
+
+#[test]
+fn backend_address_on_the_redirect_port_is_rejected() {
+    let options = InitOptions {
+        listen: ([0, 0, 0, 0], 443).into(),
+        domains: vec!["example.com".to_owned()],
+        backends: endpoints(&["127.0.0.1:80"]),
+        ..options(Path::new("."))
+    };
+    let error = render_for_stdout(&options).unwrap_err().to_string();
+    assert!(error.contains("cause a loop"), "{error}");
 }
 
 #[test]

@@ -116,6 +116,7 @@ fn add_rules(text: &mut String, options: &InitOptions) {
     let _ = writeln!(text, "{note}rules:\n  - name: web\n    listen: {listen}{comment}");
     if is_https {
         add_acme(text, options);
+        add_redirect(text, options.listen);
     }
     if options.backends.is_empty() {
         *text += PLACEHOLDER_ROUTE;
@@ -129,15 +130,13 @@ fn add_rules(text: &mut String, options: &InitOptions) {
         }
     }
     *text += if is_http { HTTP_EXAMPLES } else { TCP_EXAMPLES };
-    if is_https {
-        add_redirect(text, options.listen);
-    }
 }
 
 /// Appends the `tls:` section of an HTTPS site.
 fn add_acme(text: &mut String, options: &InitOptions) {
     let domains: Vec<_> = options.domains.iter().map(|name| yaml_quote(name)).collect();
     let _ = writeln!(text, "    tls:\n      acme:\n        domains: [{}]", domains.join(", "));
+    *text += "        # from_routes: true                # also orders certificates for the hosts of routes\n";
     match &options.email {
         Some(email) => _ = writeln!(text, "        email: {}", yaml_quote(email)),
         None => *text += "        # email: ops@example.com\n",
@@ -151,20 +150,11 @@ fn add_acme(text: &mut String, options: &InitOptions) {
     }
 }
 
-/// Appends a rule that redirects port 80 to the HTTPS listener at `https`.
+/// Appends `tls.plaintext`, which redirects port 80 to the HTTPS listener at `https`.
 fn add_redirect(text: &mut String, https: SocketAddr) {
     let listen = yaml_quote(&SocketAddr::new(https.ip(), 80).to_string());
-    let port = if https.port() == 443 { String::new() } else { format!(":{}", https.port()) };
-    let _ = writeln!(
-        text,
-        "
-  # Redirects HTTP to HTTPS, and responds to the CA's http-01 challenges.
-  - name: redirect
-    listen: {listen}
-    protocol: http
-    routes:
-      - redirect: \"https://{{host}}{port}{{path}}{{query}}\""
-    );
+    *text += "      # Redirects HTTP to HTTPS. Version 0.6.0 cannot read this key.\n";
+    let _ = writeln!(text, "      plaintext: {{ listen: {listen}, action: redirect }}");
 }
 
 /// Appends the `cluster:` section to `text`, with unset options as commented examples.
