@@ -18,7 +18,11 @@ rules:
   - name: web
     listen: "127.0.0.1:8443"
     protocol: http
-    tls: { cert: ../certs/server.crt, key: ../certs/server.key }
+    tls:
+      cert: ../certs/server.crt
+      key: ../certs/server.key
+      # Redirects plain HTTP to HTTPS. Version 0.6.0 cannot read this key.
+      plaintext: { listen: "127.0.0.1:8080", action: redirect }
     # Per client address. In a cluster, the limit applies across all nodes.
     rate_limit: { type: fixed_window, limit: 100, window: "1m" }
     routes:
@@ -29,10 +33,3 @@ rules:
         match: { path_prefix: /apiB }
         strip_prefix: /apiB                       # the backend receives /users instead of /apiB/users
         backends: ["127.0.0.1:8083"]
-
-  # Redirects plain HTTP to HTTPS.
-  - name: to-https
-    listen: "127.0.0.1:8080"
-    protocol: http
-    routes:
-      - redirect: "https://{host}:8443{path}{query}"
