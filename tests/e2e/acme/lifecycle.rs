@@ -127,27 +127,7 @@ fn upgrade_keeps_certificates_and_finishes_the_order_in_flight() {
 fn apply_orders_once_and_a_dry_run_or_rollback_orders_nothing() {
     scenario(&[], || {
         let (mut site, ca) = (Site::new(3), Ca::start(&CaOptions::default()));
-        site.start(&format!("rules:\n{REDIRECT}"));
-        let token = site.write("token", "secret\n");
-        for index in 0..3 {
-            let (config, node) = (site.config(index, ""), &mut site.nodes[index]);
-            node.kill();
-            let admin = format!("admin: {{ listen: \"{}\", token_file: {token:?} }}", node.admin);
-            fs::write(node.config_path(), format!("{admin}\n{config}  shared_config: true\n"))
-                .unwrap();
-        }
-        site.nodes.iter_mut().for_each(|node| node.relaunch());
-        for index in 0..3 {
-            wait_ready(&site.nodes[index]);
-            wait_for("the cluster forms", || {
-                let status = site.run(index, "status --json");
-                let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-                let is_confirmed = status["shared_config"]["confirmed"] != false;
-                // A node orders nothing in its first 2 s.
-                let may_order = status["uptime_s"].as_f64() > Some(2.0);
-                (status["gossip"]["alive"] == 3 && is_confirmed && may_order).then_some(())
-            });
-        }
+        site.start_with_shared_config();
         site.write("both.yaml", &rules(&ca.section(&["a.test", "b.test"], ""), REDIRECT));
         site.write("one.yaml", &rules(&ca.section(&["a.test"], ""), REDIRECT));
         site.run(0, "apply both.yaml --dry-run");

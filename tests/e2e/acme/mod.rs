@@ -25,6 +25,7 @@ mod production;
 mod renewal;
 mod selection;
 mod site;
+mod site_files;
 
 pub(crate) use self::ca::{Ca, CaOptions};
 pub(crate) use self::client::{Connection, send_client_hello, trusting};

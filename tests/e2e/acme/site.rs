@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -91,6 +92,11 @@ impl Site {
         self.namespaces[index].host()
     }
 
+    /// The path of a file in the working directory of commands.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
     /// Writes a file that all hosts can read, and returns its path.
     pub(crate) fn write(&self, name: &str, text: &str) -> String {
         fs::write(self.dir.path().join(name), text).unwrap();
@@ -120,6 +126,32 @@ impl Site {
             self.nodes.push(Node::launch(namespace.host(), &name, &config));
         }
         self.wait_for_cluster();
+    }
+
+    /// Starts all nodes without rules, and waits until they accept `apply` and may place orders.
+    pub(crate) fn start_with_shared_config(&mut self) {
+        self.start(&format!("rules:\n{REDIRECT}"));
+        let token = self.write("token", "secret\n");
+        for index in 0..self.nodes.len() {
+            let (config, node) = (self.config(index, ""), &mut self.nodes[index]);
+            node.kill();
+            let admin = format!("admin: {{ listen: \"{}\", token_file: {token:?} }}", node.admin);
+            fs::write(node.config_path(), format!("{admin}\n{config}  shared_config: true\n"))
+                .unwrap();
+        }
+        self.nodes.iter_mut().for_each(|node| node.relaunch());
+        for index in 0..self.nodes.len() {
+            wait_ready(&self.nodes[index]);
+            wait_for("the cluster forms", || {
+                let status = self.run(index, "status --json");
+                let status: Value = serde_json::from_str(&status).unwrap();
+                let is_confirmed = status["shared_config"]["confirmed"] != false;
+                // A node orders nothing in its first 2 s.
+                let may_order = status["uptime_s"].as_f64() > Some(2.0);
+                (status["gossip"]["alive"] == self.nodes.len() && is_confirmed && may_order)
+                    .then_some(())
+            });
+        }
     }
 
     pub(crate) fn wait_for_cluster(&self) {
