@@ -58,6 +58,7 @@ pub(crate) fn as_child(route: &Value, parent: &Value) -> Option<Value> {
         }
         match key.as_str() {
             "http" | "request_headers" if overrides(&route[key], inherited) => {}
+            "access_log" if !route[key].is_null() => {}
             "response_headers" => child[key] = own_response_headers(route, inherited)?,
             _ => return None,
         }

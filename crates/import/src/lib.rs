@@ -6,8 +6,8 @@
 
 #![forbid(unsafe_code)]
 
-mod ciphers;
 mod closed;
+mod differences;
 mod directive;
 pub mod haproxy;
 mod inherit;

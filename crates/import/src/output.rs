@@ -9,7 +9,7 @@ use crate::directive::{Directive, Finding, Position};
 use crate::route::Route;
 use crate::values::Names;
 use crate::yaml::{self, COMMENT, DISABLED};
-use crate::{closed, port_ranges, priority};
+use crate::{closed, differences, port_ranges, priority};
 
 /// The result of an import.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,6 +73,19 @@ impl Output {
     /// Records a difference that leaves the translation complete.
     pub(crate) fn note(&mut self, note: Finding) {
         self.notes.insert(note);
+    }
+
+    /// Records the known differences of a directive that the caller applies.
+    pub(crate) fn note_differences(&mut self, line: &Directive) {
+        self.notes.extend(differences::of(line));
+    }
+
+    /// Records the known differences of a translated file. `http_lines` are its settings for HTTP.
+    pub(crate) fn note_file(&mut self, lines: &[&Directive], http_lines: &[&Directive]) {
+        self.notes.extend(differences::in_file(lines));
+        if self.node["trusted_proxies"].is_null() {
+            self.notes.extend(differences::behind_proxy(http_lines));
+        }
     }
 
     /// Replaces the recorded findings, so that the caller can examine those of one step.

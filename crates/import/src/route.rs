@@ -9,6 +9,8 @@ use crate::{closed, values, yaml};
 /// The key of a route's rate limits, as pairs of a name and settings. `sites` turns them into the
 /// rule's `shared_limits`.
 pub(crate) const LIMITS: &str = "# limits";
+pub(crate) const FORWARDED_HEADERS: [&str; 4] =
+    ["x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-proto"];
 pub(crate) const USE_DASHBOARD: &str =
     "the dashboard and the metrics of the admin listener replace this statistics page";
 
@@ -132,6 +134,20 @@ pub(crate) fn is_sent_by_default(name: &str, template: &str) -> bool {
         (name.to_ascii_lowercase().as_str(), template),
         ("host", "{host}") | ("x-forwarded-proto", "{scheme}") | ("x-request-id", "{request_id}")
     )
+}
+
+/// Makes `edits` pass the forwarded headers of any peer, except the `overwritten` headers.
+/// `trusted_proxies` cannot do this, because it also changes the address that access lists see.
+pub(crate) fn copy_forwarded(edits: &mut Value, overwritten: &[&str], appends_client: bool) {
+    for name in FORWARDED_HEADERS.into_iter().chain(["x-real-ip"]) {
+        if overwritten.iter().any(|other| other.replace('_', "-").eq_ignore_ascii_case(name)) {
+            continue;
+        }
+        edits["set"][name] = format!("{{header:{name}}}").into();
+        if appends_client && name == "x-forwarded-for" {
+            HeaderEdit::Add("{client}".to_owned()).apply(name, edits);
+        }
+    }
 }
 
 pub(crate) fn has_capture(template: &str) -> bool {

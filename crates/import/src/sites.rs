@@ -59,12 +59,12 @@ fn share_limits(rule: &mut Value, routes: &mut [&mut Value]) {
 /// Nests routes below the last one, which matches every path. A route that would inherit a setting
 /// that it must not have follows the parent instead.
 fn nest(hosts: &[String], mut routes: Vec<Value>, names: &mut Names) -> Vec<Value> {
-    // On a rule, `access` would reject connections instead of requests, so it needs a parent route.
-    let shares_guards = ["access", "use_limits"].iter().any(|key| {
+    // These settings need a parent route. On a rule, `access` would reject connections, not requests.
+    let needs_parent = ["access", "use_limits", "access_log"].iter().any(|key| {
         routes.iter().filter(|route| !route[key].is_null()).count() > 1
             && routes.last().is_some_and(|last| !last[key].is_null())
     });
-    if hosts.is_empty() && !shares_guards {
+    if hosts.is_empty() && !needs_parent {
         for route in &mut routes {
             route["name"] = names.unique(&name_hint(route), "route").into();
         }

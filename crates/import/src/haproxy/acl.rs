@@ -1,92 +1,19 @@
-//! ACLs and the conditions that combine them.
+//! Parses ACLs, and the conditions that combine them.
 
-use std::collections::{HashMap, HashSet};
-use std::rc::Rc;
+use std::collections::HashMap;
 
+use super::condition::Condition;
 use super::rate_limit::Excess;
 use super::section::Section;
 use super::statuses;
-use crate::directive::{Directive, Finding};
-use crate::matcher::{Matcher, Pattern, escape, is_plain_path, requires_trusted_proxy};
+use crate::directive::Directive;
+use crate::matcher::{Matcher, Pattern, escape, is_plain_path};
 use crate::output::Output;
 use crate::values;
 
 /// Matches the start of an item in a comma-separated header value.
 const ITEM_START: &str = r"(?:^|,)\s*";
 const ITEM_END: &str = r"\s*(?:,|$)";
-
-#[derive(Clone, Debug)]
-pub(super) enum Condition {
-    Constant(bool),
-    Tls,
-    Port(u16),
-    /// The `Host` header is one of these names.
-    Hosts(HashSet<String>),
-    /// The server name in a ClientHello that HAProxy does not decrypt.
-    ServerName(String),
-    Request(Matcher),
-    /// The response has one of these statuses.
-    Status(Vec<u16>),
-    Rate(Excess),
-    Untranslated(Finding),
-    Not(Rc<Condition>),
-    All(Rc<[Condition]>),
-    Any(Rc<[Condition]>),
-}
-
-impl Condition {
-    /// Joins the lines of a named ACL. Their host names form one set, because the ACL is evaluated
-    /// once for each of these hosts.
-    fn from_lines(tests: Vec<Condition>) -> Condition {
-        let mut hosts = HashSet::new();
-        let mut parts = Vec::new();
-        for test in tests {
-            match test {
-                Condition::Hosts(names) => hosts.extend(names),
-                other => parts.push(other),
-            }
-        }
-        if !hosts.is_empty() {
-            parts.insert(0, Condition::Hosts(hosts));
-        }
-        Condition::Any(parts.into())
-    }
-
-    /// Calls `visit` with every condition that has no parts.
-    pub(super) fn for_each_test(&self, visit: &mut impl FnMut(&Condition)) {
-        match self {
-            Condition::Not(inner) => inner.for_each_test(visit),
-            Condition::All(parts) | Condition::Any(parts) => {
-                parts.iter().for_each(|part| part.for_each_test(visit))
-            }
-            test => visit(test),
-        }
-    }
-
-    /// Evaluates a condition that depends only on the status. Returns `None` for any other.
-    pub(super) fn for_status(&self, status: u16) -> Option<bool> {
-        match self {
-            Condition::Status(statuses) => Some(statuses.contains(&status)),
-            Condition::Not(inner) => Some(!inner.for_status(status)?),
-            Condition::All(parts) => {
-                parts.iter().try_fold(true, |all, part| Some(part.for_status(status)? && all))
-            }
-            Condition::Any(parts) => {
-                parts.iter().try_fold(false, |any, part| Some(part.for_status(status)? || any))
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns the tests of a condition that is a plain list of alternatives.
-    pub(super) fn alternatives(&self) -> Vec<&Condition> {
-        match self {
-            Condition::Any(parts) => parts.iter().flat_map(Condition::alternatives).collect(),
-            Condition::All(parts) if parts.len() == 1 => parts[0].alternatives(),
-            other => vec![other],
-        }
-    }
-}
 
 /// The named ACLs of a section.
 pub(super) struct Acls<'a>(HashMap<&'a str, Condition>);
@@ -166,15 +93,14 @@ fn predefined(name: &str, line: &Directive) -> Condition {
 }
 
 fn test(words: &[&str], line: &Directive) -> Condition {
-    match parse_test(words) {
-        Some(Condition::Request(matcher)) if matcher.headers.keys().any(|name| requires_trusted_proxy(name)) => {
-            Condition::Untranslated(line.finding(
-                "routes see this header only from `trusted_proxies`; list your proxies there, and write `match` by hand",
-            ))
-        }
-        Some(condition) => condition,
-        None => Condition::Untranslated(line.unsupported("match")),
-    }
+    parse_test(words).unwrap_or_else(|| Condition::Untranslated(line.unsupported("match")))
+}
+
+/// Returns the test for the presence of a header.
+pub(super) fn presence(header: &str) -> Matcher {
+    let mut matcher = Matcher::default();
+    matcher.headers.insert(header.to_ascii_lowercase(), Pattern::Any);
+    matcher
 }
 
 /// Parses an ACL test such as `path_beg -i /api`, which consists of a sample fetch, flags and
@@ -206,8 +132,16 @@ fn parse_test(words: &[&str]) -> Option<Condition> {
     let mut matcher = Matcher::default();
     match (fetch, method) {
         ("ssl_fc", "str") if patterns.is_empty() => return Some(Condition::Tls),
-        ("hdr" | "req.hdr", "found") if values::is_token(&argument) => {
-            matcher.headers.insert(argument, Pattern::Any);
+        ("hdr" | "req.hdr" | "req.fhdr", "found") if values::is_token(&argument) => {
+            matcher = presence(&argument)
+        }
+        ("hdr", "cnt") | ("req.hdr_cnt", "str" | "int") if values::is_token(&argument) => {
+            let is_present = Condition::Request(presence(&argument));
+            return match patterns {
+                ["gt", "0"] | ["ge", "1"] => Some(is_present),
+                ["0"] | ["eq", "0"] | ["lt", "1"] => Some(Condition::Not(is_present.into())),
+                _ => None,
+            };
         }
         _ if patterns.is_empty() => return None,
         ("status", "str" | "int") => return statuses::parse(patterns).map(Condition::Status),

@@ -1,16 +1,17 @@
 //! The HTTP rules of a section, in the order in which HAProxy runs them.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::acl::{self, Acls, Condition};
+use super::acl::{self, Acls};
 use super::client_address::SET_SRC;
+use super::condition::Condition;
 use super::log_format::{depends_on_listener, template};
 use super::rate_limit::{self, Excess, Tables, Tracker};
 use super::rewrite::{self, Rewrite};
 use super::section::{Section, is_exporter};
 use super::{error_file, statuses};
 use crate::directive::{Directive, Finding, is_listed};
-use crate::matcher::Pattern;
+use crate::matcher::{Pattern, requires_trusted_proxy};
 use crate::output::Output;
 use crate::route::{self, HeaderEdit};
 use crate::values;
@@ -31,6 +32,8 @@ pub(super) enum Action {
     Respond(Value),
     Close(Finding),
     EditHeader(String, HeaderEdit),
+    /// Sets a request header unless it is present.
+    DefaultHeader(String, String),
     /// Edits a header of the responses whose status is in a list of ranges.
     EditForStatus(String, String, HeaderEdit),
     Rewrite(Vec<Rewrite>),
@@ -46,11 +49,17 @@ pub(super) struct Rule<'a> {
     pub(super) action: Action,
 }
 
+impl<'a> Rule<'a> {
+    fn always(line: &'a Directive, action: Action) -> Self {
+        Rule { line, condition: Condition::Constant(true), action }
+    }
+}
+
 pub(super) struct Rules<'a> {
     pub(super) request: Vec<Rule<'a>>,
     pub(super) response: Vec<Rule<'a>>,
-    /// Whether HAProxy adds `X-Forwarded-For` after all rules have run.
-    pub(super) forwards_client: bool,
+    /// The option with which HAProxy adds `X-Forwarded-For` after all rules have run.
+    pub(super) forwardfor: Option<&'a Directive>,
     /// Whether the client's address may come from a header.
     pub(super) sets_source: bool,
 }
@@ -65,11 +74,7 @@ pub(super) fn rules<'a>(
     let acls = Acls::new(section);
     let mut request = Vec::new();
     if let Some(finding) = &section.blocker {
-        request.push(Rule {
-            line: section.header,
-            condition: Condition::Constant(true),
-            action: Action::Close(finding.clone()),
-        });
+        request.push(Rule::always(section.header, Action::Close(finding.clone())));
     }
     let mut lines: Vec<_> = section.get("monitor-uri").into_iter().collect();
     lines.extend(
@@ -86,14 +91,12 @@ pub(super) fn rules<'a>(
     // `client_address` translates the `set-src` of a frontend.
     lines.retain(|line| needs_rule(line, output) && line.name != SET_SRC);
     request.extend(lines.into_iter().map(|line| rule(line, section, tables, &acls, output)));
-    let mut forwards_client = false;
-    if let Some(line) = section.get("option forwardfor") {
-        match forwarded_header(line, output) {
-            Some(action) => {
-                request.push(Rule { line, condition: Condition::Constant(true), action })
-            }
-            None => forwards_client = true,
-        }
+    let mut forwardfor = section.get("option forwardfor");
+    if let Some(line) = forwardfor
+        && let Some(action) = forwarded_header(line)
+    {
+        request.push(Rule::always(line, action));
+        forwardfor = None;
     }
     for rule in &mut request {
         if let Action::Respond(settings) = &mut rule.action {
@@ -111,7 +114,7 @@ pub(super) fn rules<'a>(
                 statuses::ranges(|status| rule.condition.for_status(status) == Some(true))
         {
             let action = Action::EditForStatus(statuses, name.clone(), edit.clone());
-            response.push(Rule { line, condition: Condition::Constant(true), action });
+            response.push(Rule::always(line, action));
             continue;
         }
         // In a response rule, HAProxy no longer has the request, and `hdr` reads the response.
@@ -124,8 +127,7 @@ pub(super) fn rules<'a>(
             continue;
         }
         if !is_exact {
-            (rule.condition, rule.action) =
-                (Condition::Constant(true), Action::Close(line.unknown()));
+            rule = Rule::always(line, Action::Close(line.unknown()));
         }
         response.push(rule);
     }
@@ -134,7 +136,7 @@ pub(super) fn rules<'a>(
             output.report(finding.clone());
         }
     }
-    Rules { request, response, forwards_client, sets_source: section.get(SET_SRC).is_some() }
+    Rules { request, response, forwardfor, sets_source: section.get(SET_SRC).is_some() }
 }
 
 /// Whether a line affects routing or access. Other lines are reported if they have any effect.
@@ -151,14 +153,15 @@ fn verb(line: &Directive) -> &str {
 }
 
 /// Reads `option forwardfor`, and returns an action if it names a header of its own.
-fn forwarded_header(line: &Directive, output: &mut Output) -> Option<Action> {
-    let (except, is_optional) = (line.value_of("except"), line.has("if-none"));
-    if except.is_some() || is_optional {
-        output.note(line.finding("tidegate always adds the peer's address; list your proxies in `trusted_proxies` to keep their entries"));
-    }
+fn forwarded_header(line: &Directive) -> Option<Action> {
+    let (_, is_optional) = (line.value_of("except"), line.has("if-none"));
     let name =
         line.value_of("header").filter(|name| !name.eq_ignore_ascii_case("x-forwarded-for"))?;
-    Some(Action::EditHeader(name.to_owned(), HeaderEdit::Set("{client}".to_owned())))
+    let (name, client) = (name.to_owned(), "{client}".to_owned());
+    if is_optional {
+        return Some(Action::DefaultHeader(name, client));
+    }
+    Some(Action::EditHeader(name, HeaderEdit::Set(client)))
 }
 
 /// Translates one line into a condition and an action. An untranslatable action becomes
@@ -170,27 +173,21 @@ fn rule<'a>(
     acls: &Acls<'_>,
     output: &mut Output,
 ) -> Rule<'a> {
-    let (words, condition) = acls.split(line, output);
+    let (words, mut condition) = acls.split(line, output);
     if line.name.starts_with("stats") {
         let uri = if line.name == "stats uri" { line.arg(0) } else { "/haproxy?stats" };
         // A URI with a query blocks nothing, because its path also belongs to the application.
-        let condition = acl::path_test(uri, Pattern::path_prefix(uri, false))
+        condition = acl::path_test(uri, Pattern::path_prefix(uri, false))
             .unwrap_or(Condition::Constant(false));
-        output.note(line.finding(route::USE_DASHBOARD));
-        return Rule { line, condition, action: Action::Respond(route::former_statistics()) };
     }
-    if is_exporter(line) {
+    if line.name.starts_with("stats") || is_exporter(line) {
         output.note(line.finding(route::USE_DASHBOARD));
         return Rule { line, condition, action: Action::Respond(route::former_statistics()) };
     }
     if line.name == "monitor-uri"
         && let Some(condition) = acl::path_test(line.arg(0), Pattern::Exact(line.arg(0).to_owned()))
     {
-        return Rule {
-            line,
-            condition,
-            action: Action::Respond(serde_json::json!({ "respond": 200 })),
-        };
+        return Rule { line, condition, action: Action::Respond(json!({ "respond": 200 })) };
     }
     let (verb, words) = match &words[..] {
         [verb, rest @ ..] if line.name.starts_with("tcp-request") => (*verb, rest),
@@ -201,15 +198,25 @@ fn rule<'a>(
         .map(Action::Track)
         .or_else(|| action(verb, words))
         .unwrap_or_else(|| Action::Close(advice(verb, line)));
+    if let Action::EditHeader(name, HeaderEdit::Set(value) | HeaderEdit::Add(value)) = &action
+        && is_listed("http-request* reqadd", &line.name)
+        && requires_trusted_proxy(&name.to_ascii_lowercase())
+    {
+        let is_present = acl::presence(name);
+        if let Some(condition) = condition.without_negation_of(&is_present) {
+            let action = Action::DefaultHeader(name.clone(), value.clone());
+            return Rule { line, condition, action };
+        }
+        // Setting a header to its own value changes nothing.
+        if condition.is(&is_present) && value.eq_ignore_ascii_case(&format!("{{header:{name}}}")) {
+            return Rule { line, condition: Condition::Constant(false), action };
+        }
+    }
     if let ([Condition::Rate(excess)], Action::Respond(settings)) =
         (&condition.alternatives()[..], &action)
         && let Some(status @ 400..) = settings["respond"].as_u64()
     {
-        return Rule {
-            line,
-            condition: Condition::Constant(true),
-            action: Action::Limit(excess.clone(), status),
-        };
+        return Rule::always(line, Action::Limit(excess.clone(), status));
     }
     Rule { line, condition, action }
 }
@@ -219,7 +226,6 @@ fn rule<'a>(
 fn advice(verb: &str, line: &Directive) -> Finding {
     match verb {
         "auth" => line.unsupported("auth.basic"),
-
         "use_backend" => line.unsupported("routes"),
         "redirect" => line.unsupported("redirect"),
         _ if is_listed("*-path *-uri *-query reqrep", verb) => line.unsupported("rewrite"),
@@ -284,6 +290,7 @@ fn redirect(words: &[&str]) -> Option<Value> {
     }
     let url = match target? {
         (_, text) if text.contains("{header:") || depends_on_listener(&text) => return None,
+        ("prefix", prefix) if prefix.contains('?') && !query.is_empty() => return None,
         ("scheme", scheme) => format!("{scheme}://{{host}}{{path}}{query}"),
         ("prefix", prefix) if prefix == "/" => format!("{{path}}{query}"),
         ("prefix", prefix) => format!("{prefix}{{path}}{query}"),

@@ -76,7 +76,7 @@ pub(super) fn translate(
             && route["hash_by"].is_null()
         {
             pool["balance"] = "consistent_hash".into();
-            output.note(line.finding("a hash of the client's address replaces the table"));
+            output.note_differences(line);
         } else if matches!(line.words()[..], ["on", "dst" | "dst_port" | "int(1)"])
             && route["hash_by"].is_null()
         {
@@ -110,6 +110,7 @@ pub(super) fn translate(
         route["compression"] = compression(section);
         if let Some(line) = section.get("cookie") {
             route["sticky"] = output.or_report(sticky(line), line, "sticky");
+            output.note_differences(line);
         }
     } else {
         yaml::remove(&mut route, "http");
@@ -126,14 +127,8 @@ fn has_one_entry(key: &str, backend: &Section<'_>, sections: &[Section<'_>]) -> 
     {
         return true;
     }
-    let addresses = sections
-        .iter()
-        .filter(|section| section.uses_backend(backend.name()))
-        .flat_map(|section| section.all("bind"))
-        .filter_map(connection::addresses)
-        .flatten();
     let (mut ips, mut ports) = (BTreeSet::new(), BTreeSet::new());
-    for address in addresses {
+    for address in connection::client_addresses(backend, sections) {
         // The wildcards of IPv4 and IPv6 count as one service address.
         ips.insert(if address.ip().is_unspecified() { None } else { Some(address.ip()) });
         ports.insert(address.port());
@@ -155,7 +150,7 @@ fn use_one_backend(pool: &mut Value, stick: &Directive, output: &mut Output) {
     for key in ["panic_threshold", "outlier", "slow_start", "backup_policy"] {
         yaml::remove(pool, key);
     }
-    output.note(stick.finding("all clients use one server until its health check fails, and a failover resets their connections"));
+    output.note_differences(stick);
 }
 
 /// Translates `option http-buffer-request`, which waits for at most one of HAProxy's buffers.

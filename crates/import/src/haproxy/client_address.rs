@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::acl::{Acls, Condition};
+use super::acl::Acls;
+use super::condition::Condition;
 use super::section::Section;
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
@@ -33,7 +34,7 @@ pub(super) fn translate(
         }
     }
     output.node["trusted_proxies"] = proxies.clone();
-    output.note(line.finding("tidegate skips every trusted address in the header, so the networks must contain only proxies"));
+    output.note_differences(line);
     Ok(Value::Null)
 }
 

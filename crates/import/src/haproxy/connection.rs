@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde_json::{Value, json};
 
-use super::acl::{Acls, Condition};
+use super::acl::Acls;
+use super::condition::Condition;
 use super::run::Backend;
 use super::section::{Globals, Section};
 use super::{certificates, rate_limit};
@@ -27,6 +28,12 @@ pub(super) fn addresses(bind: &Directive) -> Option<Vec<SocketAddr>> {
         addresses.extend(range);
     }
     Some(addresses)
+}
+
+/// Lists the addresses on which the clients of `backend` connect.
+pub(super) fn client_addresses(backend: &Section<'_>, all: &[Section<'_>]) -> Vec<SocketAddr> {
+    let frontends = all.iter().filter(|section| section.uses_backend(backend.name()));
+    frontends.flat_map(|section| section.all("bind")).filter_map(addresses).flatten().collect()
 }
 
 /// Translates the options of a `bind` line into rule settings.

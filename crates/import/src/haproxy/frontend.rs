@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
 
-use super::acl::Condition;
+use super::condition::Condition;
 use super::host_index::HostIndex;
 use super::rate_limit::Tables;
 use super::run::{Backend, Frontend};
@@ -27,6 +27,7 @@ pub(super) fn translate(
     let header = section.header;
     let rules = actions::rules(section, tables, output);
     let client_address = client_address::translate(section, all, output);
+    let trusts_cdn = client_address.as_ref().is_ok_and(|settings| !settings.is_null());
     let host_index = HostIndex::new(&rules.request);
     let unconditional = section.all("use_backend").into_iter().find(|line| line.peek().len() == 1);
     let default_backend = unconditional
@@ -46,6 +47,7 @@ pub(super) fn translate(
             .any(|(_, route)| !route["http"].is_null());
     if section.get("log").is_some() {
         output.node["access_log"] = "stdout".into();
+        section.all("log").into_iter().for_each(|line| output.note_differences(line));
     }
     if section.get("bind").is_none() && header.name == "frontend" {
         output.report(header.finding("has no address; add a `bind` line"));
@@ -66,6 +68,9 @@ pub(super) fn translate(
                 pages: &section.pages,
                 port: address.port(),
                 is_tls: bind.has("ssl"),
+                // With the PROXY protocol, the peer passes on the headers of any client.
+                is_behind_proxy: trusts_cdn
+                    || (address.ip().is_loopback() && !bind.has("accept-proxy")),
             };
             let mut rule = json!({ yaml::COMMENT: header.position.to_string() });
             let routing = if is_http {
@@ -111,6 +116,7 @@ fn connection_settings(
     {
         let limit = values::number(line.arg(0)).map(|total| json!({ "total": total }));
         rule["connection_limit"] = output.or_report(limit, line, "connection_limit");
+        output.note_differences(line);
     }
     if let Some(first) = used.first() {
         if used.iter().any(|backend| backend.proxy_protocol != first.proxy_protocol) {

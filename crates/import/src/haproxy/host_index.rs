@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use super::acl::Condition;
 use super::actions::{Action, Rule};
+use super::condition::Condition;
 
 /// Positions in the request rules of a frontend.
 #[derive(Default)]

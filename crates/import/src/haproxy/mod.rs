@@ -5,6 +5,7 @@ mod actions;
 mod backend;
 mod certificates;
 mod client_address;
+mod condition;
 mod connection;
 mod decide;
 mod error_file;
@@ -31,7 +32,7 @@ use serde_json::Value;
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::{Output, Translation};
 use crate::source::Source;
-use crate::{ciphers, route, yaml};
+use crate::{route, yaml};
 
 /// Global settings that are translated, or that concern only the HAProxy process.
 const KNOWN_GLOBALS: &str = "log* chroot user group uid gid daemon debug quiet pidfile stats* maxconn maxpipes nbproc \
@@ -81,7 +82,9 @@ pub fn import(source: &Source) -> Result<Translation, Finding> {
     for section in sections.iter().filter(|section| section.header.name != "backend") {
         frontend::translate(section, &sections, &backends, &tables, &globals, &mut output);
     }
-    ciphers::note_lists(&headers, &mut output);
+    let lines: Vec<_> = headers.iter().flat_map(|header| &header.block).collect();
+    let http = sections.iter().filter(|section| section.is_http());
+    output.note_file(&lines, &http.flat_map(|section| section.lines.clone()).collect::<Vec<_>>());
     output.report_leftovers(&headers);
     output.finish(&source.name)
 }
@@ -92,12 +95,8 @@ fn client_ports(backend: &Section<'_>, sections: &[Section<'_>]) -> Vec<Option<u
     if !backend.all("server").into_iter().any(server::uses_client_port) {
         return vec![None];
     }
-    let frontends = sections.iter().filter(|section| section.uses_backend(backend.name()));
-    let addresses = frontends
-        .flat_map(|section| section.all("bind"))
-        .filter_map(connection::addresses)
-        .flatten();
-    let ports: BTreeSet<_> = addresses.map(|address| Some(address.port())).collect();
+    let addresses = connection::client_addresses(backend, sections);
+    let ports: BTreeSet<_> = addresses.iter().map(|address| Some(address.port())).collect();
     ports.into_iter().collect()
 }
 

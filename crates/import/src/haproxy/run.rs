@@ -4,8 +4,9 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::acl::Condition;
+use super::acl;
 use super::actions::{Action, Rule, Rules};
+use super::condition::Condition;
 use super::error_file::{self, Pages};
 use super::header_edits::HeaderEdits;
 use super::host_index::HostIndex;
@@ -13,10 +14,13 @@ use super::log_format;
 use super::rate_limit::Tracker;
 use super::rewrite::Rewrite;
 use crate::directive::{Directive, Finding};
-use crate::matcher::{Matcher, Pattern};
+use crate::matcher::{Matcher, Pattern, requires_trusted_proxy};
 use crate::output::Output;
 use crate::route::{HeaderEdit, LIMITS, Route};
 use crate::yaml;
+
+const NEEDS_TRUST: &str = "routes see this header only from `trusted_proxies`; list your proxies \
+    there, and write `match` by hand";
 
 pub(super) struct Backend<'a> {
     pub(super) rules: Rules<'a>,
@@ -49,6 +53,8 @@ pub(super) struct Frontend<'a> {
     pub(super) pages: &'a Pages<'a>,
     pub(super) port: u16,
     pub(super) is_tls: bool,
+    /// Whether the peers are proxies that `trusted_proxies` does not list.
+    pub(super) is_behind_proxy: bool,
 }
 
 #[derive(Clone, Default)]
@@ -93,7 +99,7 @@ impl<'a, 'r> Run<'a, 'r> {
             host,
             requests,
             path: requests.passed.path.clone(),
-            headers: HeaderEdits::default(),
+            headers: HeaderEdits::new(frontend.is_behind_proxy),
             rewrite: Value::Null,
             trackers: Vec::new(),
             limits: Value::Null,
@@ -144,16 +150,10 @@ impl<'a, 'r> Run<'a, 'r> {
         let mut settings = backend.route(frontend.port).clone();
         // A backend without an upstream is a fixed response, which takes no edits.
         if !settings["upstream"].is_null() {
-            let forwards_client = frontend.rules.forwards_client || backend.rules.forwards_client;
-            // HAProxy's entry is the new address, whereas tidegate would append the proxy's address.
-            if forwards_client
-                && frontend.rules.sets_source
-                && !self.headers.has_changed("x-forwarded-for")
-            {
-                self.headers
-                    .edit_request("X-Forwarded-For", HeaderEdit::Set("{client}".to_owned()));
-            }
-            yaml::merge(&mut settings, &self.headers.settings(forwards_client));
+            let options: Vec<_> =
+                frontend.rules.forwardfor.into_iter().chain(backend.rules.forwardfor).collect();
+            self.headers.forward_client(&options, frontend.rules.sets_source);
+            yaml::merge(&mut settings, &self.headers.settings());
             yaml::merge(&mut settings, &self.rewrite);
         }
         Ok((settings, line))
@@ -207,6 +207,7 @@ impl<'a, 'r> Run<'a, 'r> {
                 ));
             }
             Action::EditHeader(name, edit) => self.edit(name, edit, None, line)?,
+            Action::DefaultHeader(name, value) => self.set_default(name, value, line)?,
             Action::EditForStatus(statuses, name, edit) => {
                 self.edit(name, edit, Some(statuses), line)?
             }
@@ -219,6 +220,23 @@ impl<'a, 'r> Run<'a, 'r> {
             },
         }
         Ok(())
+    }
+
+    /// Sets a request header unless it is present. A forwarded header needs a trusted proxy to count.
+    fn set_default(
+        &mut self,
+        name: &str,
+        value: &str,
+        line: &'a Directive,
+    ) -> Result<(), Stop<'a>> {
+        let (port, is_tls) = (self.frontend.port, self.frontend.is_tls);
+        let value = log_format::for_listener(value, port, is_tls);
+        let is_present = match self.headers.is_present(name) {
+            Some(is_present) => is_present,
+            None if self.headers.generate(name, &value, port, is_tls) => true,
+            None => self.split(&acl::presence(name), line)?,
+        };
+        if is_present { Ok(()) } else { self.edit(name, &HeaderEdit::Set(value), None, line) }
     }
 
     fn edit(
@@ -300,15 +318,23 @@ impl<'a, 'r> Run<'a, 'r> {
         result
     }
 
-    /// Returns `true` if all of the current requests pass `test`, and `false` if none do. Otherwise
-    /// it returns `Stop::Split`, so that the caller evaluates both subsets separately.
+    /// Evaluates an ACL's `test`, unless a route would see other values than the ACL does.
     fn passes(&self, test: &Matcher, line: &'a Directive) -> Result<bool, Stop<'a>> {
         if test.path != Pattern::Any {
             self.require_original_path(line)?;
         }
         for name in test.headers.keys() {
+            if requires_trusted_proxy(name) {
+                return Err(Stop::Close(line.finding(NEEDS_TRUST)));
+            }
             self.require_unedited(name, line)?;
         }
+        self.split(test, line)
+    }
+
+    /// Returns `true` if all of the current requests pass `test`, and `false` if none do. Otherwise
+    /// it returns `Stop::Split`, so that the caller evaluates both subsets separately.
+    fn split(&self, test: &Matcher, line: &'a Directive) -> Result<bool, Stop<'a>> {
         if let (Some(host), Some(pattern)) = (self.host, test.headers.get("host")) {
             return Ok(pattern.matches(host));
         }
@@ -337,7 +363,7 @@ impl<'a, 'r> Run<'a, 'r> {
     }
 
     fn require_unedited(&self, header: &str, line: &Directive) -> Result<(), Stop<'a>> {
-        if self.headers.has_changed(header) {
+        if self.headers.is_present(header).is_some() {
             return Err(Stop::Close(line.finding(
                 "tests a header that an earlier rule changes; test the original request instead",
             )));

@@ -16,6 +16,7 @@ const TRANSLATED: &str = "bind mode acl use_backend default_backend redirect req
     option:redis-check option:tcp-check http-check:* tcp-check:* tcp-request:connection tcp-request:content \
     stats:enable stats:uri stats:auth monitor-uri stick-table stick retry-on reqrep unique-id-header \
     option:http-buffer-request";
+/// `differences` has the notes for those that are not harmless.
 const IGNORED: &str = "description id enabled backlog fullconn hash-type http-reuse capture log-* stats:* \
     bind-process unique-id-format tcp-request:inspect-delay option:httplog option:httpslog option:tcplog \
     option:dontlog* option:log* option:redispatch option:http-server-close option:httpclose option:forceclose \
@@ -23,19 +24,8 @@ const IGNORED: &str = "description id enabled backlog fullconn hash-type http-re
     *tcpka option:splice-* option:tcp-smart-* option:http-use-htx option:nolinger option:http-ignore-probes \
     dynamic-cookie-key declare grace guid error-log-format max-keep-alive-queue hash-balance-factor clitcpka-* \
     srvtcpka-* option:http-no-delay option:independent-streams option:idle-close-on-response \
-    option:disable-h2-upgrade option:prefer-last-server http-check:comment tcp-check:comment";
-/// Directives whose omission needs no more than a note.
-const NOTED: [(&str, &str); 3] = [
-    (
-        "load-server-state-from-file server-state-file-name",
-        "set `state_dir` to keep drains and weights across restarts",
-    ),
-    ("email-alert", "tidegate sends no mail; use the alert rules for Prometheus"),
-    (
-        "compression:offload",
-        "backends may compress too; remove `Accept-Encoding` with `request_headers` to prevent that",
-    ),
-];
+    option:disable-h2-upgrade option:prefer-last-server http-check:comment tcp-check:comment \
+    load-server-state-from-file server-state-file-name email-alert compression:offload";
 /// Directives that do not restrict access.
 const REPORTED: [(&str, &str); 6] = [
     ("errorfile* errorloc* http-error", "put the page without its HTTP headers into `error_pages`"),
@@ -96,9 +86,6 @@ impl<'a> Section<'a> {
                 || (name == "filter" && line.peek() == ["compression"])
             {
                 continue;
-            } else if let Some((_, advice)) = NOTED.iter().find(|(list, _)| is_listed(list, &name))
-            {
-                output.note(line.finding(advice));
             } else if let Some((_, advice)) =
                 REPORTED.iter().find(|(list, _)| is_listed(list, &name))
             {

@@ -9,10 +9,11 @@ use crate::values::{self, Names};
 use crate::yaml;
 
 /// Options with one argument that only tune HAProxy, or that `sticky` and DNS resolution replace.
-const IGNORED_OPTIONS: &str =
-    "cookie id guid resolvers resolve-* init-addr pool-* max-reuse ciphers ciphersuites";
-/// Options with one argument whose omission needs no more than a note.
-const NOTED_OPTIONS: &str = "minconn maxqueue downinter on-error tcp-ut";
+/// `differences` has the notes for those that are not harmless.
+const IGNORED_OPTIONS: &str = "cookie id guid resolvers resolve-* init-addr pool-* max-reuse ciphers \
+    ciphersuites minconn maxqueue downinter on-error tcp-ut";
+const IGNORED_FLAGS: &str =
+    "check-send-proxy no-sslv3 no-tlsv10 no-tlsv11 no-tls-tickets no-ssl-reuse force-tlsv12 tfo";
 
 /// The options of a `server` line, by the place where tidegate expects them.
 #[derive(Clone, Default)]
@@ -26,8 +27,13 @@ pub(super) struct Server {
     pub(super) is_checked: bool,
     is_disabled: bool,
     pub(super) is_observed: bool,
-    /// The options that have no equivalent, but do not change which requests are served.
-    omitted: Vec<String>,
+    has_tls_check: bool,
+    /// Whether `http-check` or `tcp-check` selects a port.
+    has_check_port: bool,
+    verify_host: Option<String>,
+    /// The expression of `sni`.
+    sni: Option<String>,
+    check_sni: Option<String>,
 }
 
 /// Whether a `server` line has no port, or an offset from the port to which the client connected.
@@ -49,7 +55,11 @@ pub(super) fn translate<'a>(
     client_port: Option<u16>,
     output: &mut Output,
 ) -> Result<Vec<(&'a Directive, Server)>, Finding> {
-    let mut defaults = Server::default();
+    let has_check_port = section
+        .lines
+        .iter()
+        .any(|line| line.name.ends_with("-check connect") && line.peek().contains(&"port"));
+    let mut defaults = Server { has_check_port, ..Server::default() };
     if globals.words("ssl-server-verify") == ["none"] {
         defaults.tls["insecure_skip_verify"] = true.into();
     }
@@ -106,10 +116,11 @@ impl Server {
                 "ssl" | "no-ssl" => self.is_tls = option == "ssl",
                 "disabled" | "enabled" => self.is_disabled = option == "disabled",
                 "backup" => self.backend["backup"] = true.into(),
-                "check-ssl" => self.check["tls"] = true.into(),
+                "check-ssl" | "no-check-ssl" => self.has_tls_check = option == "check-ssl",
+                "no-verifyhost" => self.verify_host = None,
                 "send-proxy" => self.route["proxy_protocol"]["send"] = "v1".into(),
                 "send-proxy-v2" => self.route["proxy_protocol"]["send"] = "v2".into(),
-                "check-send-proxy" | "no-sslv3" | "no-tlsv10" | "no-tlsv11" | "tfo" => {}
+                _ if is_listed(IGNORED_FLAGS, option) => {}
                 _ => {
                     if options.next().and_then(|value| self.set(option, value, globals)).is_none() {
                         return Err(line.finding(format_args!("the option `{option}` cannot be translated, so the server is omitted; remove the option")));
@@ -141,33 +152,55 @@ impl Server {
             }
             ("ca-file", _) => self.tls["ca"] = globals.path("ca-base", value).into(),
             ("crt", _) => self.tls["cert"] = globals.path("crt-base", value).into(),
-            ("verifyhost", _) => self.tls["server_name"] = value.into(),
-            ("sni", _) => {
-                self.tls["server_name"] = value.strip_prefix("str(")?.strip_suffix(')')?.into()
-            }
+            ("verifyhost", _) => self.verify_host = Some(value.to_owned()),
+            ("sni", _) => self.sni = Some(value.to_owned()),
+            ("check-sni", _) => self.check_sni = Some(value.to_owned()),
             ("proto" | "alpn", "h2") => self.route["http"]["backend_protocol"] = "h2".into(),
             ("alpn", "h2,http/1.1") => self.route["http"]["backend_protocol"] = "auto".into(),
-            ("alpn", "http/1.1") => {}
-            _ if is_listed(NOTED_OPTIONS, option) => self.omitted.push(format!("`{option}`")),
+            ("alpn" | "check-alpn", "http/1.1") => {}
+            ("ssl-min-ver", "TLSv1.0" | "TLSv1.1" | "TLSv1.2") | ("ssl-max-ver", "TLSv1.3") => {}
             _ if is_listed(IGNORED_OPTIONS, option) => {}
             _ => return None,
         }
         Some(())
     }
 
+    /// Returns the name in `sni`, unless it depends on the request.
+    fn fixed_sni(&self) -> Option<&str> {
+        self.sni.as_ref()?.strip_prefix("str(")?.strip_suffix(')')
+    }
+
     fn report_differences(&self, line: &Directive, output: &mut Output) {
-        let uses_tls = self.is_tls || !self.check["tls"].is_null();
-        if uses_tls
-            && self.tls["insecure_skip_verify"].is_null()
-            && self.tls["server_name"].is_null()
-        {
+        if self.is_tls && self.sni.is_some() && self.fixed_sni().is_none() {
+            output.report(line.finding("the server name cannot depend on the request, so `verifyhost` or the server's host replaces it; write `sni str(NAME)`"));
+        } else if [&self.backend["tls"], &self.check["tls"]].iter().any(|tls| {
+            !tls.is_null() && tls["insecure_skip_verify"].is_null() && tls["server_name"].is_null()
+        }) {
             output.report(line.finding("HAProxy checks only the certificate's issuer, but tidegate also checks its name; add `verifyhost NAME`"));
         }
-        if !self.omitted.is_empty() {
-            output.note(line.finding(format_args!(
-                "tidegate has no equivalent of {}",
-                self.omitted.join(" or ")
-            )));
+    }
+
+    /// Sets the TLS settings of the traffic and of the check. HAProxy verifies the name that it sends
+    /// as SNI, and uses `verifyhost` only without one.
+    fn complete_tls(&mut self) {
+        let mut tls = self.tls.clone();
+        tls["enabled"] = true.into();
+        if tls["insecure_skip_verify"] == true {
+            yaml::remove(&mut tls, "ca");
+        }
+        let name = self.fixed_sni().map(str::to_owned).or(self.verify_host.clone());
+        let check_name = self.check_sni.clone().or(self.verify_host.clone()).or(name.clone());
+        if self.is_tls {
+            tls["server_name"] = name.clone().into();
+            self.backend["tls"] = tls.clone();
+        }
+        // On the traffic port, a check inherits each server's own name. `health_check.tls` has only one.
+        let is_like_traffic =
+            self.is_tls && !self.has_check_port && self.backend["check_port"].is_null();
+        let needs_settings = if is_like_traffic { check_name != name } else { self.has_tls_check };
+        if needs_settings && self.is_checked {
+            tls["server_name"] = check_name.into();
+            self.check["tls"] = tls;
         }
     }
 
@@ -195,16 +228,7 @@ impl Server {
                 .ok_or_else(|| line.finding("needs a host and a fixed port; write `HOST:PORT`"))?
                 .into();
         }
-        self.tls["enabled"] = true.into();
-        if self.tls["insecure_skip_verify"] == true {
-            yaml::remove(&mut self.tls, "ca");
-        }
-        if self.is_tls {
-            self.backend["tls"] = self.tls.clone();
-        }
-        if let Some(tls) = self.check.get_mut("tls") {
-            *tls = self.tls.clone();
-        }
+        self.complete_tls();
         if !self.is_checked {
             yaml::remove(&mut self.backend, "check_port");
         }

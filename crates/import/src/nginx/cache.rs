@@ -7,8 +7,6 @@ use crate::directive::{Directive, is_listed};
 use crate::output::Output;
 use crate::{values, yaml};
 
-const PRIVACY: &str = "unlike nginx, tidegate stores the response to a request with cookies or credentials only if \
-    the backend allows it; list analytics cookies in `cache.ignore_cookies`";
 /// nginx serves a stale response until it is evicted, which by default follows 10 idle minutes.
 const STALE_FOR: &str = "10m";
 /// The statuses that stand for `any`.
@@ -31,8 +29,7 @@ pub(super) fn add(route: &mut Value, scope: &Scope<'_>, output: &mut Output) {
     if !custom.is_empty() {
         return;
     }
-    output.note(zone.finding(PRIVACY));
-    output.note(zone.finding("`X-Accel-Expires` can only prevent or shorten caching; to extend it, the backend must send `CDN-Cache-Control`"));
+    output.note_differences(zone);
     route["cache"] = json!({ "enabled": true, "default_ttl": lifetimes(scope, output) });
     if let Some(stale) = scope.get("proxy_cache_use_stale")
         && !stale.has("off")
@@ -76,7 +73,7 @@ fn lifetimes(scope: &Scope<'_>, output: &mut Output) -> Value {
         if statuses.is_empty() {
             statuses = vec!["200", "301", "302"];
         } else if statuses == ["any"] {
-            output.note(valid.finding("errors other than 404 and 410 get no default lifetime"));
+            output.note_differences(valid);
             statuses = ANY_STATUS.to_vec();
         }
         for status in statuses {

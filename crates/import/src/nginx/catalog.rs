@@ -32,30 +32,17 @@ const IGNORED: &str = "user pid daemon master_process worker_* events load_modul
     proxy_ssl_session_reuse proxy_cache_path proxy_cache_lock* \
     proxy_cache_revalidate resolver_timeout map geo split_clients limit_req_zone \
     limit_conn_zone *_log_level fastcgi_* uwsgi_* scgi_* absolute_redirect port_in_redirect \
-    chunked_transfer_encoding underscores_in_headers ssl_trusted_certificate ssl_stapling_* \
+    chunked_transfer_encoding underscores_in_headers ssl_trusted_certificate ssl_stapling* \
     etag if_modified_since msie_* max_ranges read_ahead postpone_output *send_lowat *_pool_size \
     directio_alignment client_body_in_* uninitialized_variable_warn charset_map http3* quic_* \
     proxy_cache_background_update proxy_cache_min_uses proxy_cache_convert_head proxy_ssl_ciphers \
-    brotli_static random_index mp4* flv working_directory debug_points proxy_half_close";
+    brotli_static random_index mp4* flv working_directory debug_points proxy_half_close \
+    ssl_early_data proxy_ssl_protocols proxy_next_upstream_timeout";
 
 pub(super) const REAL_IP: &str = "set_real_ip_from real_ip_header real_ip_recursive";
 
 pub(super) const KEEP_NGINX: &str =
     "tidegate does not serve files or FastCGI; import with `--keep-nginx FILE`";
-
-/// Directives whose omission needs no more than a note, and that do nothing if they are `off`.
-const NOTED: [(&str, &str); 4] = [
-    (
-        "ssl_stapling",
-        "tidegate does not fetch OCSP responses; it staples only the file in `tls.ocsp`",
-    ),
-    (
-        "ssl_early_data",
-        "tidegate does not accept early data, so clients send it after the handshake",
-    ),
-    ("proxy_ssl_protocols", "tidegate offers TLS 1.2 and 1.3 to backends"),
-    ("proxy_next_upstream_timeout", "only `retries.attempts` and the retry budget limit retries"),
-];
 
 /// Directives that do not restrict access, and do nothing if they are `off`.
 const REPORTED: [(&str, &str); 12] = [
@@ -117,7 +104,7 @@ pub(super) fn includes_stock_parameters(directive: &Directive) -> bool {
 
 /// Whether the translation of a listener accounts for the TLS directive `name`.
 pub(super) fn is_known_tls_setting(name: &str) -> bool {
-    is_listed(LISTENER, name) || is_listed(IGNORED, name) || advice(&NOTED, name).is_some()
+    is_listed(LISTENER, name) || is_listed(IGNORED, name)
 }
 
 /// The first untranslated directive of each kind in a block.
@@ -158,13 +145,7 @@ pub(super) fn review(block: &Directive, context: Context, output: &mut Output) -
         {
             continue;
         }
-        if let Some(advice) = advice(&NOTED, name) {
-            if words != ["off"] {
-                output.note(directive.finding(advice));
-            }
-            continue;
-        }
-        if let Some(advice) = advice(&REPORTED, name) {
+        if let Some((_, advice)) = REPORTED.iter().find(|(list, _)| is_listed(list, name)) {
             if words != ["off"] {
                 output.report(directive.finding(advice));
                 review.omission.get_or_insert_with(|| directive.finding(advice));
@@ -183,8 +164,4 @@ pub(super) fn review(block: &Directive, context: Context, output: &mut Output) -
         review.blocker.get_or_insert(finding);
     }
     review
-}
-
-fn advice(table: &[(&str, &'static str)], name: &str) -> Option<&'static str> {
-    table.iter().find(|(list, _)| is_listed(list, name)).map(|(_, advice)| *advice)
 }

@@ -1,19 +1,17 @@
 //! Servers behind a CDN or a tunnel.
 //!
 //! nginx passes the forwarded headers of any peer, whereas tidegate removes them unless the peer is in
-//! `trusted_proxies`. That list would also change the address that access lists see, so the routes
-//! copy the headers instead.
+//! `trusted_proxies`. The routes of such a server therefore copy the headers.
 
 use serde_json::Value;
 
-use super::listener;
 use super::scope::Scope;
 use super::variables::Site;
+use super::{headers, listener};
 use crate::directive::Directive;
 use crate::output::Output;
+use crate::route;
 
-pub(super) const HEADERS: [&str; 4] =
-    ["x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-proto"];
 const NOT_COPIED: &str = "copying X-Forwarded-Proto and X-Forwarded-For would disable the cache; if \
     a local proxy sends them, add it to `trusted_proxies`";
 
@@ -41,15 +39,8 @@ pub(super) fn copy_headers(
         return output.note(cache.finding(NOT_COPIED));
     }
     let directives = scope.all(&pass.name.replace("pass", "set_header"));
-    for name in HEADERS.into_iter().chain(["x-real-ip"]) {
-        let written = directives.iter().find(|set| set.arg(0).eq_ignore_ascii_case(name));
-        let appends = name == "x-forwarded-for"
-            && written.is_some_and(|set| set.arg(1) == "$proxy_add_x_forwarded_for");
-        if written.is_none() || appends {
-            route["request_headers"]["set"][name] = format!("{{header:{name}}}").into();
-        }
-        if appends {
-            route["request_headers"]["add"][name] = "{client}".into();
-        }
-    }
+    let (appending, others): (Vec<&Directive>, Vec<_>) =
+        directives.iter().copied().partition(|set| headers::appends_client(set));
+    let overwritten: Vec<_> = others.iter().map(|set| set.arg(0)).collect();
+    route::copy_forwarded(&mut route["request_headers"], &overwritten, !appending.is_empty());
 }

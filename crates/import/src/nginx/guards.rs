@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::scope::Scope;
-use super::upstream;
+use super::variables;
 use crate::directive::{Directive, Finding};
 use crate::matcher::{Pattern, requires_trusted_proxy};
 use crate::output::Output;
@@ -129,7 +129,7 @@ fn rate_limit<'a>(directive: &'a Directive, scope: &Scope<'_>) -> Option<(&'a st
         limit["shadow"] = true.into();
     }
     if !matches!(zone.arg(0), "$binary_remote_addr" | "$remote_addr") {
-        limit["key"] = upstream::request_key(zone.arg(0))?.into();
+        limit["key"] = variables::request_key(zone.arg(0), scope)?.into();
     }
     Some((name, limit))
 }

@@ -21,6 +21,10 @@ pub(super) const HIDDEN: [&str; 6] = [
 ];
 /// The statuses to which `expires` applies, and `add_header` without `always`.
 const SUCCESSES: &str = "200,201,204,206,301-304,307,308";
+/// tidegate rejects a longer `response_headers.replace`.
+const MAX_REPLACEMENTS: usize = 100;
+/// Marks a `Location` that a `proxy_redirect` has rewritten, so that the later ones skip it.
+const REWRITTEN: &str = "rewritten:";
 /// The default of `charset_types`, to which nginx always adds `text/html`.
 const CHARSET_TYPES: [&str; 5] =
     ["text/xml", "text/plain", "text/vnd.wap.wml", "application/javascript", "application/rss+xml"];
@@ -43,11 +47,11 @@ pub(super) fn request(
         let (name, text) = (directive.arg(0), directive.arg(1).replace("$proxy_host", authority));
         let lowercase = name.to_ascii_lowercase();
         // tidegate itself manages connections and upgrades, and appends the client's address.
-        if is_listed("connection upgrade proxy-connection", &lowercase)
-            || (lowercase == "x-forwarded-for" && text == "$proxy_add_x_forwarded_for")
+        if is_listed("connection upgrade proxy-connection", &lowercase) || appends_client(directive)
         {
             continue;
         }
+        output.note_differences(directive);
         let edit = match variables::template(&text, scope, site, Usage::Header) {
             Some(value) if route::is_sent_by_default(name, &value) => continue,
             // The client's header is forwarded anyway.
@@ -65,6 +69,11 @@ pub(super) fn request(
         }
     }
     edits
+}
+
+/// Whether a `proxy_set_header` appends the client's address to `X-Forwarded-For`.
+pub(super) fn appends_client(set: &Directive) -> bool {
+    set.arg(0).eq_ignore_ascii_case("x-forwarded-for") && set.arg(1) == "$proxy_add_x_forwarded_for"
 }
 
 /// Adds `proxy_hide_header`, `charset`, `expires` and `add_header` to a route that has its action.
@@ -88,7 +97,9 @@ pub(super) fn add_response(
             continue;
         }
         if name.eq_ignore_ascii_case("content-type") && route["respond"].is_object() {
-            route["respond"]["content_type"] = text.into();
+            let content_type = variables::constant(text, scope).map(Value::from);
+            route["respond"]["content_type"] =
+                output.or_report(content_type, add, "respond.content_type");
             continue;
         }
         let targets = if !is_always {
@@ -130,7 +141,7 @@ pub(super) fn add_redirects(
         match directive.words()[..] {
             ["off"] => return,
             ["default"] => replacements.extend(default.clone()),
-            [from, to] if !from.contains(['$', '~']) => {
+            [from, to] if !from.contains(['$', '~']) && !REWRITTEN.starts_with(from) => {
                 match variables::template(to, scope, site, Usage::Url(0)) {
                     Some(to) => replacements.push((from.to_owned(), to)),
                     None => output.report(directive.unsupported("response_headers.replace")),
@@ -139,11 +150,30 @@ pub(super) fn add_redirects(
             _ => output.report(directive.unsupported("response_headers.replace")),
         }
     }
-    for (from, to) in replacements {
+    for (from, to) in first_match_only(replacements) {
         let entry =
             json!({ "name": "Location", "regex": format!("^{}", escape(&from)), "with": to });
         yaml::push(&mut route["response_headers"]["replace"], entry);
     }
+}
+
+/// nginx applies only the first replacement that matches, whereas tidegate applies each to the result
+/// of the previous one. A result that a later prefix could match is therefore marked until the end.
+fn first_match_only(mut replacements: Vec<(String, String)>) -> Vec<(String, String)> {
+    let mut has_marks = false;
+    for index in 0..replacements.len().min(MAX_REPLACEMENTS) {
+        let to = replacements[index].1.replace("{scheme}", "http{scheme}");
+        let start = to.split('{').next().unwrap_or_default();
+        let mut later = replacements[index + 1..].iter().map(|(from, _)| from.as_str());
+        if later.any(|from| from.starts_with(start) || start.starts_with(from)) {
+            replacements[index].1.insert_str(0, REWRITTEN);
+            has_marks = true;
+        }
+    }
+    if has_marks {
+        replacements.push((REWRITTEN.to_owned(), String::new()));
+    }
+    replacements
 }
 
 fn hide(edits: &mut Value, scope: &Scope<'_>, output: &mut Output) {

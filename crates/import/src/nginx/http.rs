@@ -33,8 +33,6 @@ pub(super) struct Translator<'a> {
     pub(super) stream_trusts_proxies: bool,
     /// The hosts whose certificates `certbot --nginx` manages.
     pub(super) certbot_names: BTreeSet<String>,
-    /// Becomes true once a route reaches a backend without passing through nginx.
-    pub(super) has_direct_backends: bool,
     pub(super) kept: &'a mut Kept,
     pub(super) output: &'a mut Output,
 }
@@ -96,9 +94,6 @@ impl Translator<'_> {
             if !can_be_kept {
                 findings.append(&mut shared_findings);
                 findings.into_keys().for_each(|finding| self.output.report(finding));
-            }
-            for scope in locations.iter().map(|location| &location.scope).chain([&scope]) {
-                listener::add_access_log(scope, self.output);
             }
             servers.push(Server { index, can_be_kept, scope, locations });
         }
@@ -201,10 +196,9 @@ impl Translator<'_> {
             encoded_routes::mark(&mut routes, &restricted, nginx, scope.block, self.output);
         }
         let is_direct = kept::has_direct_route(&routes, nginx);
-        self.has_direct_backends |= is_direct;
         if routes.iter().any(|route| route.is_kept(nginx)) {
             self.kept.keep(server.index, origin);
-            if !is_direct && differences::has_backends(scope.block) {
+            if !is_direct && has_backends(scope.block) {
                 self.output.note(scope.block.finding(kept::ALL_PROXYING));
             }
         }
@@ -216,6 +210,10 @@ impl Translator<'_> {
         }
         self.output.arrange(&routes, scope.block)
     }
+}
+
+pub(super) fn has_backends(block: &Directive) -> bool {
+    block.tree().iter().any(|inner| inner.name.ends_with("_pass"))
 }
 
 /// Reports a server whose clients could forge their address through `trusted_proxies`, and blocks

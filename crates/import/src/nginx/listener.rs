@@ -166,28 +166,13 @@ pub(super) fn add_client_limits(rule: &mut Value, scope: &Scope<'_>, output: &mu
             ),
             timeout => rule["http"][key] = timeout.map(values::from_milliseconds).into(),
         }
-        if !directive.arg(1).is_empty() {
-            output.note(directive.finding("tidegate sends no `Keep-Alive` header"));
-        }
+        // A second argument has a note of its own.
+        directive.arg(1);
     }
     if let Some(buffers) = scope.get("large_client_header_buffers")
         && let [_count, size] = buffers.words()[..]
         && !is_listed("1k 2k 4k 8k", size)
     {
         rule["http"]["max_header"] = "44KiB".into();
-    }
-}
-
-/// Enables the access log, on standard output because the log file belongs to nginx.
-pub(super) fn add_access_log(scope: &Scope<'_>, output: &mut Output) {
-    for log in scope.all("access_log") {
-        // The path, the format and the buffering describe nginx's file.
-        let words = log.words();
-        if !matches!(words[..], ["off" | "/dev/null", ..]) {
-            output.node["access_log"] = json!({ "output": "stdout", "format": "combined" });
-        }
-        if words.iter().any(|word| word.starts_with("if=")) {
-            output.note(log.finding("all requests are logged; use `access_log.skip`"));
-        }
     }
 }

@@ -8,8 +8,6 @@ use super::upstream::{self, Kind};
 use crate::directive::{Directive, is_listed};
 use crate::output::Output;
 
-const DIFFERENCES: &str = "copies have the headers of the primary request, without credentials unless you set `mirror.credentials`";
-
 /// Adds `mirror` to a proxying route. `locations` are those of its server.
 pub(super) fn add(
     route: &mut Value,
@@ -23,7 +21,7 @@ pub(super) fn add(
             route["mirror"].is_null() && scope.flag("mirror_request_body") != Some(false);
         if is_possible && let Some(upstream) = target(directive, locations, output) {
             route["mirror"] = json!({ "upstream": upstream, "methods": ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"] });
-            output.note(directive.finding(DIFFERENCES));
+            output.note_differences(directive);
         } else {
             output.report(directive.unsupported("mirror"));
         }

@@ -17,6 +17,7 @@ mod kept;
 mod lexer;
 mod listener;
 mod locations;
+mod logs;
 mod mirror;
 mod parse;
 mod proxy;
@@ -34,7 +35,6 @@ pub use kept::file::KEPT_HEADER;
 use parse::Parsed;
 use scope::Scope;
 
-use crate::ciphers;
 use crate::directive::{Directive, Finding, Position, is_listed};
 use crate::output::{Output, Translation};
 use crate::source::Source;
@@ -71,6 +71,7 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
     let mut kept = Kept::new(&main, first_port);
     // Directives outside `http` and `stream` cannot restrict access, so they close nothing.
     catalog::review(&main, Context::Main, &mut output);
+    logs::enable(&main, &mut output);
     let root = Scope::empty(&main, &directory);
     let stream_trusts_proxies = main.children("stream").any(sets_real_ip);
     for block in main.children("http") {
@@ -78,21 +79,16 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
         let mut translator = http::Translator {
             stream_trusts_proxies,
             certbot_names,
-            has_direct_backends: false,
             kept: &mut kept,
             output: &mut output,
         };
         translator.translate(&root, block);
-        if translator.has_direct_backends {
-            output.note(main.position.finding(differences::ACCEL_REDIRECT));
-        }
     }
     for block in main.children("stream") {
         stream::translate(&root.enter(block, Context::Stream, &mut output), &mut output);
     }
-    differences::note_values(&main, &mut output);
-    differences::note_forwarded_headers(&main, &mut output);
-    ciphers::note_lists(&main.block, &mut output);
+    let proxying = main.children("http").filter(|http| http::has_backends(http));
+    output.note_file(&settings(&main), &proxying.flat_map(settings).collect::<Vec<_>>());
     output.report_leftovers(&main.block);
     let nginx = kept::file::render(&main, &kept, &directory, source, &mut output);
     if nginx.is_none() && first_port.is_some() {
@@ -100,6 +96,15 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
             .note(main.position.finding("no route leads to nginx, so no file was written for it"));
     }
     Ok(Translation { nginx, ..output.finish(&source.name)? })
+}
+
+/// Lists a block and its directives, without the content of blocks such as `map` and `upstream`.
+fn settings(block: &Directive) -> Vec<&Directive> {
+    let mut lines = vec![block];
+    if is_listed("main http stream server location if", &block.name) {
+        lines.extend(block.block.iter().flat_map(settings));
+    }
+    lines
 }
 
 fn contains(directives: &[Directive], names: &str) -> bool {

@@ -10,7 +10,7 @@ use super::proxy::pass_directive;
 use super::scope::Scope;
 use super::script::{self, Effect};
 use super::variables::Site;
-use super::{error_pages, guards, headers, mirror, proxy};
+use super::{error_pages, guards, headers, logs, mirror, proxy};
 use crate::directive::{Directive, Finding, is_listed};
 use crate::matcher::{Matcher, Pattern};
 use crate::output::{Findings, Output};
@@ -260,6 +260,7 @@ impl Translator<'_> {
             Ok((pattern, mut settings)) => {
                 headers::add_response(&mut settings, scope, self.site, self.output);
                 error_pages::add(&mut settings, scope, &self.pages, self.output);
+                settings["access_log"] = logs::for_route(scope, self.output);
                 (pattern, settings)
             }
             Err(finding) => (path.clone(), self.output.close(finding)),

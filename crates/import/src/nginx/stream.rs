@@ -13,7 +13,6 @@ use crate::values;
 pub(super) fn translate(stream: &Scope<'_>, output: &mut Output) {
     for block in stream.block.children("server") {
         let scope = stream.enter(block, Context::StreamServer, output);
-        listener::add_access_log(&scope, output);
         let mut first_port = None;
         for listen in block.children("listen") {
             let addresses = listener::stream_addresses(listen, output);

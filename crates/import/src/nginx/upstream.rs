@@ -2,19 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::failover;
 use super::scope::Scope;
+use super::{failover, variables};
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
 use crate::{values, yaml};
-
-const MAX_CONNS: &str = "`max_conns` now counts per node instead of per worker, and full servers do \
-    not overflow to a backup; raise `max_connections`, or add `backend_queue`";
-const BACKEND_TLS: &str = "the backend must support TLS 1.2 or 1.3 with an AEAD suite, and a \
-    backend's name is sent as SNI even without `proxy_ssl_server_name on`";
-const VERIFICATION: &str = "tidegate needs the name in the certificate's subjectAltName, rejects a \
-    CA certificate as the server's, and applies no `proxy_ssl_verify_depth`; for a self-signed \
-    certificate, use `backend_tls.pinned_cert`";
 
 /// The traffic that an upstream receives.
 #[derive(Clone, Copy, PartialEq)]
@@ -49,16 +41,10 @@ pub(super) fn translate(
     let block = find(scope, authority);
     if let Some(block) = block {
         for directive in &block.block {
-            if apply(directive, &mut pool, &mut route).is_none() {
+            if apply(directive, scope, &mut pool, &mut route).is_none() {
                 output.report(directive.unsupported("upstreams"));
             }
-            if directive
-                .peek()
-                .iter()
-                .any(|word| word.starts_with("max_conns=") && *word != "max_conns=0")
-            {
-                output.note(directive.finding(MAX_CONNS));
-            }
+            output.note_differences(directive);
         }
     } else if let Some(address) =
         values::backend_address(authority, Some(if is_tls { 443 } else { 80 }))
@@ -117,7 +103,12 @@ fn has_own_listener(scope: &Scope<'_>, pool: &Value) -> bool {
 
 /// Applies one directive of an `upstream` block to the settings of the `pool` and of the `route`
 /// that uses it. Returns `None` if the directive cannot be translated.
-fn apply(directive: &Directive, pool: &mut Value, route: &mut Value) -> Option<()> {
+fn apply(
+    directive: &Directive,
+    scope: &Scope<'_>,
+    pool: &mut Value,
+    route: &mut Value,
+) -> Option<()> {
     match directive.name.as_str() {
         "server" => return add_server(directive, pool),
         "least_conn" => pool["balance"] = "least_connections".into(),
@@ -132,7 +123,7 @@ fn apply(directive: &Directive, pool: &mut Value, route: &mut Value) -> Option<(
                 "$request_uri" => "{path}{query}".into(),
                 "$uri" => "path".into(),
                 "$host" => "host".into(),
-                other => request_key(other)?.into(),
+                other => variables::request_key(other, scope)?.into(),
             };
             pool["balance"] = "consistent_hash".into();
         }
@@ -140,17 +131,6 @@ fn apply(directive: &Directive, pool: &mut Value, route: &mut Value) -> Option<(
         _ => return None,
     }
     Some(())
-}
-
-/// Translates a variable that names a header, a cookie or a query parameter.
-pub(super) fn request_key(variable: &str) -> Option<String> {
-    match variable.split_once('_')? {
-        (_, name) if !values::is_token(name) => None,
-        ("$http", name) => Some(format!("header:{}", name.replace('_', "-"))),
-        ("$cookie", name) => Some(format!("cookie:{name}")),
-        ("$arg", name) => Some(format!("query:{name}")),
-        _ => None,
-    }
 }
 
 /// Adds a `server` line to the backends of `pool`, or returns `None` if it cannot be translated.
@@ -184,7 +164,7 @@ fn backend_tls(
     authority: &str,
     output: &mut Output,
 ) -> Result<Value, Finding> {
-    output.note(pass.finding(BACKEND_TLS));
+    output.note_differences(pass);
     // gRPC has directives of its own, which are reported.
     if pass.name == "grpc_pass" {
         return Ok(json!({ "insecure_skip_verify": true }));
@@ -199,7 +179,7 @@ fn backend_tls(
     if let Some(verify) = scope.get("proxy_ssl_verify")
         && verify.arg(0) == "on"
     {
-        output.note(verify.finding(VERIFICATION));
+        output.note_differences(verify);
         tls["ca"] = scope.file("proxy_ssl_trusted_certificate")?;
     } else {
         tls["insecure_skip_verify"] = true.into();

@@ -1,8 +1,8 @@
-//! A difference from nginx appears in the report if it applies to the file.
+//! A difference from nginx or HAProxy appears in the report if it applies to the file.
 
 use super::kept::keep;
-use super::{NGINX, active, run};
-use crate::nginx;
+use super::{HAPROXY, NGINX, active, run};
+use crate::{haproxy, nginx};
 
 #[test]
 fn only_a_value_that_makes_a_difference_gets_a_note() {
@@ -22,11 +22,38 @@ fn only_a_value_that_makes_a_difference_gets_a_note() {
 }
 
 #[test]
+fn a_note_needs_a_reason_and_names_its_line() {
+    let nginx = |line: &str| run(nginx::import, &format!("\n\n\n\n{line}\n{NGINX}")).unwrap();
+    let haproxy = |line: &str| run(haproxy::import, &format!("{HAPROXY}{line}")).unwrap();
+    let appends = "proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;";
+    for (import, note) in [
+        (nginx(""), ""),
+        (nginx("log_format a $http_x_forwarded_for; access_log /var/log/nginx/access.log;"), ""),
+        (nginx(&format!("{appends} proxy_set_header X-Forwarded-Proto $scheme;")), ""),
+        (nginx(appends), "trusted_proxies"),
+        (nginx("proxy_set_header X-Forwarded-Proto https;"), "trusted_proxies"),
+        (nginx("proxy_set_header X-Sendfile-Type X-Accel-Redirect;"), "does not follow"),
+        (nginx("access_log /logs/all;"), "standard output"),
+        (haproxy("global\n maxconn 5\n log /dev/log local0"), ""),
+        (haproxy("option forwardfor\n bind :443 ssl crt a.pem"), ""),
+        (haproxy("option forwardfor"), "trusted_proxies"),
+        (haproxy("maxconn 5"), "lets them wait"),
+        (haproxy("cookie SESSION prefix"), "server's prefix"),
+        (haproxy("log 127.0.0.1 local1"), "standard output"),
+    ] {
+        let is_expected = match &import.notes[..] {
+            [only] => !note.is_empty() && only.starts_with("in:5: ") && only.contains(note),
+            others => note.is_empty() && others.is_empty(),
+        };
+        assert!(is_expected && import.findings.is_empty(), "{note}: {}", import.yaml);
+    }
+}
+
+#[test]
 fn a_kept_location_gets_no_notes_about_its_translation() {
     let notes =
         keep("location / { sub_filter a b; proxy_pass http://unix:/a.sock; }").notes.concat();
-    assert!(!notes.contains("a.sock") && !notes.contains("X-Accel-Redirect"), "{notes}");
-    assert!(keep(NGINX).notes.concat().contains("X-Accel-Redirect"));
+    assert!(!notes.contains("a.sock"), "{notes}");
 }
 
 #[test]

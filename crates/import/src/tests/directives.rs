@@ -74,6 +74,30 @@ fn status_pages_and_stapling_become_notes() {
 }
 
 #[test]
+fn sites_and_locations_keep_their_logs() {
+    let site = "server { access_log /logs/a; location / { proxy_pass http://a; }
+        location /b { proxy_pass http://b; } location /c { access_log off; return 204; } }";
+    let yaml = active(&complete(nginx::import, site));
+    assert!(yaml.matches("/logs/a").count() == 1 && yaml.contains(r#"log: "off""#), "{yaml}");
+    let yaml = complete(nginx::import, &site.replace("/logs/a", "/logs/$host"));
+    assert!(yaml.contains("is not written") && !active(&yaml).contains("/logs"), "{yaml}");
+}
+
+#[test]
+fn each_server_is_verified_under_the_name_that_haproxy_uses() {
+    for (options, names) in [
+        ("sni str(b.test) verifyhost c.test", "b.test"),
+        ("verifyhost b.test check check-ssl check-sni b.test", "b.test"),
+        ("verifyhost b.test check check-sni c.test", "c.test b.test"),
+    ] {
+        let text = format!("listen a\n bind :81\n server a a:443 ssl {options}");
+        let yaml = active(&complete(haproxy::import, &text));
+        let found: Vec<_> = yaml.split("server_name: ").skip(1).map(|rest| &rest[..6]).collect();
+        assert_eq!(found.join(" "), names, "{yaml}");
+    }
+}
+
+#[test]
 fn a_server_without_a_port_uses_the_port_of_its_client() {
     let yaml = complete(haproxy::import, "listen a\n bind :81,:82\n server a a\n server b b:+100");
     for address in ["a:81", "a:82", "b:181", "b:182"] {
@@ -111,6 +135,10 @@ fn a_redis_dialog_expects_the_role() {
 fn haproxy_lines_that_would_change_their_meaning_are_reported() {
     for (lines, advice) in [
         ("server b 10.0.0.1:443 ssl verify required ca-file a", "verifyhost"),
+        ("server b b:443 ssl verifyhost b sni req.hdr(host)", "cannot depend on the request"),
+        ("http-request set-header A %[req.hdr(X-Forwarded-For)]", "request_headers"),
+        ("http-request redirect location /login?next=%[pathq]", "`redirect`"),
+        ("http-request set-header X-Real-IP a if { hdr(X-Real-IP) -m found }", "trusted_proxies"),
         ("http-request deny if { path_sub // }", "blocked"),
         ("bind :443 ssl crt /certs", "directory"),
         ("http-request set-src hdr(a)", "lists your proxies"),
@@ -122,6 +150,33 @@ fn haproxy_lines_that_would_change_their_meaning_are_reported() {
     ] {
         let findings = run(haproxy::import, &format!("{HAPROXY} {lines}")).unwrap().findings;
         assert!(findings.concat().contains(advice), "{findings:?}");
+    }
+}
+
+#[test]
+fn nginx_variables_that_would_change_their_meaning_are_reported() {
+    for (template, same, different) in [
+        ("return 302 /login@$request_uri;", "", "?next="),
+        ("rewrite ^(.*)$ /a?path=@ break;", "$1", "$uri"),
+        ("rewrite ^/a/(.*) /b?@$1 break;", "name=", ""),
+        ("rewrite ^(.*)$ /a?path=$1 @;", "break", "redirect"),
+        ("rewrite ^ /a@ break;", "$uri", "$request_uri"),
+        ("return 204; } location ~ ^/b/(.*) { return 302 /c@$1;", "/", "?name="),
+        ("proxy_set_header A @;", "$request_uri", "$uri"),
+        ("add_header Content-Type @; return 200 a;", "a/b", "$arg_type"),
+        ("underscores_in_headers @; limit_req zone=a;", "off", "on"),
+    ] {
+        for value in [same, different] {
+            let line = template.replace('@', value);
+            let text = format!(
+                "limit_req_zone $http_api_key zone=a:1m rate=1r/s; location / {{ {line} proxy_pass http://a; }}"
+            );
+            assert_eq!(
+                run(nginx::import, &text).unwrap().findings.is_empty(),
+                value == same,
+                "{line}"
+            );
+        }
     }
 }
 

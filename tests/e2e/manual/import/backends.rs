@@ -22,8 +22,9 @@ fn start_backend(name: &'static str) -> SocketAddr {
     address
 }
 
-/// Responds with a description of the request. `/go` redirects, `/status/N` has that status, and
-/// `/health` accepts only OPTIONS. Like a WSGI application, it reads only a body with a length.
+/// Responds with a description of the request. `/go` and `/back` redirect, `/status/N` has that
+/// status, and `/health` accepts only OPTIONS. Like a WSGI application, it reads only a body with a
+/// length.
 fn describe_request(name: &str, mut stream: &TcpStream) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     let mut lines =
@@ -44,6 +45,7 @@ fn describe_request(name: &str, mut stream: &TcpStream) -> io::Result<()> {
         ["host:", "x-test", "x-real-ip:"].iter().any(|start| line.starts_with(start))
             || (request.ends_with("/forwarded") && line.starts_with("x-forwarded-for:"))
             || (request.ends_with("/scheme") && line == "x-forwarded-proto: https")
+            || (request.ends_with("/origin") && line.starts_with("x-forwarded-"))
     });
     headers.sort();
     let host = headers.iter().find_map(|line| line.strip_prefix("host: ")).unwrap_or_default();
@@ -56,6 +58,7 @@ fn describe_request(name: &str, mut stream: &TcpStream) -> io::Result<()> {
         Some((_, path)) if path.ends_with("/go") => {
             format!("302 Found\r\nLocation: http://{host}{path}ne")
         }
+        Some((_, path)) if path.ends_with("/back") => "302 Found\r\nLocation: /login".to_owned(),
         _ => "200 OK".to_owned(),
     };
     let body = format!("{name} {request} {headers:?} {received} {content:.40}");

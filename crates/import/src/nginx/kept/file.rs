@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::{CLIENT_HEADER, Kept, Origin};
+use crate::differences::closes_connection;
 use crate::directive::{Directive, Finding, is_listed};
 use crate::nginx::catalog::includes_stock_parameters;
-use crate::nginx::differences::closes_connection;
 use crate::nginx::parse::ASSUMED_STOCK;
 use crate::output::Output;
 use crate::source::Source;

@@ -11,10 +11,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use serde_json::{Value, json};
 
 use super::scope::Scope;
-use super::{catalog, front_proxy, headers};
+use super::{catalog, front_proxy, headers, logs};
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
-use crate::route::Route;
+use crate::route::{FORWARDED_HEADERS, Route};
 use crate::values;
 
 /// The header in which nginx receives the client's address.
@@ -84,6 +84,7 @@ impl Kept {
         Some(json!({
             "upstream": output.upstream(&format!("nginx-{port}"), pool, &server.block.position),
             "http": { "max_body": 0, "first_byte_timeout": 0, "idle_timeout": idle_timeout(server), "forwarded_headers": [] },
+            "access_log": logs::turned_off(server, output),
             "request_headers": { "set": self.request_headers(origin, server) },
             "response_headers": { "remove": headers::HIDDEN },
         }))
@@ -103,7 +104,7 @@ impl Kept {
         let mut names = self.shared_headers.clone();
         names.extend(forwarded_headers_in(server.block));
         if origin.address.ip().is_loopback() || front_proxy::is_untrusted(server, false) {
-            names.extend(front_proxy::HEADERS.map(str::to_owned));
+            names.extend(FORWARDED_HEADERS.map(str::to_owned));
         }
         let mut headers = json!({ CLIENT_HEADER: "{client}" });
         for name in &names {

@@ -1,0 +1,236 @@
+//! The known differences from nginx and HAProxy that leave a translation complete.
+//!
+//! Each difference becomes a note on the line that causes it, so a file without such a line gets none.
+
+use std::sync::LazyLock;
+
+use Trigger::{Always, Unless, When, With};
+use regex::Regex;
+
+use crate::directive::{Directive, Finding, is_listed};
+
+/// The arguments with which a directive makes a difference. The lists are in lowercase.
+enum Trigger {
+    Always,
+    /// One of the arguments is not in the list.
+    Unless(&'static str),
+    /// One of the arguments is in the list.
+    With(&'static str),
+    When(fn(&Directive) -> bool),
+}
+
+/// The names of directives, their trigger, and the note. A colon stands for the space within a name.
+#[rustfmt::skip]
+const KNOWN: &[(&str, Trigger, &str)] = &[
+    // Connections
+    ("maxconn", Unless("0"),
+        "tidegate closes the connections above this limit, whereas HAProxy lets them wait; raise or \
+        remove `connection_limit` if bursts can reach it"),
+    ("client_body_timeout", Unless("60 60s 1m"), "`http.first_byte_timeout` applies to uploads instead"),
+    ("send_timeout proxy_send_timeout grpc_send_timeout", Unless("60 60s 1m"),
+        "`http.idle_timeout` applies instead"),
+    ("keepalive_timeout", When(|line| line.peek().len() > 1), "tidegate sends no `Keep-Alive` header"),
+    ("http2", Unless("on"), "tidegate also offers HTTP/2"),
+    ("http2_push*", Unless("off"), "tidegate does not push responses"),
+    ("http3", Unless("on"), "a `quic` listener serves HTTP/3; remove `http3` from its rule"),
+    ("proxy_half_close", Unless("on"), "tidegate keeps a half-closed connection open"),
+    ("*", When(closes_connection), "the client receives a 4xx response instead of a closed connection"),
+    // TLS
+    ("ssl_ciphers ssl-default-bind-cipher*", Always, CLIENT_CIPHERS),
+    ("bind", With("ciphers ciphersuites"), CLIENT_CIPHERS),
+    ("proxy_ssl_ciphers ssl-default-server-cipher*", Always, BACKEND_CIPHERS),
+    (SERVERS, With("ciphers ciphersuites"), BACKEND_CIPHERS),
+    ("ssl_early_data", Unless("off"),
+        "tidegate does not accept early data, so clients send it after the handshake"),
+    ("ssl_ecdh_curve", Unless("auto"), "tidegate offers its own key exchange groups"),
+    ("ssl_protocols", Unless("tlsv1.2 tlsv1.3"), "tidegate accepts only TLS 1.2 and 1.3"),
+    ("ssl_session_ticket*", Unless("on"), "tidegate resumes sessions, and manages its own ticket keys"),
+    ("ssl_stapling", Unless("off"),
+        "tidegate does not fetch OCSP responses; it staples only the file in `tls.ocsp`"),
+    ("proxy_ssl_protocols", Always, "tidegate offers TLS 1.2 and 1.3 to backends"),
+    ("proxy_pass grpc_pass", Unless("http://* grpc://*"),
+        "the backend must support TLS 1.2 or 1.3 with an AEAD suite, and a backend's name is sent as \
+        SNI even without `proxy_ssl_server_name on`"),
+    ("proxy_ssl_verify", With("on"),
+        "tidegate needs the name in the certificate's subjectAltName, rejects a CA certificate as the \
+        server's, and applies no `proxy_ssl_verify_depth`; for a self-signed certificate, use \
+        `backend_tls.pinned_cert`"),
+    (SERVERS, With("verifyhost"),
+        "tidegate needs the name in the certificate's subjectAltName, and also sends it as SNI"),
+    // Backends
+    (SERVERS, With("minconn maxqueue downinter on-error tcp-ut"),
+        "tidegate has no equivalent of `minconn`, `maxqueue`, `downinter`, `on-error` or `tcp-ut`"),
+    ("server", When(limits_connections),
+        "`max_conns` now counts per node instead of per worker, and full servers do not overflow to a \
+        backup; raise `max_connections`, or add `backend_queue`"),
+    ("proxy_next_upstream_timeout", Unless("0"), "only `retries.attempts` and the retry budget limit retries"),
+    ("load-server-state-from-file server-state-file-name", Always,
+        "set `state_dir` to keep drains and weights across restarts"),
+    ("email-alert", Always, "tidegate sends no mail; use the alert rules for Prometheus"),
+    ("mirror", Always,
+        "copies have the headers of the primary request, without credentials unless you set \
+        `mirror.credentials`"),
+    // Sessions
+    ("cookie", With("prefix"),
+        "tidegate does not remove the server's prefix from the cookies that HAProxy has set, so the \
+        application will not recognize the sessions that exist when you switch"),
+    ("cookie", With("insert rewrite"),
+        "tidegate sets its own cookie, by default with `SameSite=Lax`, so a client may move to another \
+        server when you switch"),
+    ("hash ip_hash", Always, OTHER_HASH),
+    ("balance", With("source uri url_param hdr(*"), OTHER_HASH),
+    ("stick", With("src"), "a hash of the client's address replaces the table"),
+    ("stick", With("dst dst_port int(1)"),
+        "all clients use one server until its health check fails, and a failover resets their connections"),
+    ("http-request:track-sc*", Always, TOKEN_BUCKET),
+    ("tcp-request:*", With("track-sc*"), TOKEN_BUCKET),
+    // Headers and URLs
+    ("http-request:set-src", Always,
+        "tidegate skips every trusted address in the header, so the networks must contain only proxies"),
+    ("underscores_in_headers", Unless("on"), "tidegate forwards headers with underscores in their names"),
+    ("underscores_in_headers", With("on"), ONE_SPELLING),
+    ("*_set_header *:set-header *:del-header", When(edits_name_with_underscore), ONE_SPELLING),
+    ("*_set_header", With("x-sendfile-type x-accel-*"),
+        "tidegate does not follow `X-Accel-Redirect`, so such a response would be empty; add an \
+        `internal` location to this server, and import with `--keep-nginx FILE`"),
+    ("*:set-header *:add-header", When(copies_list_item),
+        "if the header that is read contains commas, tidegate copies all of it, whereas HAProxy copies \
+        only the last item"),
+    ("http-request:replace-path http-request:replace-pathq", When(is_unanchored),
+        "tidegate replaces a prefix only at the start of the path, even without `^`"),
+    ("return rewrite", When(redirects_to_decoded_path),
+        "tidegate redirects to the path as the client sent it, whereas `$uri` is decoded and normalized"),
+    ("absolute_redirect", Unless("off"), "a redirect to a path stays relative"),
+    ("msie_refresh", Unless("off"), "tidegate sends the same redirects to every user agent"),
+    // Content
+    ("chunked_transfer_encoding", Unless("on"), "tidegate sends responses of unknown length in chunks"),
+    ("gzip_disable", Unless("msie*"), "tidegate compresses for every user agent"),
+    ("gzip_proxied", Unless("any"), "tidegate also compresses for requests that have `Via`"),
+    ("gzip_vary", Unless("on"), "tidegate adds `Vary` when it compresses"),
+    ("compression:offload", Always,
+        "backends may compress too; remove `Accept-Encoding` with `request_headers` to prevent that"),
+    ("proxy_cache", Always,
+        "unlike nginx, tidegate stores the response to a request with cookies or credentials only if \
+        the backend allows it; list analytics cookies in `cache.ignore_cookies`"),
+    ("proxy_cache", Always,
+        "`X-Accel-Expires` can only prevent or shorten caching; to extend it, the backend must send \
+        `CDN-Cache-Control`"),
+    ("proxy_cache_valid", With("any"), "errors other than 404 and 410 get no default lifetime"),
+    ("proxy_cache_convert_head", Unless("on"), "tidegate also serves HEAD from a cached GET response"),
+    ("proxy_cache_min_uses", Unless("1"), "tidegate does not count requests before it stores a response"),
+    // Logs
+    ("access_log", With("if=*"), ALL_LOGGED),
+    ("*:set-log-level", With("silent"), ALL_LOGGED),
+    ("log", When(has_own_target), MAIN_LOG),
+];
+
+/// The directives in [`KNOWN`] that make a difference only where a translator applies them. For
+/// example, a location that stays with nginx keeps nginx's cache.
+const ONLY_IF_APPLIED: &str = "maxconn cookie stick log http-request:set-src *_pass *_set_header \
+    proxy_ssl_verify proxy_cache proxy_cache_valid mirror";
+
+const SERVERS: &str = "server server-template default-server";
+// The meaning of a cipher list depends on the OpenSSL build.
+const CLIENT_CIPHERS: &str = "the cipher list is not translated; tidegate accepts only AEAD suites \
+    with forward secrecy, which `tls.cipher_suites` can restrict further";
+const BACKEND_CIPHERS: &str = "the cipher list is not translated; tidegate offers backends only AEAD \
+    suites with forward secrecy";
+const OTHER_HASH: &str =
+    "tidegate uses another hash, so a client may move to another server when you switch";
+const TOKEN_BUCKET: &str = "a limit on this counter becomes a token bucket, which does not count \
+    denied requests and can admit twice the limit in a client's first period";
+const ONE_SPELLING: &str = "a route that sets or removes a header also removes its other spellings, \
+    such as `a_b` for `a-b`";
+const ALL_LOGGED: &str = "all requests are logged; use `access_log.skip`";
+const FRONT_PROXY: &str = "this suggests a CDN or another proxy in front, whose X-Forwarded-* \
+    headers tidegate does not accept by default; list that proxy in `trusted_proxies`";
+pub(crate) const MAIN_LOG: &str = "this log is not written, because its entries go to standard \
+    output; set `access_log` if a program such as fail2ban reads it";
+pub(crate) const SITE_LOG: &str = "tidegate writes this file in the combined format and reopens it \
+    on SIGHUP; it needs write permission to start, and the packaged service can write only to \
+    /var/log/tidegate";
+
+/// Returns the notes for a directive that a translator applies.
+pub(crate) fn of(line: &Directive) -> Vec<Finding> {
+    let name = line.name.replace(' ', ":");
+    let is_in = |list, word: &&str| is_listed(list, &word.to_ascii_lowercase());
+    let is_triggered = |trigger: &Trigger| match *trigger {
+        Always => true,
+        Unless(list) => !line.peek().iter().all(|word| is_in(list, word)),
+        With(list) => line.peek().iter().any(|word| is_in(list, word)),
+        When(test) => test(line),
+    };
+    let rows = KNOWN.iter().filter(|(names, ..)| is_listed(names, &name));
+    rows.filter(|(_, trigger, _)| is_triggered(trigger))
+        .map(|(.., note)| line.finding(note))
+        .collect()
+}
+
+/// Returns the notes for the directives among `lines` that always take effect.
+pub(crate) fn in_file(lines: &[&Directive]) -> Vec<Finding> {
+    let is_applied = |line: &Directive| !is_listed(ONLY_IF_APPLIED, &line.name.replace(' ', ":"));
+    lines.iter().filter(|line| is_applied(line)).flat_map(|line| of(line)).collect()
+}
+
+/// Returns a note for each of the HTTP settings in `lines` that suggests a proxy in front.
+pub(crate) fn behind_proxy(lines: &[&Directive]) -> Vec<Finding> {
+    static PATTERNS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
+        [
+            r"(\$http_|hdr[a-z_]*\()(x.forwarded|x.real.ip|cf.connecting)|forwardfor.* (except|if-none)",
+            r"^ssl_certificate |^bind .* ssl( |$)|^set_real_ip_from |set-src |^(listen|bind) 127\.",
+            r"x-forwarded-proto:? https$",
+            r"^option forwardfor|\$proxy_add_x_forwarded_for",
+        ]
+        .map(|pattern| Regex::new(pattern).expect("the expression is valid"))
+    });
+    let [reads_headers, knows_peers, claims_tls, appends_client] = &*PATTERNS;
+    let texts: Vec<_> = lines
+        .iter()
+        .filter(|line| !is_listed("log_format log-format* *capture", &line.name))
+        .map(|&line| {
+            (line, format!("{} {}", line.name, line.peek().join(" ")).to_ascii_lowercase())
+        })
+        .collect();
+    // A site that has no certificate, and whose routes copy no headers, may rely on a proxy for TLS.
+    let may_lack_tls = !texts.iter().any(|(_, text)| knows_peers.is_match(text));
+    let passes_scheme = !texts.iter().any(|(_, text)| text.contains("x-forwarded-proto"));
+    let signs = texts.iter().filter(|(_, text)| {
+        let needs_tls =
+            claims_tls.is_match(text) || (passes_scheme && appends_client.is_match(text));
+        reads_headers.is_match(text) || (may_lack_tls && needs_tls)
+    });
+    signs.map(|(line, _)| line.finding(FRONT_PROXY)).collect()
+}
+
+/// Whether an nginx directive rejects requests by closing the connection.
+pub(crate) fn closes_connection(line: &Directive) -> bool {
+    is_listed("return limit_req_status limit_conn_status", &line.name)
+        && matches!(line.peek()[..], [status] | [status, ""] if is_listed("408 444 499", status))
+}
+
+fn has_own_target(log: &Directive) -> bool {
+    log.peek().first().is_some_and(|target| !is_listed("global stdout stderr no", target))
+}
+
+fn limits_connections(server: &Directive) -> bool {
+    server.peek().iter().any(|word| word.starts_with("max_conns=") && *word != "max_conns=0")
+}
+
+fn edits_name_with_underscore(line: &Directive) -> bool {
+    line.peek().first().is_some_and(|name| name.contains('_'))
+}
+
+fn copies_list_item(line: &Directive) -> bool {
+    let value = line.peek().get(1).unwrap_or(&"").to_ascii_lowercase().replace("req.", "");
+    value.replace("%[hdr(host)]", "").contains("%[hdr(")
+}
+
+fn is_unanchored(line: &Directive) -> bool {
+    line.peek().first().is_some_and(|regex| regex.starts_with('/') && regex.ends_with(".*)"))
+}
+
+fn redirects_to_decoded_path(line: &Directive) -> bool {
+    let is_redirect = line.name == "return"
+        || line.peek().iter().any(|word| is_listed("redirect permanent http* $scheme*", word));
+    is_redirect && line.peek().concat().contains("$uri")
+}
