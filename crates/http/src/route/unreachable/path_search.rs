@@ -243,9 +243,3 @@ fn next_bytes<'a>(alphabet: &'a [u8], path: &str) -> impl Iterator<Item = u8> + 
     let ends_in_slash = path.ends_with('/');
     alphabet.iter().copied().filter(move |byte| !(ends_in_slash && *byte == b'/'))
 }
-
-impl Default for PathSearch<'_> {
-    fn default() -> Self {
-        PathSearch::new(PathMatching::Normalized)
-    }
-}
