@@ -21,7 +21,6 @@ mod retries;
 mod route;
 mod sites;
 mod source;
-mod spellings;
 #[cfg(test)]
 mod tests;
 mod values;

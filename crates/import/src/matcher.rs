@@ -11,15 +11,18 @@ use crate::{values, yaml};
 
 /// A regular expression that tidegate accepts.
 #[derive(Clone, Debug)]
-pub(crate) struct Expression(Regex);
+pub(crate) struct Expression {
+    written: String,
+    compiled: Regex,
+}
 
 impl PartialEq for Expression {
     fn eq(&self, other: &Expression) -> bool {
-        self.0.as_str() == other.0.as_str()
+        self.written == other.written
     }
 }
 
-/// A condition on a path or a header value.
+/// A condition on a path or a header value. The text of a path is decoded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum Pattern {
     #[default]
@@ -41,23 +44,31 @@ impl Pattern {
         Pattern::Prefix { text: text.to_owned(), ignore_case }
     }
 
+    /// Returns an expression for a normalized path or a header value.
     pub(crate) fn regex(text: &str, ignore_case: bool) -> Option<Pattern> {
-        // These sequences compile, but mean something else in PCRE.
-        if !text.is_ascii()
-            || ["\\<", "\\>", "&&", "++", "*+"].iter().any(|part| text.contains(part))
-        {
+        if !text.is_ascii() {
             return None;
         }
-        let text = without_lookahead(text).unwrap_or_else(|| text.to_owned());
-        let text = format!("{}{text}", case_flag(ignore_case));
-        let regex = RegexBuilder::new(&text).unicode(false).size_limit(1 << 18).build().ok()?;
-        Some(Pattern::Regex(Expression(regex)))
+        Pattern::decoded_regex(without_lookahead(text).as_deref().unwrap_or(text), ignore_case)
+    }
+
+    /// Returns an expression for `http.match_path: decoded`, which accepts nginx's text unchanged.
+    pub(crate) fn decoded_regex(text: &str, ignore_case: bool) -> Option<Pattern> {
+        // These sequences compile, but mean something else in PCRE.
+        if ["\\<", "\\>", "&&", "++", "*+"].iter().any(|part| text.contains(part)) {
+            return None;
+        }
+        let written = format!("{}{text}", case_flag(ignore_case));
+        let expanded = without_lookahead(&written).unwrap_or_else(|| written.clone());
+        let compiled =
+            RegexBuilder::new(&expanded).unicode(false).size_limit(1 << 18).build().ok()?;
+        Some(Pattern::Regex(Expression { written, compiled }))
     }
 
     /// Counts the capture groups, without the whole match.
     pub(crate) fn groups(&self) -> usize {
         match self {
-            Pattern::Regex(expression) => expression.0.captures_len() - 1,
+            Pattern::Regex(expression) => expression.compiled.captures_len() - 1,
             _ => 0,
         }
     }
@@ -65,7 +76,7 @@ impl Pattern {
     /// Whether the pattern is one of the usual expressions for every path, such as `^/(.*)$`.
     pub(crate) fn is_catch_all_regex(&self) -> bool {
         let Pattern::Regex(expression) = self else { return false };
-        let text = expression.0.as_str().trim_start_matches("(?i)").trim_start_matches('^');
+        let text = expression.written.trim_start_matches("(?i)").trim_start_matches('^');
         let rest = text.strip_prefix('/').unwrap_or(text);
         text == "." || matches!(rest, "" | "*" | ".*" | ".*$" | "(.*)" | "(.*)$")
     }
@@ -78,7 +89,7 @@ impl Pattern {
             Pattern::Prefix { text, .. } => {
                 value.get(..text.len()).is_some_and(|start| start.eq_ignore_ascii_case(text))
             }
-            Pattern::Regex(expression) => expression.0.is_match(value.as_bytes()),
+            Pattern::Regex(expression) => expression.compiled.is_match(value.as_bytes()),
         }
     }
 
@@ -123,7 +134,7 @@ impl Pattern {
             Pattern::Prefix { text, ignore_case } => {
                 format!("{}^{}", case_flag(*ignore_case), escape(text))
             }
-            Pattern::Regex(expression) => expression.0.as_str().to_owned(),
+            Pattern::Regex(expression) => expression.written.clone(),
         }
     }
 
@@ -134,8 +145,9 @@ impl Pattern {
             Pattern::Exact(text) => (text, false),
             Pattern::Prefix { text, ignore_case } => (text, *ignore_case),
             Pattern::Regex(expression) => {
-                let text = expression.0.as_str();
-                (literal_start(text.trim_start_matches("(?i)")), text.starts_with("(?i)"))
+                let text = &expression.written;
+                let unflagged = text.trim_start_matches("(?i)").trim_start_matches("(?s)");
+                (literal_start(unflagged), text.starts_with("(?i)"))
             }
         }
     }
@@ -203,7 +215,7 @@ impl Matcher {
     pub(crate) fn to_yaml(&self) -> Value {
         let mut value = match &self.path {
             Pattern::Any => Value::Null,
-            Pattern::Exact(path) => json!({ "path": path }),
+            Pattern::Exact(path) => json!({ "path": encode(path) }),
             other => json!({ "path_regex": other.to_regex() }),
         };
         if !self.methods.is_empty() {
@@ -233,6 +245,20 @@ pub(crate) fn escape(text: &str) -> String {
     regex::escape(text).replace("\\-", "-")
 }
 
+/// Percent-encodes a decoded path for a URL, `path` or `path_prefix`. tidegate would reject a plain `*`
+/// as a wildcard.
+pub(crate) fn encode(path: &str) -> String {
+    let mut encoded = String::new();
+    for byte in path.bytes() {
+        if byte.is_ascii_alphanumeric() || b"/-._~!$&'()+,;=:@".contains(&byte) {
+            encoded.push(char::from(byte));
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    encoded
+}
+
 /// Whether normalization and percent-encoding leave a path unchanged, so that every proxy compares
 /// the same text.
 pub(crate) fn is_plain_path(path: &str) -> bool {
@@ -255,7 +281,7 @@ fn literal_start(regex: &str) -> &str {
 }
 
 /// Whether `regex` may have a `|` outside all groups.
-pub(crate) fn has_outer_alternatives(regex: &str) -> bool {
+fn has_outer_alternatives(regex: &str) -> bool {
     // Counting is unreliable if a parenthesis can be a literal.
     let mut classes = regex.split('[').skip(1).filter_map(|rest| rest.split(']').next());
     if regex.contains("\\(")

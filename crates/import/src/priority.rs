@@ -6,9 +6,9 @@
 
 use serde_json::{Value, json};
 
-use crate::matcher::{Matcher, Pattern};
+use crate::matcher::{Matcher, Pattern, encode};
 use crate::route::Route;
-use crate::{spellings, yaml};
+use crate::yaml;
 
 /// Bounds the routes of one site, which are compared in pairs.
 pub(crate) const MAX_ROUTES: usize = 2000;
@@ -21,85 +21,26 @@ pub(crate) fn arrange(routes: &[Route]) -> Option<Vec<Value>> {
     let reversed = outrank_later_routes(routes)?;
     let mut arranged: Vec<Value> = Vec::new();
     let mut later_regexes: Vec<&Pattern> = Vec::new();
-    let mut copies = Vec::new();
     for (index, route) in reversed.iter().enumerate() {
         let path = &route.matcher.path;
         let mut value = route.settings.clone();
-        let has_spellings = yaml::remove(&mut value, spellings::MARK).is_some();
         declare_exception(&mut value, path, &reversed[..index]);
-        // A protection stays in one route, because `check` compares each exception with one route.
-        let needs_regex = has_spellings && route.is_protected();
         // A regular expression outranks every `path_prefix`, wherever it is in the file.
         if let Some(prefix) = segment_prefix(route, &reversed)
             && later_regexes.iter().all(|later| later.excludes(path))
-            && !needs_regex
         {
-            value["match"] = json!({ "path_prefix": prefix });
+            value["match"] = json!({ "path_prefix": encode(prefix) });
         } else {
             value["match"] = route.matcher.to_yaml();
             if matches!(path, Pattern::Prefix { .. } | Pattern::Regex(_)) {
                 later_regexes.push(path);
             }
         }
-        if has_spellings && let Some(copy) = add_spellings(&mut value, path) {
-            copies.push(arranged.len());
-            arranged.push(copy);
-        }
         arranged.push(value);
-    }
-    if later_regexes.len() + copies.len() > MAX_REGEXES {
-        reject_spellings(&mut arranged, &copies);
     }
     arranged.reverse();
     arranged.dedup_by(join_paths);
     (later_regexes.len() <= MAX_REGEXES).then_some(arranged)
-}
-
-/// Extends the `path_regex` of `route` to the encoded spellings of `path`. For a route with `path` or
-/// `path_prefix`, it returns a copy that matches them. tidegate's ambiguity check keeps the copy from
-/// bypassing a protection that is later added only to the original.
-fn add_spellings(route: &mut Value, path: &Pattern) -> Option<Value> {
-    if route["match"].get("path_regex").is_some() {
-        route["name"] = path.to_regex().into();
-        set_regex(route, spellings::all(path), path);
-        return None;
-    }
-    let mut copy = route.clone();
-    set_regex(&mut copy, spellings::others(path)?, path);
-    copy["name"] = format!("{}-encoded", path.to_regex()).into();
-    copy[yaml::COMMENT] = "The same location, spelled with encoded slashes.".into();
-    Some(copy)
-}
-
-/// Makes `route` match `regex`, which has spellings of `path`.
-fn set_regex(route: &mut Value, mut regex: String, path: &Pattern) {
-    // `strip_prefix` would leave a prefix with an encoded slash in place.
-    if let Some(prefix) = route["strip_prefix"].as_str()
-        && *path == Pattern::path_prefix(&format!("{prefix}/"), false)
-    {
-        let rewrite = format!("{}/{{1}}", route["rewrite_prefix"].as_str().unwrap_or_default());
-        yaml::merge(
-            route,
-            &json!({ "rewrite": rewrite, "strip_prefix": null, "rewrite_prefix": null }),
-        );
-        regex.push_str("(.*)");
-    }
-    let conditions = json!({ "path": null, "path_prefix": null, "path_regex": regex });
-    yaml::merge(&mut route["match"], &conditions);
-}
-
-/// Replaces the `copies` among the `reversed` routes with a few routes that respond with 400.
-fn reject_spellings(reversed: &mut Vec<Value>, copies: &[usize]) {
-    /// Keeps each expression within tidegate's size limit.
-    const COPIES_PER_REGEX: usize = 25;
-    let copies: Vec<_> = copies.iter().rev().map(|&index| reversed.remove(index)).collect();
-    for chunk in copies.chunks(COPIES_PER_REGEX) {
-        let regexes: Vec<_> =
-            chunk.iter().filter_map(|copy| copy["match"]["path_regex"].as_str()).collect();
-        let mut route = json!({ "name": "encoded", "match": { "path_regex": regexes.join("|") }, "respond": 400 });
-        route[yaml::COMMENT] = "Encoded slashes in the names of locations are rejected.".into();
-        reversed.push(route);
-    }
 }
 
 /// States that a route is public if it lies below one of the `later` routes that is protected.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::directive::{Position, is_listed};
 use crate::matcher::Matcher;
-use crate::{closed, values, yaml};
+use crate::{values, yaml};
 
 /// The key of a route's rate limits, as pairs of a name and settings. `sites` turns them into the
 /// rule's `shared_limits`.
@@ -27,14 +27,6 @@ impl Route {
             settings[yaml::COMMENT] = position.to_string().into();
         }
         Route { matcher, settings }
-    }
-
-    /// Whether the route rejects some or all of its requests.
-    pub(crate) fn is_protected(&self) -> bool {
-        let respond = &self.settings["respond"];
-        respond.get("status").unwrap_or(respond).as_u64() >= Some(400)
-            || closed::is_marked(&self.settings)
-            || ["auth", "access", LIMITS].iter().any(|key| !self.settings[key].is_null())
     }
 
     /// Whether the route leads to the kept nginx. `nginx` has the settings of such a route.

@@ -112,13 +112,16 @@ fn name_hint(route: &Value) -> String {
         return "default".to_owned();
     }
     let candidates = [
-        &route["name"],
         &conditions["path"],
         &conditions["path_prefix"],
         &conditions["path_regex"],
         &route["upstream"],
     ];
-    let hint =
-        candidates.into_iter().find_map(Value::as_str).unwrap_or_default().replace("(?i)", "");
+    let hint = candidates
+        .into_iter()
+        .find_map(Value::as_str)
+        .unwrap_or_default()
+        .replace("(?i)", "")
+        .replace("(?s)", "");
     if route["redirect"].is_null() { hint } else { hint + "-redirect" }
 }

@@ -36,7 +36,7 @@ pub(super) fn varies(scope: &Scope<'_>, path: &Pattern) -> bool {
 fn extension(path: &Pattern) -> Option<String> {
     let regex = path.to_regex();
     let (stem, rest) = regex.rsplit_once('.')?;
-    let extension = rest.trim_end_matches('$').trim_end_matches("(?:%0[aA])?");
+    let extension = rest.trim_end_matches('$');
     // An optional letter, as in `html?`, selects another extension of the same type.
     let extension = extension.replace('?', "");
     // The name of a hidden file is not an extension.

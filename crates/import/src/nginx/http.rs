@@ -10,8 +10,8 @@ use super::kept::{self, Kept};
 use super::locations::{self, Location};
 use super::scope::Scope;
 use super::variables::Site;
-use super::{certbot, differences, encoded_routes, listener, routes, script};
-use crate::directive::{Directive, Finding, is_listed};
+use super::{certbot, differences, listener, routes, script};
+use crate::directive::{Directive, Finding};
 use crate::output::{Findings, Output};
 use crate::{sites, values};
 
@@ -168,6 +168,7 @@ impl Translator<'_> {
             fallback = vec![self.output.close(finding)];
         }
         sites::add_routes(&mut rule, hosts, fallback);
+        rule["http"]["match_path"] = "decoded".into();
         let scheme = if is_tls { "https" } else { "http" };
         self.output.add_rule(&format!("{scheme}-{}", address.port()), address, rule, listen);
     }
@@ -190,11 +191,6 @@ impl Translator<'_> {
         let nginx = nginx.as_ref();
         let mut routes =
             routes::Translator { site, pages, locations, nginx, output: self.output }.routes(scope);
-        // The operator can later move a proxied location from nginx to tidegate.
-        if scope.block.tree().iter().any(|inner| is_listed("proxy_pass grpc_pass", &inner.name)) {
-            let restricted = locations::restricted_paths(scope, locations);
-            encoded_routes::mark(&mut routes, &restricted, nginx, scope.block, self.output);
-        }
         let is_direct = kept::has_direct_route(&routes, nginx);
         if routes.iter().any(|route| route.is_kept(nginx)) {
             self.kept.keep(server.index, origin);

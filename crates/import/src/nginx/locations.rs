@@ -4,13 +4,12 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use super::catalog::{Context, is_page};
-use super::encoding::{for_encoded_paths, has_encoded_class, has_space_or_percent};
 use super::proxy::pass_directive;
 use super::scope::Scope;
-use crate::directive::{Directive, is_listed};
-use crate::matcher::{Pattern, is_plain_path};
+use crate::directive::Directive;
+use crate::matcher::{Pattern, encode, is_plain_path};
 use crate::output::Output;
-use crate::{priority, spellings};
+use crate::priority;
 
 const NO_REDIRECTS: &str = "tidegate has no internal redirects and does not follow \
     `X-Accel-Redirect`; import with `--keep-nginx FILE`";
@@ -27,13 +26,14 @@ enum Stage {
 pub(super) struct Location<'a> {
     pub(super) scope: Scope<'a>,
     pub(super) path: Pattern,
+    /// The number of locations around this one.
+    pub(super) depth: usize,
     stage: Stage,
 }
 
 /// Lists the locations of a server, so that the first match wins.
 pub(super) fn collect<'a>(server: &mut Scope<'a>, output: &mut Output) -> Vec<Location<'a>> {
-    let mut locations = Vec::new();
-    add_locations(server, Stage::Prefix, &mut locations, output);
+    let mut locations = list_locations(server, Stage::Prefix, 0, output);
     if locations.len() > priority::MAX_ROUTES {
         server.blocker = Some(server.block.finding(priority::TOO_MANY));
         return Vec::new();
@@ -58,30 +58,17 @@ pub(super) fn collect<'a>(server: &mut Scope<'a>, output: &mut Output) -> Vec<Lo
     locations
 }
 
-/// Lists the paths of the locations that may reject requests, and of the server's fallback if it may.
-pub(super) fn restricted_paths<'a>(
-    server: &Scope<'_>,
-    locations: &'a [Location<'_>],
-) -> Vec<&'a Pattern> {
-    let restricted = locations.iter().filter(|location| may_restrict(&location.scope));
-    let mut paths: Vec<_> = restricted.map(|location| &location.path).collect();
-    if may_restrict(server) {
-        paths.push(&Pattern::Any);
-    }
-    paths
-}
-
 /// Blocks the regex locations that would take requests from a nested regex, which nginx tries first.
 fn block_outranked_regexes(locations: &mut [Location<'_>]) {
     let mut parents = Vec::new();
-    for Location { scope, path, stage } in locations.iter() {
+    for Location { scope, path, stage, .. } in locations.iter() {
         if *stage == Stage::Prefix
             && scope.block.children("location").any(|inner| inner.peek().concat().starts_with('~'))
         {
             parents.extend(scope.blocker.clone().map(|finding| (path.clone(), finding)));
         }
     }
-    for Location { scope, path, stage } in locations {
+    for Location { scope, path, stage, .. } in locations {
         if *stage == Stage::Regex
             && let Some((_, finding)) = parents.iter().find(|(parent, _)| !parent.excludes(path))
         {
@@ -149,15 +136,18 @@ fn paths_in(stage: Stage, locations: &[Location<'_>]) -> Vec<Pattern> {
         .collect()
 }
 
-/// Appends the locations of `parent` and their nested locations. Plain prefixes are matched in
+/// Lists the locations of `parent` and their nested locations. Plain prefixes are matched in
 /// `prefix_stage`. A location with an untranslatable pattern is blocked under a wider pattern.
-fn add_locations<'a>(
+fn list_locations<'a>(
     parent: &mut Scope<'a>,
     prefix_stage: Stage,
-    locations: &mut Vec<Location<'a>>,
+    depth: usize,
     output: &mut Output,
-) {
-    let is_nested = parent.block.name == "location";
+) -> Vec<Location<'a>> {
+    let is_nested = depth > 0;
+    let mut siblings: Vec<Location<'a>> = Vec::new();
+    // Each nested location has the index of the sibling that contains it.
+    let mut nested: Vec<(usize, Location<'a>)> = Vec::new();
     if is_nested
         && let Some(inner) = parent
             .block
@@ -177,7 +167,6 @@ fn add_locations<'a>(
             .unwrap_or("");
         let text = &written[modifier.len()..];
         let mut scope = parent.enter(block, Context::Location, output);
-        let encoded = spellings::encode(text);
         let (stage, path) = match modifier {
             "@" => {
                 output.report(block.finding(
@@ -186,51 +175,51 @@ fn add_locations<'a>(
                 continue;
             }
             "~" | "~*" if is_nested => continue,
-            // nginx matches the decoded path, in which spaces and `%` are spelled differently.
-            "~" | "~*" if has_encoded_class(text) => (Stage::Regex, None),
-            "~" | "~*" => {
-                let regex = for_encoded_paths(text, may_restrict(&scope));
-                (Stage::Regex, Pattern::regex(&regex, modifier == "~*"))
-            }
-            _ if !is_plain_path(&encoded.replace(['%', ';'], "_")) => (Stage::Exact, None),
-            "=" => (Stage::Exact, Some(Pattern::Exact(encoded))),
-            "^~" => (Stage::BeforeRegexes, Some(Pattern::path_prefix(&encoded, false))),
-            _ => (prefix_stage, Some(Pattern::path_prefix(&encoded, false))),
+            "~" | "~*" => (Stage::Regex, Pattern::decoded_regex(text, modifier == "~*")),
+            _ if !is_plain_path(&encode(text).replace(['%', ';'], "_")) => (Stage::Exact, None),
+            "=" => (Stage::Exact, Some(Pattern::Exact(text.to_owned()))),
+            "^~" => (Stage::BeforeRegexes, Some(Pattern::path_prefix(text, false))),
+            _ => (prefix_stage, Some(Pattern::path_prefix(text, false))),
         };
-        // tidegate rejects a second route for all paths, so no fallback may follow this location.
         let path = match path {
-            Some(path) if path.is_catch_all_regex() && path.groups() == 0 => Some(Pattern::Any),
-            other => other,
+            // tidegate rejects a second route for all paths, so no fallback may follow this location.
+            Some(path)
+                if path.is_catch_all_regex() && path.groups() == 0 && !text.ends_with('$') =>
+            {
+                Pattern::Any
+            }
+            Some(path) => path,
+            None => {
+                output.note(block.finding(
+                    "its route has a wider pattern, which also takes requests from other locations",
+                ));
+                scope.blocker = Some(block.unsupported("match"));
+                wider_pattern(text, stage)
+            }
         };
-        if path.is_none() {
-            output.note(block.finding(
-                "its route has a wider pattern, which also takes requests from other locations",
-            ));
-        }
-        // Rewrites and captures would see the escapes, so only the pattern is translated.
-        let has_escapes =
-            if stage == Stage::Regex { has_space_or_percent(text) } else { !is_plain_path(text) };
-        if path.is_none() || has_escapes {
-            scope.blocker = Some(block.unsupported("match"));
-        }
         if stage != Stage::Regex {
-            add_locations(&mut scope, stage, locations, output);
+            let inner = list_locations(&mut scope, stage, depth + 1, output);
+            nested.extend(inner.into_iter().map(|inner| (siblings.len(), inner)));
         } else if let Some(inner) = block.children("location").next() {
             scope.blocker = Some(inner.unsupported("match"));
         }
-        locations.push(Location {
-            scope,
-            path: path.unwrap_or_else(|| wider_pattern(text, stage)),
-            stage,
-        });
+        siblings.push(Location { scope, path, depth, stage });
     }
+    // The caller closes a server with too many locations, so they are not compared in pairs.
+    if siblings.len() + nested.len() <= priority::MAX_ROUTES {
+        nested.retain(|(outer, inner)| is_reachable(inner, &siblings[*outer], &siblings));
+    }
+    nested.into_iter().map(|(_, inner)| inner).chain(siblings).collect()
 }
 
-/// Whether a block may reject requests that another location would serve.
-fn may_restrict(scope: &Scope<'_>) -> bool {
-    scope.blocker.is_some()
-        || ["allow", "auth_basic", "limit_req"].iter().any(|name| scope.get(name).is_some())
-        || scope.block.block.iter().any(|inner| is_listed("internal return if", &inner.name))
+/// Whether nginx can select `inner`, which is nested in `outer`. nginx searches only the longest prefix
+/// among the `siblings` of `outer` for nested locations.
+fn is_reachable(inner: &Location<'_>, outer: &Location<'_>, siblings: &[Location<'_>]) -> bool {
+    !siblings.iter().any(|other| {
+        other.stage != Stage::Regex
+            && other.path.covers(&inner.path)
+            && !other.path.covers(&outer.path)
+    })
 }
 
 /// Returns a pattern that matches at least the paths of a location that cannot be translated.
@@ -245,8 +234,8 @@ fn wider_pattern(text: &str, stage: Stage) -> Pattern {
     }
     // Cutting off a negative lookahead and the text after it can only add matches.
     match text.split_once("(?!") {
-        Some((start, _)) if !text.contains(['|', ' ', '%']) => {
-            Pattern::regex(&for_encoded_paths(start, false), true).unwrap_or_default()
+        Some((start, _)) if !text.contains('|') => {
+            Pattern::decoded_regex(start, true).unwrap_or_default()
         }
         _ => Pattern::Any,
     }

@@ -5,8 +5,6 @@ mod catalog;
 mod certbot;
 mod content_type;
 mod differences;
-mod encoded_routes;
-mod encoding;
 mod error_pages;
 mod failover;
 mod front_proxy;

@@ -7,7 +7,7 @@ use super::upstream::Kind;
 use super::variables::{self, Site};
 use super::{cache, failover, front_proxy, headers, upstream};
 use crate::directive::{Directive, Finding};
-use crate::matcher::{Pattern, escape, is_plain_path};
+use crate::matcher::{Pattern, encode, escape, is_plain_path};
 use crate::output::Output;
 use crate::values;
 
@@ -125,22 +125,23 @@ fn replace_prefix(pattern: &mut Pattern, uri: &str, route: &mut Value) -> Option
     }
     route["http"]["path"] = "normalize".into();
     if location == uri {
-        return Some(location);
+        return Some(encode(&location));
     }
     if matches!(pattern, Pattern::Exact(_)) {
         route["rewrite"] = uri.into();
     } else if location == "/" && uri.ends_with('/') {
         route["rewrite"] = format!("{}{{path}}", uri.trim_end_matches('/')).into();
     } else if location.ends_with('/') && uri.ends_with('/') {
-        route["strip_prefix"] = location.trim_end_matches('/').into();
+        route["strip_prefix"] = encode(location.trim_end_matches('/')).into();
         if uri != "/" {
             route["rewrite_prefix"] = uri.trim_end_matches('/').into();
         }
     } else {
-        *pattern = Pattern::regex(&format!("^{}(.*)", escape(&location)), false)?;
+        // Without `(?s)`, the capture would end at an encoded newline.
+        *pattern = Pattern::decoded_regex(&format!("(?s)^{}(.*)", escape(&location)), false)?;
         route["rewrite"] = format!("{uri}{{1}}").into();
     }
-    Some(location)
+    Some(encode(&location))
 }
 
 fn compression(scope: &Scope<'_>) -> Value {

@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 
-use super::encoding::for_encoded_paths;
 use super::scope::Scope;
 use super::variables::{self, Site, Usage};
 use crate::directive::Directive;
@@ -77,10 +76,11 @@ fn rewrite_pattern(regex: &str, replacement: &str, path: &Pattern) -> Option<(Pa
     }
     if let Pattern::Exact(text) = path
         && !replacement.contains('$')
-        && Pattern::regex(regex, false)?.matches(text)
+        && Pattern::decoded_regex(regex, false)?.matches(text)
     {
         return Some((path.clone(), replacement.to_owned()));
     }
+    let is_anchored = regex.ends_with('$');
     let (mut regex, mut replacement) = (regex.to_owned(), replacement.to_owned());
     // Below `location /app/`, the slash after `/app` is always present.
     if let Pattern::Prefix { text, .. } = path
@@ -112,10 +112,13 @@ fn rewrite_pattern(regex: &str, replacement: &str, path: &Pattern) -> Option<(Pa
     {
         regex.insert(0, '^');
     }
-    // This route takes the whole location, including the paths in which `.*$` fails at a newline.
-    if matches!(path, Pattern::Prefix { .. }) && regex == format!("{}(.*)$", path.to_regex()) {
-        regex.pop();
+    // `.*$` fails at a newline, and nginx then stays in the location. The route must neither lose such
+    // a path to another location nor cut it short.
+    let takes_location =
+        matches!(path, Pattern::Prefix { .. }) && regex == format!("{}(.*)$", path.to_regex());
+    if takes_location || (is_anchored && !regex.ends_with('$')) {
+        regex.insert_str(0, "(?s)");
     }
-    let pattern = Pattern::regex(&for_encoded_paths(&regex, false), false)?;
+    let pattern = Pattern::decoded_regex(&regex, false)?;
     path.covers(&pattern).then_some((pattern, replacement))
 }

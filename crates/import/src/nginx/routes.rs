@@ -12,7 +12,7 @@ use super::script::{self, Effect};
 use super::variables::Site;
 use super::{error_pages, guards, headers, logs, mirror, proxy};
 use crate::directive::{Directive, Finding, is_listed};
-use crate::matcher::{Matcher, Pattern};
+use crate::matcher::{Matcher, Pattern, encode};
 use crate::output::{Findings, Output};
 use crate::route::{self, Route};
 use crate::{values, yaml};
@@ -223,7 +223,10 @@ impl Translator<'_> {
         if scope.block.name == "location" {
             return Err(scope.block.finding(KEEP_NGINX));
         }
-        if let Some(root) = scope.get("root") {
+        // After a location such as `~ ^/.*$`, only paths with a newline are left.
+        if let Some(root) = scope.get("root")
+            && !self.locations.iter().any(|location| location.path.is_catch_all_regex())
+        {
             return Err(root.finding(KEEP_NGINX));
         }
         settings["respond"] = 404.into();
@@ -236,10 +239,15 @@ impl Translator<'_> {
         location.scope.block.block.iter().find(|inner| inner.name.ends_with("_pass"))?;
         let path = literal_path(location)?;
         let bare = path.strip_suffix('/')?;
-        if bare.is_empty() || self.locations.iter().any(|other| literal_path(other) == Some(bare)) {
+        // nginx searches one level of locations at a time, and only an exact match ends the search.
+        let takes_bare = |other: &Location<'_>| {
+            let is_final = other.depth < location.depth && matches!(other.path, Pattern::Exact(_));
+            literal_path(other) == Some(bare) && (other.depth == location.depth || is_final)
+        };
+        if bare.is_empty() || self.locations.iter().any(takes_bare) {
             return None;
         }
-        let settings = route::redirect(&format!("{path}{{query}}"), 301)?;
+        let settings = route::redirect(&format!("{}{{query}}", encode(path)), 301)?;
         let (scope, bare) = (&location.scope, Pattern::Exact(bare.to_owned()));
         // The redirect precedes access checks, and the location itself reports its findings.
         let earlier = self.output.swap_findings(Findings::new());
@@ -289,9 +297,10 @@ fn with_rewrite(mut settings: Value, target: String, location: &Directive) -> Va
 fn is_complete(routes: &[Route], path: &Pattern) -> bool {
     let with_capture = format!("{}(.*)", path.to_regex());
     routes.iter().filter(|route| route.matcher.methods.is_empty()).any(|route| {
+        let regex = route.matcher.path.to_regex();
         route.matcher.path == *path
             || (matches!(path, Pattern::Prefix { .. })
-                && route.matcher.path.to_regex().trim_end_matches('$') == with_capture)
+                && regex.trim_start_matches("(?s)").trim_end_matches('$') == with_capture)
     })
 }
 

@@ -106,33 +106,6 @@ fn a_returned_text_has_the_type_of_its_extension() {
 }
 
 #[test]
-fn a_denied_expression_covers_escapes_without_a_kept_nginx() {
-    let import = |regex: &str| {
-        let text = format!(
-            "server {{ listen 81; location ~ {regex} {{ deny all; }} location / {{ proxy_pass http://a:1; }} }}"
-        );
-        run(nginx::import, &text).unwrap()
-    };
-    let wildcard = import("^/top.secret");
-    assert!(wildcard.findings.is_empty() && wildcard.yaml.contains("%(?i:"), "{}", wildcard.yaml);
-    assert!(!import(r"^/a.*\.bak").yaml.contains("%(?i:"));
-    assert_eq!(import(r"\bdump").findings.len(), 1);
-}
-
-#[test]
-fn a_widened_route_forwards_no_requests_of_a_stricter_location() {
-    let text = r"location ~ \bdump { deny 10.0.0.1; proxy_pass http://dumps; }
-        location /admin/ { deny all; } location / { proxy_pass http://app; }";
-    let closed = run(nginx::import, text).unwrap();
-    assert!(closed.findings[0].contains("traffic is blocked"), "{:?}", closed.findings);
-    let kept = keep(text);
-    assert!(kept.findings.is_empty() && kept.nginx.is_some(), "{}", kept.yaml);
-    for yaml in [closed.yaml, kept.yaml] {
-        assert!(!active(&yaml).contains("dumps:80"), "{yaml}");
-    }
-}
-
-#[test]
 fn an_empty_rate_limit_key_is_noted_only_if_a_route_can_test_it() {
     for (first, second, is_complete) in [
         ("$http_x_key", "$remote_addr", true),
@@ -150,19 +123,5 @@ fn an_empty_rate_limit_key_is_noted_only_if_a_route_can_test_it() {
         assert_eq!(import.findings.is_empty(), is_complete, "{}", import.yaml);
         let report = if is_complete { import.notes } else { import.findings };
         assert!(report.concat().contains("empty key"), "{report:?}");
-    }
-}
-
-#[test]
-fn an_open_expression_that_could_bypass_a_later_location_is_reported() {
-    for (regex, line, cause) in [
-        (r"\Bpublic", "deny all;", "word boundaries"),
-        (r"^/a/.*\b\.png", "deny all;", "word boundaries"),
-        ("^/a/.+/b", "return 302 /login;", "empty or `.` segment"),
-    ] {
-        let text =
-            format!("location ~ {regex} {{ proxy_pass http://app; }} location /a/ {{ {line} }}");
-        let findings = run(nginx::import, &text).unwrap().findings;
-        assert!(findings.concat().contains(cause), "{regex}: {findings:?}");
     }
 }

@@ -5,6 +5,7 @@ mod differences;
 mod directives;
 mod kept;
 mod layer4;
+mod locations;
 
 use crate::{Finding, Source, Translation, haproxy, nginx};
 

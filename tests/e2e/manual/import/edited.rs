@@ -41,15 +41,16 @@ fn every_url_follows_an_edit_of_the_imported_file() {
     let mut seen = String::new();
     for request in traffic::requests(&fixture) {
         let (expected, actual) = (request.observe(original), request.observe(imported));
-        // tidegate may reject an encoded slash that hides the name of a protected location.
-        let hides_location =
-            ["/app%2F", "%2Fapp"].iter().any(|part| request.to_string().contains(part));
-        if !(actual.starts_with("400") && (hides_location || expected.starts_with("403"))) {
+        // Undecoded, these paths belong to `/app/`, so they could bypass its password.
+        let is_ambiguous = request.to_string().contains("/app/static%2F");
+        if !(actual.starts_with("400") && (is_ambiguous || expected.starts_with("403"))) {
             assert_eq!(actual, expected, "{request}");
         }
         seen += &actual;
     }
-    for part in ["401 ", "403 ", "@B GET /app/a%20b", "@C GET /app/static%2Fa"] {
+    for part in
+        ["401 ", "403 ", "@B GET /app/a%20b", "@B GET /app%2Fa", "@C GET /app%2F%2Fstatic/a"]
+    {
         assert!(seen.contains(part), "{part} is missing from {seen}");
     }
 }

@@ -1,0 +1,53 @@
+//! The routes for nginx's locations. tests/e2e/manual/import/locations compares their traffic.
+
+use super::kept::keep;
+use super::{active, run};
+use crate::nginx;
+
+fn complete(text: &str) -> String {
+    let import = run(nginx::import, text).unwrap();
+    assert!(import.findings.is_empty(), "{}", import.yaml);
+    active(&import.yaml)
+}
+
+#[test]
+fn expressions_are_copied() {
+    for regex in [r"^/\.a/b.c$", r"\bdump[^/ ]+", r"/\.(?!well-known).*", r"^/é\s%"] {
+        let text = format!(
+            "location ~ '{regex}' {{ deny all; }} location /a/ {{ proxy_pass http://app; }}"
+        );
+        for yaml in [complete(&text), keep(&format!("root /srv; {text}")).yaml] {
+            assert!(yaml.contains("match_path: decoded"), "{yaml}");
+            assert!(yaml.contains(&format!("path_regex: '{regex}'")), "{yaml}");
+            assert!(!yaml.contains("%2F"), "{yaml}");
+        }
+    }
+}
+
+#[test]
+fn literal_paths_are_encoded() {
+    let yaml = complete("location '/a b%/' { proxy_pass http://app/; }");
+    for part in ["path: ", "path_prefix: ", "strip_prefix: ", "to: "] {
+        assert!(yaml.contains(&format!("{part}\"/a%20b%25")), "{part} in {yaml}");
+    }
+}
+
+#[test]
+fn a_newline_does_not_shorten_a_forwarded_path() {
+    for location in [
+        "/a { proxy_pass http://app/b; }",
+        "/a/ { rewrite ^/a/(.*)$ /$1 break; proxy_pass http://app; }",
+        "/a/ { rewrite ^/a/?(.*)$ /$1 break; proxy_pass http://app; }",
+    ] {
+        let yaml = complete(&format!("location {location}"));
+        assert!(yaml.contains("(?s)^/a"), "{yaml}");
+    }
+}
+
+#[test]
+fn an_anchored_expression_for_all_paths_leaves_newlines_to_other_locations() {
+    let yaml = complete(
+        "root /srv; location ~ ^/.*$ { proxy_pass http://app; } location /a { deny all; }",
+    );
+    assert!(yaml.contains("^/.*$") && yaml.contains("respond: 403"), "{yaml}");
+}
