@@ -7,6 +7,7 @@
 mod backends;
 mod edited;
 mod kept;
+mod locations;
 mod traffic;
 
 use std::fs;
