@@ -660,13 +660,12 @@ fn init_with_domain_writes_an_https_site_with_a_redirect() {
     let any = if TcpListener::bind("[::]:0").is_ok() { "[::]" } else { "0.0.0.0" };
     for expected in [
         format!("rule web: {any}:443 → 1 backend; HTTP; TLS termination (2 ACME certificates)"),
-        format!("rule redirect: {any}:80 → "),
+        format!("redirects plain HTTP on {any}:80"),
     ] {
         assert!(printed.contains(&expected), "{printed}");
     }
     let text = std::fs::read_to_string(dir.path().join("lb.yaml")).unwrap();
-    for expected in ["\"https://{host}{path}{query}\"", "  email: \"ops@", "\nstate_dir: \"./state"]
-    {
+    for expected in ["action: redirect", "  email: \"ops@", "\nstate_dir: \"./state"] {
         assert!(text.contains(expected), "{text}");
     }
     assert!(!dir.path().join("state").exists());
