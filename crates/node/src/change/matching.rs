@@ -4,6 +4,7 @@
 //! counterpart. Overrides follow the name, whereas clients follow the address and the match.
 
 use std::collections::{BTreeSet, HashMap};
+use std::hash::Hash;
 
 use super::route_id::{RouteId, RouteName};
 
@@ -13,6 +14,28 @@ pub(crate) fn match_routes<'a, T: AsRef<RouteId>>(
     new: &'a [T],
 ) -> RouteMatches<'a, T> {
     RouteMatches { old: Counterparts::new(old), new: Counterparts::new(new) }
+}
+
+/// Pairs a `removed` item with an `added` item if no other item in the lists has their `key`.
+pub(super) fn unique_pairs<T: Copy, K: Eq + Hash>(
+    removed: &[T],
+    added: &[T],
+    key: impl Fn(T) -> K,
+) -> Vec<(T, T)> {
+    let mut by_key = HashMap::<K, (Vec<_>, Vec<_>)>::new();
+    for &item in removed {
+        by_key.entry(key(item)).or_default().0.push(item);
+    }
+    for &item in added {
+        by_key.entry(key(item)).or_default().1.push(item);
+    }
+    let mut pairs = Vec::new();
+    for (removed, added) in by_key.values() {
+        if let ([before], [after]) = (&removed[..], &added[..]) {
+            pairs.push((*before, *after));
+        }
+    }
+    pairs
 }
 
 /// The result of [`match_routes`].

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::OnceLock;
 
-use tidegate_base::common::RuleName;
+use tidegate_base::common::{PoolKey, RuleName};
 use tidegate_config::Plan;
 
-use super::matching::match_routes;
+use super::matching::{match_routes, unique_pairs};
 use super::moves::{Move, moves_in_route};
 use super::route_renames::RouteRenames;
 use super::route_table::{Route, RouteTable, is_upstream};
@@ -72,12 +72,14 @@ impl PoolMap {
                     .or_default()
                     .extend(added.iter().copied().cloned());
             }
-            // The drains of several pools could together leave a new pool without backends.
-            if let ([from], [to]) = (&removed[..], &added[..])
-                && !is_upstream(from)
-                && !is_upstream(to)
-            {
-                renames.entry((*from).clone()).or_default().insert((*to).clone());
+            // The drains of several pools could together leave a new pool without backends, so a
+            // pool needs exactly one counterpart. The routes of a renamed rule keep their names.
+            let mut pairs = unique_pairs(&removed, &added, |_| ());
+            pairs.extend(unique_pairs(&removed, &added, key_within_rule));
+            for (from, to) in pairs {
+                if !is_upstream(from) && !is_upstream(to) {
+                    renames.entry(from.clone()).or_default().insert(to.clone());
+                }
             }
         }
         let routes = RouteRenames::find(&old, &new, &matches);
@@ -163,6 +165,11 @@ fn group_by_backends<'a>(
     groups.into_values().collect()
 }
 
+/// The key of a pool without the name of its rule.
+fn key_within_rule(key: &RuleName) -> Option<&str> {
+    PoolKey::split_rule(&key.0, |_| false).1
+}
+
 fn uses_upstream(before: &Route, after: &Route) -> bool {
     before.pools.iter().chain(&after.pools).any(is_upstream)
 }
@@ -213,6 +220,29 @@ mod tests {
         let map = PoolMap::between(old, new);
         assert_eq!(map.predecessors(&"after".into()), BTreeSet::from([&RuleName::from("before")]));
         assert!(map.predecessors(&"added".into()).is_empty());
+    }
+
+    #[test]
+    fn routes_with_equal_backends_are_traced_by_their_names() {
+        let rule = |name: &str| {
+            table(&format!(
+                "rules:
+  - name: {name}
+    listen: '127.0.0.1:1'
+    protocol: http
+    routes:
+      - {{ name: api, match: {{ path: /a }}, backends: ['a:1', 'b:1'] }}
+      - {{ name: shop, match: {{ path: /s }}, backends: ['a:1', 'b:1'] }}"
+            ))
+        };
+        let mut old = rule("web");
+        old.routes.iter_mut().for_each(|route| route.id.listen.clear());
+        let map = PoolMap::between(old, rule("www"));
+        for route in ["api", "shop"] {
+            let from = RuleName::from(format!("web/{route}").as_str());
+            let renamed = Vec::from_iter(map.renamed_to(&from).map(ToString::to_string));
+            assert_eq!(renamed, [format!("www/{route}")]);
+        }
     }
 
     #[test]

@@ -5,11 +5,10 @@
 //! new. A name that passes between two routes would need two different splits.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::Hash;
 
 use tidegate_base::common::RuleName;
 
-use super::matching::{Counterparts, RouteMatches};
+use super::matching::{Counterparts, RouteMatches, unique_pairs};
 use super::route_id::RouteName;
 use super::route_table::{Route, RouteTable, is_upstream};
 
@@ -127,28 +126,6 @@ fn same_clients<'a>(others: &Counterparts<'a, Route>, route: &Route) -> Vec<&'a 
     let mut routes = others.same_clients(route);
     routes.retain(|other| split_name(other).is_some());
     routes
-}
-
-/// Pairs a `removed` route with an `added` route if no other route in the lists has their `key`.
-fn unique_pairs<'a, K: Eq + Hash>(
-    removed: &[Candidate<'a>],
-    added: &[Candidate<'a>],
-    key: impl Fn(Candidate<'a>) -> K,
-) -> Vec<(Candidate<'a>, Candidate<'a>)> {
-    let mut by_key = HashMap::<K, (Vec<_>, Vec<_>)>::new();
-    for &route in removed {
-        by_key.entry(key(route)).or_default().0.push(route);
-    }
-    for &route in added {
-        by_key.entry(key(route)).or_default().1.push(route);
-    }
-    let mut pairs = Vec::new();
-    for (removed, added) in by_key.values() {
-        if let ([before], [after]) = (&removed[..], &added[..]) {
-            pairs.push((*before, *after));
-        }
-    }
-    pairs
 }
 
 #[cfg(test)]
