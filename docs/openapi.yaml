@@ -3109,12 +3109,14 @@ components:
 
     Problem:
       type: "object"
-      required: ["help", "level", "section", "since", "since_s", "text"]
+      required: ["details", "help", "level", "section", "seen_by", "since", "since_s", "text"]
       description: "One problem."
       properties:
+        details: {type: "array", items: {type: "string"}, description: "Other symptoms of the same cause."}
         help: {type: "string", description: "The runbook heading for this problem."}
         level: {$ref: "#/components/schemas/Severity", description: "Severity."}
         section: {type: "string", description: "The list of the overview that has the details."}
+        seen_by: {type: "array", items: {type: "string"}, description: "The nodes that report the problem; empty if it follows from the state of the whole cluster."}
         since: {type: ["number", "null"], description: "Start time, if known."}
         since_s: {type: ["number", "null"], description: "Duration in seconds."}
         text: {type: "string", description: "Description."}

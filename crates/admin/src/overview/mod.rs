@@ -404,6 +404,9 @@ pub struct NodeProblem {
     /// Whether a webhook delivery has failed. Older nodes lack it.
     #[serde(default)]
     pub is_delivery: Option<bool>,
+    /// The configured names of all backends that the problem is about. Older nodes lack them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<String>,
 }
 
 impl NodeProblem {
@@ -417,7 +420,7 @@ impl NodeProblem {
     }
 
     /// The fixed part of the text. The details after the colon can change.
-    fn description(&self) -> &str {
+    pub fn description(&self) -> &str {
         self.text.split(": ").next().unwrap_or_default()
     }
 }
@@ -425,7 +428,8 @@ impl NodeProblem {
 impl From<StatusProblem> for NodeProblem {
     fn from(StatusProblem { kind, text, help, since }: StatusProblem) -> Self {
         let since = since.as_deref().and_then(time::of_rfc3339).map(|ms| ms as f64 / 1000.0);
-        NodeProblem { text, help, since, is_delivery: Some(kind == ProblemKind::Webhook) }
+        let is_delivery = Some(kind == ProblemKind::Webhook);
+        NodeProblem { text, help, since, is_delivery, backends: Vec::new() }
     }
 }
 

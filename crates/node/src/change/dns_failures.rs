@@ -14,12 +14,22 @@ use tokio::time::timeout;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of names that are looked up ahead of one configuration change.
 const MAX_LOOKUPS: usize = 64;
+/// Maximum number of unresolved names that a node reports to its peers.
+const MAX_REPORTED_NAMES: usize = 256;
 
 /// Summarizes the names in the running pools whose last lookup failed.
 pub(crate) fn dns_failure(snapshot: &Snapshot) -> Option<String> {
     let idle = snapshot.idle_pools();
     let in_use = snapshot.pools().filter(|pool| !idle.contains(pool));
     summarize(&in_use.flat_map(|pool| pool.dns_failures()).collect())
+}
+
+/// All names that [`dns_failure`] summarizes, or none if there are too many to report.
+pub(crate) fn unresolved_names(snapshot: &Snapshot) -> Vec<String> {
+    let idle = snapshot.idle_pools();
+    let in_use = snapshot.pools().filter(|pool| !idle.contains(pool));
+    let names: BTreeSet<String> = in_use.flat_map(|pool| pool.unresolved_names()).collect();
+    if names.len() > MAX_REPORTED_NAMES { Vec::new() } else { names.into_iter().collect() }
 }
 
 /// Summarizes the host names and SRV names that `next` adds and that do not resolve.

@@ -396,6 +396,12 @@ impl Pool {
         self.inner.state.lock().sources.dns_failures()
     }
 
+    /// The host names and SRV names whose last lookup failed.
+    #[doc(hidden)]
+    pub fn unresolved_names(&self) -> Vec<String> {
+        self.inner.state.lock().sources.unresolved_names()
+    }
+
     /// Whether the backends may be outdated, because DNS or service discovery is failing.
     #[doc(hidden)]
     pub fn has_failed_lookup(&self) -> bool {

@@ -214,7 +214,7 @@ fn unresponsive_and_unready_nodes_show_a_reason() {
         text,
         help,
         since: Some(NOW as f64 / 1000.0 - 60.0),
-        is_delivery: None,
+        ..NodeProblem::default()
     }];
     let misconfigured = NodeReport { faults: node_problems, ..report_with_rate(0.0) };
     let overview = build_overview(
@@ -228,6 +228,91 @@ fn unresponsive_and_unready_nodes_show_a_reason() {
     let expected = ["Node n1: the file is refused", "Node n2 is not ready: draining"];
     assert_eq!(problem_texts(&overview), expected);
     assert_eq!(overview.verdict.problems[0].since_s, Some(60.0));
+}
+
+/// The reports of two nodes that both have the problem `text` with the backends `names`.
+fn both_report(text: &str, names: &[&str]) -> [ReportResponse; 2] {
+    let backends = names.iter().map(|name| (*name).to_owned()).collect();
+    let faults = vec![NodeProblem { text: text.into(), backends, ..NodeProblem::default() }];
+    ["n1", "n2"]
+        .map(|node| response(node, NodeReport { faults: faults.clone(), ..NodeReport::default() }))
+}
+
+#[test]
+fn equal_problems_of_nodes_are_merged_except_for_webhooks() {
+    let mut responses = both_report("rejected: line 3", &[]);
+    let overview = build_overview(&healthy_views(), &responses, NOW);
+    assert_eq!(problem_texts(&overview), ["Nodes n1, n2: rejected: line 3"]);
+    assert_eq!(overview.verdict.problems[0].seen_by, ["n1", "n2"]);
+    let itemized = build_overview_with(&healthy_views(), &responses, Listing::Itemized, NOW);
+    assert_eq!(itemized.verdict.problems.len(), 2);
+
+    responses[1] = both_report("rejected: line 4", &[])[1].clone();
+    let overview = build_overview(&healthy_views(), &responses, NOW);
+    assert_eq!(
+        problem_texts(&overview),
+        ["Node n1: rejected: line 3", "Node n2: rejected: line 4"]
+    );
+
+    let report = NodeReport { not_ready: vec!["no rules".into()], ..NodeReport::default() };
+    let responses = ["n1", "n2"].map(|node| response(node, report.clone()));
+    let overview = build_overview(&healthy_views(), &responses, NOW);
+    assert_eq!(problem_texts(&overview), ["Nodes n1, n2 are not ready: no rules"]);
+}
+
+#[test]
+fn dns_failure_is_a_detail_only_if_all_its_backends_are_down() {
+    let mut views = healthy_views();
+    views.backends = degraded_views().backends;
+    views.backends.backends[0].name = "up:80".into();
+    views.backends.backends[1].name = "down:80".into();
+    let overview = build_overview(&views, &both_report("no address", &["down:80"]), NOW);
+    let [problem] = &overview.verdict.problems[..] else { panic!("{:?}", overview.verdict) };
+    assert_eq!((problem.level, &*problem.section), (Severity::Warn, "backends"));
+    assert_eq!(problem.details, ["no address"]);
+    assert_eq!(problem.seen_by, ["n1", "n2"]);
+
+    let mut expired = views.clone();
+    expired.backends.backends[1].last_check = "no address".into();
+    let reports = both_report("DNS lookup failed: backend down:80: no address", &["down:80"]);
+    let problems = build_overview(&expired, &reports, NOW).verdict.problems;
+    assert!(matches!(&problems[..], [only] if only.details.is_empty()), "{problems:?}");
+
+    let overview = build_overview(&views, &both_report("no address", &["down:80", "up:80"]), NOW);
+    assert_eq!(overview.verdict.problems.len(), 2, "another name has a working backend");
+    views.backends.backends[0].name = "down:80".into();
+    let overview = build_overview(&views, &both_report("no address", &["down:80"]), NOW);
+    assert_eq!(overview.verdict.problems.len(), 2, "the name has a working address");
+}
+
+#[test]
+fn error_rate_during_an_outage_is_no_separate_problem() {
+    let views = healthy_views();
+    let mut overview = build_overview(&views, &both_report("", &[]), NOW);
+    let rule = RuleRow { failing_ratio: Some(1.0), ..overview.rules[0].clone() };
+    let route = RuleRow { route: Some("api".into()), upstreams: Vec::new(), ..rule.clone() };
+    let mut sections = |rules: &[RuleRow], pool: &str, state: &str| {
+        overview.rules = rules.to_vec();
+        (overview.backends[0].rule, overview.backends[0].state) = (pool.into(), state.into());
+        let summary = summarize(&overview, &[], &[], Listing::Condensed, 0.0);
+        Vec::from_iter(summary.problems.into_iter().map(|problem| problem.section))
+    };
+    let unserved = RuleRow { backends_up: 0, backends_total: 1, ..rule.clone() };
+    assert_eq!(sections(&[unserved], "web", "down"), ["backends"]);
+    let rows = [rule, route];
+    assert_eq!(sections(&rows, "web/api", "down"), ["backends"]);
+    assert_eq!(sections(&rows, "web/api", "up"), ["rules"]);
+    assert_eq!(sections(&rows, "web/other", "down"), ["backends", "rules"]);
+}
+
+#[test]
+fn healthy_summary_has_no_zero_rates() {
+    let text = |report: NodeReport| {
+        let responses = [response("n1", report), response("n2", NodeReport::default())];
+        build_overview(&healthy_views(), &responses, NOW).verdict.text
+    };
+    assert_eq!(text(report_with_rate(0.0)), "Healthy: 2 nodes, 1 backend, 5 open connections");
+    assert_eq!(text(NodeReport::default()), "Healthy: 2 nodes, 1 backend");
 }
 
 #[test]
@@ -374,9 +459,9 @@ fn errors_that_clients_see_precede_a_failed_node() {
 fn absent_peer_is_a_problem_unless_it_reboots_or_is_in_maintenance() {
     let responses = ["n1", "n2"].map(|node| response(node, NodeReport::default()));
     for (since_s, maintenance, ending) in [
-        (60.0, false, "0 connections/s"),
+        (60.0, false, "1 backend"),
         (900.0, false, "Node n3 is expected, but is absent"),
-        (900.0, true, "0 connections/s; in maintenance: n3"),
+        (900.0, true, "1 backend; in maintenance: n3"),
     ] {
         let mut views = healthy_views();
         let (name, address) = ("n3".into(), "10.0.0.3:9090".into());

@@ -108,7 +108,7 @@ fn covered_pools<'a>(
     covered
 }
 
-fn has_failed(backend: &BackendRow) -> bool {
+pub(super) fn has_failed(backend: &BackendRow) -> bool {
     ["down", "ejected"].contains(&backend.state.as_str())
 }
 
@@ -163,6 +163,7 @@ fn incident_problem(
             format!(" ({name}: {})", detail.unwrap_or(&first.state)),
         ),
     };
+    let addresses: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
     if down.is_empty() {
         let prefix = if addresses.len() == 1 { "Backend " } else { "" };
         let text = format!("{prefix}{description} in {}{reason}", join_names(&degraded));
@@ -172,14 +173,14 @@ fn incident_problem(
         } else {
             ("TidegateBackendDown", Category::Steady)
         };
-        return Problem::new(Severity::Warn, text, since, "backends", alert)
-            .with_category(category);
+        let problem = Problem::new(Severity::Warn, text, since, "backends", alert);
+        return Problem { addresses, category, ..problem };
     }
     let mut text = format!("{}: {description}{reason}", no_backend_text(&down));
     if !degraded.is_empty() {
         text += &format!("; also affects {}", join_names(&degraded));
     }
-    outage_problem(text, &down, pools)
+    Problem { addresses, ..outage_problem(text, &down, pools) }
 }
 
 fn no_backend_text(pools: &[&str]) -> String {

@@ -2,12 +2,14 @@
 //! such as a rate limit that rejects requests, is not a problem.
 
 mod backends;
+mod causes;
 mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::causes::Outages;
 use super::history::ERROR_RATE_THRESHOLD;
 use super::{NodeReport, Overview, RuleRow};
 use crate::api_types::{AcmeProblem, FailingRule};
@@ -24,6 +26,9 @@ pub const OVERLOAD_HELP: &str = "TidegateSessionsFail";
 
 /// The runbook heading for failed webhook deliveries.
 pub const DELIVERY_HELP: &str = "webhook-delivery";
+
+/// The description of the problem that backend names do not resolve.
+pub const DNS_FAILURE: &str = "DNS lookup failed";
 
 /// The reason with which a node in a graceful shutdown is not ready. It is part of the API.
 pub const DRAINING_REASON: &str = "draining";
@@ -93,6 +98,15 @@ pub struct Problem {
     pub section: String,
     /// The runbook heading for this problem.
     pub help: String,
+    /// The nodes that report the problem; empty if it follows from the state of the whole cluster.
+    #[serde(default)]
+    pub seen_by: Vec<String>,
+    /// Other symptoms of the same cause.
+    #[serde(default)]
+    pub details: Vec<String>,
+    /// The addresses of the failed backends that the problem is about.
+    #[serde(skip)]
+    pub addresses: Vec<String>,
     /// Identifies a problem of an itemized list while its text and its severity change.
     #[serde(skip)]
     pub key: String,
@@ -111,16 +125,7 @@ impl Problem {
         help: &str,
     ) -> Problem {
         let (section, help) = (section.to_owned(), help.to_owned());
-        Problem {
-            level,
-            text,
-            since,
-            since_s: None,
-            section,
-            key: help.clone(),
-            help,
-            category: Category::Steady,
-        }
+        Problem { level, text, since, section, key: help.clone(), help, ..Problem::default() }
     }
 
     fn with_category(self, category: Category) -> Problem {
@@ -130,6 +135,14 @@ impl Problem {
     /// Distinguishes the problem from others with the same runbook heading.
     fn with_key(self, key: String) -> Problem {
         Problem { key, ..self }
+    }
+
+    /// Whether this problem already describes `text`, a problem that a node reports about itself.
+    pub fn covers(&self, text: &str) -> bool {
+        // A name without addresses is listed as a failed backend, with the DNS error as its reason.
+        let dns_error = text.strip_prefix(DNS_FAILURE).and_then(|rest| rest.splitn(3, ": ").nth(2));
+        self.details.iter().any(|detail| detail == text)
+            || dns_error.is_some_and(|error| self.text.contains(error))
     }
 
     /// Whether clients notice the problem. A failed node or backend goes unnoticed while others
@@ -159,18 +172,16 @@ pub fn summarize(
         let text = format!("No node is ready; in maintenance: {}", humanize::list(&in_maintenance));
         problems.push(Problem::new(Severity::Bad, text, None, "nodes", "TidegateNoNode"));
     }
-    for (node, report) in reports.iter().filter(|(node, _)| !in_maintenance.contains(node)) {
-        problems.extend(report.faults.iter().map(|problem| {
-            let text = format!("Node {node}: {}", problem.text);
-            Problem::new(Severity::Bad, text, problem.since, "nodes", &problem.help)
-                .with_key(node_key(node) + problem.description())
-                .with_category(problem.category())
-        }));
-    }
-    problems.extend(backends::problems(&overview.backends, groups, listing));
+    let backends = &overview.backends;
+    let mut failures = backends::problems(backends, groups, listing);
+    causes::add_observers(&mut failures, backends, reports);
+    let in_service =
+        Vec::from_iter(reports.iter().filter(|(node, _)| !in_maintenance.contains(node)));
+    problems.extend(causes::reported_problems(&in_service, backends, &mut failures, listing));
+    problems.extend(failures);
     let rules = overview.rules.iter().filter(|rule| rule.route.is_none());
     match listing {
-        Listing::Condensed => problems.extend(error_rate_problems(&overview.rules)),
+        Listing::Condensed => problems.extend(error_rate_problems(overview)),
         Listing::Itemized => problems.extend(overview.rules.iter().filter_map(error_rate_problem)),
     }
     problems.extend(overload_problems(reports));
@@ -228,8 +239,13 @@ fn healthy_summary(overview: &Overview) -> String {
     for (protocol, noun) in [("http", "request"), ("tcp", "connection"), ("udp", "flow")] {
         let rules = overview.rules.iter().filter(|rule| rule.route.is_none());
         let rules = rules.filter(|rule| rule.protocol.as_deref() == Some(protocol));
-        if let Some(rate) = rules.map(|rule| rule.rate).reduce(|sum, rate| sum + rate) {
-            text += &format!(", {}/s", pluralize(rate.round() as u64, noun));
+        let rate = rules.clone().map(|rule| rule.rate).sum::<f64>().round() as u64;
+        let open: u64 = rules.filter_map(|rule| rule.active).sum();
+        if rate > 0 {
+            text += &format!(", {}/s", pluralize(rate, noun));
+        } else if open > 0 && protocol != "http" {
+            // Long-lived connections can be busy while no new connection arrives.
+            text += &format!(", {}", pluralize(open, &format!("open {noun}")));
         }
     }
     let in_maintenance = nodes_in_maintenance(overview);
@@ -247,16 +263,20 @@ fn pluralize(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", humanize::count(count), if count == 1 { "" } else { "s" })
 }
 
-/// Reports the failing rules and routes. In `rows`, each rule is followed by its routes.
-fn error_rate_problems(rows: &[RuleRow]) -> Vec<Problem> {
+/// Reports the failing rules and routes, unless they have no usable backend, which is reported as an
+/// outage. In the overview, each rule is followed by its routes.
+fn error_rate_problems(overview: &Overview) -> Vec<Problem> {
+    let outages = Outages::new(&overview.backends);
     let mut problems = Vec::new();
-    for rule in rows.chunk_by(|left, right| left.rule == right.rule) {
-        let routes: Vec<Problem> = rule[1..].iter().filter_map(error_rate_problem).collect();
-        // A single failing route is the more precise description of its rule's errors.
-        if routes.len() != 1 {
+    for rule in overview.rules.chunk_by(|left, right| left.rule == right.rule) {
+        let failing = rule[1..].iter().filter(|route| route.failing_ratio.is_some());
+        let (unserved, routes): (Vec<&RuleRow>, Vec<&RuleRow>) =
+            failing.partition(|route| outages.includes(route));
+        // An outage or a single failing route is the more precise description of a rule's errors.
+        if routes.len() != 1 && unserved.is_empty() && !outages.includes(&rule[0]) {
             problems.extend(error_rate_problem(&rule[0]));
         }
-        problems.extend(routes);
+        problems.extend(routes.into_iter().filter_map(error_rate_problem));
     }
     problems
 }

@@ -9,20 +9,36 @@ use crate::overview::NodeRow;
 /// The runbook heading for problems without a section of their own.
 const GENERAL_HELP: &str = "first-whatever-it-is";
 
-/// A condensed listing merges the nodes that send no metrics for the same reason, because a large
-/// cluster can have many of them.
+/// A condensed listing merges the nodes that are not ready, or send no metrics, for the same reason.
 pub(super) fn problems(nodes: &[NodeRow], listing: Listing) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut without_metrics = BTreeMap::<&str, Vec<&str>>::new();
+    let mut not_ready = BTreeMap::<&str, Vec<&NodeRow>>::new();
     for node in nodes {
         if listing == Listing::Condensed && lacks_metrics(node) {
             without_metrics.entry(reason(node)).or_default().push(&node.name);
+        } else if listing == Listing::Condensed && is_not_ready(node) {
+            not_ready.entry(reason(node)).or_default().push(node);
         } else {
             problems.extend(node_problem(node));
         }
     }
+    for (reason, nodes) in not_ready {
+        let Some(mut problem) = node_problem(nodes[0]) else { continue };
+        if nodes.len() > 1 {
+            let names = Vec::from_iter(nodes.iter().map(|node| node.name.as_str()));
+            problem.text = format!("{} are not ready: {reason}", subject(&names));
+        }
+        problems.push(problem);
+    }
     problems.extend(without_metrics.iter().map(|(reason, names)| metrics_problem(names, reason)));
     problems
+}
+
+/// `Node a`, or `Nodes a, b`.
+pub(super) fn subject(names: &[&str]) -> String {
+    let noun = if names.len() == 1 { "Node" } else { "Nodes" };
+    format!("{noun} {}", humanize::short_list(names.iter().copied()))
 }
 
 /// The most severe problem of a node, if any. Each problem links to a runbook heading (`help`).
@@ -56,6 +72,10 @@ fn node_problem(node: &NodeRow) -> Option<Problem> {
     };
     let category = if node.is_draining { Category::Shutdown } else { Category::Steady };
     Some(Problem::new(level, text, since, "nodes", help).with_key(key).with_category(category))
+}
+
+fn is_not_ready(node: &NodeRow) -> bool {
+    node.state == "alive" && !node.ready && !node.maintenance
 }
 
 /// Whether the node is in service, but has sent no report. Its connection count is then unknown.

@@ -16,7 +16,7 @@ use tidegate_admin::overview::history::backends::BackendReport;
 use tidegate_admin::overview::history::{
     MAX_SERIES, STEP_MS, SeriesKey, TrafficCounters, TrafficHistory, TrafficRates,
 };
-use tidegate_admin::overview::summary::Listing;
+use tidegate_admin::overview::summary::{DNS_FAILURE, Listing};
 use tidegate_admin::overview::{
     DownBackend, EjectedBackend, NodeProblem, NodeReport, Overview, SeriesByName,
 };
@@ -32,6 +32,7 @@ use super::limited_clients::LimitedClientList;
 use super::listed_pools::listed_pools;
 use super::problems::ProblemTimes;
 use super::view::{MemberList, ProblemList, RuleViews, StatusView, cache_stats};
+use crate::change::dns_failures::unresolved_names;
 use crate::peers::peer_calls::PeerQuery;
 use crate::services::floating_ips::FloatingIpService;
 use crate::state::NodeHandles;
@@ -144,6 +145,9 @@ impl OverviewService {
                 ProblemKind::Overload => overloads.push(NodeProblem::from(problem)),
                 _ => faults.push(NodeProblem::from(problem)),
             }
+        }
+        if let Some(problem) = faults.iter_mut().find(|fault| fault.description() == DNS_FAILURE) {
+            problem.backends = unresolved_names(&snapshot);
         }
         let (mut down, mut ejected) = (Vec::new(), Vec::new());
         for listed in listed_pools(&snapshot) {

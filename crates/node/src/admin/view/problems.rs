@@ -7,6 +7,7 @@ use tidegate_admin::api_types::ProblemKind::{
     Certificates, Config, Disk, Gossip, Keys, LimitTable, Other,
 };
 use tidegate_admin::api_types::StatusProblem;
+use tidegate_admin::overview::summary::DNS_FAILURE;
 use tidegate_base::common::time;
 use tidegate_cluster::Cluster;
 
@@ -68,12 +69,7 @@ impl ProblemList {
             ),
             (Keys, "the key file was rejected", keys, "TidegateGossipDropped"),
             (Disk, "cannot write the cluster state", state, "TidegateStateNotWritten"),
-            (
-                Other,
-                "DNS lookup failed",
-                dns_failure(&self.node.config.snapshot()),
-                "TidegateBackendDown",
-            ),
+            (Other, DNS_FAILURE, dns_failure(&self.node.config.snapshot()), "TidegateBackendDown"),
             (Other, "cannot save rate limit usage", usage, "TidegateStateNotWritten"),
             (Disk, "cannot save the last good configuration", last_good, "TidegateStateNotWritten"),
         ];

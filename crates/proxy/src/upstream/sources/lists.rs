@@ -201,6 +201,15 @@ impl Sources {
         self.lookup(endpoint)?.error.as_deref()
     }
 
+    /// The host names and SRV names whose last lookup failed.
+    pub(in crate::upstream) fn unresolved_names(&self) -> Vec<String> {
+        let names = self.0.iter().filter_map(|(source, report)| {
+            let Source::Lookup(name) = source else { return None };
+            (report.error.is_some() && name.service().is_none()).then(|| name.to_string())
+        });
+        names.collect()
+    }
+
     /// Whether the last lookup of any name or service failed.
     pub(in crate::upstream) fn has_failed_lookup(&self) -> bool {
         let mut lookups = self.0.iter().filter(|(source, _)| matches!(source, Source::Lookup(_)));
