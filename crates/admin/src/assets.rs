@@ -43,6 +43,7 @@ pub(crate) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "sections.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/sections.js")),
         "sign-in.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/sign-in.js")),
         "stream.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/stream.js")),
+        "summary.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/summary.js")),
         "tail.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/tail.js")),
         "traffic.css" => (CSS_TYPE, include_str!("dashboard/traffic.css")),
         "format.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/format.js")),

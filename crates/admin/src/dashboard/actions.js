@@ -1,6 +1,6 @@
 // Operator actions. Each asks for confirmation, and asks again if it would cut off clients.
 
-import { h, set } from "./dom.js";
+import { h, set, setMessage } from "./dom.js";
 import { list, plural } from "./format.js";
 import { SESSION_PATH, apiUrl, showSignIn, tokens } from "./session.js";
 
@@ -84,7 +84,7 @@ function confirmAction({ title, text, verb, path, body, fields = [] }) {
     // The dialog may have been dismissed and opened again for another action.
     const isCurrent = () => form.onsubmit === submit;
     if (!isCurrent()) return;
-    set(output, done.confirmation?.text ?? done.text, undefined, done.ok ? "good" : "");
+    setMessage(output, done.confirmation?.text ?? done.text, undefined, done.ok ? "good" : "");
     if (done.keepOpen) {
       [yes.hidden, no.textContent] = [true, "Close"];
       return no.focus();
@@ -138,7 +138,7 @@ export const unban = (client) => confirmAction({
 });
 
 export const reload = () => confirmAction({
-  title: "Reload the configuration?", text: "This node reloads its configuration file. If the file has errors, the running configuration is kept.", verb: "Reload",
+  title: "Reload the configuration?", text: "This node reloads its configuration file. If the file has errors, the running configuration is kept.", verb: "Reload config",
   path: "api/v1/reload", body: {},
 });
 

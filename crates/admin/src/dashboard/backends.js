@@ -1,10 +1,10 @@
 // Backends, grouped by the pool (upstream, rule or route) that contains them.
 
 import * as actions from "./actions.js";
-import { h, reconcile, set, table, text, worstFirst } from "./dom.js";
+import { h, message, reconcile, set, table, text, worstFirst } from "./dom.js";
 import { statusColumn } from "./statuses.js";
-import { active, errorsCell } from "./traffic.js";
-import { ago, ms, natural, perSecond, shortList } from "./format.js";
+import { active, errorsCell, rateText } from "./traffic.js";
+import { ago, ms, natural, number, perSecond, shortList } from "./format.js";
 
 const MAX_DOTS = 60;
 
@@ -26,7 +26,7 @@ export const backendColumns = [
   { name: "Backend", title: "The name and the resolved address", cell: text((b) => actions.backendName(b), (b) => (b.name === b.address ? "" : b.name)) },
   { name: "State", title: "The state that the cluster has agreed on", cell: (td, b) => set(td, b.state, b.why, `state ${b.state}`) },
   { name: "For", number: true, title: "Time in this state", cell: text((b) => ago(b.since)) },
-  { name: "Rate", number: true, title: "HTTP requests, TCP connections or UDP flows per second, including retries and failed connection attempts", cell: text((b) => perSecond(b.rate)) },
+  { name: "Rate", number: true, title: "HTTP requests, TCP connections or UDP flows per second, including retries and failed connection attempts", cell: text(rateText) },
   { name: "Errors", number: true, title: "5xx responses, failed requests and failed connection attempts per second", cell: errorsCell },
   statusColumn,
   { name: "p50", number: true, title: "Median time to the response headers", cell: text((b) => ms(b.p50)) },
@@ -38,7 +38,7 @@ export const backendColumns = [
     return all.length ? `${all.filter((vote) => vote === "up").length}/${all.length}` : "–";
   }, votes) },
   { name: "Check", number: true, title: "Duration of the last successful health check", cell: text((b) => ms(b.latency_ms)) },
-  { name: "Details", wide: true, title: "The reason for the state, or the result of the last health check", cell: text(details, votes) },
+  { name: "Details", wide: true, title: "The reason for the state, or the result of the last health check", cell: message(details, votes) },
   { name: "Actions", acts: true, title: "Actions apply to all nodes and ask for confirmation", cell: (td, b) => {
     actions.button(td, "drain", actions.backendName(b), "Stop new connections and let open ones finish", () => actions.drain(b)).hidden ||= b.state === "drain";
     actions.button(td, "undrain", actions.backendName(b), "Return the backend to service", () => actions.undrain(b)).hidden ||= b.state !== "drain";
@@ -87,7 +87,8 @@ export function drawBackends(parent, backends, expanded, manualPage) {
     const [name, dots, rate, count] = group.firstElementChild.children;
     const [up, total] = [pool.backends.filter((b) => b.state === "up").length, pool.backends.length];
     set(name, pool.name);
-    set(rate, perSecond(pool.backends.reduce((sum, b) => sum + (b.rate ?? 0), 0)));
+    const sum = (field) => pool.backends.reduce((total, b) => total + (b[field] ?? 0), 0);
+    set(rate, sum("rate") === 0 && sum("active") > 0 ? `${number(sum("active"))} active` : perSecond(sum("rate")));
     const standby = pool.backends.filter((b) => b.state === "standby").length;
     set(count, `${up} of ${total} up${standby ? `, ${standby} standby` : ""}`, undefined, up === 0 ? "bad" : up + standby < total ? "warn" : "quiet");
     reconcile(dots, pool.backends.slice(0, MAX_DOTS), (b) => b.address, () => h("i"), (dot, b) => {

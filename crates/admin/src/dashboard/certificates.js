@@ -1,6 +1,6 @@
 // The columns of the certificate tables: ACME names and TLS files.
 
-import { text } from "./dom.js";
+import { message, text } from "./dom.js";
 import { ago, plural, shortList, until } from "./format.js";
 
 export const isAcme = (c) => c.source === "acme";
@@ -36,7 +36,7 @@ export const acmeColumns = [
     cell: text((c) => (c.state === "placeholder" ? "self-signed" : c.state.replaceAll("_", " "))) },
   { name: "Expires in", number: true, title: "Remaining validity", cell: text(remaining, (c) => c.expires) },
   { name: "Renewal", title: "When the next order starts", cell: text(nextOrder, (c) => c.next_renewal) },
-  { name: "Problem", wide: true, title: "The latest error from the CA, or a warning about the validity period", cell: text(acmeProblem, (c) => c.error?.at) },
+  { name: "Problem", wide: true, title: "The latest error from the CA, or a warning about the validity period", cell: message(acmeProblem, (c) => c.error?.at) },
 ];
 
 export const fileColumns = [

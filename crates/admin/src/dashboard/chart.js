@@ -1,7 +1,7 @@
 // Time-series charts with axes. The legend shows the values at the pointer, or at the point selected with the arrow keys.
 
 import { h, set } from "./dom.js";
-import { canvas, drawLines, isEmpty, peak, roundUp } from "./plot.js";
+import { canvas, drawLines, isEmpty, scaleOf } from "./plot.js";
 import { timeOfDay } from "./format.js";
 
 const MINUTE_MS = 60_000;
@@ -29,13 +29,13 @@ function drawTimeAxis(axis, { step, step_ms: stepMs, length }) {
  * Creates a chart of `series` (`{ name, label, optional }`). `format` turns a value into text with its unit, and the scale reaches at
  * least `minTop`. Returns the element, and `update(values, range)`, which takes one array of values per series.
  */
-export function chart({ title, about, series, format, minTop }) {
+export function chart({ title, about, series, format, minTop, logarithmic }) {
   const svg = canvas();
   svg.setAttribute("aria-hidden", "true");
   const cursor = h("i", { class: "cursor", hidden: true });
   const empty = h("span", { class: "empty" }, "No data in the last 5 minutes");
   const area = h("div", { class: "area", tabindex: "0", role: "slider", "aria-label": `${title} over time`, "aria-valuemin": "0" }, svg, cursor, empty);
-  const valueAxis = h("div", { class: "value-axis", "aria-hidden": "true" }, h("span"), h("span"), h("span", {}, "0"));
+  const valueAxis = h("div", { class: "value-axis", "aria-hidden": "true" }, h("span"), h("span"), h("span"));
   const timeAxis = h("div", { class: "time-axis", "aria-hidden": "true" });
   const time = h("time");
   const entries = series.map(({ name, label }) => h("li", {}, h("i", { class: `swatch ${name}` }), `${label} `, h("b")));
@@ -92,10 +92,9 @@ export function chart({ title, about, series, format, minTop }) {
     if (range?.step !== step) drawTimeAxis(timeAxis, { step, step_ms, length });
     range = { step, step_ms, length };
     lines = series.map((line, index) => ({ ...line, values: values[index] ?? [] }));
-    const top = roundUp(Math.max(minTop, peak(lines)));
-    drawLines(svg, lines, top, length);
-    set(valueAxis.children[0], format(top));
-    set(valueAxis.children[1], format(top / 2));
+    const scale = scaleOf(lines, { minTop, logarithmic });
+    drawLines(svg, lines, scale, length);
+    [scale.top, scale.middle, scale.bottom].forEach((value, index) => set(valueAxis.children[index], value === 0 ? "0" : format(value)));
     empty.hidden = !isEmpty(lines);
     showValues();
     if (document.activeElement !== area) announce();

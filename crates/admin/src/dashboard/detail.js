@@ -48,7 +48,7 @@ const poolBackendColumns = backendColumns.toSpliced(1, 0, poolColumn).filter((co
 
 /** The charts of a row, each with `read(series)`, which selects its values. */
 function createCharts({ protocol, cache }) {
-  const noun = protocol === "http" ? "Requests" : "Connections";
+  const noun = { http: "Requests", tcp: "New connections", udp: "New flows" }[protocol];
   const rate = {
     title: noun, about: `${noun} and errors per second on all nodes`, format: perSecond, minTop: 1,
     series: [{ name: "rate", label: "Total" }, { name: "errors", label: "Errors" }], read: (series) => [series.rate, series.errors],
@@ -59,7 +59,7 @@ function createCharts({ protocol, cache }) {
     read: (series) => CLASSES.map((name) => statusSeries(series, name)),
   };
   const latency = {
-    title: "Latency", about: "Request duration. Points from before the page was opened show the slowest node", format: ms, minTop: 2,
+    title: "Latency (log scale)", about: "Request duration. Points from before the page was opened show the slowest node", format: ms, minTop: 10, logarithmic: true,
     series: [{ name: "p50", label: "p50" }, { name: "p99", label: "p99" }], read: (series) => [series.p50, series.p99],
   };
   return (protocol === "http" ? [rate, statuses, latency, ...(cache ? [hitRatioChart] : [])] : [rate]).map((options) => ({ ...chart(options), read: options.read }));
@@ -139,10 +139,14 @@ function extraTotals(row) {
     { label: "Errors", value: perSecond(row.errors), title: errorsColumn.title },
     isHttp && { label: "p50", value: ms(row.p50), title: "Median request duration" },
     isHttp && { label: "p99", value: ms(row.p99), title: "99th percentile of the request duration" },
-    row.active !== null && { label: "Active", value: active(row), title: "Open connections (in-flight requests for a route) and their limit" },
-    isRule && { label: "In", value: bits(row.up), title: "Data received from clients" },
-    isRule && { label: "Out", value: bits(row.down), title: "Data sent to clients" },
+    // The first total already counts the open connections of other rules.
+    row.active !== null && (isHttp || row.limit) && { label: "Active", value: active(row), title: "Open connections (in-flight requests for a route) and their limit" },
+    isRule && !isHttp && { label: "In", value: bits(row.up), title: "Data received from clients" },
+    isRule && !isHttp && { label: "Out", value: bits(row.down), title: "Data sent to clients" },
     ...(row.cache ? cacheTotals([row]) : []),
+    // These two come and go, so they are last.
+    isHttp && row.down > 0 && { label: "Response bodies", value: bits(row.down), title: "Data sent to clients, without headers" },
+    isHttp && row.up > 0 && { label: "Request bodies", value: bits(row.up), title: "Data received from clients, without headers" },
   ];
 }
 

@@ -37,6 +37,20 @@ export function set(element, text, title, className) {
   if (className !== undefined && element.className !== className) element.className = className;
 }
 
+/** Like `set`, for a message from a node. Its `quoted` names and commands are shown as code. */
+export function setMessage(element, text, title, className) {
+  const parts = escapeInvisible(text).split(/`([^`]+)`/);
+  const plain = parts.join("");
+  const hasChanged = element.textContent !== plain;
+  set(element, plain, title, className);
+  if (!hasChanged || parts.length === 1) return;
+  element.replaceChildren(...parts.map((part, index) => {
+    const child = h(index % 2 ? "code" : "span");
+    write(child, part);
+    return child;
+  }));
+}
+
 /**
  * Updates the children of `parent` to match `items`. Elements are reused by key, which preserves focus, open details
  * and selections. `make(item)` creates an element, and `update(element, item)` fills it in.
@@ -68,8 +82,9 @@ export const manual = (section) => section.querySelector(".help").getAttribute("
 
 /**
  * Appends a table to `section` and returns a function that renders up to `maxRows` rows. `columns` are `{ name, title,
- * number, wide, acts, cell(td, row) }`. A `wide` column takes the remaining width, and an `acts` column is hidden on a
- * read-only page. `title` is the tooltip of the column and its cells, and the heading links to `page`.
+ * number, wide, acts, applies(row), cell(td, row) }`. A `wide` column takes the remaining width, an `acts` column is hidden
+ * on a read-only page, and a column is hidden if it `applies` to no row. `title` is the tooltip of the column and its cells,
+ * and the heading links to `page`.
  */
 export function table(section, caption, columns, key, page = manual(section), maxRows = MAX_ROWS) {
   const kind = (column) => (column.number ? "number" : column.wide ? "wide" : column.acts ? "acts" : null);
@@ -87,11 +102,13 @@ export function table(section, caption, columns, key, page = manual(section), ma
     region.hidden = rows.length === 0;
     rest.hidden = rows.length <= maxRows;
     if (!rest.hidden) set(rest, `${rows.length - maxRows} more rows; use the filter to find them`, `${rows.length} rows in total`);
+    columns.forEach(({ applies }, index) => head[index].toggleAttribute("hidden", Boolean(applies) && !rows.some(applies)));
     reconcile(body, rows.slice(0, maxRows), key, make, (tr, row) => {
       const rowLevel = level(row);
       if (tr.dataset.level !== rowLevel) tr.dataset.level = rowLevel;
       columns.forEach((column, index) => {
         const td = tr.children[index];
+        td.toggleAttribute("hidden", head[index].hidden);
         column.cell(td, row);
         // The stylesheet hides empty values on narrow screens.
         td.toggleAttribute("data-none", td.textContent === "–" || td.textContent === "0");
@@ -109,3 +126,6 @@ export function worstFirst(rows, level) {
 
 /** A cell renderer for the text that `read` extracts from a row. */
 export const text = (read, title) => (td, row) => set(td, read(row), title ? title(row) : undefined);
+
+/** Like `text`, for a message from a node. */
+export const message = (read, title) => (td, row) => setMessage(td, read(row), title ? title(row) : undefined);

@@ -1,6 +1,6 @@
 // The event list. Nodes log a backend event for every pool that has the backend, and the page shows it once.
 
-import { text } from "./dom.js";
+import { message, text } from "./dom.js";
 import { moment, shortList } from "./format.js";
 
 /** Pools check a backend independently, so their events for one failure can be several check intervals apart. */
@@ -12,7 +12,7 @@ export const eventColumns = [
     cell: text((e) => (e.seen_by.length > 3 ? `${e.seen_by.length} nodes` : e.seen_by.join(", ")), (e) => e.seen_by.join(", ")) },
   { name: "Type", title: "The event type, as in `tidegate events`", cell: text((e) => e.kind.replaceAll("_", " ")) },
   { name: "Message", wide: true, title: "Description of the event",
-    cell: text((e) => (e.otherPools?.length ? `${e.text}; also in ${shortList(e.otherPools)}` : e.text)) },
+    cell: message((e) => (e.otherPools?.length ? `${e.text}; also in ${shortList(e.otherPools)}` : e.text)) },
 ];
 
 /** Merges events of the same type for one backend in different pools. Both lists have the latest event first. */

@@ -1,13 +1,14 @@
 // Entry point: subscribes to the node's overview stream, keeps the latest state and draws it.
 
-import { h, reconcile, set } from "./dom.js";
+import { set, setMessage } from "./dom.js";
 import { setState, allowed, ban, reload, signOut } from "./actions.js";
 import { drawDetail, selection } from "./detail.js";
 import { extend } from "./history.js";
 import { draw, drawNavigation } from "./sections.js";
 import { listen } from "./stream.js";
+import { drawSummary } from "./summary.js";
 import { mountTail } from "./tail.js";
-import { ago, setClock, shortList, span } from "./format.js";
+import { setClock, shortList, span } from "./format.js";
 import { apiUrl, showSignIn, tokens } from "./session.js";
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
@@ -50,24 +51,8 @@ function scheduleRender() {
 function render() {
   if (!state.verdict) return;
   setState(state);
-  const { level, text, problems } = state.verdict;
-  const verdict = byId("verdict");
-  if (verdict.dataset.level !== level) verdict.dataset.level = level;
-  set(verdict.querySelector("h2"), text);
-  // Screen readers announce this text, so it omits numbers that change constantly.
-  set(byId("told"), level === "good" ? "Healthy" : text.replace(/an error rate of \d+%/, "a high error rate"));
-  reconcile(verdict.querySelector("ul"), problems ?? [], (problem) => problem.text, () => h("li", {}, h("a"), h("small"), h("a", { class: "help" })),
-    (li, problem) => {
-      const [what, since, help] = li.children;
-      if (li.dataset.level !== problem.level) li.dataset.level = problem.level;
-      set(what, problem.text);
-      what.setAttribute("href", `#${problem.section}`);
-      set(since, problem.since === null ? "" : `for ${ago(problem.since)}`, "Duration of the problem");
-      set(help, problem.help ? "runbook" : "");
-      // Scripts match on `help`, so the API keeps this value although its section has moved.
-      if (problem.help === "first-whatever-it-is") help.setAttribute("href", "docs/troubleshooting#first-steps");
-      else if (problem.help) help.setAttribute("href", `docs/runbook#${problem.help.toLowerCase()}`);
-    });
+  drawSummary(state);
+  const { level } = state.verdict;
   document.title = `${level === "good" ? "" : `${level === "bad" ? "✖" : "!"} `}${state.node} – tidegate`;
   set(byId("about"), `${state.node}, ${state.version}`, "The node that serves this page, and its version");
   byId("read-only").hidden = !state.read_only;
@@ -76,7 +61,7 @@ function render() {
   byId("tail").hidden = Boolean(state.read_only?.includes("read-only token"));
   for (const id of ["reload", "ban"]) byId(id).hidden = !allowed();
   document.documentElement.classList.toggle("read-only", !allowed());
-  set(byId("read-only"), `This page is read-only: ${state.read_only}.`);
+  setMessage(byId("read-only"), `This page is read-only: ${state.read_only}.`);
   const gaps = coverage(state.nodes);
   byId("coverage").hidden = !gaps;
   set(byId("coverage"), gaps, "Nodes that do not report all metrics");
@@ -114,7 +99,7 @@ addEventListener("hashchange", navigate);
 async function showRejection() {
   const response = await fetch(apiUrl("api/v1/overview")).catch(() => null);
   if (response?.status === 401) showSignIn();
-  if (response?.status === 403) set(byId("verdict").querySelector("h2"), (await response.json()).error);
+  if (response?.status === 403) setMessage(byId("verdict").querySelector("h2"), (await response.json()).error);
 }
 
 setInterval(() => {

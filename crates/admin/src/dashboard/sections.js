@@ -4,11 +4,11 @@ import * as actions from "./actions.js";
 import { backendLevel, drawBackends } from "./backends.js";
 import { cacheColumns, cachedRules, cacheTotals } from "./cache.js";
 import { acmeColumns, certificateLevel, certificateRows, fileColumns, isAcme, onDemandSummary } from "./certificates.js";
-import { h, reconcile, manual, set, table, text, worstFirst } from "./dom.js";
+import { h, reconcile, manual, message, set, setMessage, table, text, worstFirst } from "./dom.js";
 import { eventColumns, mergeBackendEvents } from "./events.js";
 import { seriesOf } from "./history.js";
 import { limitColumns, limitKey, limitLevel, limitRows, shedColumns, shedLevel, shedRows } from "./limits.js";
-import { drawTotals, errorsCell, ruleColumns, ruleLevel } from "./traffic.js";
+import { drawTotals, errorsCell, isHttp, rateText, ruleColumns, ruleLevel } from "./traffic.js";
 import { ago, moment, ms, number, perSecond, until } from "./format.js";
 
 /** The number of rules, limits, shed clients, events and certificates that are shown until the user expands the list. */
@@ -51,14 +51,15 @@ const nodesTable = table(section("nodes"), "Cluster nodes", [
   { name: "Node", title: "The node name", cell: text((n) => n.name + (n.own ? " (this node)" : ""), (n) => n.address) },
   { name: "State", title: "The membership state (alive, suspect, failed or left), or whether the node is not ready or in maintenance", cell: (td, n) => set(td, nodeState(n), n.why, `state ${n.maintenance ? "drain" : n.state}`) },
   { name: "For", number: true, title: "Time in this state", cell: text((n) => ago(n.since)) },
-  { name: "Requests", number: true, title: "HTTP requests per second on this node", cell: text((n) => perSecond(n.request_rate)) },
-  { name: "TCP and UDP", number: true, title: "New TCP connections and UDP flows per second on this node", cell: text((n) => perSecond(n.connection_rate)) },
+  { name: "Requests", number: true, title: "HTTP requests per second on this node", applies: (n) => n.hasHttpRules, cell: text((n) => perSecond(n.request_rate)) },
+  { name: "TCP and UDP", number: true, title: "New TCP connections and UDP flows per second on this node", applies: (n) => n.hasOtherRules,
+    cell: text((n) => rateText({ rate: n.connection_rate, active: n.connections })) },
   { name: "Errors", number: true, title: "5xx responses and failed connections per second on this node", cell: errorsCell },
   { name: "Active", number: true, title: "Open client connections", cell: text((n) => number(n.connections)) },
   { name: "Round trip", number: true, title: "Gossip round-trip time from the node that serves this page", cell: text((n) => (n.own ? "" : ms(n.round_trip_ms))) },
   { name: "Configuration", title: "The revision of the shared configuration, if enabled, and a digest that is equal on nodes with the same settings", cell: configCell },
   { name: "Version", title: "The tidegate version", cell: text((n) => n.version) },
-  { name: "Details", wide: true, title: "The node's floating IPs, and why it is not ready or not responding", cell: text(nodeDetails) },
+  { name: "Details", wide: true, title: "The node's floating IPs, and why it is not ready or not responding", cell: message(nodeDetails) },
 ], (n) => n.address + n.name);
 
 const bansTable = table(section("bans"), "Clients banned on all nodes", [
@@ -159,7 +160,9 @@ export function draw(state, words) {
   show("backends", filter(state.backends), (rows) => drawBackends(backendGroups, rows, expanded, manual(section("backends"))));
   show("limits", filter(limitRows(state), (limit) => limit.clients.map((client) => client.client)),
     (rows) => limitsTable(worstFirst(firstLimits(rows, filtered), limitLevel), limitLevel));
-  show("nodes", filter(state.nodes, (node) => [nodeState(node), node.drift && "differs"]), (rows) => nodesTable(worstFirst(rows, nodeLevel), nodeLevel));
+  const protocols = { hasHttpRules: state.rules.some(isHttp), hasOtherRules: !state.rules.every(isHttp) };
+  show("nodes", filter(state.nodes, (node) => [nodeState(node), node.drift && "differs"]),
+    (rows) => nodesTable(worstFirst(rows.map((node) => ({ ...node, ...protocols })), nodeLevel), nodeLevel));
   show("events", mergeBackendEvents(filter(state.events)),
     (rows) => eventsTable(firstOf("events", rows, FIRST_EVENTS, filtered, () => 0, "The latest events come first")));
   show("bans", filter(state.bans), (rows) => bansTable(rows));
@@ -171,7 +174,7 @@ export function draw(state, words) {
     filesTable(first.filter((c) => !isAcme(c)), certificateLevel);
     const omitted = (state.acme?.names ?? 0) - (state.acme_certificates?.length ?? 0);
     acmeOmitted.hidden = omitted <= 0;
-    set(acmeOmitted, `${omitted} more ACME names are listed only by \`tidegate certificates\``, "The dashboard receives at most 1,000 names");
+    setMessage(acmeOmitted, `${omitted} more ACME names are listed only by \`tidegate certificates\``, "The dashboard receives at most 1,000 names");
     onDemand.hidden = !state.acme?.on_demand;
     if (!onDemand.hidden) set(onDemand, onDemandSummary(state.acme.on_demand), "`tidegate certificates` lists each name");
   });

@@ -1,5 +1,6 @@
 // Exchanges the token for a session: an HttpOnly cookie, and the tokens for local storage.
 
+import { setMessage } from "./dom.js";
 import { SESSION_PATH, STORAGE_KEY, apiUrl, showDashboard } from "./session.js";
 
 const form = document.querySelector("form");
@@ -14,7 +15,7 @@ form.addEventListener("submit", async (event) => {
     localStorage.setItem(STORAGE_KEY, JSON.stringify(result));
     return void showDashboard();
   }
-  form.querySelector("output").textContent = result?.error ?? "The node is not responding.";
+  setMessage(form.querySelector("output"), result?.error ?? "The node is not responding.");
 });
 
 // SameSite=Strict withholds the cookie when following a link from another site, so check for an existing session.

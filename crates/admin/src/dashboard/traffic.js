@@ -15,6 +15,14 @@ export const parentOf = (route) => (route?.includes("/") ? route.split("/")[0] :
 /** The address of the detail view of a rule or route. */
 export const detailLink = ({ rule, route }) => `#${new URLSearchParams(route === null ? { rule } : { rule, route })}`;
 
+export const isHttp = (row) => row.protocol === "http";
+
+/** The rate of a row. Long-lived connections can be busy while none is opened, so their rate of 0 is not shown. */
+export const rateText = (row) => (row.rate === 0 && row.active > 0 && !isHttp(row) ? "–" : perSecond(row.rate));
+
+/** A data rate of a rule. HTTP rules count only bodies, so a rate of 0 does not mean that they are idle. */
+const dataRate = (row, bytes) => (row.route !== null ? "" : isHttp(row) && bytes === 0 ? "–" : bits(bytes));
+
 const waitsLong = (rule) => rule.longest_wait_s >= 1;
 
 export const ruleLevel = (rule) => {
@@ -50,10 +58,10 @@ function rateSparkline(td, row) {
 function latencySparkline(td, row) {
   const lines = [{ name: "p50", values: row.series.p50 }, { name: "p99", values: row.series.p99 }];
   const label = `${row.route || row.rule}: p50 ${ms(row.p50)} and p99 ${ms(row.p99)} now, peak ${ms(peak(lines))}`;
-  sparkline(td, lines, { label, length: row.steps, minTop: 10, format: ms });
+  sparkline(td, lines, { label, length: row.steps, minTop: 10, format: ms, logarithmic: true });
 }
 
-export const rateColumn = { name: "Rate", number: true, title: "HTTP requests, new TCP connections or new UDP flows per second", cell: text((r) => perSecond(r.rate)) };
+export const rateColumn = { name: "Rate", number: true, title: "HTTP requests, new TCP connections or new UDP flows per second", cell: text(rateText) };
 export const errorsColumn = { name: "Errors", number: true, title: "5xx responses and failed connections per second", cell: errorsCell };
 
 export const ruleColumns = [
@@ -61,16 +69,16 @@ export const ruleColumns = [
   rateColumn,
   { name: "Rate, 5 min", wide: true, title: "The rate over the last 5 minutes, with errors in red", cell: rateSparkline },
   errorsColumn,
-  statusColumn,
-  { name: "p50", number: true, title: "Median request duration", cell: text((r) => ms(r.p50)) },
-  { name: "p99", number: true, title: "99th percentile of the request duration", cell: text((r) => ms(r.p99)) },
-  { name: "Latency, 5 min", wide: true, title: "p50 (thin) and p99 (thick) over the last 5 minutes", cell: latencySparkline },
+  { ...statusColumn, applies: isHttp },
+  { name: "p50", number: true, title: "Median request duration", applies: isHttp, cell: text((r) => ms(r.p50)) },
+  { name: "p99", number: true, title: "99th percentile of the request duration", applies: isHttp, cell: text((r) => ms(r.p99)) },
+  { name: "Latency, 5 min", wide: true, title: "p50 (thin) and p99 (thick) over the last 5 minutes, on a logarithmic scale", applies: isHttp, cell: latencySparkline },
   { name: "Active", number: true, title: "Open connections (in-flight requests for a route) and their limit, followed by the queue length and the longest wait", cell: (td, r) => {
     const queue = r.waiting > 0 ? `${number(r.waiting)} queued for ${ms(1000 * r.longest_wait_s)}` : "";
     set(td, [active(r), queue].filter(Boolean).join(", "), undefined, waitsLong(r) ? "number warn" : "number");
   } },
-  { name: "In", number: true, title: "Data received from clients (request bodies for HTTP)", cell: text((r) => (r.route === null ? bits(r.up) : "")) },
-  { name: "Out", number: true, title: "Data sent to clients (response bodies for HTTP)", cell: text((r) => (r.route === null ? bits(r.down) : "")) },
+  { name: "In", number: true, title: "Data received from clients (request bodies for HTTP)", cell: text((r) => dataRate(r, r.up)) },
+  { name: "Out", number: true, title: "Data sent to clients (response bodies for HTTP)", cell: text((r) => dataRate(r, r.down)) },
   { name: "Backends", number: true, title: "Available backends / all backends",
     cell: text((r) => (r.route !== null ? "" : r.backends_total ? `${r.backends_up}/${r.backends_total}` : "–")) },
 ];
@@ -80,13 +88,17 @@ export function drawTotals(parent, rows, extra = []) {
   const sum = (some, read) => some.reduce((total, row) => total + (read(row) ?? 0), 0);
   const [http, tcp, udp] = ["http", "tcp", "udp"].map((protocol) => rows.filter((row) => row.protocol === protocol));
   const classes = CLASSES.map((name) => ({ name, rate: sum(http, (row) => row.statuses[name]) }));
+  const sessions = (some) => {
+    const [open, rate] = [sum(some, (row) => row.active), sum(some, (row) => row.rate)];
+    return [rate > 0 && perSecond(rate), `${number(open)} open`].filter(Boolean).join(", ");
+  };
   const totals = [
-    tcp.length > 0 && { label: "TCP connections", value: perSecond(sum(tcp, (row) => row.rate)), title: "New connections per second to TCP rules" },
-    udp.length > 0 && { label: "UDP flows", value: perSecond(sum(udp, (row) => row.rate)), title: "New flows per second to UDP rules" },
-    udp.length > 0 && { label: "UDP drops", value: perSecond(sum(udp, (row) => row.dropped)), title: "Datagrams that UDP rules drop per second" },
     http.length > 0 && { label: "HTTP requests", value: perSecond(sum(http, (row) => row.rate)), title: "HTTP requests per second" },
     ...classes.filter(({ name, rate }) => http.length > 0 && (name !== "1xx" || rate > 0)).map(({ name, rate }) =>
       ({ label: name, value: perSecond(rate), title: `${name} responses per second`, swatch: `status-${name}` })),
+    tcp.length > 0 && { label: "TCP connections", value: sessions(tcp), title: "New connections per second to TCP rules, and open connections" },
+    udp.length > 0 && { label: "UDP flows", value: sessions(udp), title: "New flows per second to UDP rules, and open flows" },
+    udp.length > 0 && { label: "UDP drops", value: perSecond(sum(udp, (row) => row.dropped)), title: "Datagrams that UDP rules drop per second" },
     ...extra,
   ];
   reconcile(parent, totals.filter(Boolean), (total) => total.label,

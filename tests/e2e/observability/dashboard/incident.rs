@@ -6,12 +6,13 @@ use crate::harness::node::http_get;
 use crate::harness::{acquire_permit, free_port};
 
 const HEADLINE: &str = "document.querySelector('#verdict h2').textContent";
+const FIRST_PROBLEM: &str = "document.querySelector('#verdict li a')?.textContent";
 const ROUTES: &str =
     "[...document.querySelectorAll('#rules .route a')].map(link => link.textContent).join()";
 
 #[test]
 #[ignore = "release: expensive variant; needs chromium"]
-fn failing_route_leads_the_headline_and_idle_routes_are_collapsed() {
+fn failing_route_leads_the_problems_and_idle_routes_are_collapsed() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let port = free_port([0, 0, 0, 0].into());
     let mut nodes = start_cluster(3, |ip| {
@@ -29,7 +30,7 @@ fn failing_route_leads_the_headline_and_idle_routes_are_collapsed() {
     let browser = Browser::start();
     browser.open(&format!("http://{}/", nodes[0].admin));
     nodes[2].kill();
-    browser.wait_until("the node fails", &format!("{HEADLINE}.includes('lb-3 has failed')"));
+    browser.wait_until("the node fails", &format!("{FIRST_PROBLEM} === 'Node lb-3 has failed'"));
 
     for (path, count) in [("/shop", 200), ("/blog", 3)] {
         for _ in 0..count {
@@ -37,7 +38,8 @@ fn failing_route_leads_the_headline_and_idle_routes_are_collapsed() {
         }
     }
     let failure = "Route site/blog has an error rate of 100%";
-    browser.wait_until("the route leads", &format!("{HEADLINE} === '2 problems. {failure}'"));
+    let leads = format!("{HEADLINE} === '2 problems' && {FIRST_PROBLEM} === '{failure}'");
+    browser.wait_until("the route leads", &leads);
     assert!(nodes[0].cli("status").unwrap().contains(failure));
 
     browser.wait_until("the idle route is hidden", &format!("{ROUTES} === 'shop,blog'"));

@@ -9,6 +9,7 @@ mod incident;
 mod legibility;
 mod manual;
 mod memory_leaks;
+mod presentation;
 mod proxied;
 mod recovery;
 mod remote_access;
@@ -86,7 +87,7 @@ fn all_pages_promptly_show_drained_backend_and_failed_node() {
     for page in &pages {
         browser.switch_to(page);
         let headline = "document.querySelector('#verdict h2').textContent";
-        let healthy_text = "Healthy: 3 nodes, 3 backends, 0 connections/s";
+        let healthy_text = "Healthy: 3 nodes, 3 backends";
         browser.wait_until(
             "the page shows a healthy cluster",
             &format!("{headline} === '{healthy_text}'"),
@@ -122,7 +123,7 @@ fn all_pages_promptly_show_drained_backend_and_failed_node() {
     browser.switch_to(&pages[1]);
     browser.click("#backends button[data-act=undrain]:not([hidden])");
     browser.click("#ask .act");
-    wait_until_all_show(&browser, &pages, "Healthy: 3 nodes, 3 backends, 0 connections/s");
+    wait_until_all_show(&browser, &pages, "Healthy: 3 nodes, 3 backends");
 
     let errors = browser.log("browser");
     assert!(errors.is_empty(), "console errors: {errors:?}");

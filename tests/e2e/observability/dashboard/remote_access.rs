@@ -13,12 +13,12 @@ use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{Requirement, acquire_permit, free_port, run, wait_until};
 
-const TOKEN: &str = "correct-horse";
+pub(super) const TOKEN: &str = "correct-horse";
 const TAB: &str = "\u{e004}";
 
 /// Starts a node with a malicious rule name and a token-protected, remotely reachable admin
 /// listener. Also returns the port of that rule.
-fn start_node(backend: &Backend) -> (Node, u16) {
+pub(super) fn start_node(backend: &Backend) -> (Node, u16) {
     let any_ip = IpAddr::from([0, 0, 0, 0]);
     let [web, malicious_port] = [free_port(any_ip), free_port(any_ip)];
     let backend = backend.address();

@@ -82,7 +82,7 @@ fn screen_reader_gets_names_tables_and_health_changes() {
     browser.click("#backends summary");
     browser.wait_until("the list is open", "document.querySelector('#backends tbody tr')");
 
-    let healthy_text = "Healthy: 1 node, 1 backend, 0 connections/s";
+    let healthy_text = "Healthy: 1 node, 1 backend";
     let drain = format!("drain {server}");
     for (size, device) in [([1400, 900], "a screen"), ([390, 844], "a phone")] {
         set_viewport(&browser, size, "light");
@@ -94,7 +94,7 @@ fn screen_reader_gets_names_tables_and_health_changes() {
             ("table", "Backends of web"),
             ("table", "Cluster nodes"),
             ("button", &drain),
-            ("button", "Reload"),
+            ("button", "Reload config…"),
             ("button", "Ban a client…"),
             ("searchbox", "Filter all tables"),
         ] {

@@ -24,14 +24,14 @@ const SECRET: &str = "correct-horse-battery";
 const MARKUP: &str = "<img src=x onerror=hacked=1>";
 
 /// An expression for the text of a cell; `undefined` while the row is missing.
-fn cell_expression(section: &str, first_cell: &str, column: &str) -> String {
+pub(super) fn cell_expression(section: &str, first_cell: &str, column: &str) -> String {
     format!(
         "({})?.querySelector('[data-name=\"{column}\"]').textContent",
         row_expression(section, first_cell)
     )
 }
 
-fn inner_text(browser: &Browser, selector: &str) -> String {
+pub(super) fn inner_text(browser: &Browser, selector: &str) -> String {
     let found =
         browser.run_script(&format!("return document.querySelector({selector:?}).innerText"));
     found.as_str().unwrap().to_owned()
