@@ -98,6 +98,13 @@ impl Pattern {
         match (self, other) {
             (Pattern::Any, _) => true,
             (_, Pattern::Exact(text)) => self.matches(text),
+            // tidegate rejects two routes with the same expression, such as `/a` and `~ ^/a`.
+            (Pattern::Regex(expression), prefix @ Pattern::Prefix { .. })
+            | (prefix @ Pattern::Prefix { .. }, Pattern::Regex(expression))
+                if expression.written == prefix.to_regex() =>
+            {
+                true
+            }
             (Pattern::Prefix { ignore_case, .. }, _) => {
                 let (start, any_case) = other.start();
                 (*ignore_case || !any_case) && self.matches(start)

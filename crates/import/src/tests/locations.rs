@@ -33,6 +33,25 @@ fn literal_paths_are_encoded() {
 }
 
 #[test]
+fn a_prefix_and_its_expression_become_one_route() {
+    for (modifier, status) in [("", "respond: 410"), ("^~", "respond: 403")] {
+        let yaml = complete(&format!(
+            r"location {modifier} /a.b {{ return 403; }} location ~ ^/a\.b {{ return 410; }}"
+        ));
+        assert!(yaml.matches("path_regex").count() == 1 && yaml.contains(status), "{yaml}");
+    }
+}
+
+#[test]
+fn a_nested_location_depends_on_its_level() {
+    let yaml = complete(
+        "location /a/ { return 403; location /a/b/c { return 410; } } location /a/b/ { return 403; }
+         location /d { return 403; location /d/ { proxy_pass http://app; } }",
+    );
+    assert!(!yaml.contains("respond: 410") && yaml.contains("/d/{query}"), "{yaml}");
+}
+
+#[test]
 fn a_newline_does_not_shorten_a_forwarded_path() {
     for location in [
         "/a { proxy_pass http://app/b; }",
