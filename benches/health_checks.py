@@ -65,10 +65,7 @@ def start_backends(bench: Bench) -> list[str]:
 
 def start_haproxy(bench: Bench, addresses: list[str], check: str) -> Server:
     port = free_port()
-    config = f"""global
-  nbthread 1
-  maxconn 100
-defaults
+    config = f"""defaults
   timeout connect 1s
   timeout client 1m
   timeout server 1m
@@ -81,7 +78,7 @@ frontend web
         if index % 100 == 0:
             config += f"backend b{index}\n  {check}\n"
         config += f"  server s{index} {address}\n"
-    return bench.start_server(port, "haproxy", "-db", "-f", bench.write("haproxy.cfg", config))
+    return bench.start_haproxy(port, config, max_connections=100)
 
 
 def start_node(bench: Bench, addresses: list[str], check_type: str) -> Node:

@@ -168,10 +168,7 @@ def start_nginx(bench: Bench, port: int, backend: int) -> Server:
 
 
 def start_haproxy(bench: Bench, port: int, backend: int) -> Server:
-    config = f"""global
-    nbthread 1
-    maxconn 1000
-listen site
+    config = f"""listen site
     mode http
     bind quic4@127.0.0.1:{port} ssl crt {bench.directory}/server.pem alpn h3
     timeout connect 60s
@@ -180,7 +177,7 @@ listen site
     http-reuse always
     server app 127.0.0.1:{backend}
 """
-    return bench.start_server(port, "haproxy", "-db", "-f", bench.write("haproxy.cfg", config))
+    return bench.start_haproxy(port, config, max_connections=1000)
 
 
 def start_caddy(bench: Bench, port: int, backend: int) -> Server:

@@ -126,10 +126,7 @@ def measure_memory(bench: Bench) -> Iterator[Row]:
 
 def start_haproxy(bench: Bench, api: Api, port: int, backend: int) -> Server:
     deny = "http-request deny deny_status 401 unless"
-    config = f"""global
-  nbthread 1
-  maxconn 400
-listen api
+    config = f"""listen api
   bind 127.0.0.1:{port}
   mode http
   timeout connect 2s
@@ -148,7 +145,7 @@ listen api
   {deny} {{ http_auth_bearer,jwt_verify(RS256,"{api.public_key}") -m int 1 }}
   server backend 127.0.0.1:{backend}
 """
-    return bench.start_server(port, "haproxy", "-db", "-f", bench.write("haproxy.cfg", config))
+    return bench.start_haproxy(port, config, max_connections=400)
 
 
 def send_concurrently(ports: list[int], send: Callable[[HTTPConnection, int], None]) -> None:

@@ -29,12 +29,11 @@ import signal
 import socket
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 from harness.bench import Bench, Row, find_number, main, output, ratio, require
 from harness.node import Node, Server, free_port, run_server, write_config
+from harness.peers import STREAM_MODULE
 
-STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")
 # A query for the A record of a.test, and the address in its response.
 QUERY, ADDRESS = b"\0\1\1\0\0\1\0\0\0\0\0\0\1a\4test\0\0\1\0\1", "192.0.2.9"
 QUERY_TIMEOUT = 2
@@ -176,11 +175,11 @@ def rules(port: int, backend: int, one_query: bool, revision: int = 0) -> str:
 def start_proxies(bench: Bench, backend: int, one_query: bool) -> tuple[Node, dict[int, Server]]:
     """Returns tidegate, and both proxies by port."""
     port, peer_port = free_port(), free_port()
-    module = f"load_module {STREAM_MODULE};" if STREAM_MODULE.exists() else ""
     nginx = bench.start_nginx(
         peer_port,
-        f"{module} stream {{ server {{ listen 127.0.0.1:{peer_port} udp reuseport; "
+        f"stream {{ server {{ listen 127.0.0.1:{peer_port} udp reuseport; "
         f"proxy_pass 127.0.0.1:{backend}; {'proxy_responses 1;' if one_query else ''} }} }}",
+        [STREAM_MODULE],
     )
     node = bench.start_node("node", rules(port, backend, one_query))
     return node, {port: node, peer_port: nginx}

@@ -1,10 +1,10 @@
 """Configures and starts the proxies of a setup."""
 
-from pathlib import Path
 from typing import NamedTuple
 
 from harness.bench import Bench
 from harness.node import Node
+from harness.peers import STREAM_MODULE, nginx_temp_paths
 
 from .model import Setup
 
@@ -23,10 +23,10 @@ def start_proxies(bench: Bench, setup: Setup, pool: Pool, ports: list[int]) -> l
         return bench.start_cluster(configs, [setup.workers] * len(ports))
     for port in ports:
         if setup.product == "haproxy":
-            file = bench.write(f"haproxy-{port}.cfg", haproxy_config(setup, pool, port))
-            bench.start_server(port, "haproxy", "-db", "-f", file)
+            bench.start_haproxy(port, haproxy_config(setup, pool, port), max_connections=2000)
         else:
-            bench.start_nginx(port, nginx_config(setup, pool, port))
+            modules = [STREAM_MODULE] if pool.mode == "tcp" else []
+            bench.start_nginx(port, nginx_config(setup, pool, port), modules)
     return []
 
 
@@ -44,10 +44,7 @@ def haproxy_config(setup: Setup, pool: Pool, port: int) -> str:
         f"server s{number} {address.removeprefix('unix:')} check weight {weight} {setup.server}"
         for number, (address, weight) in enumerate(pool.weights.items())
     )
-    return f"""global
-nbthread 1
-maxconn 2000
-listen web
+    return f"""listen web
 mode {pool.mode}
 bind 127.0.0.1:{port}
 timeout connect 2s
@@ -68,11 +65,8 @@ def nginx_config(setup: Setup, pool: Pool, port: int) -> str:
     upstream = f"{setup.front} upstream app {{ {setup.pool} {servers} }}"
     listen = f"listen 127.0.0.1:{port};"
     if pool.mode == "tcp":
-        paths = Path("/usr").glob("lib*/nginx/modules/ngx_stream_module.so")
-        modules = "".join(f"load_module {path};" for path in paths)
-        return f"{modules} stream {{ {upstream} server {{ {listen} proxy_pass app; }} }}"
-    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    temp_paths = "".join(f"{kind}_temp_path {kind}-{port};" for kind in kinds)
+        return f"stream {{ {upstream} server {{ {listen} proxy_pass app; }} }}"
+    temp_paths = nginx_temp_paths(f"-{port}")
     return (
         f"http {{ access_log off; {temp_paths} {upstream}"
         f" server {{ {listen} location / {{ proxy_pass http://app; }} }} }}"

@@ -1,6 +1,7 @@
 """Configures and runs the balancers. Each host has one tidegate node and one HAProxy process."""
 
 import json
+import shlex
 import signal
 import sys
 import tempfile
@@ -10,6 +11,7 @@ from itertools import product
 from pathlib import Path
 
 from database import SERVERS, Database
+from harness.peers import haproxy_command, write_haproxy_config
 from processes import spawn, stop
 
 HOSTS = ["127.0.2.1", "127.0.2.2", "127.0.2.3"]
@@ -25,7 +27,8 @@ def balancers(database: Database, hosts: list[str], haproxy_check: str) -> Itera
         spawn("keys", '"$TG_BIN" keys generate --file keys').wait()
     for host in hosts:
         Path(f"tidegate-{host}.yaml").write_text(tidegate_config(database, host, hosts))
-        Path(f"haproxy-{host}.cfg").write_text(haproxy_config(database, host, hosts, haproxy_check))
+        sections = haproxy_config(database, host, hosts, haproxy_check)
+        write_haproxy_config(Path(f"haproxy-{host}.cfg"), sections, max_connections=100)
     if spawn("check", f'"$TG_BIN" check tidegate-{hosts[0]}.yaml').wait():
         sys.exit(Path("check.log").read_text())
     for program, host in product(PROGRAMS, hosts):
@@ -43,7 +46,10 @@ def restart_first(program: str) -> None:
 
 def start(program: str, host: str) -> None:
     name = f"{program}-{host}"
-    command = f'"$TG_BIN" run {name}.yaml' if program == "tidegate" else f"haproxy -db -L {host} -f {name}.cfg"
+    if program == "tidegate":
+        command = f'"$TG_BIN" run {name}.yaml'
+    else:
+        command = shlex.join(haproxy_command(Path(f"{name}.cfg"), local_peer=host))
     spawn(name, command, group=FIRST_GID + HOSTS.index(host))
 
 
@@ -67,7 +73,7 @@ rules:
 
 
 def haproxy_config(database: Database, host: str, hosts: list[str], check: str) -> str:
-    lines = ["global", "nbthread 1", "maxconn 100", "defaults", "mode tcp", "retries 2", "timeout connect 4s",
+    lines = ["defaults", "mode tcp", "retries 2", "timeout connect 4s",
              "timeout client 30m", "timeout server 30m", "peers all", *(f"peer {peer} {peer}:9091" for peer in hosts)]
     for name in "haproxy", "haproxy+peers":
         lines += [f"listen port{PORTS[name]}", f"bind {host}:{PORTS[name]}", check]

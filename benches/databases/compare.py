@@ -39,6 +39,8 @@ from contextlib import chdir
 from pathlib import Path
 from typing import NoReturn
 
+sys.path.append(str(Path(__file__).resolve().parent.parent))  # The directory that contains `harness`.
+
 from balancers import HOSTS
 from database import SERVERS, Database
 from galera import Galera

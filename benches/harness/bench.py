@@ -10,11 +10,12 @@ import signal
 import statistics
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from .node import TIMEOUT_SECONDS, Node, Server, free_port, run_node, run_server, write_config
+from .peers import haproxy_command, nginx_command, write_haproxy_config, write_nginx_config
 
 CPUS = sorted(os.sched_getaffinity(0))
 PROXY_CPUS, LOAD_CPUS = CPUS[-1:], CPUS[:-1] or CPUS
@@ -74,13 +75,15 @@ class Bench:
         server.wait_until(lambda: bool(output("ss", "-Hlntu", f"sport = :{port}")))
         return server
 
-    def start_nginx(self, port: int, sections: str) -> Server:
-        file = self.write(
-            f"nginx-{port}.conf",
-            f"{sections}\ndaemon off; master_process off; error_log stderr; pid nginx-{port}.pid;\n"
-            "events { worker_connections 4096; multi_accept on; }\n",
-        )
-        return self.start_server(port, "nginx", "-p", self.directory, "-c", file)
+    def start_haproxy(self, port: int, sections: str, max_connections: int) -> Server:
+        file = self.directory / f"haproxy-{port}.cfg"
+        write_haproxy_config(file, sections, max_connections)
+        return self.start_server(port, *haproxy_command(file))
+
+    def start_nginx(self, port: int, sections: str, modules: Iterable[str] = ()) -> Server:
+        file = self.directory / f"nginx-{port}.conf"
+        write_nginx_config(file, sections, modules, multi_accept=True)
+        return self.start_server(port, *nginx_command(file))
 
     def start_backend(self) -> int:
         """Starts an HTTP server that responds with `ok`, and returns its port."""

@@ -4,6 +4,8 @@ import shutil
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.peers import STREAM_MODULE, haproxy_command, nginx_command, write_haproxy_config, write_nginx_config
+
 from .site import BACKEND_PORT, NAME_SERVER, PROXY_PORT, Site
 from .stories import Incident
 
@@ -42,7 +44,7 @@ rules: [{{ name: web, listen: '{node}:{PROXY_PORT}', protocol: {run.mode}, {keys
 
 
 def haproxy(run: Run, site: Site, folder: Path) -> list[list[str]]:
-    lines = ["global\nnbthread 1\nmaxconn 2000", "listen web", f"mode {run.mode}", f"bind {site.nodes[0]}:{PROXY_PORT}"]
+    lines = ["listen web", f"mode {run.mode}", f"bind {site.nodes[0]}:{PROXY_PORT}"]
     if run.is_typical:  # The connect timeout is tidegate's default. The common 5 s would outlast the clients.
         lines += ["timeout connect 2s", "timeout client 60s", "timeout server 60s", "retries 3", "option redispatch",
                   "option httpchk GET /healthz", "default-server check"]
@@ -55,8 +57,9 @@ def haproxy(run: Run, site: Site, folder: Path) -> list[list[str]]:
                   "resolvers dns", "parse-resolv-conf"]
     else:
         lines += [f"server s{number} {server}" for number, server in enumerate(run.servers(site))]
-    (folder / "haproxy.cfg").write_text("\n".join(lines) + "\n")
-    return [["haproxy", "-db", "-f", "haproxy.cfg"]]
+    file = folder / "haproxy.cfg"
+    write_haproxy_config(file, "\n".join(lines) + "\n", max_connections=2000)
+    return [haproxy_command(file)]
 
 
 def nginx(run: Run, site: Site, folder: Path) -> list[list[str]]:
@@ -71,11 +74,10 @@ def nginx(run: Run, site: Site, folder: Path) -> list[list[str]]:
     if run.is_typical and run.mode == "http":
         upstream, proxy = upstream + "keepalive 16;", proxy + " proxy_http_version 1.1; proxy_set_header Connection '';"
     top, proxy = ("http { access_log off;", f"location / {{ {proxy} }}") if run.mode == "http" else ("stream {", proxy)
-    modules = "".join(f"load_module {path};" for path in Path("/usr").glob("lib*/nginx/modules/ngx_stream_module.so"))
-    (folder / "nginx.conf").write_text(f"""{modules} daemon off; master_process off; pid nginx.pid; error_log stderr;
-events {{ worker_connections 4000; }}
-{top} upstream app {{ {upstream} }} server {{ listen {site.nodes[0]}:{PROXY_PORT}; {proxy} }} }}""")
-    return [["nginx", "-e", "stderr", "-p", str(folder), "-c", "nginx.conf"]]
+    sections = f"{top} upstream app {{ {upstream} }} server {{ listen {site.nodes[0]}:{PROXY_PORT}; {proxy} }} }}"
+    file = folder / "nginx.conf"
+    write_nginx_config(file, sections, [STREAM_MODULE], max_connections=4000)
+    return [nginx_command(file)]
 
 
 PROXIES = {"tidegate": tidegate, "haproxy": haproxy, "nginx": nginx}

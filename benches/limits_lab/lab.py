@@ -8,19 +8,11 @@ from pathlib import Path
 
 from harness.bench import Bench
 from harness.node import Server, run_server
+from harness.peers import nginx_command, nginx_temp_paths, write_nginx_config
 
 from .network import BACKENDS, add_second_region
 
 Command = list[str | Path]
-
-
-def nginx_config(name: str, http: str, modules: Iterable[str] = ()) -> str:
-    loads = "".join(f"load_module /usr/lib/nginx/modules/{module}.so;" for module in modules)
-    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    paths = "".join(f"{kind}_temp_path {kind};" for kind in kinds)
-    return f"""{loads} daemon off; master_process off; pid {name}.pid; error_log stderr;
-        events {{ worker_connections 4096; }}
-        http {{ access_log off; keepalive_requests 1000000; {paths} {http} }}"""
 
 
 @dataclass
@@ -41,8 +33,10 @@ class Lab:
         return self.bench.stack.enter_context(server)
 
     def nginx_command(self, name: str, http: str, modules: Iterable[str] = ()) -> Command:
-        config = self.bench.write(f"{name}.conf", nginx_config(name, http, modules))
-        return ["nginx", "-e", "stderr", "-p", self.bench.directory, "-c", config]
+        file = self.bench.directory / f"{name}.conf"
+        settings = f"access_log off; keepalive_requests 1000000; {nginx_temp_paths()}"
+        write_nginx_config(file, f"http {{ {settings} {http} }}", modules)
+        return [*nginx_command(file)]
 
     def start_backends(self) -> None:
         listens = "".join(f"listen {backend};" for backend in BACKENDS)

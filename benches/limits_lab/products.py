@@ -6,6 +6,7 @@ import subprocess
 
 from harness.bench import output, require
 from harness.node import TOKEN
+from harness.peers import haproxy_command, write_haproxy_config
 
 from .client import Endpoint, Response, wait_for
 from .fleet import MAX_EXTRA_NODES, Fleet, Proxy
@@ -211,10 +212,7 @@ class Haproxy(Fleet):
         numbers = range(self.size + MAX_EXTRA_NODES)
         peers = "\n".join(f"  peer node{peer} {self.peer_host(peer)}:9091" for peer in numbers)
         servers = "\n".join(f"  server s{index} {host}" for index, host in enumerate(BACKENDS))
-        config = f"""global
-  nbthread 1
-  maxconn 2000
-defaults
+        config = f"""defaults
   mode http
   http-reuse always
   timeout connect 5s
@@ -238,5 +236,6 @@ backend app
   http-request sc-inc-gpc0(0)
 {servers}
 """
-        path = self.lab.bench.write(f"haproxy{number}.cfg", config)
-        return ["haproxy", "-db", "-L", f"node{number}", "-f", path]
+        file = self.lab.bench.directory / f"haproxy{number}.cfg"
+        write_haproxy_config(file, config, max_connections=2000)
+        return [*haproxy_command(file, local_peer=f"node{number}")]
