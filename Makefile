@@ -1,7 +1,7 @@
 # Common development tasks. Run `make` to list them.
 
 .DEFAULT_GOAL := help
-.PHONY: help build test ci check demo up down kill lint bench fuzz package release install
+.PHONY: help build test verify ci check demo up down kill lint bench fuzz package release install
 
 compose := $(shell command -v docker-compose || echo docker compose)
 
@@ -13,6 +13,11 @@ build: ## Build target/release/tidegate
 
 test: ## Run the quick tests, which need only the Rust toolchain
 	cargo test
+
+verify: ## Check an ordinary change: formatting, Clippy and the quick tests
+	cargo fmt --all --check
+	cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo test --locked
 
 ci: ## Run every check that a change must pass
 	.ci/run

@@ -1,4 +1,4 @@
-# Runs the release tier of the checks every week. See CONTRIBUTING.md.
+# Runs the release tier of the checks every week. See docs/internals/testing.md.
 name: Release checks
 
 on:

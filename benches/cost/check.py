@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts instructions and system calls per request, and compares them with recorded values.
 
-CONTRIBUTING.md describes the method. The script needs Valgrind and Python 3.10.
+docs/internals/testing.md describes the method. The script needs Valgrind and Python 3.10.
 """
 
 import argparse

@@ -90,7 +90,7 @@ fn all_links_point_to_existing_files_and_headings() {
     let mut pages = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"]
         .map(|page| root().join(page))
         .to_vec();
-    for folder in ["docs", "deploy"] {
+    for folder in ["benches", "docs", "deploy"] {
         add_pages(&root().join(folder), &mut pages);
     }
     let (mut count, mut errors) = (0, Vec::new());
