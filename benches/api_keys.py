@@ -8,7 +8,7 @@ cpu   wrk sends one key, and then all keys in turn, so that lookups miss the CPU
       verifies the keys, and the other has no `auth`. The result is the median of the per-round
       ratios of CPU time per request, including the kernel, with their range.
 
-The script needs Linux, Python 3.10, and the Debian packages iproute2, nginx and wrk.
+The script needs Linux, Python 3.11, and the Debian packages iproute2, nginx and wrk.
 """
 
 import contextlib

@@ -5,7 +5,7 @@ idle     The CPU time without traffic, next to that of a node with one certifica
 renewal  The time from overwriting a certificate until the node has loaded it. The certificate is
          in the middle of the polling order, so the worst case takes about twice as long.
 
-The script needs Linux, Python 3.10 and the Debian package openssl.
+The script needs Linux, Python 3.11 and the Debian package openssl.
 """
 
 from collections.abc import Iterable, Iterator

@@ -8,7 +8,7 @@ The results per key should be similar at all sizes.
 The backup cases use one request of each key's quota, and then back up the nodes under load. They
 fail if a request or a sign-up fails, or if a sampled key has another quota after a restore.
 
-The script needs Linux and Python 3.10. TMPDIR selects the disk.
+The script needs Linux and Python 3.11. TMPDIR selects the disk.
 """
 
 import contextlib

@@ -12,7 +12,7 @@ churn    One of 5,000 endpoints is replaced every 20 ms. The result is the node'
 
 `cargo test -p tidegate-base --lib zones -- --include-ignored --nocapture` prints the results of the zone simulation.
 
-The script needs Linux, Python 3.10, and the Debian packages iproute2, nghttp2-client and nginx.
+The script needs Linux, Python 3.11, and the Debian packages iproute2, nghttp2-client and nginx.
 """
 
 import contextlib

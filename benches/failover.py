@@ -14,7 +14,7 @@ A request is served normally if its complete response has status 200 and is at m
 result is the time after the signal from which all new requests are served normally, as the median
 and the range of the rounds. Each round starts a new cluster, so the keys have different owners.
 
-The script needs root, Python 3.10 and iproute2. On a busy host, start it with `chrt -r 1`, because
+The script needs root, Python 3.11 and iproute2. On a busy host, start it with `chrt -r 1`, because
 any late response counts as an effect of the failure.
 """
 

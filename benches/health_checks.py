@@ -11,7 +11,7 @@ http      Both proxies request `/`.
 
 The backend listens on all addresses of the host, so run the script in its own network namespace.
 
-The script needs Linux, Python 3.10, and the Debian packages haproxy, iproute2 and nginx.
+The script needs Linux, Python 3.11, and the Debian packages haproxy, iproute2 and nginx.
 """
 
 import functools

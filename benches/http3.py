@@ -17,7 +17,7 @@ find the 64 KiB of the loopback interface:
 
     unshare -n sh -c 'ip link set lo up mtu 1500 && benches/http3.py target/release/tidegate'
 
-The script needs Linux, Python 3.10, and the Debian packages iproute2 and ngtcp2-client. `nginx`,
+The script needs Linux, Python 3.11, and the Debian packages iproute2 and ngtcp2-client. `nginx`,
 `haproxy` and `caddy` on PATH must support HTTP/3, as nginx 1.30, HAProxy 3.2 and Caddy 2.11 do.
 """
 

@@ -9,7 +9,7 @@ quiet    The same, but no request or health check fails during the restart, so o
          lookups can reveal the swap.
 lookups  Runs a node with 1,000 names without a dot, each in two pools, and counts their queries.
 
-The script needs Linux, Python 3.10, root, Docker, Docker Compose and the Debian package iproute2.
+The script needs Linux, Python 3.11, root, Docker, Docker Compose and the Debian package iproute2.
 It pulls no image.
 """
 

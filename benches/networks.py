@@ -8,7 +8,7 @@ cpu   wrk sends requests from random addresses through `X-Forwarded-For`, so tha
       CPU's caches. One node denies the listed networks, and the other has no access list. The
       result is the median of the per-round ratios of CPU time per request, with their range.
 
-The script needs Linux, Python 3.10, and the Debian packages iproute2, nginx and wrk.
+The script needs Linux, Python 3.11, and the Debian packages iproute2, nginx and wrk.
 """
 
 import contextlib

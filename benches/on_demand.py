@@ -6,7 +6,7 @@ and a chain of two certificates, and starts a node. Two nodes with empty disks t
 No renewal or check is due, so the nodes need no CA. The idle figures are those of the node that
 uses the most.
 
-The script needs Linux, Python 3.10 and the Debian package python3-cryptography.
+The script needs Linux, Python 3.11 and the Debian package python3-cryptography.
 """
 
 import base64

@@ -14,7 +14,7 @@ usage    One user receives 10,000 event streams with seeded random costs through
 memory   A node scans 10 MB and then 1 GB, as one JSON string and as events of 1 kB. The cost
          comes last. The result is the node's peak resident memory after each response.
 
-A case fails if a response has an unexpected status or length. The script needs Linux, Python 3.10,
+A case fails if a response has an unexpected status or length. The script needs Linux, Python 3.11,
 and the Debian packages haproxy, iproute2, nginx, openssl and wrk.
 """
 

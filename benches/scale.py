@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the CPU time and memory of operations on large configurations.
 
-docs/internals/benchmarks.md describes the method. The script needs Linux and Python 3.10.
+docs/internals/benchmarks.md describes the method. The script needs Linux and Python 3.11.
 """
 
 import argparse

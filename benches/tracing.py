@@ -11,7 +11,7 @@ tail     `tidegate tail` follows one of three nodes, while the other two receive
          random intervals. The latency runs from sending a request to reading its line.
 explain  The command's elapsed time with 1,000 routes that each have a backend and a rate limit.
 
-The script needs Linux, Python 3.10, and the Debian packages iproute2, nginx and wrk.
+The script needs Linux, Python 3.11, and the Debian packages iproute2, nginx and wrk.
 """
 
 import contextlib

@@ -20,7 +20,7 @@ if the client reports a loss. Neither proxy logs or checks health, and nginx use
 Each has one worker, on a CPU that the client and the backend do not use. The proxies alternate, and
 the result is the median of the per-round ratios, with their range.
 
-The script needs Linux, Python 3.10, 20,000 file descriptors, and the Debian packages dnsmasq-base,
+The script needs Linux, Python 3.11, 20,000 file descriptors, and the Debian packages dnsmasq-base,
 dnsperf, iproute2, libnginx-mod-stream, nginx and sockperf.
 """
 

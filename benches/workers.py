@@ -7,7 +7,7 @@ using a second CPU. Each worker gets 64 keep-alive connections on average, all f
 The results are medians of per-round ratios, with their ranges. docs/internals/scaling.md explains
 how to read them.
 
-The script needs Linux, two CPUs, Python 3.10, and the Debian packages iproute2, nginx and wrk.
+The script needs Linux, two CPUs, Python 3.11, and the Debian packages iproute2, nginx and wrk.
 """
 
 import statistics
