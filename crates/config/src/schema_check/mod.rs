@@ -2,6 +2,7 @@
 //! removed, so that one pass finds all errors. The remainder deserializes into the types in
 //! `file.rs`.
 
+mod comma_list;
 mod directives;
 mod implied;
 mod keyed_list;
@@ -120,7 +121,7 @@ impl Checker {
                                 field
                             }
                         };
-                        self.value(item, node, child_field).map(|item| Yaml::Sequence(vec![item]))
+                        self.item(item, node, child_field).map(|item| Yaml::Sequence(vec![item]))
                     }
                 }
             }
@@ -161,11 +162,20 @@ impl Checker {
         }
     }
 
+    /// Checks one list item, or the single value that stands for a list.
+    fn item(&mut self, kind: &'static Kind, node: &SpannedNode, field: &str) -> Option<Yaml> {
+        let Some(problem) = comma_list::problem(kind, node) else {
+            return self.value(kind, node, field);
+        };
+        self.positions.fields.insert(field.to_owned(), node.position);
+        self.reject(node, field, problem)
+    }
+
     /// Checks each list item. A rejected item becomes null, so that the others keep their index.
     fn items(&mut self, item: &'static Kind, items: &[SpannedNode], field: &str) -> Yaml {
         let mut checked = Vec::with_capacity(items.len());
         for (i, node) in items.iter().enumerate() {
-            checked.push(self.value(item, node, &format!("{field}[{i}]")).unwrap_or(Yaml::Null));
+            checked.push(self.item(item, node, &format!("{field}[{i}]")).unwrap_or(Yaml::Null));
         }
         Yaml::Sequence(checked)
     }

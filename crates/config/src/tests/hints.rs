@@ -8,7 +8,7 @@ use crate::schema::Kind;
 
 /// Mistakes that are tried on every key, separated by spaces.
 const MISTAKES: &str = "? 0 0.5 5 60 86400000 1.2.3 10M 13M 0k 1k 64k 10r/s 10/min get connect \
-    ?a a?b /a?b , h2,spdy ::1 ::1:8080 :::80 0.0.0.0 0.0.0.0:80 a udp://a udp://a:1/b grpcs://a:1 \
+    ?a a?b /a?b , a:1,b:2 80,81 a,b h2,spdy ::1 ::1:8080 :::80 0.0.0.0 0.0.0.0:80 a udp://a udp://a:1/b grpcs://a:1 \
     unix:///run/a.sock tcp://a/b http://a:1/b http://::1:80 http://$a/ *a TLSv1.2 lest_conn";
 
 /// Quoted parts of hints that describe a value or name another key.
@@ -291,4 +291,22 @@ fn hint_for_a_missing_port_suggests_the_usual_port_of_the_key() {
             assert!(hint.contains(&format!(":{port}`")), "{field} {host}: {hint}");
         }
     }
+}
+
+#[test]
+fn comma_separated_values_need_brackets() {
+    let error = |listen: &str, backends: &str| {
+        load_invalid(&format!("rules:\n  - listen: {listen}\n    backends: {backends}\n"))
+            .to_string()
+    };
+    for (listen, backends, expected) in [
+        ("80", "a:1, b:2", "brackets: `[a:1, b:2]`"),
+        ("80", "['a:1,b:2']", "brackets: `[a:1,b:2]`"),
+        ("0.0.0.0:80, 0.0.0.0:81", "a:1", "brackets: `[0.0.0.0:80, 0.0.0.0:81]`"),
+        ("80", "'[::1]:1, [::1]:2'", "brackets, each in its own quotes"),
+    ] {
+        let error = error(listen, backends);
+        assert!(error.contains(expected) && error.lines().count() == 1, "{error}");
+    }
+    assert!(!error("80", "a:1, weight=2").contains("brackets"));
 }
