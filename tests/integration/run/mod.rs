@@ -292,6 +292,41 @@ fn self_signed_certificate() -> [String; 2] {
     [generated.cert.pem(), generated.signing_key.serialize_pem()]
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn error_of_an_untrusted_backend_names_the_settings() {
+    use crate::support::tls::{self, TLS13, TestCa};
+
+    let (dir, ca) = (tempfile::tempdir().unwrap(), TestCa::new());
+    let [file, other_ca] = ["lb.yaml", "other.crt"].map(|name| dir.path().join(name));
+    fs::write(other_ca, &self_signed_certificate()[0]).unwrap();
+    let marked_as_ca = ca.issue_with(&["localhost"], |params| {
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    });
+    for cert in [ca.issue(&["localhost"]), marked_as_ca] {
+        let backend = tls::backend(ca.server_config(TLS13, &cert), tls::echo).await;
+        let (listen, admin) = (free_port(), free_port());
+        let text = format!(
+            "admin: {{ listen: \"127.0.0.1:{admin}\" }}
+rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], backend_tls: {{ ca: other.crt }} }}]
+",
+            backend.address
+        );
+        fs::write(&file, text).unwrap();
+        let _node = Node::start(&file, 256);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        command.args(["backends", "--admin", &format!("127.0.0.1:{admin}")]);
+        let mut table = String::new();
+        becomes_true(TIMEOUT, || {
+            table = String::from_utf8(command.output().unwrap().stdout).unwrap();
+            table.contains("not trusted")
+        });
+        assert!(
+            table.contains("set `ca` to its CA, or `pinned_cert` if it is self-signed"),
+            "{table}"
+        );
+    }
+}
+
 /// The output of `tidegate status` for the node with admin port `port`.
 fn status(port: u16) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));

@@ -33,6 +33,17 @@ pub enum HandshakeFault {
     Protocol(Error),
 }
 
+impl HandshakeFault {
+    /// Whether the certificate is self-signed, or is signed by a CA that is not trusted.
+    #[doc(hidden)]
+    pub fn has_unknown_issuer(&self) -> bool {
+        let HandshakeFault::Untrusted(Error::InvalidCertificate(error)) = self else {
+            return false;
+        };
+        matches!(error, CertificateError::UnknownIssuer) || is_ca_certificate(error)
+    }
+}
+
 impl From<io::Error> for HandshakeFault {
     fn from(error: io::Error) -> Self {
         match error.downcast::<Error>() {
@@ -88,6 +99,9 @@ fn describe(error: &Error) -> String {
         Error::InvalidCertificate(Bad::ApplicationVerificationFailure) => {
             "it does not match the pinned certificate"
         }
+        Error::InvalidCertificate(error) if is_ca_certificate(error) => {
+            "it is self-signed or is a CA certificate"
+        }
         Error::InvalidCertificate(Bad::Other(error)) => return error.to_string(),
         // The first byte is not a TLS record type.
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the peer does not use TLS",
@@ -95,4 +109,10 @@ fn describe(error: &Error) -> String {
         error => return error.to_string(),
     };
     description.to_owned()
+}
+
+/// Whether the peer presented a CA certificate as its own. `openssl req -x509` marks self-signed
+/// certificates as CAs. rustls has no variant for this error, and passes on webpki's name for it.
+fn is_ca_certificate(error: &CertificateError) -> bool {
+    matches!(error, CertificateError::Other(cause) if cause.to_string() == "CaUsedAsEndEntity")
 }

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep_until, timeout};
 
 use super::backend::{Lease, PoolBackend};
-use super::error::DialError;
+use super::error::{DialError, describe_handshake_error};
 use super::pool::Pool;
 
 /// The first bytes sent to a backend.
@@ -281,7 +281,10 @@ async fn connect_with_preamble(
     let variant_tls = (protocol != pool.inner().plan.protocol && !backend.forces_http1)
         .then(|| tls.offering(protocol.alpn_protocols()));
     let tls = variant_tls.as_ref().unwrap_or(tls);
-    let mut session = tls.connect(&mut stream).await.map_err(tls_handshake_error)?;
+    let mut session = tls
+        .connect(&mut stream)
+        .await
+        .map_err(|error| tls_handshake_error(describe_handshake_error(&error)))?;
     session.write_all(&mut stream, preamble.first).await?;
     Ok((stream, Some(session)))
 }

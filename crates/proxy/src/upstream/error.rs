@@ -6,6 +6,7 @@ use std::time::Duration;
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::failover::ConnectFailure;
 use tidegate_net::is_resource_exhaustion;
+use tidegate_net::tls::HandshakeFault;
 
 /// Why a client could not be connected to a backend.
 #[derive(Debug, thiserror::Error)]
@@ -138,4 +139,13 @@ impl DialError {
         }
         self
     }
+}
+
+/// Describes a failed TLS handshake with a backend, and names the settings that trust an unknown
+/// certificate.
+pub(super) fn describe_handshake_error(error: &HandshakeFault) -> String {
+    if error.has_unknown_issuer() {
+        return format!("{error}; set `ca` to its CA, or `pinned_cert` if it is self-signed");
+    }
+    error.to_string()
 }

@@ -31,6 +31,7 @@ use self::connection::{Usage, connect};
 use self::mysql::MysqlTransport;
 pub(in crate::upstream) use self::unfinished::CheckState;
 use self::unfinished::KeptSocket;
+use crate::upstream::error::describe_handshake_error;
 use crate::upstream::plan::{BackendProtocol, CheckRequest};
 
 /// Limit on response headers. It is above the largest `max_header`, so a backend that can serve
@@ -169,7 +170,10 @@ async fn run_check(
                         outcome = Some(Box::pin(run_check(plan, target, transport)).await);
                     }
                 }
-                Err(error) => outcome = Some(CheckOutcome::Unhealthy(format!("tls: {error}"))),
+                Err(error) => {
+                    let reason = format!("tls: {}", describe_handshake_error(&error));
+                    outcome = Some(CheckOutcome::Unhealthy(reason));
+                }
             }
         };
         Box::pin(check_over_tls).await;
