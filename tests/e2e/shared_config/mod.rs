@@ -54,7 +54,8 @@ fn apply_dry_run_history_and_rollback() {
     lb1.run("status").expect(true, &["this node's file"]);
     lb1.run("apply blue.yaml --dry-run").expect(true, &["+ rule web", "lb3  valid", "3 of 3"]);
     assert!(lb1.backend().is_err(), "a dry run must not open the port");
-    lb1.run("apply blue.yaml --expect 0").expect(true, &["revision 1 is active on 3 of 3 nodes"]);
+    let summary = ["+ 1 rule added: web", "revision 1 is active on 3 of 3 nodes"];
+    assert!(!lb1.run("apply blue.yaml --expect 0").expect(true, &summary).contains("backends"));
     site.wait_for_revision(1, "blue");
     lb2.run("apply blue.yaml").expect(true, &["nothing has changed since revision 1"]);
 

@@ -11,18 +11,10 @@ const MAX_DIFFERENCES: usize = 100;
 
 /// `tidegate apply` and `tidegate config rollback`: the differences, each node's verdict, and the
 /// outcome unless the change failed.
-pub fn render_apply_report(report: &ApplyReport) -> String {
-    let mut lines: Vec<_> =
-        report.changes.iter().take(MAX_DIFFERENCES).flat_map(describe).collect();
-    if report.changes.len() > MAX_DIFFERENCES {
-        lines.push(format!("and {} more differences", report.changes.len() - MAX_DIFFERENCES));
-    }
-    for file in report.files.iter().take(MAX_DIFFERENCES) {
-        lines.push(format!("{} {}: {}", symbol(&file.change), file.path, file.summary));
-    }
-    if report.files.len() > MAX_DIFFERENCES {
-        lines.push(format!("and {} more files", report.files.len() - MAX_DIFFERENCES));
-    }
+pub fn render_apply_report(report: &ApplyReport, is_dry_run: bool) -> String {
+    // The differences of the first revision are usually the whole configuration.
+    let is_summary = report.parent.is_none() && !is_dry_run;
+    let mut lines = if is_summary { summarize_changes(report) } else { list_changes(report) };
     let warnings: BTreeSet<_> = report.nodes.iter().flat_map(|node| &node.warnings).collect();
     lines.extend(warnings.into_iter().map(|warning| format!("warning: {warning}")));
     let name_width = report.nodes.iter().map(|node| node.node.chars().count()).max().unwrap_or(0);
@@ -81,6 +73,47 @@ pub fn render_config_history(history: &ConfigHistory, width: Width) -> String {
     format!("{table}running rules: {}\n{voters}", history.status)
 }
 
+/// Describes each changed setting and file.
+fn list_changes(report: &ApplyReport) -> Vec<String> {
+    let mut lines: Vec<_> =
+        report.changes.iter().take(MAX_DIFFERENCES).flat_map(describe).collect();
+    if report.changes.len() > MAX_DIFFERENCES {
+        lines.push(format!("and {} more differences", report.changes.len() - MAX_DIFFERENCES));
+    }
+    for file in report.files.iter().take(MAX_DIFFERENCES) {
+        lines.push(format!("{} {}: {}", symbol(&file.change), file.path, file.summary));
+    }
+    if report.files.len() > MAX_DIFFERENCES {
+        lines.push(format!("and {} more files", report.files.len() - MAX_DIFFERENCES));
+    }
+    lines
+}
+
+/// Names the changed rules, top-level keys and files, in one line for each kind of change.
+fn summarize_changes(report: &ApplyReport) -> Vec<String> {
+    let mut lines = Vec::new();
+    for change in ["added", "changed", "removed"] {
+        let differences = report.changes.iter().filter(|difference| difference.change == change);
+        let rules = differences.filter_map(|difference| difference.rule.as_deref());
+        lines.extend(summary_line("rule", change, rules.collect()));
+    }
+    let settings = report.changes.iter().filter(|difference| difference.rule.is_none());
+    let keys = settings.filter_map(|setting| setting.path.as_deref()?.split(['.', '[']).next());
+    lines.extend(summary_line("top-level key", "changed", keys.collect()));
+    for change in ["added", "changed", "removed"] {
+        let files = report.files.iter().filter(|file| file.change == change);
+        lines.extend(summary_line("file", change, files.map(|file| file.path.as_str()).collect()));
+    }
+    lines
+}
+
+fn summary_line(noun: &str, change: &str, names: BTreeSet<&str>) -> Option<String> {
+    let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
+    let (count, list) = (names.len(), humanize::list(&names));
+    let plural = if count == 1 { "" } else { "s" };
+    (count > 0).then(|| format!("{} {count} {noun}{plural} {change}: {list}", symbol(change)))
+}
+
 /// Formats one difference as a heading, followed by its lines of YAML.
 fn describe(difference: &Difference) -> Vec<String> {
     let Difference { change, rule, path, old, new, lines } = difference;
@@ -116,5 +149,59 @@ fn label(result: NodeResult) -> &'static str {
         NodeResult::Conflict => "CONFLICT",
         NodeResult::Unreachable => "UNREACHABLE",
         NodeResult::Unsupported => "UNSUPPORTED",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::shared_config::{ApplyTimings, FileDifference};
+
+    fn difference(change: &str, rule: Option<&str>, path: Option<&str>) -> Difference {
+        Difference {
+            change: change.to_owned(),
+            rule: rule.map(str::to_owned),
+            path: path.map(str::to_owned),
+            old: None,
+            new: None,
+            lines: vec!["+   a: yaml".to_owned()],
+        }
+    }
+
+    #[test]
+    fn only_the_first_apply_is_summarized() {
+        let added = |index| difference("added", Some(&format!("r{index:02}")), None);
+        let mut changes: Vec<_> = (0..12).map(added).collect();
+        changes.extend([
+            difference("changed", Some("web"), Some("listen[0]")),
+            difference("changed", Some("web"), Some("backends")),
+            difference("removed", Some("welcome"), None),
+            difference("changed", None, Some("upstreams[0].backends")),
+        ]);
+        let file =
+            FileDifference { change: "added".into(), path: "a.crt".into(), summary: String::new() };
+        let mut report = ApplyReport {
+            outcome: ApplyOutcome::Applied,
+            error: None,
+            activated: Vec::new(),
+            revision: Some(1),
+            parent: None,
+            changes,
+            files: vec![file],
+            nodes: Vec::new(),
+            timings: ApplyTimings::default(),
+        };
+        let expected = "\
++ 12 rules added: r00, r01, r02, r03, r04, r05, r06, r07, r08, r09 and 2 more
+~ 1 rule changed: web
+- 1 rule removed: welcome
+~ 1 top-level key changed: upstreams
++ 1 file added: a.crt
+revision 1 is active on 0 of 0 nodes
+";
+        assert_eq!(render_apply_report(&report, false), expected);
+        assert!(render_apply_report(&report, true).contains("a: yaml"));
+        report.parent = Some(1);
+        assert!(render_apply_report(&report, false).contains("a: yaml"));
     }
 }

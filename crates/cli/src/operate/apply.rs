@@ -110,7 +110,7 @@ fn change(
     print(&if args.view.format == Format::Json {
         json
     } else {
-        tables::render_apply_report(&report)
+        tables::render_apply_report(&report, args.dry_run)
     })?;
     let Some(error) = report.error else { return Ok(()) };
     let prefix = if report.activated.is_empty() { "nothing was applied: " } else { "" };
