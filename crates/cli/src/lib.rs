@@ -121,8 +121,8 @@ enum Command {
     Cache(inspect::cache::CacheCommand),
     /// List or close open connections on all nodes
     Connections(ConnectionsArgs),
-    /// Show one node's readiness, configuration and gossip status
-    Status(ViewArgs),
+    /// Show whether a node is ready, what it serves, and its problems
+    Status(inspect::status::StatusArgs),
     /// Monitor the cluster live in the terminal
     Top(TopArgs),
     /// List cluster events in chronological order

@@ -884,6 +884,7 @@ fn status_mentions_backends_that_are_down() {
     let output = run("status", address);
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(text(&output.stdout).contains("1 backend is down (10.0.0.7:80)"));
+    assert!(text(&output.stdout).contains("  0 of 1 up\n"), "{output:?}");
 }
 
 #[test]

@@ -98,6 +98,34 @@ fn raises_open_file_limit_to_the_hard_limit() {
     assert_eq!(soft, hard);
 }
 
+#[test]
+fn healthy_start_and_status_show_what_the_node_serves() {
+    let dir = tempfile::tempdir().unwrap();
+    let [file, log] = ["lb.yaml", "log"].map(|name| dir.path().join(name));
+    let backend = TcpListener::bind("127.0.0.1:0").unwrap();
+    for level in ["info", "debug"] {
+        let (listen, admin) = (free_port(), free_port());
+        let text = format!(
+            "admin: {{ listen: \"127.0.0.1:{admin}\" }}
+log: {{ level: {level} }}
+rules: [{{ name: web, listen: \"127.0.0.1:{listen}\", backends: [\"{}\"] }}]
+",
+            backend.local_addr().unwrap()
+        );
+        fs::write(&file, text).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        command.arg("run").arg(&file).stderr(fs::File::create(&log).unwrap());
+        let _node = Node(command.spawn().unwrap());
+        let logged = || fs::read_to_string(&log).unwrap();
+        assert!(becomes_true(TIMEOUT, || logged().contains(" started node=")), "{}", logged());
+        assert!(logged().contains(&format!(" dashboard=http://127.0.0.1:{admin}")), "{}", logged());
+        assert_eq!(logged().contains("memory limit"), level == "debug", "{}", logged());
+        assert!(becomes_true(TIMEOUT, || status(admin).contains("  1 of 1 up\n")));
+        let text = status(admin);
+        assert!(text.contains(&format!("  web (tcp) on 127.0.0.1:{listen}\n")), "{text}");
+    }
+}
+
 /// `kill -9` leaves no time to write anything, so the ban must be saved while the node runs.
 #[test]
 fn ban_persists_across_sigkill() {

@@ -48,5 +48,5 @@ pub use rules::{render_rules, render_rules_all_nodes};
 pub use shared_config::{render_apply_report, render_config_history};
 pub use shared_problems::merge_cluster_problems;
 pub use splits::render_splits;
-pub use status::render_status;
+pub use status::{StatusExtras, render_status, render_status_with};
 pub use tail_ranking::{TailGroup, TailRanking, render_tail_ranking};

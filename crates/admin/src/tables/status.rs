@@ -1,15 +1,36 @@
 //! The status of one node.
 
+use std::collections::BTreeSet;
+
 use super::layout::{KeyValueLines, short_digest};
 use super::reload::change_lines;
 use crate::api_types::{
-    AcmeProblemKind, AcmeStatus, BackendOverride, DrainingProcess, GossipStatus, ProblemKind,
-    Status, UnservedRule,
+    AcmeProblemKind, AcmeStatus, BackendOverride, Backends, DrainingProcess, GossipStatus,
+    ProblemKind, Rules, Status, UnservedRule,
 };
 use crate::humanize;
 
+/// Maximum number of rules to list.
+const MAX_RULES: usize = 5;
+
+/// The optional parts of `tidegate status`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StatusExtras<'a> {
+    /// The node's rules, unless the query failed.
+    pub rules: Option<&'a Rules>,
+    /// The node's backends, unless the query failed.
+    pub backends: Option<&'a Backends>,
+    /// Whether to add the details that need no attention.
+    pub verbose: bool,
+}
+
 /// `tidegate status`: one value per line.
 pub fn render_status(view: &Status) -> String {
+    render_status_with(view, StatusExtras::default())
+}
+
+/// Like [`render_status`], with optional parts.
+pub fn render_status_with(view: &Status, extras: StatusExtras<'_>) -> String {
     let mut lines = KeyValueLines::default();
     lines.add("node", &view.node);
     lines.add("version", &view.version);
@@ -17,8 +38,13 @@ pub fn render_status(view: &Status) -> String {
     let ready =
         if view.ready { "yes".to_owned() } else { format!("no: {}", view.not_ready.join("; ")) };
     lines.add("ready", &ready);
+    if let Some(rules) = extras.rules {
+        add_listener_lines(rules, &mut lines);
+    }
+    if let Some(backends) = extras.backends.and_then(count_backends) {
+        lines.add("backends", &backends);
+    }
     lines.add("connections", &humanize::count(view.connections));
-    lines.add("workers", &view.workers.to_string());
     lines.add("pid", &view.pid.to_string());
     for (index, process) in view.old_processes.iter().enumerate() {
         let DrainingProcess { pid, version, connections, deadline, outdated, .. } = process;
@@ -44,27 +70,73 @@ pub fn render_status(view: &Status) -> String {
         let state = if view.active_unavailable.contains(pool) { ", UNAVAILABLE" } else { "" };
         lines.add(if index == 0 { "active" } else { "" }, &format!("{address} in {pool}{state}"));
     }
+    match &view.gossip {
+        None => lines.add("cluster", "none, this node is standalone"),
+        Some(gossip) => add_gossip_lines(gossip, &mut lines),
+    }
+    if extras.verbose {
+        add_detail_lines(view, &mut lines);
+    }
+    lines.render()
+}
+
+fn add_listener_lines(view: &Rules, lines: &mut KeyValueLines) {
+    for (index, rule) in view.rules.iter().take(MAX_RULES).enumerate() {
+        let text = format!("{} ({}) on {}", rule.name, rule.protocol(), rule.listen_text());
+        lines.add(if index == 0 { "listening" } else { "" }, &text);
+    }
+    if view.rules.len() > MAX_RULES {
+        let omitted = view.rules.len() - MAX_RULES;
+        lines.add("", &format!("and {omitted} more; see `tidegate rules`"));
+    }
+}
+
+/// Counts each address once. An address is up only if it is up or a standby in all of its pools.
+fn count_backends(view: &Backends) -> Option<String> {
+    let (mut all, mut not_up) = (BTreeSet::new(), BTreeSet::new());
+    for backend in &view.backends {
+        all.insert(&backend.address);
+        if !["up", "standby"].contains(&backend.state.as_str()) {
+            not_up.insert(&backend.address);
+        }
+    }
+    (!all.is_empty()).then(|| format!("{} of {} up", all.len() - not_up.len(), all.len()))
+}
+
+/// Adds the lines of `--verbose`. A detail that needs attention already has a line.
+fn add_detail_lines(view: &Status, lines: &mut KeyValueLines) {
+    lines.add("workers", &view.workers.to_string());
+    lines.add("config digest", short_digest(&view.config.digest));
     if let Some(age) = view.tickets.sealing_s {
         let shared =
             if view.tickets.shared { "shared over encrypted gossip" } else { "local to this node" };
         let (secret_count, age) = (view.tickets.secrets, humanize::seconds(age));
         let noun = if secret_count == 1 { "secret" } else { "secrets" };
         lines.add(
-            "tickets",
+            "TLS tickets",
             &format!("{secret_count} {noun}, {shared}; the current one has been in use for {age}"),
         );
     }
-    match &view.gossip {
-        None => lines.add("gossip", "standalone, no cluster is configured"),
-        Some(gossip) => add_gossip_lines(gossip, &mut lines),
+    let Some(gossip) = &view.gossip else { return };
+    lines.add("gossip", &gossip.address);
+    if gossip.authenticated {
+        lines.add("authenticated", &with_advice("yes", gossip));
     }
-    lines.render()
+    if let Some(state) = gossip.state.as_ref().filter(|state| state.error.is_none()) {
+        lines.add("state", &state.dir);
+    }
+}
+
+fn with_advice(verdict: &str, gossip: &GossipStatus) -> String {
+    match gossip.advice.as_str() {
+        "" => verdict.to_owned(),
+        advice => format!("{verdict}: {advice}"),
+    }
 }
 
 /// Describes the running configuration, and how it differs from the file and from the peers.
 fn add_config_lines(view: &Status, lines: &mut KeyValueLines) {
-    let mut config =
-        format!("{}, since {}", short_digest(&view.config.digest), view.config.loaded_at);
+    let mut config = format!("in use since {}", view.config.loaded_at);
     if view.config.unchanged && view.config.ok {
         config += &format!("; reloaded {} without changes", view.config.read_at);
     }
@@ -153,7 +225,8 @@ fn add_gossip_lines(gossip: &GossipStatus, lines: &mut KeyValueLines) {
         0 => String::new(),
         failed => format!(", {failed} FAILED: see `tidegate members`"),
     };
-    lines.add("gossip", &format!("{}, {} alive{failed}", gossip.address, gossip.alive));
+    let noun = if gossip.alive == 1 { "node" } else { "nodes" };
+    lines.add("cluster", &format!("{} {noun} alive{failed}", gossip.alive));
     for peer in &gossip.absent {
         let label = if peer.maintenance { "maintenance" } else { "ABSENT" };
         lines.add(label, &format!("{} is expected, but not in the cluster", peer.name));
@@ -164,18 +237,19 @@ fn add_gossip_lines(gossip: &GossipStatus, lines: &mut KeyValueLines) {
     for difference in &gossip.setting_differences {
         lines.add("DIFFERS", difference);
     }
-    let authenticated = if gossip.authenticated { "yes" } else { "NO" };
-    let advice = if gossip.advice.is_empty() { "" } else { ": " };
-    lines.add("authenticated", &format!("{authenticated}{advice}{}", gossip.advice));
+    if !gossip.authenticated {
+        lines.add("authenticated", &with_advice("NO", gossip));
+    }
     // A node that cannot join is alone as a consequence, so show only the cause.
     if let Some(error) = &gossip.fault {
         lines.add("join rejected", error);
     } else if let Some(alone) = &gossip.alone {
         lines.add("ALONE", alone);
     }
-    if let Some(state) = &gossip.state {
-        let write_error = state.error.as_ref().map(|error| format!(", NOT WRITTEN: {error}"));
-        lines.add("state", &format!("{}{}", state.dir, write_error.unwrap_or_default()));
+    if let Some(state) = &gossip.state
+        && let Some(error) = &state.error
+    {
+        lines.add("state", &format!("{}, NOT WRITTEN: {error}", state.dir));
     }
     if let Some(error) = &gossip.keys_fault {
         lines.add("keys file", &format!("{error}; the previous keys stay in use"));
@@ -234,6 +308,27 @@ mod tests {
     use crate::fake::FakeNode;
 
     #[test]
+    fn healthy_status_shows_details_only_if_verbose() {
+        let mut view = FakeNode::sample().status;
+        let gossip = view.gossip.as_mut().unwrap();
+        (gossip.authenticated, gossip.advice) = (true, "primary key 1".into());
+        gossip.state = Some(StateStatus { dir: "/var/lib/tidegate".into(), error: None });
+        let short = render_status(&view);
+        let extras = StatusExtras { verbose: true, ..StatusExtras::default() };
+        let verbose = render_status_with(&view, extras);
+        for detail in [
+            "workers",
+            "ab12cd34",
+            "2 secrets",
+            "10.0.0.1:9090",
+            "primary key 1",
+            "/var/lib/tidegate",
+        ] {
+            assert!(!short.contains(detail) && verbose.contains(detail), "{short}{verbose}");
+        }
+    }
+
+    #[test]
     fn ineffective_override_shows_reason() {
         let mut backend_override = FakeNode::sample().status.overlay[0].clone();
         (backend_override.act, backend_override.weight) = ("weight".into(), Some(3));
@@ -290,17 +385,15 @@ version        0.1.0
 up             1h2m
 ready          no: draining
 connections    7
-workers        2
 pid            4711
-config         ab12cd34, since 2026-01-02T03:04:05Z
+config         in use since 2026-01-02T03:04:05Z
 config file    has errors, so the configuration above stays in use:
                lb.yaml:3: a
                lb.yaml:4: b
 certificate    /etc/tidegate/server.crt (example.com) expires on 2027-01-01, in 9 days
 bans           2
 overrides      web 10.0.0.8:8081: drain (by n2, 2026-01-02T03:04:05Z)
-tickets        2 secrets, shared over encrypted gossip; the current one has been in use for 1h2m
-gossip         10.0.0.1:9090, 2 alive
+cluster        2 nodes alive
 authenticated  NO: keep it on a private network
 join rejected  n7 holds the address
 state          /var/lib/tidegate, NOT WRITTEN: no space left
@@ -309,7 +402,9 @@ state          /var/lib/tidegate, NOT WRITTEN: no space left
         let gossip = view.gossip.as_mut().unwrap();
         (gossip.fault, gossip.alone) = (None, Some("nothing comes from 10.0.0.2:9090".into()));
         gossip.failed = 1;
-        assert!(render_status(&view).contains(", 2 alive, 1 FAILED: see `tidegate members`\n"));
+        assert!(
+            render_status(&view).contains(" 2 nodes alive, 1 FAILED: see `tidegate members`\n")
+        );
         assert!(
             render_status(&view).contains("\nALONE          nothing comes from 10.0.0.2:9090\n")
         );

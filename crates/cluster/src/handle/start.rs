@@ -264,7 +264,7 @@ fn load_state(
             None => (new_node_id()?, State::default()),
         },
     };
-    tracing::info!(
+    tracing::debug!(
         target: LOG,
         %node, peers = state.peers.len(), path = %dir.path().display(),
         "state persistence enabled"

@@ -226,11 +226,14 @@ impl Node {
                 rule.plaintext.as_ref().map(|plaintext| tracing::field::debug(&plaintext.listen));
             tracing::info!(target: LOG_TARGET, rule = %rule.name, listen = ?rule.listen_ranges, plaintext, protocol, http3, "listening");
         }
+        let has_tls = self.core.node.config.boot_plan.admin.tls.is_some();
+        let dashboard = tidegate_admin::access_file::local_url(self.core.admin_address, has_tls);
         tracing::info!(
             target: LOG_TARGET, node = %self.core.node.name,
             version,
             workers = self.core.node.config.boot_plan.workers,
             admin = %self.core.admin_address,
+            %dashboard,
             "started"
         );
         // The new process of an upgrade emits `NodeUpgraded` instead.

@@ -17,6 +17,8 @@ use super::upgrade::{Role, Takeover, run_launcher};
 use crate::instance::{ConfigFiles, Node, RunLoop};
 
 const LOG_TARGET: &str = "tidegate::node::run";
+/// A lower file descriptor limit is logged at the default level.
+const AMPLE_DESCRIPTORS: u64 = 16_384;
 
 /// Runs a node with the configuration at `path`. Each accepted configuration is saved in the
 /// `last_good` directory, if given, and used if the file is rejected at startup. Exits 0 after a
@@ -91,6 +93,10 @@ async fn fail_startup(takeover: Option<Arc<Takeover>>, reason: String) -> ExitCo
 /// Logs the result of raising the file descriptor limit, which a proxy usually reaches first.
 fn log_descriptor_limit(raised: std::io::Result<u64>) {
     match raised {
+        Ok(limit) if limit >= AMPLE_DESCRIPTORS => {
+            let connections = connections_for(limit);
+            tracing::debug!(target: LOG_TARGET, descriptors = limit, connections, "file descriptor limit");
+        }
         Ok(limit) => {
             let connections = connections_for(limit);
             tracing::info!(target: LOG_TARGET, descriptors = limit, connections, "file descriptor limit");

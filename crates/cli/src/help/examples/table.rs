@@ -171,7 +171,8 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ]),
     ("tidegate status", &[
         ("Show whether the local node is ready, and any problems", "tidegate status"),
-        ("Print the same information for a script", "tidegate status --json"),
+        ("Add details such as the configuration digest", "tidegate status --verbose"),
+        ("Print the status for a script", "tidegate status --json"),
     ]),
     ("tidegate top", &[
         ("Monitor the cluster through the local node", "tidegate top"),

@@ -87,7 +87,11 @@ impl MemoryMonitor {
         let now = time::now();
         let first_sample = source.sample(now);
         let budget = Budget::new(setting, first_sample);
-        log_limit(budget.limit);
+        // Only a later change of the limit is logged at the default level.
+        match budget.limit {
+            Some(bytes) => tracing::debug!(target: LOG_TARGET, bytes, "memory limit"),
+            None => tracing::debug!(target: LOG_TARGET, "no memory limit"),
+        }
         let status = Arc::new(Mutex::new(Status { budget, ..Status::default() }));
         let monitor = MonitorThread {
             setting,
