@@ -7,13 +7,15 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde::de::DeserializeOwned;
 use tidegate_admin::client::DEFAULT_URL;
+use tidegate_admin::operations::GetStatus;
 use tidegate_admin::tables::Width;
-use tidegate_admin::{Client, Target, TargetError, access_file, tables};
+use tidegate_admin::{Client, ClientError, Target, TargetError, access_file, tables};
 use tidegate_base::common::file::{open_typed, read_text};
 use tidegate_base::common::parse_duration;
 use tidegate_net::tls::{Roots, Trust};
 
 use crate::console::{CliError, block_on, failed, print, print_note, terminal_width};
+use crate::local_nodes::{LocalNode, WORKING_FILE, select_target};
 use crate::operate::old_processes::{outdated_rule_warnings, wait_for_current_rules};
 
 /// Shorter than the timeout of a container health check, which is often 3 s.
@@ -23,7 +25,8 @@ const DEFAULT_TOKEN_FILE: &str = "/etc/tidegate/token";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AdminArgs {
-    /// Connect to the admin API at this URL [env: TIDEGATE_ADMIN] [default: http://127.0.0.1:9900]
+    /// Connect to the admin API at this URL [env: TIDEGATE_ADMIN] [default: http://127.0.0.1:9900
+    /// if a node runs there, otherwise `admin.listen` in ./lb.yaml or /etc/tidegate/lb.yaml]
     #[arg(long, value_name = "URL")]
     admin: Option<Target>,
     /// Verify an `https://` admin API against this CA file [env: TIDEGATE_ADMIN_CA] [default: the
@@ -36,8 +39,8 @@ pub(crate) struct AdminArgs {
 pub(crate) struct NodeArgs {
     #[command(flatten)]
     admin: AdminArgs,
-    /// Read the admin token from this file [env: TIDEGATE_TOKEN_FILE] [default: /etc/tidegate/token,
-    /// only for the default URL]
+    /// Read the admin token from this file [env: TIDEGATE_TOKEN_FILE] [default: /etc/tidegate/token
+    /// for the default URL, or `admin.token_file` in the node's ./lb.yaml or /etc/tidegate/lb.yaml]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -108,10 +111,21 @@ pub(crate) fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> Str
 
 /// Runs `tidegate health`: prints `ready`, or fails if the node is not ready.
 pub(crate) fn health(args: &AdminArgs) -> Result<(), CliError> {
-    // Probes need no token, so none is read.
-    let client = Client::new(admin_target(args)?, None).with_trust(load_trust_roots(args)?);
-    let client = client.with_timeout(HEALTH_TIMEOUT);
-    block_on(client.check_ready())?.map_err(failed)?;
+    let (given, trust) = (given_target(args)?, load_trust_roots(args)?);
+    let check = |target, trust| {
+        // Probes need no token, so none is sent.
+        let client = Client::new(target, None).with_trust(trust).with_timeout(HEALTH_TIMEOUT);
+        block_on(client.check_ready())
+    };
+    // Probes run often, so the configuration is read only if the default URL has no node.
+    let mut result = check(given.clone().map_or_else(default_target, Ok)?, trust)?;
+    if given.is_none()
+        && matches!(result, Err(ClientError::NotListening(_) | ClientError::NotTidegate(..)))
+    {
+        let (target, trust) = find_target(&LocalNode::find_all())?;
+        result = check(target, trust)?;
+    }
+    result.map_err(failed)?;
     print("ready\n")
 }
 
@@ -144,26 +158,81 @@ pub(crate) fn leave(args: &NodeArgs) -> Result<(), CliError> {
     print("graceful shutdown started: the node will drain, leave its cluster and exit\n")
 }
 
-/// Builds an admin API client from the command-line options and their environment variables. If
-/// they name neither a URL nor a token, the file in `TIDEGATE_ADMIN_FILE` supplies both, provided
-/// that it exists.
+/// Builds an admin API client. The URL and the token come from the command-line options, their
+/// environment variables, or else from this host's configuration files. If the options and the
+/// variables name neither, the file in `TIDEGATE_ADMIN_FILE` supplies both, provided that it exists.
 pub(crate) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
-    let target = admin_target(&args.admin)?;
-    let file = token_file(args);
-    let has_url = args.admin.admin.is_some() || non_empty_env_var("TIDEGATE_ADMIN").is_some();
+    let (client, passed_over) = find_client(args)?;
+    if let Some(other) = passed_over {
+        print_note(format_args!(
+            "note: using the node at {}, although {WORKING_FILE} has the address {other}; select a \
+             node with --admin",
+            client.target()
+        ));
+    }
+    Ok(client)
+}
+
+/// Like [`admin_client`], but prints nothing. Also returns the URL in `./lb.yaml` if the search
+/// found another node.
+pub(crate) fn find_client(args: &NodeArgs) -> Result<(Client, Option<Target>), CliError> {
+    let (given, file) = (given_target(&args.admin)?, token_file(args));
     // The file is missing if the node was started without the variable.
-    if !has_url
+    if given.is_none()
         && file.is_none()
         && let Some(path) = access_file::path().filter(|path| path.exists())
     {
-        return access_file::read(&path)
-            .map_err(|error| CliError::Failed(format!("cannot read {}: {error}", path.display())));
+        let client = access_file::read(&path)
+            .map_err(|error| failed(format!("cannot read {}: {error}", path.display())))?;
+        return Ok((client, None));
     }
-    let token = match file {
-        Some(file) => Some(read_token(&file)?),
-        None => default_token(&target, Path::new(DEFAULT_TOKEN_FILE)),
+    let token = file.as_deref().map(read_token).transpose()?;
+    let trust = load_trust_roots(&args.admin)?;
+    let nodes = if given.is_some() && token.is_some() { Vec::new() } else { LocalNode::find_all() };
+    let is_given = given.is_some();
+    let (target, trust) = match given {
+        Some(target) => (target, trust),
+        None => find_target(&nodes)?,
     };
-    Ok(Client::new(target, token).with_trust(load_trust_roots(&args.admin)?))
+    let passed_over = nodes
+        .iter()
+        .find(|node| !is_given && node.file == WORKING_FILE && !node.listens_at(&target))
+        .map(|node| node.target.clone());
+    let token = match token {
+        Some(token) => Some(token),
+        None => find_token(&target, &trust, &nodes)?,
+    };
+    Ok((Client::new(target, token).with_trust(trust), passed_over))
+}
+
+/// The URL of the node that runs on this host, and the trust for its certificate.
+fn find_target(nodes: &[LocalNode]) -> Result<(Target, Trust), CliError> {
+    let target = block_on(select_target(default_target()?, nodes))?;
+    // The connection does not leave the host, and the certificate need not name the address.
+    Ok((target, Trust::Anybody))
+}
+
+/// Finds the token of the node at `target` in this host's files.
+fn find_token(
+    target: &Target,
+    trust: &Trust,
+    nodes: &[LocalNode],
+) -> Result<Option<String>, CliError> {
+    let mut tokens = Vec::from_iter(default_token(target, Path::new(DEFAULT_TOKEN_FILE)));
+    for token in nodes.iter().filter_map(|node| node.token_for(target)) {
+        if !tokens.contains(&token) {
+            tokens.push(token);
+        }
+    }
+    // Several configurations can have the same address, and only the node knows which one it runs.
+    let last = tokens.pop();
+    for token in tokens {
+        let client = Client::new(target.clone(), Some(token.clone())).with_trust(trust.clone());
+        if !matches!(block_on(client.call::<GetStatus>())?, Err(ClientError::Unauthorized(..))) {
+            return Ok(Some(token));
+        }
+    }
+    Ok(last)
 }
 
 /// Builds a client for the admin API in the configuration at `path`. Returns `None` if the options
@@ -211,15 +280,19 @@ fn load_trust_roots(args: &AdminArgs) -> Result<Trust, CliError> {
     Ok(Trust::Roots(roots.into()))
 }
 
-/// The admin API's URL, from `--admin`, the environment or the default, in that order.
-fn admin_target(args: &AdminArgs) -> Result<Target, CliError> {
+/// The admin API's URL from `--admin` or, without that option, from the environment.
+fn given_target(args: &AdminArgs) -> Result<Option<Target>, CliError> {
     match (&args.admin, non_empty_env_var("TIDEGATE_ADMIN")) {
-        (Some(target), _) => Ok(target.clone()),
         (None, Some(text)) => text
             .parse()
+            .map(Some)
             .map_err(|error: TargetError| CliError::Usage(format!("TIDEGATE_ADMIN: {error}"))),
-        (None, None) => DEFAULT_URL.parse().map_err(failed),
+        (target, _) => Ok(target.clone()),
     }
+}
+
+fn default_target() -> Result<Target, CliError> {
+    DEFAULT_URL.parse().map_err(failed)
 }
 
 fn non_empty_env_var(name: &str) -> Option<String> {

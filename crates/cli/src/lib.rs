@@ -11,6 +11,7 @@ mod console;
 pub mod doctor;
 mod help;
 mod inspect;
+mod local_nodes;
 mod operate;
 pub mod setup;
 pub mod test_tools;

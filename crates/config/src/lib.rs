@@ -44,7 +44,7 @@ pub use error::{ConfigError, ConfigErrors};
 pub use hints::unknown_name::name_hint;
 pub use json_schema::json_schema;
 pub use load::{Loaded, STANDARD_INPUT, base_dir, display_name, is_pipe, load, parse, reload};
-pub use offline::{KeyPaths, OfflinePlan};
+pub use offline::{AdminAccess, KeyPaths, OfflinePlan};
 pub use plan::rule_set::RuleSet;
 pub use plan::{AdminPlan, LogFormat, LogPlan, NodeSettings, Plan, SourcePath};
 pub use referenced_files::refresh::{FileError, FileKind, Refresh};

@@ -169,7 +169,7 @@ pub(crate) struct Draft {
     /// The values of `file` as they were written, without defaults.
     pub(crate) written: Yaml,
     positions: Positions,
-    errors: Vec<ConfigError>,
+    pub(crate) errors: Vec<ConfigError>,
 }
 
 impl Draft {

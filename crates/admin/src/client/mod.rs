@@ -72,6 +72,11 @@ impl Client {
         Client { timeout, ..self }
     }
 
+    /// The node's URL.
+    pub fn target(&self) -> &Target {
+        &self.target
+    }
+
     /// Whether requests carry a token.
     pub fn has_token(&self) -> bool {
         self.token.is_some()
@@ -143,6 +148,17 @@ impl Client {
             return Err(ClientError::NotReady(self.target.clone(), readiness.reasons.join("; ")));
         }
         self.expect_status(StatusCode::OK, status, &body)
+    }
+
+    /// Whether the URL certainly has no node: the connection fails, or the response is not JSON. A
+    /// listener that stays silent or closes the connection may be an overloaded node.
+    pub async fn is_absent(&self) -> bool {
+        match self.send(Method::GET, "/readyz", None).await {
+            Ok((_, body)) => serde_json::from_str::<serde_json::Value>(&body).is_err(),
+            Err(error) => {
+                matches!(error, ClientError::NotListening(_) | ClientError::Unreachable(..))
+            }
+        }
     }
 
     /// Requests a reload and waits for it. The returned status contains the errors if the file was

@@ -49,6 +49,11 @@ impl FromStr for Target {
 }
 
 impl Target {
+    /// The host and port.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
     /// The same address with the `http` scheme.
     pub(super) fn without_tls(&self) -> Target {
         Target { tls: false, ..self.clone() }

@@ -10,12 +10,10 @@ use tidegate_admin::operations::{
 };
 use tidegate_admin::{Client, ClientError, Target};
 
-use crate::admin_api::{Format, JsonArgs, NodeArgs, admin_client, configured_client};
+use crate::admin_api::{Format, JsonArgs, NodeArgs, configured_client, find_client};
 use crate::console::{CliError, block_on, failed, print, print_note};
 use crate::doctor::{self, Facts, Finding, NodeViews};
-
-/// Configuration files to try, in order, if `--config` is absent.
-pub(crate) const DEFAULT_PATHS: [&str; 2] = ["lb.yaml", "/etc/tidegate/lb.yaml"];
+use crate::local_nodes::DEFAULT_PATHS;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DoctorArgs {
@@ -42,7 +40,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
         Some(file) => Some(file.clone()),
         None => DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned),
     };
-    let client = admin_client(&args.node)?;
+    let (client, _) = find_client(&args.node)?;
     let configured = file.as_deref().and_then(|file| configured_client(&args.node, file));
     let mut node = block_on(fetch_views(configured.as_ref().unwrap_or(&client)))?;
     // The file may not describe the running node, so try the default address and token too.
@@ -52,7 +50,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
         && let Ok(views) = block_on(fetch_views(&client))?
     {
         if let Some(file) = &file
-            && let Some(warning) = fallback_warning(file, error)
+            && let Some(warning) = fallback_warning(file, client.target(), error)
         {
             print_note(format_args!("{warning}"));
         }
@@ -88,14 +86,14 @@ fn may_query_default_node(is_file_named: bool, error: &ClientError) -> bool {
     }
 }
 
-/// The warning for checking the default node after the node of `file` failed with `error`. Returns
+/// The warning for checking the node at `target` after the node of `file` failed with `error`. Returns
 /// `None` if only the token differs.
-fn fallback_warning(file: &Path, error: &ClientError) -> Option<String> {
+fn fallback_warning(file: &Path, target: &Target, error: &ClientError) -> Option<String> {
     // With a named file (`true`), a fallback is allowed only if the default node rejected the
     // token.
     (!may_query_default_node(true, error)).then(|| {
         format!(
-            "warning: checking the node at {DEFAULT_URL} instead of the node configured in {}: {error}",
+            "warning: checking the node at {target} instead of the node configured in {}: {error}",
             file.display()
         )
     })
@@ -141,11 +139,11 @@ mod tests {
 
     #[test]
     fn fallback_to_another_node_is_reported() {
-        let file = Path::new("lb.yaml");
+        let (file, target) = (Path::new("lb.yaml"), DEFAULT_URL.parse().unwrap());
         let stopped = ClientError::NotListening("http://127.0.0.1:9901".parse().unwrap());
-        assert!(fallback_warning(file, &stopped).unwrap().contains(DEFAULT_URL));
+        assert!(fallback_warning(file, &target, &stopped).unwrap().contains(DEFAULT_URL));
         let rejected = ClientError::Unauthorized(DEFAULT_URL.parse().unwrap(), String::new());
-        assert_eq!(fallback_warning(file, &rejected), None);
+        assert_eq!(fallback_warning(file, &target, &rejected), None);
     }
 
     #[test]

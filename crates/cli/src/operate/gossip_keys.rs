@@ -18,7 +18,7 @@ use super::overrides::print_result;
 use super::state_dir::StateDirArgs;
 use crate::admin_api::{NodeArgs, admin_client};
 use crate::console::{CliError, block_on, failed, print};
-use crate::doctor::command::DEFAULT_PATHS;
+use crate::local_nodes::DEFAULT_PATHS;
 
 /// Just below the age at which the admin listener closes a connection.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(115);

@@ -7,7 +7,7 @@ use tidegate_acme::AcmePlan;
 use tidegate_config::{ConfigErrors, KeyPaths};
 
 use crate::console::{CliError, failed};
-use crate::doctor::command::DEFAULT_PATHS;
+use crate::local_nodes::DEFAULT_PATHS;
 
 const HINT: &str = "specify the node's file with `--config`, or use `--state-dir`";
 

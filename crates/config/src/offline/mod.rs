@@ -1,6 +1,7 @@
 //! Loads a configuration on a host that lacks its secrets, such as a CI runner. Missing keys and
 //! credentials are replaced with random ones, so the plan must never serve traffic.
 
+mod admin_access;
 mod certificates;
 mod key_paths;
 mod substitutes;
@@ -10,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::Path;
 
+pub use admin_access::AdminAccess;
 pub use key_paths::KeyPaths;
 pub(crate) use substitutes::replace_paths;
 use substitutes::{SubstituteFiles, random_text};

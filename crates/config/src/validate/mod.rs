@@ -404,7 +404,7 @@ fn admin_certificate(
 }
 
 /// Reads a single-line token for use in an `Authorization` header.
-fn read_token(path: &Path) -> Result<String, Problem> {
+pub(crate) fn read_token(path: &Path) -> Result<String, Problem> {
     const MAX_BYTES: u64 = 4096;
     let read = open(path).and_then(|file| read_text(file, MAX_BYTES));
     let text = read.map_err(|error| {

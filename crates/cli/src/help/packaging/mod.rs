@@ -32,7 +32,10 @@ const EXTRA_SECTIONS: [(&str, &[(&str, &str)]); 3] = [
     (
         "FILES",
         &[
-            ("/etc/tidegate/lb.yaml", "Configuration of the systemd service"),
+            (
+                "/etc/tidegate/lb.yaml",
+                "Configuration of the systemd service. Commands find the local node through it",
+            ),
             ("/etc/tidegate/token", "Admin token that commands send to the local node by default"),
             (
                 "/var/lib/tidegate",

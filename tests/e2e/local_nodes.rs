@@ -1,0 +1,140 @@
+//! Commands find a node's admin address and token in `./lb.yaml` and the installed `lb.yaml`. Each
+//! test has its own network, processes and `/etc`.
+
+use std::process::Command;
+
+use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::server::temp_dir;
+use crate::harness::{Requirement, acquire_permit, binary, run};
+
+const REQUIREMENTS: [Requirement; 3] = [
+    Requirement::Root,
+    Requirement::Tool("ip", "iproute2"),
+    Requirement::Tool("unshare", "util-linux"),
+];
+
+/// `configure DIR NAME ADDRESS` writes a node's files, and `start DIR` runs the node. `reaches NAME`
+/// requires that `status` shows this node, and `fails TEXT` requires that it fails with this text.
+const PRELUDE: &str = r#"
+set -eux
+unset TIDEGATE_ADMIN TIDEGATE_ADMIN_FILE TIDEGATE_TOKEN_FILE
+tidegate=$0
+ip link set lo up
+ip address add 10.0.0.1/32 dev lo
+mkdir -p etc/tidegate
+mount --bind etc /etc
+configure() {
+    (umask 077 && echo "token-of-$2-0123456789abcdef" >"$1/secret")
+    cat >"$1/lb.yaml" <<END
+admin: { listen: "$3", token_file: secret }
+shutdown_timeout: 100ms
+rules: [{ listen: "127.0.0.1:0", protocol: http, routes: [{ respond: { status: 200 } }] }]
+cluster: { node_name: $2, bind_addr: "127.0.0.1:0", state_dir: state }
+END
+}
+start() {
+    "$tidegate" run "$1/lb.yaml" >"$1/log" 2>&1 &
+    until grep -q ' started ' "$1/log"; do kill -0 $!; sleep 0.05; done
+}
+reaches() { name=$1; shift; "$tidegate" status "$@" | grep -x "node  *$name"; }
+fails() { text=$1; shift; "$tidegate" status "$@" 2>&1 >/dev/null | grep -F "$text"; }
+"#;
+
+fn run_script(script: &str) {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let dir = temp_dir();
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-c"]);
+    command.arg(format!("{PRELUDE}{script}")).arg(binary()).current_dir(dir.path());
+    run(&mut command, DEFAULT_TIMEOUT);
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn backup_finds_the_installed_node_at_the_address_of_its_host() {
+    run_script(
+        r#"
+configure /etc/tidegate installed 10.0.0.1:9900
+"$tidegate" certs --dir /etc/tidegate/certs
+start /etc/tidegate
+"$tidegate" health
+env -i "$tidegate" backup backup.tar.gz
+test -s backup.tar.gz
+kill $!; wait $!
+fails 'no node is listening at http://10.0.0.1:9900'
+sed -i 's|secret }|secret, tls: { cert: certs/server.crt, key: certs/server.key } }|' /etc/tidegate/lb.yaml
+rm /etc/tidegate/log
+start /etc/tidegate
+echo 'workers: ${UNSET}' >>/etc/tidegate/lb.yaml
+reaches installed
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn node_at_the_default_address_takes_precedence() {
+    run_script(
+        r#"
+configure . here 127.0.0.1:9901
+start .
+reaches here
+"$tidegate" backend-server --http --listen 127.0.0.1:9900 >backend.log 2>&1 &
+until fails 'not a tidegate admin listener' --admin 127.0.0.1:9900; do sleep 0.05; done
+reaches here
+kill $!; wait $! || true
+configure /etc/tidegate installed 127.0.0.1:9900
+start /etc/tidegate
+reaches installed
+"$tidegate" status 2>&1 | grep 'although lb.yaml has the address http://127.0.0.1:9901'
+reaches here --admin 127.0.0.1:9901
+for text in '[' 'admin: { listen: here }' 'admin: { token_file: secret }'; do
+    echo "$text" >lb.yaml
+    reaches installed
+done
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn node_selects_among_the_tokens_for_its_address() {
+    run_script(
+        r#"
+configure /etc/tidegate installed 127.0.0.1:9900
+cp /etc/tidegate/secret /etc/tidegate/token
+configure . here '[::]:9900'
+start /etc/tidegate
+reaches installed
+kill $!; wait $!
+start .
+reaches here
+fails 'the token does not match' --token-file /etc/tidegate/token
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn file_of_another_user_or_host_is_ignored() {
+    run_script(
+        r#"
+configure . here 127.0.0.1:9901
+start .
+reaches here
+chown 12345 lb.yaml
+fails 'no node is listening at http://127.0.0.1:9900'
+fails 'a token is required' --admin 127.0.0.1:9901
+mv lb.yaml real.yaml; chown 0 real.yaml; ln -s real.yaml lb.yaml
+reaches here
+chown -h 12345 lb.yaml
+fails 'no node is listening at http://127.0.0.1:9900'
+rm lb.yaml
+echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind
+configure . here 10.0.0.2:9901
+fails 'no node is listening at http://127.0.0.1:9900'
+configure . here 127.0.0.1:9902
+fails 'a token is required' --admin 127.0.0.1:9901
+"#,
+    );
+}
