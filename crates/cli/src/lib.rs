@@ -223,6 +223,10 @@ impl Cli {
 /// Reads the command line and runs the command.
 pub fn main() -> ExitCode {
     let argv = help::hints::translate_args(std::env::args_os().collect());
+    if help::first_steps::is_needed(&argv) {
+        help::first_steps::print();
+        return ExitCode::FAILURE;
+    }
     let command = match Cli::parse_args(&argv) {
         Ok(cli) => cli.into_command(),
         Err(error) => match help::hints::hint(&error, &argv) {

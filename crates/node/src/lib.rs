@@ -42,6 +42,7 @@ pub use lifecycle::run::print_failure;
 pub use lifecycle::run::run;
 pub use lifecycle::service_manager::{NotifyAddress, NotifyAddressError};
 pub use lifecycle::signals::StopSignals;
+pub use lifecycle::upgrade::is_started_by_upgrade;
 pub use services::memory::{MemorySample, MemorySource};
 pub use storage::registry;
 pub use storage::state_owner::{INVITED_MARKER, reencode_restore_marker};

@@ -625,9 +625,22 @@ fn run_in(args: &str, dir: &std::path::Path, input: &str) -> (Option<i32>, Strin
 }
 
 #[test]
+fn no_arguments_and_no_configuration_print_the_first_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    let (code, printed, error) = run_in("", dir.path(), "");
+    assert_eq!((code, printed.as_str()), (Some(1), ""));
+    for command in ["demo", "init", "import", "run"] {
+        assert!(error.contains(&format!("\n  tidegate {command} ")), "{error}");
+    }
+    std::os::unix::fs::symlink("missing.yaml", dir.path().join("lb.yaml")).unwrap();
+    let (code, _, error) = run_in("", dir.path(), "");
+    assert!(code == Some(1) && error.contains("is a link to missing.yaml"), "{error}");
+}
+
+#[test]
 fn missing_configuration_suggests_init_which_writes_a_valid_one() {
     let dir = tempfile::tempdir().unwrap();
-    for args in ["", "run", "-t"] {
+    for args in ["run", "-t"] {
         let (code, printed, error) = run_in(args, dir.path(), "");
         assert_eq!(code, Some(1));
         let printed = printed + &error;

@@ -1,6 +1,7 @@
 //! The top-level `--help`, with commands grouped by task.
 
 pub(crate) mod examples;
+pub(crate) mod first_steps;
 pub(crate) mod hints;
 pub(crate) mod ignored_options;
 pub(crate) mod packaging;

@@ -63,6 +63,11 @@ impl Role {
     }
 }
 
+/// Whether an upgrade has started this process or one of its ancestors.
+pub fn is_started_by_upgrade() -> bool {
+    env::var_os(LAUNCH_VARIABLE).is_some() || env::var_os(SUCCESSOR_VARIABLE).is_some()
+}
+
 /// The path through which this process was started. Symbolic links are not resolved, so that an
 /// upgrade follows a link that has been changed.
 pub(super) fn startup_path() -> io::Result<PathBuf> {

@@ -43,6 +43,7 @@ pub(crate) use self::accounting::ProcessGroup;
 pub(crate) use self::command_gate::{CHANGE_IN_PROGRESS, CommandGate};
 pub(crate) use self::flows::FlowTransfer;
 pub(crate) use self::handover::Upgrader;
+pub use self::launch::is_started_by_upgrade;
 pub(crate) use self::launch::{Role, run_launcher};
 pub(crate) use self::limits::delegate::TokenDelegate;
 pub(crate) use self::limits::delegated::DelegatedLimits;
