@@ -19,7 +19,7 @@ pub fn merge_cluster_problems(status: &mut Status, overview: &Overview) -> bool 
     let all = &overview.verdict.problems;
     let seen_by = |problem: &Problem| match overview.nodes.len() {
         0 | 1 => String::new(),
-        _ => format!("; seen by {}", humanize::list(&problem.seen_by)),
+        _ => format!("\nseen by {}", humanize::list(&problem.seen_by)),
     };
     let mut failures = Vec::from_iter(
         all.iter().filter(|problem| problem.section == "backends" && !problem.seen_by.is_empty()),
@@ -30,7 +30,7 @@ pub fn merge_cluster_problems(status: &mut Status, overview: &Overview) -> bool 
 
     let mut lines = Vec::new();
     for failure in &failures {
-        let text = [std::slice::from_ref(&failure.text), &failure.details].concat().join("; ");
+        let text = [std::slice::from_ref(&failure.text), &failure.details].concat().join("\n");
         lines.push(line(text + &seen_by(failure)));
     }
     for mut local in std::mem::take(&mut status.problems) {
@@ -115,7 +115,7 @@ mod tests {
             ..Status::default()
         };
         assert!(merge_cluster_problems(&mut status, &overview));
-        let outage = "No backend available for web; DNS lookup failed: app; seen by n1, n2";
+        let outage = "No backend available for web\nDNS lookup failed: app\nseen by n1, n2";
         assert_eq!(texts(&status), [outage, "dropping spans"]);
         assert_eq!((status.unserved, status.failing), (vec![unserved("drained")], vec![]));
     }
@@ -125,8 +125,8 @@ mod tests {
         let text = "Nodes n1, n2: rejected: line 3".into();
         let overview = cluster_with(Problem { text, ..Problem::default() });
         for (kind, expected) in [
-            (ProblemKind::Other, "rejected: line 3; seen by n1, n2"),
-            (ProblemKind::Config, "rejected; seen by n1, n2"),
+            (ProblemKind::Other, "rejected: line 3\nseen by n1, n2"),
+            (ProblemKind::Config, "rejected\nseen by n1, n2"),
         ] {
             let problems = vec![StatusProblem { kind, ..line("rejected: line 3".into()) }];
             let mut status = Status { problems, ..Status::default() };

@@ -205,7 +205,9 @@ fn add_problem_lines(view: &Status, lines: &mut KeyValueLines) {
     }
     // The other kinds of problems are printed from their own status fields.
     for problem in view.problems.iter().filter(|problem| problem.kind == ProblemKind::Other) {
-        lines.add("PROBLEM", &problem.text);
+        for (index, line) in problem.text.lines().enumerate() {
+            lines.add(if index == 0 { "PROBLEM" } else { "" }, line);
+        }
     }
     if let Some(errors) = &view.certificates_fault {
         lines.add("files", "some failed to load, so their previous versions stay in use:");

@@ -74,7 +74,7 @@ fn stopped_container_is_one_problem_with_the_nodes_that_see_it() {
         let nodes = start_cluster(3, |ip| {
             format!(
                 "  - {{ name: web, listen: '{ip}:8080', backends: ['{}', '{name}'], \
-                 health_check: {{ interval: 500ms, rise: 1, fall: 2 }} }}\n",
+                 dns_expire_after: 1h, health_check: {{ interval: 500ms, rise: 1, fall: 2 }} }}\n",
                 healthy.address()
             )
         });
@@ -103,9 +103,8 @@ fn stopped_container_is_one_problem_with_the_nodes_that_see_it() {
 
         wait_until("the status has the problem once", DEFAULT_TIMEOUT, || {
             let status = nodes[1].cli("status").unwrap();
-            let mentions = |line: &&str| line.contains("is down") || line.contains(&name);
-            let lines: Vec<&str> = status.lines().filter(mentions).collect();
-            matches!(lines[..], [line] if line.ends_with("seen by lb-1, lb-2, lb-3")).then_some(())
+            let parts = ["PROBLEM", "is down", "DNS lookup failed", "  seen by lb-1, lb-2, lb-3\n"];
+            parts.iter().all(|part| status.matches(part).count() == 1).then_some(())
         });
     });
 }
