@@ -34,9 +34,10 @@ export function scaleOf(lines, { minTop, logarithmic }) {
   const min = Math.min(max, ...lines.flatMap((line) => line.values.filter(isMeasured)));
   // The margin keeps the lowest line off the axis.
   const low = Math.floor(exponent(min / 2));
-  // With an even number of decades, the middle is a power of ten too.
-  const decades = 2 * Math.ceil((exponent(max) - low) / 2);
-  return { bottom: 10 ** low, middle: 10 ** (low + decades / 2), top: 10 ** (low + decades), share: (value) => (exponent(value) - low) / decades };
+  const decades = Math.ceil(exponent(max)) - low;
+  // Halfway between two powers of ten is 3.16 times the lower one, which is rounded to 3.
+  const middle = Number((10 ** (low + decades / 2)).toPrecision(1));
+  return { bottom: 10 ** low, middle, top: 10 ** (low + decades), share: (value) => (exponent(value) - low) / decades };
 }
 
 /** An empty drawing area that stretches to the size of its box. */
