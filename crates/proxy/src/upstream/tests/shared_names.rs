@@ -171,6 +171,21 @@ async fn names_that_share_an_address_keep_it_through_an_outage_and_a_reload() {
 }
 
 #[tokio::test]
+async fn name_keeps_an_address_that_a_rotating_name_returns_to() {
+    let node = Node::new(&[("www.test", 1), ("api.test", 1)]);
+    let api = node.start_resolved(named_plan("api.test:80", FAST)).await;
+    let www = node.start_resolved(named_plan("www.test:80", None)).await;
+    node.set("www.test", SERVFAIL);
+    for octet in [2, 1] {
+        node.set("api.test", Reply::Address(octet));
+        wait_until("the name rotates", || octets(&api) == [octet]).await;
+    }
+    let www = node.start(www.plan().clone(), Some(&*www));
+    wait_until("the lookup fails", || www.has_failed_lookup()).await;
+    assert_eq!(octets(&www), [1]);
+}
+
+#[tokio::test]
 async fn address_from_another_process_is_lost_to_a_new_name() {
     let node = Node::new(&[("office.test", 1)]);
     node.set("shop.test", SERVFAIL);

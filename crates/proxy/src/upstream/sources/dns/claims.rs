@@ -9,9 +9,13 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::query::Query;
+use super::schedule::is_short_name;
+
+/// How long a name can omit an address and still return to it without acquiring it.
+const ROTATION_MEMORY: Duration = Duration::from_secs(3600);
 
 /// The kept addresses that a name has lost, each with the name that acquired it.
 pub(in crate::upstream) type Reassigned = BTreeMap<IpAddr, Query>;
@@ -21,6 +25,10 @@ pub(in crate::upstream) type Reassigned = BTreeMap<IpAddr, Query>;
 pub(super) struct Claims {
     by_name: HashMap<Query, HashMap<IpAddr, Claim>>,
     by_address: HashMap<IpAddr, Holders>,
+    /// When each name last returned each address, because a response can list only some of a load
+    /// balancer's addresses. Short names have no such memory: Docker lists all addresses, and a
+    /// container that returns to an address takes it from another container.
+    recent: HashMap<Query, HashMap<IpAddr, Instant>>,
 }
 
 /// A successful lookup.
@@ -74,6 +82,8 @@ impl Claims {
     pub(super) fn confirm(&mut self, name: &Query, lookup: &Confirmation<'_>) -> Vec<Query> {
         self.release(name, |ip| !lookup.listed.contains(ip));
         let claims = self.by_name.entry(name.clone()).or_default();
+        let recent = self.recent.entry(name.clone()).or_default();
+        recent.retain(|_, returned_at| lookup.started_at < *returned_at + ROTATION_MEMORY);
         let (confirmed_at, mut challenged) = (Some(lookup.started_at), Vec::new());
         for ip in lookup.confirmed {
             let holders = self.by_address.entry(*ip).or_default();
@@ -81,10 +91,15 @@ impl Claims {
             if let Some(previous) = &previous {
                 holders.remove(name, previous.confirmed_at);
             }
-            if previous.is_none_or(|claim| claim.lost_to.is_some())
-                && let Some(acquired_at) = lookup.acquired_at
-            {
+            let is_new = match previous {
+                Some(claim) => claim.lost_to.is_some(),
+                None => !recent.contains_key(ip),
+            };
+            if is_new && let Some(acquired_at) = lookup.acquired_at {
                 holders.acquire(name, acquired_at, &mut challenged);
+            }
+            if !is_short_name(name.name()) {
+                recent.insert(*ip, lookup.started_at);
             }
             holders.add(name, confirmed_at);
             if holders.challenger(name, confirmed_at).is_some() {
@@ -116,6 +131,7 @@ impl Claims {
     pub(super) fn remove(&mut self, name: &Query) {
         self.release(name, |_| true);
         self.by_name.remove(name);
+        self.recent.remove(name);
     }
 
     fn release(&mut self, name: &Query, is_released: impl Fn(&IpAddr) -> bool) {
@@ -166,8 +182,6 @@ impl Holders {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tidegate_base::common::time;
 
     use super::*;
@@ -254,6 +268,30 @@ mod tests {
     }
 
     #[test]
+    fn rotating_name_acquires_an_address_again_only_after_a_long_absence() {
+        let mut fixture = Fixture::new();
+        for (name, octet) in [("api.test", 1), ("api.test", 2), ("www.test", 1)] {
+            fixture.resolve(name, &[octet], &[]);
+        }
+        for octet in [1, 2, 1, 2] {
+            assert_eq!(fixture.resolve("api.test", &[octet], &[]), []);
+            assert_eq!(fixture.fail("www.test"), ips(&[]));
+        }
+        fixture.now += ROTATION_MEMORY;
+        assert_eq!(fixture.resolve("api.test", &[1], &[]), [query("www.test")]);
+    }
+
+    #[test]
+    fn container_that_returns_to_its_former_address_acquires_it() {
+        let mut fixture = Fixture::new();
+        for (name, octet) in [("shop", 1), ("shop", 2), ("office", 1)] {
+            fixture.resolve(name, &[octet], &[]);
+        }
+        assert_eq!(fixture.resolve("shop", &[1], &[]), [query("office")]);
+        assert_eq!(fixture.fail("office"), ips(&[1]));
+    }
+
+    #[test]
     fn partial_lookup_loses_only_its_kept_addresses() {
         let mut fixture = Fixture::new();
         fixture.resolve("shop", &[1, 2], &[]);
@@ -283,5 +321,6 @@ mod tests {
         assert_eq!(count, 99);
         names.iter().for_each(|name| fixture.claims.remove(&query(name)));
         assert!(fixture.claims.by_name.is_empty() && fixture.claims.by_address.is_empty());
+        assert!(fixture.claims.recent.is_empty());
     }
 }

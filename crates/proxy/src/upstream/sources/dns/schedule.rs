@@ -10,16 +10,21 @@ pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The same for a name that does not exist. It appears as soon as its container starts, and the name
 /// server is in good health.
 const MAX_DENIAL_BACKOFF: Duration = Duration::from_secs(2);
-/// The default `dns_refresh` of a name without a dot. Docker Compose gives such names to containers,
-/// with a TTL of 600 s although every restart can change their addresses.
+/// The default `dns_refresh` of a name without a dot. Docker's records have a TTL of 600 s, although
+/// every restart can change their addresses.
 const SHORT_NAME_REFRESH: Duration = Duration::from_secs(2);
+
+/// Whether `name` has no dot, like the names that Docker Compose gives to containers.
+pub(super) fn is_short_name(name: &str) -> bool {
+    !name.contains('.')
+}
 
 /// The longest time between the lookups of `name`. `refresh` is `None` for `dns_refresh: auto`.
 pub(super) fn max_interval(name: &str, refresh: Option<Duration>) -> Duration {
     match refresh {
         Some(refresh) => refresh.min(MAX_TTL),
-        None if name.contains('.') => MAX_TTL,
-        None => SHORT_NAME_REFRESH,
+        None if is_short_name(name) => SHORT_NAME_REFRESH,
+        None => MAX_TTL,
     }
 }
 
