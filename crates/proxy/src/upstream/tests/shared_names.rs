@@ -151,6 +151,21 @@ async fn acquired_address_is_dropped_however_the_lookup_of_its_old_name_fails() 
 }
 
 #[tokio::test]
+async fn only_a_name_without_a_dot_loses_its_address_before_its_lookup_ends() {
+    for (name, is_lost_early) in [("shop", true), ("shop.test", false)] {
+        let node = Node::new(&[(name, 1), ("office.test", 2)]);
+        let _office = node.start_resolved(named_plan("office.test:80", FAST)).await;
+        let shop = node.start_resolved(named_plan(&format!("{name}:80"), None)).await;
+        node.set(name, Reply::Silence);
+        node.set("office.test", Reply::Address(1));
+        wait_until("the address is lost", || octets(&shop).is_empty() && shop.has_failed_lookup())
+            .await;
+        let failures = shop.dns_failures();
+        assert_eq!(failures[0].contains("no response yet"), is_lost_early, "{failures:?}");
+    }
+}
+
+#[tokio::test]
 async fn names_that_share_an_address_keep_it_through_an_outage_and_a_reload() {
     let node = Node::new(&[("www.test", 1), ("api.test", 1)]);
     let www = node.start(named_plan("www.test:80", None), None);

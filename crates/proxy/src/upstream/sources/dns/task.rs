@@ -14,12 +14,12 @@ use tokio::time::{sleep_until, timeout};
 use super::claims::{Confirmation, Reassigned};
 use super::query::{Answer, Failure, Query};
 use super::records::Records;
-use super::schedule::{MAX_TTL, MIN_TTL, Outcome, Schedule, Trigger};
+use super::schedule::{MAX_TTL, MIN_TTL, Outcome, Schedule, Trigger, is_short_name};
 use super::{BackendNames, Channel, Table, Update};
 
-/// How much longer than the last successful lookup a lookup may take before the name loses its
-/// challenged addresses. Docker forwards the query for a stopped container to other name servers,
-/// which may never respond.
+/// How much longer than the last successful lookup the lookup of a short name may take before it
+/// counts as failed for its challenged addresses. Docker responds immediately for a running container,
+/// but forwards the query for a stopped container to other name servers, which may never respond.
 const CONFIRMATION_GRACE: Duration = Duration::from_millis(500);
 
 /// The state of one name's lookups.
@@ -77,7 +77,7 @@ impl Task {
         }
     }
 
-    /// Runs one lookup. Once it has taken longer than `grace`, challenged addresses are given up.
+    /// Runs one lookup. A short name gives up its challenged addresses after `grace`.
     async fn look_up(&self, trigger: Trigger, grace: Duration) -> Result<Answer, Failure> {
         let follows_ttl = matches!(trigger, Trigger::Due(_)) && self.max_interval() == MAX_TTL;
         let cache_use = if follows_ttl { CacheUse::Allow } else { CacheUse::Bypass };
@@ -85,6 +85,10 @@ impl Task {
         // The future is large, and most tasks are idle.
         let mut lookup =
             Box::pin(self.query.look_up(&self.resolver, &self.known, owner, cache_use));
+        // Other names can be slow for harmless reasons, such as a miss in the name server's cache.
+        if !is_short_name(self.query.name()) {
+            return lookup.await;
+        }
         loop {
             match timeout(grace, &mut lookup).await {
                 Ok(result) => return result,
