@@ -123,11 +123,15 @@ rules:
 
         drop(dnsmasq);
         node.upgrade();
-        node.replace_config(&config(&["pinned"]));
+        node.replace_config(&config(&["pinned", "late"]));
         node.command("reload").unwrap();
+        // This name is pinned only after its first lookup has failed.
+        let status = || node.command("status --json").unwrap();
+        wait_until("the new name fails", TIMEOUT, || status().contains("`late`").then_some(()));
+        fs::write(directory.path().join("hosts"), "127.0.0.1 pinned late\n").unwrap();
+        wait_until("the new name resolves", TIMEOUT, || send_request(listen, "/late").ok());
         let dnsmasq = start_docker_dns("office");
-        let shows =
-            |text: &str| node.command("status --json").unwrap().contains(text).then_some(());
+        let shows = |text: &str| status().contains(text).then_some(());
         wait_until("the shop is reported as gone", TIMEOUT, || shows("`shop` has no address"));
         assert_eq!(send_request(listen, "/").as_deref(), Ok("b"));
 

@@ -55,7 +55,10 @@ impl Task {
             let outcome = match result {
                 Ok(answer) => {
                     let valid_for = answer.valid_for;
-                    let acquired_at = if is_first { self.first_acquisition() } else { Some(now) };
+                    // Names that are listed together must not challenge each other, whichever
+                    // lookup ends first.
+                    let acquired_at = if is_first { self.listed_at } else { now };
+                    let acquired_at = self.may_acquire(&answer.records).then_some(acquired_at);
                     self.publish_answer(answer, started_at, acquired_at);
                     usual_duration = now - started_at;
                     Outcome::Resolved { valid_for }
@@ -97,15 +100,19 @@ impl Task {
         }
     }
 
-    /// When the name acquired the addresses of its first lookup.
-    ///
-    /// Names that are listed together must not challenge each other, whichever lookup ends first. A
-    /// new name from `/etc/hosts` challenges no name, because it also resolves during an outage.
-    fn first_acquisition(&self) -> Option<Instant> {
-        match &self.query {
-            Query::Host(name) if self.resolver.is_in_hosts_file(name) => None,
-            _ => Some(self.listed_at),
+    /// Whether `records` can challenge other names. Records from `/etc/hosts` cannot, because they
+    /// also resolve during an outage.
+    fn may_acquire(&self, records: &Records) -> bool {
+        // Most lookups find nothing new, and need not read the file again.
+        if *records == self.known && self.lost_count() == 0 {
+            return false;
         }
+        !matches!(&self.query, Query::Host(name) if self.resolver.is_in_hosts_file(name))
+    }
+
+    /// The number of lost addresses in the latest update.
+    fn lost_count(&self) -> usize {
+        self.channel.updates.borrow().as_ref().map_or(0, |update| update.reassigned.len())
     }
 
     fn publish_answer(
@@ -146,8 +153,7 @@ impl Task {
     fn publish_overdue(&self) {
         self.with_table(|table| {
             let reassigned = table.claims.settle(&self.query, &HashSet::new());
-            let latest = self.channel.updates.borrow().clone();
-            if reassigned.len() > latest.map_or(0, |update| update.reassigned.len()) {
+            if reassigned.len() > self.lost_count() {
                 let reason = format!("cannot resolve `{}`: no response yet", self.query.name());
                 self.publish(Err(Failure { reason, is_denied: false }), reassigned);
             }
