@@ -147,6 +147,33 @@ rules:
     });
 }
 
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn drain_by_address_on_a_single_node_does_not_follow_the_name() {
+    let requirements = [Requirement::Root, Requirement::Tool("ip", "iproute2")];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    isolated(|| {
+        let directory = temp_dir();
+        let hosts = path_string(&directory.path().join("hosts"));
+        fs::write(&hosts, "127.0.1.2 shop\n").unwrap();
+        run(Command::new("mount").args(["--bind", &hosts, "/etc/hosts"]), TIMEOUT);
+        let (backend, listen) = (Backend::http("b"), free_loopback_addr());
+        let port = backend.address().port();
+        let rule = format!("listen: '{listen}', backends: ['shop:{port}']");
+        let node = UpgradableNode::start("n", &format!("workers: 1\nrules: [{{ {rule} }}]"));
+        let drain = || node.command(&format!("drain 127.0.1.2:{port} --force")).ok();
+        wait_until("the address is drained", TIMEOUT, drain);
+
+        fs::write(&hosts, "127.0.0.1 shop\n").unwrap();
+        wait_until("the new address serves", TIMEOUT, || send_request(listen, "/").ok());
+        node.command(&format!("undrain 127.0.1.2:{port}")).unwrap();
+
+        node.command(&format!("drain shop:{port} --force")).unwrap();
+        let error = node.command(&format!("undrain 127.0.1.2:{port}")).unwrap_err();
+        assert!(error.contains(&format!("these host names are: shop:{port}")), "{error}");
+    });
+}
+
 /// Starts a name server that knows only `container`, with Docker's TTL.
 fn start_docker_dns(container: &str) -> Server {
     let mut command = Command::new("dnsmasq");

@@ -44,8 +44,8 @@ pub(crate) fn resolved_names_with_aliases(snapshot: &Snapshot) -> ResolvedNames 
 }
 
 /// For each pool, the hostname under which all nodes know the backend at `address`, if they may
-/// disagree about the address. That is the case for a backend on one of the `node_hosts`, because a
-/// host can resolve its own name to a loopback address such as 127.0.1.1.
+/// disagree about the address. That is the case for a backend on one of several `node_hosts`, because
+/// a host can resolve its own name to a loopback address such as 127.0.1.1.
 ///
 /// Any other address stands for itself, so that a container's replacement is another backend.
 pub(crate) fn equivalent_hostnames(
@@ -53,7 +53,8 @@ pub(crate) fn equivalent_hostnames(
     address: &Endpoint,
     node_hosts: &[IpAddr],
 ) -> HashMap<RuleName, Endpoint> {
-    if !is_on_node_host(address, node_hosts) {
+    let has_peers = node_hosts.len() > 1;
+    if !has_peers || !is_on_node_host(address, node_hosts) {
         return HashMap::new();
     }
     let names = resolved_names(snapshot);

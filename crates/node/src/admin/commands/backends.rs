@@ -17,7 +17,7 @@ use super::PlannedCommand;
 use super::backend_names::display_name;
 use super::consequences::{Reach, check_last_backend, shared_address_warning, sticky_note};
 use super::scope::{NamedPool, Scope, all_pools, join_truncated, upstream_hint};
-use super::undrain::plan_undrain;
+use super::undrain::{drained_name_hint, plan_undrain};
 use crate::overrides::backend_overrides;
 use crate::overrides::pools::PoolOverrides;
 use crate::overrides::resolved_names::{
@@ -104,6 +104,7 @@ impl BackendPlanner {
         // from the file.
         let mut entries = self.pool_overrides.backend_overrides();
         entries.retain(|entry| scope.includes(&entry.target.rule));
+        let name_hint = drained_name_hint(backend, &entries);
         let result = plan_undrain(
             backend,
             entries,
@@ -115,8 +116,9 @@ impl BackendPlanner {
         configured.retain(|pool| result.pools.contains(&*pool.plan.rule.0));
         scope.check_covers_upstreams(&configured)?;
         if result.overrides.is_empty() {
-            let problem =
-                format!("{backend} is not drained; list drained backends with `tidegate status`");
+            let problem = format!(
+                "{backend} is not drained{name_hint}; list drained backends with `tidegate status`"
+            );
             return Err(CommandError::NotFound(problem));
         }
         let pools = join_truncated(result.pools.into_iter());

@@ -13,6 +13,7 @@ use tidegate_base::common::Endpoint;
 use tidegate_cluster::overrides::{BackendRef, OverrideKey, OverrideValue};
 use tidegate_config::Plan;
 
+use super::scope::join_truncated;
 use crate::overrides::backend_overrides::{self, OverrideEntry};
 use crate::overrides::resolved_names::ResolvedNames;
 
@@ -60,6 +61,22 @@ pub(super) fn plan_undrain(
         result.overrides.push((OverrideKey::Drain(target), OverrideValue::Lifted));
     }
     result
+}
+
+/// For an `address` that is not drained, lists the drained hostnames with its port. A drain of that
+/// address can have been stored under a hostname that has since moved.
+pub(super) fn drained_name_hint(address: &Endpoint, entries: &[OverrideEntry]) -> String {
+    let names: BTreeSet<String> = entries
+        .iter()
+        .filter(|entry| matches!(entry.value, OverrideValue::Drain { .. }))
+        .map(|entry| &entry.target.backend)
+        .filter(|drained| drained.literal().is_none() && drained.port == address.port)
+        .map(ToString::to_string)
+        .collect();
+    if address.literal().is_none() || names.is_empty() {
+        return String::new();
+    }
+    format!(", but these host names are: {}", join_truncated(names.into_iter()))
 }
 
 #[cfg(test)]
