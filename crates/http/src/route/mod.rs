@@ -49,7 +49,7 @@ pub use unreachable::{
 };
 
 use crate::message::RequestHead;
-use crate::uri::path::PathMatching;
+use crate::uri::path::{PathMatching, to_comparable};
 
 /// Maximum number of regex routes per host. Routes without a host count as one host. Each regex
 /// costs about as much as the rest of the route lookup.
@@ -119,6 +119,16 @@ impl Router {
             return None;
         }
         self.select(head, &self.matching.comparable(path), client).map(|found| found.index)
+    }
+
+    /// Like [`Router::find_from`], but leaves slashes and newlines encoded in either mode.
+    pub fn find_undecoded(
+        &self,
+        head: &RequestHead<'_>,
+        path: &str,
+        client: &IpAddr,
+    ) -> Option<usize> {
+        self.select(head, &to_comparable(path), client).map(|found| found.index)
     }
 
     /// Like [`Router::find_from`], but skips the routes that have a condition on the client.

@@ -8,8 +8,8 @@ use tidegate::admin::api::explain::ExplainRequest;
 use tidegate::admin::operations::Explain;
 use tidegate::config;
 
-use crate::node::http::raw_http::{http_backend, send, status};
-use crate::node::world::{TestNode, backends_yaml, unique_host, web_rule};
+use crate::node::http::raw_http::{header, http_backend, send, status};
+use crate::node::world::{TestNode, backends_yaml, unique_host, wait_until, web_rule};
 use crate::support::backend::Backend;
 
 const DECODED: &str = "http: { match_path: decoded }";
@@ -144,6 +144,109 @@ async fn the_undecoded_path_is_another_reading() {
 
     let lenient = format!("http: {{ match_path: decoded, reject_ambiguous: false }}, {routes}");
     Site::start(&lenient).await.assert_statuses(&ambiguous.map(|(target, _)| (target, 200))).await;
+}
+
+/// An auth service that does not decode its path, and denies everything in `/app/admin` and `/c/admin`.
+async fn auth_service() -> Backend {
+    http_backend(|head: &str| {
+        let uri = header(head, "x-forwarded-uri").unwrap();
+        let is_denied = uri.starts_with("/app/admin") || uri.starts_with("/c/admin");
+        format!("HTTP/1.1 {} X\r\nContent-Length: 0\r\n\r\n", if is_denied { 403 } else { 200 })
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_auth_service_evaluates_the_path_that_the_route_and_the_backend_get() {
+    let service = auth_service().await;
+    let auth = format!("auth: {{ forward: 'http://{}/check' }}", service.address);
+    let site = Site::start(&format!(
+        "{DECODED}, {auth}, APP, routes: [\
+         {{ match: {{ path_prefix: /app }}, strip_prefix: /app, APP }}, \
+         {{ match: {{ path_regex: '^/c/(.*)' }}, rewrite: '/{{1}}', APP }}, \
+         {{ match: {{ path_regex: '^/d/(.*)' }}, rewrite: '{{path}}?q={{1}}', APP }}, \
+         {{ match: {{ path_regex: '^/h/([^/]+)' }}, request_headers: {{ set: {{ X-A: '{{1}}' }} }}, APP }}, \
+         {{ match: {{ path_regex: '[.]php$' }}, APP }}, \
+         {{ match: {{ path_prefix: /plain }}, APP }}]"
+    ))
+    .await;
+    site.assert_statuses(&[
+        ("/app%2F.%2Fadmin", 403),
+        ("/.%2Fapp/admin", 403),
+        ("/app%2F%2Fadmin", 403),
+        ("/c/%2Fadmin", 403),
+        ("/c%2Fadmin", 403),
+        ("/app/.%2Fadmin", 400),
+        ("/plain%2Fadmin", 400),
+        ("/a.php%0A", 400),
+        ("/h/a%2Fb", 400),
+    ])
+    .await;
+    site.assert_backend_receives(&[
+        ("/app%2Fjob/a%2Fb", "GET /job/a%2Fb "),
+        ("/plain/a%2Fb", "GET /plain/a%2Fb "),
+        ("/c/a%2Fb", "GET /a/b "),
+        ("/d/a%2Fb", "GET /d/a/b?q=a/b "),
+    ])
+    .await;
+
+    let lenient = Site::start(&format!(
+        "http: {{ match_path: decoded, reject_ambiguous: false }}, {auth}, APP, \
+         routes: [{{ match: {{ path_prefix: /plain }}, APP }}]"
+    ))
+    .await;
+    lenient.assert_backend_receives(&[("/plain%2Fa", "GET /plain%2Fa ")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn responses_and_the_cache_treat_every_spelling_of_a_prefix_alike() {
+    let backend = http_backend(|_: &str| {
+        "HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Location: /b\r\n\
+         Content-Length: 0\r\n\r\n"
+            .to_owned()
+    })
+    .await;
+    let site = Site::start(&format!(
+        "{DECODED}, routes: [{{ match: {{ path_prefix: /app }}, strip_prefix: /app, cache: true, \
+         rewrite_responses: true, {} }}]",
+        backends_yaml(&[&backend])
+    ))
+    .await;
+    let cache_status =
+        async |target: &str| header(&site.get(target).await, "cache-status").unwrap().to_owned();
+    assert_eq!(header(&site.get("/app%2Fa").await, "content-location"), Some("/app/b"));
+    assert!(cache_status("/app%2Fa").await.contains("bypass"));
+    wait_until("the response is stored", async || cache_status("/app/a").await.contains("hit"))
+        .await;
+    assert_eq!(status(&send(&site.node, 2, "DELETE /app%2Fa", &[]).await), 200);
+    assert!(!cache_status("/app/a").await.contains("hit"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_nodes_route_and_hash_every_spelling_alike() {
+    let mut backends = Vec::new();
+    for index in 0..4 {
+        let response = format!("HTTP/1.1 200 OK\r\nX-Id: {index}\r\nContent-Length: 0\r\n\r\n");
+        backends.push(http_backend(move |_: &str| response.clone()).await);
+    }
+    let keys = format!(
+        "protocol: http, health_check: {{ type: none }}, {DECODED}, routes: [\
+         {{ match: {{ path_prefix: /app/admin }}, respond: 403 }}, \
+         {{ match: {{ path_prefix: /app }}, strip_prefix: /app, \
+            balance: consistent_hash, hash_by: path, {} }}]",
+        backends_yaml(&Vec::from_iter(&backends))
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = TestNode::start_group(3, dir.path(), |host| web_rule(host, &keys)).await;
+    for (index, node) in nodes.iter().enumerate() {
+        assert_eq!(status(&send(node, 2, "GET /app%2F.%2Fadmin", &[]).await), 403);
+        for name in 0..8 {
+            let plain = send(&nodes[0], 2, &format!("GET /app/{name}"), &[]).await;
+            let encoded = send(node, 2, &format!("GET /app%2F{name}"), &[]).await;
+            assert_eq!(status(&encoded), 200);
+            assert_eq!(header(&encoded, "x-id"), header(&plain, "x-id"), "node {index}, {name}");
+        }
+    }
 }
 
 #[test]

@@ -58,10 +58,19 @@ impl PathMatching {
         }
     }
 
+    /// Whether `strip_prefix` removes `prefix` from `raw_path`.
+    pub fn is_below(self, raw_path: &str, prefix: &str) -> bool {
+        if self == PathMatching::Normalized {
+            return replace_prefix(raw_path, prefix, "").is_some();
+        }
+        let prefix = decode_slashes(prefix);
+        replace_prefix(&decode_prefix(raw_path, &prefix), &prefix, "").is_some()
+    }
+
     /// Whether this mode decodes a slash or a newline in `normalized`. A backend that leaves them
     /// encoded may then serve a path of another route.
     #[inline]
-    pub(crate) fn decodes_separator(self, normalized: &str) -> bool {
+    pub fn decodes_separator(self, normalized: &str) -> bool {
         self == PathMatching::Decoded && (normalized.contains("%2F") || normalized.contains("%0A"))
     }
 }

@@ -33,6 +33,8 @@ pub(super) fn bypass_reason(
         || request.upgrade.is_some()
         || request.grpc.is_some()
         || headers.has_origin_precondition
+        // A purge of the usual URL would miss a response that was stored under this spelling.
+        || request.route.as_ref().is_some_and(|route| route.respells_prefix(request.head.path()))
         || needs_private_connection();
     is_bypassed.then_some(ForwardReason::Bypass)
 }

@@ -78,6 +78,10 @@ fn describe_finding(cx: &HeadersContext<'_>, finding: &Finding<'_>) -> String {
             return "a backend could resolve a `.` that the auth service reads as part of a name"
                 .to_owned();
         }
+        Finding::UndecodedForAuth => {
+            return "the route decodes a `%2F` or `%0A` that the auth service receives encoded"
+                .to_owned();
+        }
         Finding::Unknown => {
             return "the readings of this request cannot be checked, because there are too many, \
                     a host name is percent-encoded, or a path override is invalid"

@@ -28,7 +28,8 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Resu
         return Err(ProxyError::client(status, reason));
     }
     if let Some(rewrite) = &cx.route.rewrite {
-        let target = rewrite.apply(cx.normal_path, cx.head.query, request.captures.as_deref());
+        let path = cx.route.effective_path(cx.normal_path);
+        let target = rewrite.apply(&path, cx.head.query, request.captures.as_deref());
         let target = target.ok_or_else(|| ProxyError::client(400, RequestReason::BadPath))?;
         (request.edits.path, request.edits.query) = (Some(target.path), Some(target.query));
         return Ok(());

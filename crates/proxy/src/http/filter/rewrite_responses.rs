@@ -7,7 +7,7 @@ use tidegate_http::message::authority::Authority;
 use tidegate_http::message::header_list::HeaderList;
 use tidegate_http::message::sink::FieldSink as _;
 use tidegate_http::rewriting::reverse_prefix::{ReversePrefix, UrlOwner};
-use tidegate_http::uri::path::replace_prefix;
+use tidegate_http::uri::path::PathMatching;
 
 use super::response::Response;
 use crate::http::request::Request;
@@ -16,6 +16,7 @@ use crate::plan::http_plan::RoutePlan;
 
 pub(in crate::http) struct RewriteResponsesFilter {
     strip_prefix: String,
+    matching: PathMatching,
     reverse: ReversePrefix,
 }
 
@@ -28,7 +29,7 @@ impl RewriteResponsesFilter {
         let strip_prefix = plan.strip_prefix.clone()?;
         let backend_prefix = plan.rewrite_prefix.as_deref().unwrap_or_default();
         let reverse = ReversePrefix::new(&strip_prefix, backend_prefix);
-        Some(RewriteResponsesFilter { strip_prefix, reverse })
+        Some(RewriteResponsesFilter { strip_prefix, matching: plan.options.path_matching, reverse })
     }
 
     pub(super) fn on_response(&self, request: &Request, response: &mut Response<'_>) {
@@ -77,7 +78,7 @@ impl RewriteResponsesFilter {
 
     /// Whether `path` is below the public prefix. Other requests were forwarded unchanged.
     fn applies_to(&self, path: &str) -> bool {
-        replace_prefix(path, &self.strip_prefix, "").is_some()
+        self.matching.is_below(path, &self.strip_prefix)
     }
 
     /// The public form of a value of the header `name`, or `None` if it needs no change.

@@ -19,7 +19,7 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
     if let Some(hash_by) = &cx.route.options.hash_by {
         request.hash_key = hash_by.key(HashInput {
             head: cx.routed_head,
-            path: cx.normal_path,
+            path: &cx.route.effective_path(cx.normal_path),
             captures: request.captures.as_deref(),
             client: request.client.ip(),
         });

@@ -3,6 +3,7 @@
 //! This applies to every route of a rule with a cache, because a POST may take a different route
 //! than a GET for the same URL.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use tidegate_base::common::time;
@@ -10,6 +11,7 @@ use tidegate_http::cache::peer::invalidations::Write;
 use tidegate_http::cache::{UrlPattern, parse_url_pattern, resource_url, url_on_host};
 use tidegate_http::cache_rules::request::is_safe_method;
 use tidegate_http::message::ResponseHead;
+use tidegate_http::uri::path::{PathMatching, normalize};
 
 use crate::http::fetch::ResponseDelay;
 use crate::http::filter::{Filter, RequestContext, Response, ResponseSource};
@@ -48,6 +50,12 @@ pub(super) fn invalidate(
 fn changed_urls(cx: &RequestContext<'_>, route: &Route, head: &ResponseHead<'_>) -> Vec<String> {
     let (request, host) = (&*cx.request, cx.request.public_host());
     let mut urls = vec![resource_url(host, request.head.path(), request.head.query())];
+    if route.options.path_matching == PathMatching::Decoded
+        && let Ok(normalized) = normalize(request.head.path())
+        && let Cow::Owned(path) = route.effective_path(&normalized)
+    {
+        urls.push(resource_url(host, &path, request.head.query()));
+    }
     // The target of a redirect has not changed, and the client can often choose it.
     if head.status >= 300 {
         return urls;

@@ -128,7 +128,9 @@ impl Request {
             && let Some(rewrite) = &route.rewrite
         {
             let path = path::normalize(self.head.path()).ok();
-            rewritten = path.and_then(|path| rewrite.apply(&path, query, self.captures.as_deref()));
+            rewritten = path.and_then(|path| {
+                rewrite.apply(&route.effective_path(&path), query, self.captures.as_deref())
+            });
             if let Some(rewritten) = &rewritten {
                 target.path = rewritten.path.as_str();
                 target.query = rewritten.query.as_deref();
@@ -238,7 +240,7 @@ impl Request {
                 target: &plan.target,
                 host: &plan.host,
                 origin: &self.origin(),
-                path: &normal_path,
+                path: &route.effective_path(&normal_path),
                 request_id: self.head.request_id(),
                 reserved,
                 hidden_cookies: if self.binding.is_some() { Some(&is_hidden_cookie) } else { None },

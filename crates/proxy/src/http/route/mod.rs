@@ -7,6 +7,7 @@ mod inherited;
 mod parts;
 mod protection;
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use tidegate_http::rewriting::edits::Edits;
 use tidegate_http::rewriting::rewrite::Rewrite;
 use tidegate_http::template::Template;
 use tidegate_http::template::captures::CapturePatterns;
-use tidegate_http::uri::path::has_dot_segments;
+use tidegate_http::uri::path::{PathMatching, decode_slashes, has_dot_segments};
 use tidegate_limits::Authorization;
 
 use super::filter::{Filter, RuleFilters};
@@ -253,6 +254,27 @@ impl Route {
             || self.capture_patterns.is_some()
             || self.has_forward_auth() && has_dot_segments(sent);
         if is_normalized { normalized } else { sent }
+    }
+
+    /// The `normalized` path with those slashes decoded that the backend receives decoded: the
+    /// slashes of a stripped prefix, or all of them if the path is rebuilt from captures. Any decision
+    /// about the requested resource must use this path.
+    #[inline]
+    pub(super) fn effective_path<'p>(&self, normalized: &'p str) -> Cow<'p, str> {
+        if self.options.path_matching == PathMatching::Normalized || !normalized.contains("%2F") {
+            return Cow::Borrowed(normalized);
+        }
+        match (&self.rewrite, &self.prefix) {
+            (Some(rewrite), _) if rewrite.max_group() > 0 => Cow::Owned(decode_slashes(normalized)),
+            (None, Some(prefix)) => prefix.respell(normalized),
+            _ => Cow::Borrowed(normalized),
+        }
+    }
+
+    /// Whether the stripped prefix of `raw_path` is spelled with an encoded slash.
+    #[inline]
+    pub(super) fn respells_prefix(&self, raw_path: &str) -> bool {
+        self.prefix.as_ref().is_some_and(|prefix| matches!(prefix.respell(raw_path), Cow::Owned(_)))
     }
 
     /// The index of `pool` among the groups, in the order of the configuration.

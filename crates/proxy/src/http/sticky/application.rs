@@ -15,7 +15,7 @@ use tidegate_http::message::Field;
 use tidegate_http::rewriting::header_rewrites::HeaderRewrites;
 use tidegate_http::rewriting::reverse_prefix::ReversePrefix;
 use tidegate_http::template::Values;
-use tidegate_http::uri::path::replace_prefix;
+use tidegate_http::uri::path::PathMatching;
 
 use super::expiry::is_expired;
 use crate::plan::http_plan::{RoutePlan, StickyPlan};
@@ -50,6 +50,7 @@ pub(super) struct SessionCookie {
     spans_hosts: bool,
     /// The stripped prefix, and the mapping that `rewrite_responses` applies to cookie paths.
     rewrite: Option<(String, ReversePrefix)>,
+    matching: PathMatching,
     /// `response_headers.replace` may also change the path or domain, after `rewrite`.
     header_rewrites: Option<Arc<HeaderRewrites>>,
 }
@@ -104,6 +105,7 @@ impl SessionCookie {
             name,
             spans_hosts: cookie.domain.is_some(),
             rewrite,
+            matching: plan.options.path_matching,
             header_rewrites: plan.options.header_rewrites.clone(),
         })
     }
@@ -155,7 +157,7 @@ impl SessionCookie {
     /// The `Set-Cookie` value `cookie` as the client receives it, or `None` if `replace` removes it.
     fn as_sent(&self, cookie: &[u8], url: RequestUrl<'_>, values: &Values<'_>) -> Option<Vec<u8>> {
         let mut sent = if let Some((public, reverse)) = &self.rewrite
-            && replace_prefix(url.path, public, "").is_some()
+            && self.matching.is_below(url.path, public)
             && let Some(mapped) = reverse.map_cookie(cookie)
         {
             mapped

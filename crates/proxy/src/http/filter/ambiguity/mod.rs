@@ -28,6 +28,8 @@ pub(in crate::http) enum Finding<'a> {
     Confinement,
     /// The auth service's decision, because the path has a dot segment that only the backend sees.
     ForwardAuth,
+    /// The auth service's decision, because it receives a slash or a newline that the route decodes.
+    UndecodedForAuth,
     /// Any protection of the rule, because the readings cannot be listed.
     Unknown,
 }
@@ -85,7 +87,25 @@ pub(in crate::http) fn examine(cx: &HeadersContext<'_>, report: &mut dyn FnMut(F
     if !paths.is_empty() && route.has_forward_auth() && has_hidden_dot(cx.normal_path) {
         report(Finding::ForwardAuth);
     }
+    if route.options.path_matching.decodes_separator(cx.normal_path)
+        && route.has_forward_auth()
+        && misleads_auth_service(cx)
+    {
+        report(Finding::UndecodedForAuth);
+    }
     examine_readings(cx, &paths, report);
+}
+
+/// Whether an auth service that does not decode its path would evaluate another route's path, or
+/// other segments than those in the route's captures.
+#[cold]
+fn misleads_auth_service(cx: &HeadersContext<'_>) -> bool {
+    let path = cx.route.effective_path(cx.normal_path);
+    if cx.route.capture_patterns.is_some() && path.contains("%2F") {
+        return true;
+    }
+    let index = cx.http.router.find_undecoded(cx.routed_head, &path, &cx.origin.client);
+    cx.http.route_at(index).is_none_or(|route| !std::ptr::eq(&**route, cx.route))
 }
 
 /// Whether a backend could bypass a protection by reading the path `//name/rest` as a host and a
