@@ -77,7 +77,7 @@ async fn only_the_setting_makes_routes_match_the_decoded_path() {
         ("/a%252Fb", 200),
         ("/a.php%0A%0A", 200),
         ("/c%0A%FF%20d%25", 200),
-        ("/x%2Fy/../z", 400),
+        ("/a%2Fy/../b", 201),
         ("/../z", 400),
     ];
     Site::start(&format!("{DECODED}, {routes}")).await.assert_statuses(&cases).await;
@@ -99,6 +99,8 @@ async fn captures_are_encoded_again_and_prefixes_are_removed_from_the_raw_path()
         (hostile, "|X-Name: a/%0D%0A%3F%23%252F%FF&%2C|"),
         ("/api/v1/a%2fb%40", "GET /v2/a%2fb%40 "),
         ("/api%2F%76%31%2fa%2fb%40", "GET /v2/a%2fb%40 "),
+        ("/other%2fa/../b", "GET /other/b "),
+        ("/api/v1%2fa/../b", "GET /v2/b "),
         ("/other%2fa", "GET /other%2fa "),
     ])
     .await;
@@ -174,6 +176,7 @@ async fn the_auth_service_evaluates_the_path_that_the_route_and_the_backend_get(
         ("/app%2F.%2Fadmin", 403),
         ("/.%2Fapp/admin", 403),
         ("/app%2F%2Fadmin", 403),
+        ("/app%2Fx/../admin", 403),
         ("/c/%2Fadmin", 403),
         ("/c%2Fadmin", 403),
         ("/app/.%2Fadmin", 400),

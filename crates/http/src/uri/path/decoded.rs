@@ -28,9 +28,15 @@ pub enum PathMatching {
 }
 
 impl PathMatching {
-    /// Whether routes can match `raw_path`, which [`normalize`] has accepted. In the decoded mode, a
-    /// `..` must remove exactly one segment. nginx rejects `/../a`, and reads `/a%2Fb/../c` as `/a/c`,
-    /// whereas auth services and the cache would see the normalized path `/c`.
+    /// The path that replaces `raw_path` for all purposes, if a `..` follows a segment with an encoded
+    /// slash. nginx reads `/a%2Fb/../c` as `/a/c`, whereas its normal form is `/c`.
+    #[inline]
+    pub fn resolve_parents(self, raw_path: &str) -> Option<String> {
+        if self.accepts(raw_path) { None } else { resolve_decoded_segments(raw_path) }
+    }
+
+    /// Whether routes can match `raw_path`, which [`normalize`] has accepted. After
+    /// [`PathMatching::resolve_parents`], this fails only if a `..` leaves the root, as it does in nginx.
     #[inline]
     pub fn accepts(self, raw_path: &str) -> bool {
         self == PathMatching::Normalized || has_unambiguous_parents(raw_path)
@@ -154,6 +160,25 @@ fn has_unambiguous_parents(raw_path: &str) -> bool {
     true
 }
 
+/// Decodes the slashes of `raw_path`, and then resolves its dot segments. Returns `None` if the path
+/// is invalid or leaves the root.
+#[cold]
+fn resolve_decoded_segments(raw_path: &str) -> Option<String> {
+    normalize(raw_path).ok()?;
+    let mut path = String::from("/");
+    let mut rest = Some(raw_path);
+    while let Some(text) = rest {
+        let (segment, after) = split_segment(text);
+        match dot_count(segment) {
+            Some(2) => path.truncate(path[..path.len() - 1].rfind('/')? + 1),
+            Some(_) => {}
+            None => path.extend([segment, if after.is_some() { "/" } else { "" }]),
+        }
+        rest = after;
+    }
+    Some(path)
+}
+
 #[inline(never)]
 fn decode_separators(normalized: &str) -> String {
     decode_pchars(&decode_slashes(normalized)).replace("%0A", "\n")
@@ -207,6 +232,8 @@ mod tests {
 
     /// The bytes that routes match, or `None` if the request gets 400.
     fn subject(raw_path: &str) -> Option<Vec<u8>> {
+        let resolved = Decoded.resolve_parents(raw_path);
+        let raw_path = resolved.as_deref().unwrap_or(raw_path);
         let normalized = normalize(raw_path).ok().filter(|_| Decoded.accepts(raw_path))?;
         Some(Decoded.subject(&Decoded.comparable(&normalized)).into_owned())
     }
@@ -239,6 +266,9 @@ mod tests {
             ("/%252F%250A%25", b"/%2F%0A%"),
             ("/a%0a%FF%20%3F", b"/a\n\xFF ?"),
             ("/x/../a%2Fb", b"/a/b"),
+            ("/a%2Fb/../c", b"/a/c"),
+            ("/a/%2f/./../c", b"/c"),
+            ("/a%2Fb/../..", b"/"),
             ("*", b"*"),
         ] {
             assert_eq!(subject(raw_path).as_deref(), Some(expected), "{raw_path}");
@@ -246,8 +276,8 @@ mod tests {
     }
 
     #[test]
-    fn rejects_a_parent_that_nginx_resolves_differently() {
-        for raw_path in ["/../a", "/a/%2e%2e/..", "/a%2Fb/../c", "/a/%2f/./../c"] {
+    fn rejects_a_parent_that_leaves_the_root() {
+        for raw_path in ["/../a", "/a/%2e%2e/..", "/a%2Fb/../../../c", "/%2f/../c"] {
             assert_eq!(subject(raw_path), None, "{raw_path}");
             assert!(PathMatching::Normalized.accepts(raw_path));
         }
@@ -274,10 +304,10 @@ mod tests {
         })]
 
         #[test]
-        fn agrees_with_nginx_or_rejects_a_parent_segment(raw_path in RAW_PATH) {
-            match subject(&raw_path) {
-                Some(subject) => prop_assert_eq!(Some(subject), nginx_uri(&raw_path)),
-                None => prop_assert!(raw_path.replace("%2e", ".").contains("..")),
+        fn agrees_with_nginx_on_every_valid_path(raw_path in RAW_PATH) {
+            match normalize(&raw_path) {
+                Ok(_) => prop_assert_eq!(subject(&raw_path), nginx_uri(&raw_path)),
+                Err(_) => prop_assert!(raw_path.replace("%2e", ".").contains("..")),
             }
         }
 
@@ -293,6 +323,7 @@ mod tests {
         #[test]
         fn a_matched_prefix_is_always_removed(start in "/(%2F|\\.%2f)?a(/|%2F)", rest in RAW_PATH) {
             let raw_path = [&start, &rest[1..]].concat();
+            let raw_path = Decoded.resolve_parents(&raw_path).unwrap_or(raw_path);
             if let Some(bytes) = subject(&raw_path)
                 && let Some(below) = bytes.strip_prefix(b"/a/")
             {

@@ -122,6 +122,15 @@ impl RequestReader<'_> {
                 &verified_head
             }
         };
+        let (resolved_path, resolved_head);
+        let head = match self.http.options.path_matching.resolve_parents(head.path) {
+            None => head,
+            Some(path) => {
+                resolved_path = path;
+                resolved_head = RequestHead { path: &resolved_path, ..*head };
+                &resolved_head
+            }
+        };
         let generated_id;
         let id = if origin.trusted
             && let Some(provided_id) = request_id::from_header(head.fields)

@@ -165,8 +165,9 @@ fn grpc_target_hosts(block: &FieldBlock, is_grpc_call: bool) -> Vec<String> {
 /// `head`, so only the other hosts are compared with it.
 fn has_one_route(http: &HttpRule, head: &RequestHead<'_>, hosts: &[String]) -> bool {
     let [_, others @ ..] = hosts else { return true };
+    let resolved = http.options.path_matching.resolve_parents(head.path);
     // An invalid path is rejected when the request is routed.
-    let path = path::normalize(head.path).unwrap_or_default();
+    let path = path::normalize(resolved.as_deref().unwrap_or(head.path)).unwrap_or_default();
     let route = http.router.find(head, &path);
     others.iter().all(|host| http.router.find(&RequestHead { host, ..*head }, &path) == route)
 }
