@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 use regex::bytes::{Regex, RegexBuilder};
 use serde_json::{Value, json};
+use tidegate_http::route::pcre;
 
 use crate::directive::is_listed;
 use crate::{values, yaml};
@@ -49,7 +50,7 @@ impl Pattern {
         if !text.is_ascii() {
             return None;
         }
-        Pattern::decoded_regex(without_lookahead(text).as_deref().unwrap_or(text), ignore_case)
+        Pattern::decoded_regex(pcre::expand_lookahead(text).as_deref().unwrap_or(text), ignore_case)
     }
 
     /// Returns an expression for `http.match_path: decoded`, which accepts nginx's text unchanged.
@@ -59,9 +60,9 @@ impl Pattern {
             return None;
         }
         let written = format!("{}{text}", case_flag(ignore_case));
-        let expanded = without_lookahead(&written).unwrap_or_else(|| written.clone());
+        let translated = pcre::translate(&written);
         let compiled =
-            RegexBuilder::new(&expanded).unicode(false).size_limit(1 << 18).build().ok()?;
+            RegexBuilder::new(&translated).unicode(false).size_limit(1 << 18).build().ok()?;
         Some(Pattern::Regex(Expression { written, compiled }))
     }
 
@@ -307,29 +308,6 @@ fn has_outer_alternatives(regex: &str) -> bool {
         }
     }
     false
-}
-
-/// Rewrites an expression that ends with a negative lookahead for literal text, such as
-/// `/\.(?!well-known).*`. The result lists each position at which the input can differ from the text.
-fn without_lookahead(regex: &str) -> Option<String> {
-    const MAX_LEN: usize = 32;
-    let (start, rest) = regex.split_once("(?!")?;
-    let (written, end) = rest.split_once(')')?;
-    let is_literal = written
-        .replace("\\.", "")
-        .replace("\\/", "")
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/-_".contains(c));
-    if !is_literal || written.len() > MAX_LEN || !matches!(end, "" | ".*" | ".*$") {
-        return None;
-    }
-    let text = written.replace('\\', "");
-    let mut chars = text.chars().rev();
-    let mut differs = format!("(?:$|[^{}])", chars.next()?);
-    for c in chars {
-        differs = format!("(?:$|[^{c}]|{}{differs})", escape(&c.to_string()));
-    }
-    Some(format!("{start}{differs}"))
 }
 
 fn case_flag(ignore_case: bool) -> &'static str {

@@ -25,7 +25,7 @@ mod label;
 mod name_map;
 pub mod overrides;
 mod pattern;
-mod pcre;
+pub mod pcre;
 mod query_readings;
 mod rank;
 mod regex_limits;

@@ -9,7 +9,7 @@ const MAX_LOOKAHEAD_LEN: usize = 32;
 
 /// Translates `$`, non-ASCII characters and a final negative lookahead. PCRE reads a non-ASCII
 /// character as a sequence of bytes.
-pub(super) fn translate(written: &str) -> String {
+pub fn translate(written: &str) -> String {
     let expanded = expand_lookahead(written);
     let text = expanded.as_deref().unwrap_or(written);
     let mut translated = String::with_capacity(text.len());
@@ -39,7 +39,7 @@ pub(super) fn translate(written: &str) -> String {
 
 /// Expands a final negative lookahead for literal text, as in `/\.(?!well-known).*`. The result has
 /// an alternative for each position at which a path can differ from the text.
-fn expand_lookahead(regex: &str) -> Option<String> {
+pub fn expand_lookahead(regex: &str) -> Option<String> {
     let (start, rest) = regex.split_once("(?!")?;
     let (written, end) = rest.split_once(')')?;
     let unescaped = written.replace("\\.", "").replace("\\/", "");

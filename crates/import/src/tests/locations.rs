@@ -12,7 +12,7 @@ fn complete(text: &str) -> String {
 
 #[test]
 fn expressions_are_copied() {
-    for regex in [r"^/\.a/b.c$", r"\bdump[^/ ]+", r"/\.(?!well-known).*", r"^/é\s%"] {
+    for regex in [r"^/\.a/b.c$", r"\bdump[^/ ]+", r"/\.(?!well-known).*", r"^/[éa]é\s%"] {
         let text = format!(
             "location ~ '{regex}' {{ deny all; }} location /a/ {{ proxy_pass http://app; }}"
         );
