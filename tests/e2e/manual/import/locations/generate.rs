@@ -5,6 +5,8 @@ use std::collections::HashSet;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+/// The number of sites in one configuration. A small configuration starts quickly on a loaded host.
+pub(super) const SITES_PER_BATCH: usize = 4;
 /// The segments of locations and URLs. There are few of them, so that locations overlap.
 const NAMES: [&str; 12] =
     ["a", "a", "a", "ab", "b", "b", "x.php", ".git", "my doc", "é", "50%", "a;v"];
@@ -30,7 +32,7 @@ const REGEXES: [&str; 16] = [
 /// The directives that restrict a proxied location.
 const GUARDS: [&str; 3] = ["deny all;", "allow 10.0.0.1; deny all;", "auth_basic staff;"];
 /// Spellings of a slash. The last two are text to nginx.
-const SLASHES: [&str; 13] = [
+const SLASHES: [&str; 14] = [
     "%2F",
     "%2F",
     "%2f",
@@ -42,11 +44,12 @@ const SLASHES: [&str; 13] = [
     "%2F.%2F",
     "/z/../",
     "/z/%2e%2E/",
+    "/z%2Fz/../../",
     "%252F",
     "%5C",
 ];
 /// Spellings of a slash that tidegate rejects.
-const REJECTED_SLASHES: [&str; 5] = ["/z%2F..%2F", "/z%2Fz/../", "/z//../", "/z/..;/", "/../"];
+const REJECTED_SLASHES: [&str; 4] = ["/z%2F..%2F", "/z//../", "/z/..;/", "/../"];
 /// Text after a segment.
 const SUFFIXES: [&str; 12] =
     ["%0A", "%0A", "%0a%0A", "%0Ab", "%FF", "%25", "%2541", "%250A", ";x", "%3Bx", "%20", "é"];
@@ -72,15 +75,15 @@ struct Generator<'r> {
 
 impl Site {
     pub(super) fn new(index: usize, url_count: usize, rng: &mut StdRng) -> Site {
-        // Every round needs a location that stays with nginx.
-        let allows_nested_regexes = index.is_multiple_of(5);
+        // Every batch needs a location that stays with nginx.
+        let allows_nested_regexes = index.is_multiple_of(SITES_PER_BATCH);
         let mut generator =
             Generator { rng, paths: Vec::new(), prefixes: Vec::new(), allows_nested_regexes };
         let mut locations = generator.locations("", 0);
         if allows_nested_regexes {
             locations += "location /z/ { return 410; location ~ php { deny all; } }\n";
         }
-        locations += &format!("location / {{ {} }}\n", generator.action(false));
+        locations += &format!("location / {{ {} }}\n", generator.action(None));
         let host = format!("site{index}.test");
         Site {
             server: format!("server {{\nlisten @LISTEN; server_name {host};\n{locations}}}\n"),
@@ -110,7 +113,7 @@ impl Generator<'_> {
                 let name = regex::escape(self.pick(&NAMES));
                 let regex =
                     self.pick(&REGEXES).replace("@P", &regex::escape(&path)).replace("@N", &name);
-                text += &format!("location {modifier} \"{regex}\" {{ {} }}\n", self.action(false));
+                text += &format!("location {modifier} \"{regex}\" {{ {} }}\n", self.action(None));
                 continue;
             }
             if self.rng.random_bool(0.5) {
@@ -120,7 +123,7 @@ impl Generator<'_> {
             if !declared.insert((path.clone(), modifier == "=")) {
                 continue;
             }
-            let mut body = self.action(true);
+            let mut body = self.action(Some((&path, modifier)));
             if modifier != "=" {
                 self.prefixes.push((path.clone(), modifier == "^~"));
                 if depth < 2 && self.rng.random_bool(0.3) {
@@ -133,14 +136,24 @@ impl Generator<'_> {
     }
 
     /// Generates the directives of a location. A header tells the backend which location was selected.
-    fn action(&mut self, allows_uri: bool) -> String {
+    /// `literal` is the path and the modifier of a prefix or exact location.
+    fn action(&mut self, literal: Option<(&str, &str)>) -> String {
         let number = self.rng.random::<u32>();
         let proxy = format!("proxy_set_header X-Test-Location {number}; proxy_pass http://@A");
-        match self.rng.random_range(0..12) {
+        match self.rng.random_range(0..16) {
             0 | 1 => format!("{} {proxy};", self.pick(&GUARDS)),
             2 => "return 410;".to_owned(),
             3 => format!("return 302 /login/{number};"),
-            4..=6 if allows_uri => format!("{proxy}/v/;"),
+            4..=6 if literal.is_some() => format!("{proxy}/v/;"),
+            7 => format!("rewrite ^ /r/{number} break; {proxy};"),
+            8 => format!("rewrite ^ /login/{number} redirect;"),
+            9..=12 => match literal {
+                // The importer must recognize the prefix in the expression, so it has only letters.
+                Some((path, "" | "^~")) if is_plain_directory(path) => {
+                    format!("rewrite ^{path}(.*) /r/$1 break; {proxy};")
+                }
+                _ => format!("{proxy};"),
+            },
             _ => format!("{proxy};"),
         }
     }
@@ -210,4 +223,8 @@ impl Generator<'_> {
     fn pick(&mut self, choices: &[&'static str]) -> &'static str {
         choices[self.rng.random_range(0..choices.len())]
     }
+}
+
+fn is_plain_directory(path: &str) -> bool {
+    path.ends_with('/') && path.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'/')
 }

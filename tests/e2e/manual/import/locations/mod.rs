@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::{env, fs};
 
-use generate::Site;
+use generate::{SITES_PER_BATCH, Site};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tidegate_test_support::response::Response;
@@ -64,37 +64,42 @@ fn compare_round(rng: &mut StdRng, backend: &str) {
     fs::write(&users, format!("user:{}\n", bcrypt::hash("pass", 4).unwrap())).unwrap();
     let sites =
         Vec::from_iter((0..SITES_PER_ROUND).map(|index| Site::new(index, URLS_PER_SITE, rng)));
-    let servers: String = sites.iter().map(|site| site.server.as_str()).collect();
-    let text =
-        format!("http {{\nauth_basic_user_file {users};\n{servers}}}").replace("@A", backend);
-    let listening_on = |address: SocketAddr| text.replace("@LISTEN", &address.to_string());
+    let configuration = |sites: &[Site]| {
+        let servers: String = sites.iter().map(|site| site.server.as_str()).collect();
+        format!("http {{\nauth_basic_user_file {users};\n{servers}}}").replace("@A", backend)
+    };
 
     let original = free_loopback_addr();
-    let _original = Server::nginx(original, &listening_on(original));
+    let text = configuration(&sites).replace("@LISTEN", &original.to_string());
+    let _original = Server::nginx(original, &text);
     let expected = observe_all(original, &sites);
     for setup in [Setup::Alone, Setup::KeepingNginx, Setup::Lenient] {
-        let [imported, kept] = [(); 2].map(|()| free_loopback_addr());
-        let port = kept.port().to_string();
-        let arguments = ["nginx", "--keep-nginx", &kept_file, "--nginx-port", &port];
-        let keeps_nginx = setup != Setup::Alone;
-        let output = import(
-            if keeps_nginx { &arguments[..] } else { &arguments[..1] },
-            &listening_on(imported),
-        );
-        assert!(
-            output.status.success() || !keeps_nginx,
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        let mut yaml = String::from_utf8(output.stdout).unwrap();
-        if setup == Setup::Lenient {
-            yaml = without_ambiguity_check(&yaml);
+        let mut actual = Vec::new();
+        for batch in sites.chunks(SITES_PER_BATCH) {
+            actual.extend(observe_import(setup, batch, &configuration(batch), &kept_file));
         }
-        let _kept =
-            keeps_nginx.then(|| Server::nginx(kept, &fs::read_to_string(&kept_file).unwrap()));
-        let _node = Node::start(Host::local(), "imported", &yaml);
-        compare(setup, &sites, &expected, &observe_all(imported, &sites));
+        compare(setup, &sites, &expected, &actual);
     }
+}
+
+/// Imports `text`, which is the configuration of `sites`, and requests their URLs from the result.
+fn observe_import(setup: Setup, sites: &[Site], text: &str, kept_file: &str) -> Vec<Outcome> {
+    let [imported, kept] = [(); 2].map(|()| free_loopback_addr());
+    let port = kept.port().to_string();
+    let arguments = ["nginx", "--keep-nginx", kept_file, "--nginx-port", &port];
+    let keeps_nginx = setup != Setup::Alone;
+    let output = import(
+        if keeps_nginx { &arguments[..] } else { &arguments[..1] },
+        &text.replace("@LISTEN", &imported.to_string()),
+    );
+    assert!(output.status.success() || !keeps_nginx, "{}", String::from_utf8_lossy(&output.stderr));
+    let mut yaml = String::from_utf8(output.stdout).unwrap();
+    if setup == Setup::Lenient {
+        yaml = without_ambiguity_check(&yaml);
+    }
+    let _kept = keeps_nginx.then(|| Server::nginx(kept, &fs::read_to_string(kept_file).unwrap()));
+    let _node = Node::start(Host::local(), "imported", &yaml);
+    observe_all(imported, sites)
 }
 
 /// Adds `reject_ambiguous: false` next to `match_path`, in a block or a flow mapping.
