@@ -154,7 +154,9 @@ fn verb(line: &Directive) -> &str {
 
 /// Reads `option forwardfor`, and returns an action if it names a header of its own.
 fn forwarded_header(line: &Directive) -> Option<Action> {
-    let (_, is_optional) = (line.value_of("except"), line.has("if-none"));
+    // Consume `except`, which `HeaderEdits` evaluates only if a route uses this option.
+    line.value_of("except");
+    let is_optional = line.has("if-none");
     let name =
         line.value_of("header").filter(|name| !name.eq_ignore_ascii_case("x-forwarded-for"))?;
     let (name, client) = (name.to_owned(), "{client}".to_owned());

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::catalog::is_page;
-use super::differences::TLS_STATUSES;
 use super::scope::Scope;
+use super::tls_features::TLS_STATUSES;
 use crate::directive::is_listed;
 use crate::matcher::is_plain_path;
 use crate::output::Output;

@@ -10,7 +10,7 @@ use super::kept::{self, Kept};
 use super::locations::{self, Location};
 use super::scope::Scope;
 use super::variables::Site;
-use super::{certbot, differences, listener, routes, script};
+use super::{certbot, listener, routes, script, tls_features};
 use crate::directive::{Directive, Finding};
 use crate::output::{Findings, Output};
 use crate::{sites, values};
@@ -126,7 +126,7 @@ impl Translator<'_> {
             scopes.extend(members.iter().map(|(server, _)| &server.scope));
             listener::apply(&mut rule, listener::tls(&scopes, listen), self.output);
             for scope in scopes {
-                differences::report_tls_features(scope, self.output);
+                tls_features::report(scope, self.output);
             }
         }
         let admission = listener::admission(&default.scope, is_tls, self.output);

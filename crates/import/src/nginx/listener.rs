@@ -166,7 +166,7 @@ pub(super) fn add_client_limits(rule: &mut Value, scope: &Scope<'_>, output: &mu
             ),
             timeout => rule["http"][key] = timeout.map(values::from_milliseconds).into(),
         }
-        // A second argument has a note of its own.
+        // Consume the second argument, which gets a note instead of being reported as a leftover.
         directive.arg(1);
     }
     if let Some(buffers) = scope.get("large_client_header_buffers")

@@ -4,7 +4,6 @@ mod cache;
 mod catalog;
 mod certbot;
 mod content_type;
-mod differences;
 mod error_pages;
 mod failover;
 mod front_proxy;
@@ -24,6 +23,7 @@ mod routes;
 mod scope;
 mod script;
 mod stream;
+mod tls_features;
 mod upstream;
 mod variables;
 

@@ -8,7 +8,7 @@ use crate::output::Output;
 pub(super) const TLS_STATUSES: &str = "495 496 497";
 
 /// Reports such features in a server that listens on a TLS port.
-pub(super) fn report_tls_features(server: &Scope<'_>, output: &mut Output) {
+pub(super) fn report(server: &Scope<'_>, output: &mut Output) {
     let inherited = [server.all("error_page"), server.all("dav_methods")].concat();
     for directive in server.block.tree().into_iter().chain(inherited) {
         let has = |list: &str| {
