@@ -27,7 +27,8 @@ pub(super) struct Server {
     pub(super) is_checked: bool,
     is_disabled: bool,
     pub(super) is_observed: bool,
-    has_tls_check: bool,
+    /// The last of `check-ssl` and `no-check-ssl`.
+    has_tls_check: Option<bool>,
     /// Whether `http-check` or `tcp-check` selects a port.
     has_check_port: bool,
     verify_host: Option<String>,
@@ -116,7 +117,7 @@ impl Server {
                 "ssl" | "no-ssl" => self.is_tls = option == "ssl",
                 "disabled" | "enabled" => self.is_disabled = option == "disabled",
                 "backup" => self.backend["backup"] = true.into(),
-                "check-ssl" | "no-check-ssl" => self.has_tls_check = option == "check-ssl",
+                "check-ssl" | "no-check-ssl" => self.has_tls_check = Some(option == "check-ssl"),
                 "no-verifyhost" => self.verify_host = None,
                 "send-proxy" => self.route["proxy_protocol"]["send"] = "v1".into(),
                 "send-proxy-v2" => self.route["proxy_protocol"]["send"] = "v2".into(),
@@ -174,7 +175,7 @@ impl Server {
         if self.is_tls && self.sni.is_some() && self.fixed_sni().is_none() {
             output.report(line.finding("the server name cannot depend on the request, so `verifyhost` or the server's host replaces it; write `sni str(NAME)`"));
         } else if [&self.backend["tls"], &self.check["tls"]].iter().any(|tls| {
-            !tls.is_null() && tls["insecure_skip_verify"].is_null() && tls["server_name"].is_null()
+            tls.is_object() && tls["insecure_skip_verify"].is_null() && tls["server_name"].is_null()
         }) {
             output.report(line.finding("HAProxy checks only the certificate's issuer, but tidegate also checks its name; add `verifyhost NAME`"));
         }
@@ -197,8 +198,11 @@ impl Server {
         // On the traffic port, a check inherits each server's own name. `health_check.tls` has only one.
         let is_like_traffic =
             self.is_tls && !self.has_check_port && self.backend["check_port"].is_null();
-        let needs_settings = if is_like_traffic { check_name != name } else { self.has_tls_check };
-        if needs_settings && self.is_checked {
+        let needs_settings =
+            if is_like_traffic { check_name != name } else { self.has_tls_check == Some(true) };
+        if is_like_traffic && self.has_tls_check == Some(false) {
+            self.check["tls"] = false.into();
+        } else if needs_settings && self.is_checked {
             tls["server_name"] = check_name.into();
             self.check["tls"] = tls;
         }

@@ -98,6 +98,12 @@ fn each_server_is_verified_under_the_name_that_haproxy_uses() {
 }
 
 #[test]
+fn a_tls_server_can_have_a_plaintext_check() {
+    let text = "listen a\n bind :81\n server a a:443 ssl verify none check no-check-ssl";
+    assert!(complete(haproxy::import, text).contains("tls: false"));
+}
+
+#[test]
 fn a_server_without_a_port_uses_the_port_of_its_client() {
     let yaml = complete(haproxy::import, "listen a\n bind :81,:82\n server a a\n server b b:+100");
     for address in ["a:81", "a:82", "b:181", "b:182"] {
