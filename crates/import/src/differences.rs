@@ -145,10 +145,8 @@ const ALL_LOGGED: &str = "all requests are logged; use `access_log.skip`";
 const FRONT_PROXY: &str = "this suggests a CDN or another proxy in front, whose X-Forwarded-* \
     headers tidegate does not accept by default; list that proxy in `trusted_proxies`";
 pub(crate) const MAIN_LOG: &str = "this log is not written, because its entries go to standard \
-    output; set `access_log` if a program such as fail2ban reads it";
-pub(crate) const SITE_LOG: &str = "tidegate writes this file in the combined format and reopens it \
-    on SIGHUP; it needs write permission to start, and the packaged service can write only to \
-    /var/log/tidegate";
+    output; if a program such as fail2ban reads it, set the `access_log` of the node or of a route \
+    to a file in /var/log/tidegate";
 
 /// Returns the notes for a directive that a translator applies.
 pub(crate) fn of(line: &Directive) -> Vec<Finding> {

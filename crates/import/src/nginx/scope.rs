@@ -95,11 +95,6 @@ impl<'a> Scope<'a> {
         self.levels.iter().rev().find_map(|level| level.get(name)).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether the directives called `name` come from the `http` or `stream` block, if there are any.
-    pub(super) fn is_from_top_level(&self, name: &str) -> bool {
-        !self.levels.iter().skip(1).any(|level| level.contains_key(name))
-    }
-
     pub(super) fn get(&self, name: &str) -> Option<&'a Directive> {
         self.all(name).last().copied()
     }

@@ -74,13 +74,14 @@ fn status_pages_and_stapling_become_notes() {
 }
 
 #[test]
-fn sites_and_locations_keep_their_logs() {
+fn a_log_file_of_nginx_gets_a_note_and_is_never_written() {
     let site = "server { access_log /logs/a; location / { proxy_pass http://a; }
         location /b { proxy_pass http://b; } location /c { access_log off; return 204; } }";
-    let yaml = active(&complete(nginx::import, site));
-    assert!(yaml.matches("/logs/a").count() == 1 && yaml.contains(r#"log: "off""#), "{yaml}");
-    let yaml = complete(nginx::import, &site.replace("/logs/a", "/logs/$host"));
-    assert!(yaml.contains("is not written") && !active(&yaml).contains("/logs"), "{yaml}");
+    let yaml = complete(nginx::import, site);
+    assert!(yaml.contains("/logs/a`: this log is not written"), "{yaml}");
+    assert!(!active(&yaml).contains("/logs") && yaml.contains(r#"log: "off""#), "{yaml}");
+    let stream = "stream { server { listen 81; access_log /logs/a basic; proxy_pass a:1; } }";
+    assert!(complete(nginx::import, stream).contains("is not written"));
 }
 
 #[test]
