@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use Trigger::{Always, Unless, When, With};
+use Trigger::{Always, Containing, InQuery, Unless, When, With};
 use regex::Regex;
 
 use crate::directive::{Directive, Finding, is_listed};
@@ -16,6 +16,10 @@ enum Trigger {
     Unless(&'static str),
     /// One of the arguments is in the list.
     With(&'static str),
+    /// An argument contains an entry of the list.
+    Containing(&'static str),
+    /// An argument contains an entry of the list after a `?`.
+    InQuery(&'static str),
     When(fn(&Directive) -> bool),
 }
 
@@ -93,13 +97,18 @@ const KNOWN: &[(&str, Trigger, &str)] = &[
     ("*_set_header", With("x-sendfile-type x-accel-*"),
         "tidegate does not follow `X-Accel-Redirect`, so such a response would be empty; add an \
         `internal` location to this server, and import with `--keep-nginx FILE`"),
-    ("*:set-header *:add-header", When(copies_list_item),
-        "if the header that is read contains commas, tidegate copies all of it, whereas HAProxy copies \
-        only the last item"),
     ("http-request:replace-path http-request:replace-pathq", When(is_unanchored),
         "tidegate replaces a prefix only at the start of the path, even without `^`"),
     ("return rewrite", When(redirects_to_decoded_path),
         "tidegate redirects to the path as the client sent it, whereas `$uri` is decoded and normalized"),
+    (TEMPLATES, InQuery("$request_uri $is_args %[pathq %[capture.req.uri"), NESTED_QUERY),
+    ("*redirect", When(has_query_in_prefix), NESTED_QUERY),
+    (TEMPLATES, InQuery("$uri"), RAW_PATH),
+    ("*_header", Containing("$uri"), RAW_PATH),
+    ("return rewrite", When(escapes_capture_differently), ESCAPED_CAPTURE),
+    ("rewrite", When(moves_query_into_path), SEPARATE_QUERY),
+    ("*:set-header *:add-header", When(copies_list_item), WHOLE_LIST),
+    ("*:set-header *:add-header", Containing("%[hdr(x-forwarded-for) %[req.hdr(x-forwarded-for)"), LAST_ADDRESS),
     ("absolute_redirect", Unless("off"), "a redirect to a path stays relative"),
     ("msie_refresh", Unless("off"), "tidegate sends the same redirects to every user agent"),
     // Content
@@ -129,6 +138,23 @@ const KNOWN: &[(&str, Trigger, &str)] = &[
 const ONLY_IF_APPLIED: &str = "maxconn cookie stick log http-request:set-src *_pass *_set_header \
     proxy_ssl_verify proxy_cache proxy_cache_valid mirror";
 
+/// The notes for values whose translation differs in its escaping or for rare requests.
+const INEXACT_VALUES: [&str; 6] =
+    [NESTED_QUERY, RAW_PATH, ESCAPED_CAPTURE, SEPARATE_QUERY, WHOLE_LIST, LAST_ADDRESS];
+const NESTED_QUERY: &str = "within a query, tidegate starts the client's query with `&` instead of \
+    `?`, so `/a?b=1` becomes `/a&b=1`";
+const RAW_PATH: &str = "tidegate inserts the path as the client sent it, whereas `$uri` is decoded, \
+    normalized and changed by `rewrite`";
+const ESCAPED_CAPTURE: &str =
+    "in a query, tidegate escapes the `&`, `=`, `+` and `;` of a capture differently from nginx";
+const SEPARATE_QUERY: &str =
+    "tidegate keeps the client's query as a query, whereas nginx makes it a part of the path";
+const WHOLE_LIST: &str = "if the header that is read contains commas, tidegate copies all of it, \
+    whereas HAProxy copies only the last item";
+const LAST_ADDRESS: &str = "tidegate inserts the client's address, which comes from \
+    X-Forwarded-For only if you list the proxy in front in `trusted_proxies`";
+
+const TEMPLATES: &str = "return rewrite *redirect *_header *:set-header *:add-header";
 const SERVERS: &str = "server server-template default-server";
 // The meaning of a cipher list depends on the OpenSSL build.
 const CLIENT_CIPHERS: &str = "the cipher list is not translated; tidegate accepts only AEAD suites \
@@ -156,6 +182,8 @@ pub(crate) fn of(line: &Directive) -> Vec<Finding> {
         Always => true,
         Unless(list) => !line.peek().iter().all(|word| is_in(list, word)),
         With(list) => line.peek().iter().any(|word| is_in(list, word)),
+        Containing(list) => line.peek().iter().any(|word| contains_any(word, list)),
+        InQuery(list) => queries(line).any(|query| contains_any(query, list)),
         When(test) => test(line),
     };
     let rows = KNOWN.iter().filter(|(names, ..)| is_listed(names, &name));
@@ -167,7 +195,14 @@ pub(crate) fn of(line: &Directive) -> Vec<Finding> {
 /// Returns the notes for the directives among `lines` that always take effect.
 pub(crate) fn in_file(lines: &[&Directive]) -> Vec<Finding> {
     let is_applied = |line: &Directive| !is_listed(ONLY_IF_APPLIED, &line.name.replace(' ', ":"));
-    lines.iter().filter(|line| is_applied(line)).flat_map(|line| of(line)).collect()
+    let notes = lines.iter().filter(|line| is_applied(line)).flat_map(|line| of(line));
+    notes.filter(|note| !is_inexact_value(note)).collect()
+}
+
+/// Whether a note describes an inexact value. Such a note appears only where a translator applies
+/// the value, and `--keep-nginx` leaves the affected requests with nginx instead.
+pub(crate) fn is_inexact_value(note: &Finding) -> bool {
+    INEXACT_VALUES.contains(&note.message.as_str())
 }
 
 /// Returns a note for each of the HTTP settings in `lines` that suggests a proxy in front.
@@ -206,6 +241,16 @@ pub(crate) fn closes_connection(line: &Directive) -> bool {
         && matches!(line.peek()[..], [status] | [status, ""] if is_listed("408 444 499", status))
 }
 
+fn contains_any(text: &str, list: &str) -> bool {
+    let text = text.to_ascii_lowercase().replace("${", "$");
+    list.split(' ').any(|entry| text.contains(entry))
+}
+
+/// Lists the text after the first `?` of each argument that has one.
+fn queries(line: &Directive) -> impl Iterator<Item = &str> {
+    line.peek().into_iter().filter_map(|word| Some(word.split_once('?')?.1))
+}
+
 fn has_own_target(log: &Directive) -> bool {
     log.peek().first().is_some_and(|target| !is_listed("global stdout stderr no", target))
 }
@@ -220,15 +265,39 @@ fn edits_name_with_underscore(line: &Directive) -> bool {
 
 fn copies_list_item(line: &Directive) -> bool {
     let value = line.peek().get(1).unwrap_or(&"").to_ascii_lowercase().replace("req.", "");
-    value.replace("%[hdr(host)]", "").contains("%[hdr(")
+    value.replace("%[hdr(host)]", "").replace("%[hdr(x-forwarded-for)]", "").contains("%[hdr(")
 }
 
 fn is_unanchored(line: &Directive) -> bool {
     line.peek().first().is_some_and(|regex| regex.starts_with('/') && regex.ends_with(".*)"))
 }
 
+fn is_redirect(line: &Directive) -> bool {
+    line.name == "return"
+        || line.peek().iter().any(|word| is_listed("redirect permanent http* $scheme*", word))
+}
+
 fn redirects_to_decoded_path(line: &Directive) -> bool {
-    let is_redirect = line.name == "return"
-        || line.peek().iter().any(|word| is_listed("redirect permanent http* $scheme*", word));
-    is_redirect && line.peek().concat().contains("$uri")
+    let mut paths = line.peek().into_iter().filter_map(|word| word.split('?').next());
+    is_redirect(line) && paths.any(|path| contains_any(path, "$uri"))
+}
+
+fn has_query_in_prefix(redirect: &Directive) -> bool {
+    redirect.peek().windows(2).any(|pair| pair[0] == "prefix" && pair[1].contains('?'))
+}
+
+/// Both proxies escape a capture alike only as the value of a parameter in a `rewrite`. The exception
+/// is a capture of the whole path in a redirect, which becomes the unescaped `{path}`.
+fn escapes_capture_differently(line: &Directive) -> bool {
+    let regex = line.peek().first().map_or("", |regex| regex.trim_matches(['^', '$']));
+    let are_values_alike =
+        line.name == "rewrite" && !(is_redirect(line) && matches!(regex, "(.*)" | "/(.*)"));
+    queries(line).flat_map(|query| query.split('&')).any(|parameter| {
+        let name = parameter.split('=').next().unwrap_or_default();
+        contains_any(if are_values_alike { name } else { parameter }, "$1 $2 $3 $4 $5 $6 $7 $8 $9")
+    })
+}
+
+fn moves_query_into_path(rewrite: &Directive) -> bool {
+    !is_redirect(rewrite) && contains_any(&rewrite.peek().concat(), "$request_uri $is_args")
 }

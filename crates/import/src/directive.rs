@@ -12,7 +12,7 @@ pub struct Finding {
     pub(crate) position: Position,
     /// The quoted directive with a separator, or nothing.
     subject: String,
-    message: String,
+    pub(crate) message: String,
 }
 
 impl Finding {

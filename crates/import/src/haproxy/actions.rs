@@ -200,6 +200,9 @@ fn rule<'a>(
         .map(Action::Track)
         .or_else(|| action(verb, words))
         .unwrap_or_else(|| Action::Close(advice(verb, line)));
+    if !matches!(action, Action::Close(_)) {
+        output.note_differences(line);
+    }
     if let Action::EditHeader(name, HeaderEdit::Set(value) | HeaderEdit::Add(value)) = &action
         && is_listed("http-request* reqadd", &line.name)
         && requires_trusted_proxy(&name.to_ascii_lowercase())
@@ -292,7 +295,6 @@ fn redirect(words: &[&str]) -> Option<Value> {
     }
     let url = match target? {
         (_, text) if text.contains("{header:") || depends_on_listener(&text) => return None,
-        ("prefix", prefix) if prefix.contains('?') && !query.is_empty() => return None,
         ("scheme", scheme) => format!("{scheme}://{{host}}{{path}}{query}"),
         ("prefix", prefix) if prefix == "/" => format!("{{path}}{query}"),
         ("prefix", prefix) => format!("{prefix}{{path}}{query}"),

@@ -1,14 +1,10 @@
 //! Turns HAProxy's log-format strings into tidegate's templates.
 
-use crate::directive::is_listed;
 use crate::values;
 
 // These stand for properties of the listener. Literal text cannot produce them unescaped.
 const PORT: &str = "{\0port}";
 const IS_TLS: &str = "{\0tls}";
-
-/// Headers that usually contain commas. `hdr` returns only the text after the last comma.
-const LISTS: &str = "x-forwarded-for forwarded via accept* user-agent cache-control";
 
 pub(super) fn depends_on_listener(template: &str) -> bool {
     template.contains(PORT) || template.contains(IS_TLS)
@@ -27,13 +23,7 @@ pub(super) fn template(mut text: &str) -> Option<String> {
             Some(bracketed) => bracketed.split_once(']')?,
             None => rest.split_at_checked(if rest.starts_with('%') { 1 } else { 2 })?,
         };
-        template.push_str(&values::literal(literal));
-        let sample = sample(&name.to_ascii_lowercase())?;
-        // Within a query, `{query}` starts with `&` instead of `?`.
-        if sample.contains("{query}") && template.contains('?') {
-            return None;
-        }
-        template.push_str(&sample);
+        template.extend([values::literal(literal), sample(&name.to_ascii_lowercase())?]);
         text = rest;
     }
     Some(template + &values::literal(text))
@@ -52,10 +42,13 @@ fn sample(name: &str) -> Option<String> {
         "path" => "{path}",
         "pathq" | "capture.req.uri" => "{path}{query}",
         "ssl_fc,iif(https,http)" => "{scheme}",
+        // `hdr` returns the last item. In a copy of the whole list, a client could forge an address.
+        "hdr(x-forwarded-for)" => "{client}",
+        "hdr(forwarded)" => return None,
         other => {
             let (fetch, header) = other.strip_suffix(')')?.split_once('(')?;
-            let is_whole = fetch == "fhdr" || (fetch == "hdr" && !is_listed(LISTS, header));
-            return (is_whole && values::is_token(header)).then(|| format!("{{header:{header}}}"));
+            let is_header = matches!(fetch, "hdr" | "fhdr") && values::is_token(header);
+            return is_header.then(|| format!("{{header:{header}}}"));
         }
     };
     Some(template.to_owned())

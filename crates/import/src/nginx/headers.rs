@@ -102,6 +102,7 @@ pub(super) fn add_response(
                 output.or_report(content_type, add, "respond.content_type");
             continue;
         }
+        output.note_differences(add);
         let targets = if !is_always {
             vec![&mut on_success]
         } else if has_expires && name.eq_ignore_ascii_case("cache-control") {
@@ -138,6 +139,7 @@ pub(super) fn add_redirects(
         replacements.extend(default.clone());
     }
     for directive in scope.all("proxy_redirect") {
+        output.note_differences(directive);
         match directive.words()[..] {
             ["off"] => return,
             ["default"] => replacements.extend(default.clone()),

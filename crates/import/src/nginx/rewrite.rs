@@ -29,7 +29,7 @@ pub(super) fn translate(
     let flag = directive.take("last break redirect permanent").pop().unwrap_or_default();
     let (pattern, replacement) =
         rewrite_pattern(&directive.arg(0).replace("\\/", "/"), directive.arg(1), path)?;
-    let usage = Usage::Rewrite(pattern.groups());
+    let usage = Usage::Url(pattern.groups());
     // A final `?` drops the client's query.
     let keeps_query = !replacement.ends_with('?');
     let mut target = variables::template(replacement.trim_end_matches('?'), scope, site, usage)?;
@@ -40,10 +40,6 @@ pub(super) fn translate(
         target.push_str("{query}");
     }
     if is_redirect {
-        // In the query of a redirect, `{path}` is not escaped like the capture that it replaces.
-        if target.split_once('?').is_some_and(|(_, query)| query.contains("{path}")) {
-            return None;
-        }
         let status = if flag == "permanent" { 301 } else { 302 };
         return Some((pattern, Target::Redirect(route::redirect(&target, status)?)));
     }
@@ -53,9 +49,7 @@ pub(super) fn translate(
         .iter()
         .any(|name| target.contains(name));
     let is_path = (target.starts_with('/') || target.starts_with("{path}")) && !has_other_variables;
-    // nginx would escape the `?` in these variables, and make their query a part of the path.
-    let moves_query = replacement.contains("$request_uri") || replacement.contains("$is_args");
-    if !is_path || moves_query || !(keeps_query || target.contains('?')) {
+    if !is_path || !(keeps_query || target.contains('?')) {
         return None;
     }
     Some((pattern, if stays { Target::SameLocation(target) } else { Target::NewLocation(target) }))
@@ -69,10 +63,10 @@ fn rewrite_pattern(regex: &str, replacement: &str, path: &Pattern) -> Option<(Pa
     }
     // An expression that matches every path needs no pattern of its own.
     if regex == "^" || core == ".*" || core == "(.*)" {
-        return Some((path.clone(), replacement.replace("$1", "${whole_path}")));
+        return Some((path.clone(), replacement.replace("$1", "${uri}")));
     }
     if core == "/(.*)" && !replacement.replace("/$1", "").contains("$1") {
-        return Some((path.clone(), replacement.replace("/$1", "${whole_path}")));
+        return Some((path.clone(), replacement.replace("/$1", "${uri}")));
     }
     if let Pattern::Exact(text) = path
         && !replacement.contains('$')

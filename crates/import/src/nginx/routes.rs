@@ -15,7 +15,7 @@ use crate::directive::{Directive, Finding, is_listed};
 use crate::matcher::{Matcher, Pattern, encode};
 use crate::output::{Findings, Output};
 use crate::route::{self, Route};
-use crate::{values, yaml};
+use crate::{differences, values, yaml};
 
 /// Translates the locations of one site.
 pub(super) struct Translator<'a> {
@@ -59,8 +59,8 @@ impl Translator<'_> {
     }
 
     /// Translates a block with `translate`, and acts on its findings. If nginx is kept, any finding
-    /// sends all of `path` there. Otherwise a finding that might restrict access closes the routes,
-    /// and is returned with them.
+    /// or inexact value sends all of `path` there. Otherwise a finding that might restrict access
+    /// closes the routes, and is returned with them.
     fn settle(
         &mut self,
         scope: &Scope<'_>,
@@ -78,9 +78,10 @@ impl Translator<'_> {
         findings.extend(scope.omission.clone().map(|finding| (finding, false)));
         // gRPC needs HTTP/2, which the loopback listeners do not offer.
         let has_grpc = scope.block.tree().iter().any(|inner| inner.name == "grpc_pass");
+        let inexact = notes.iter().find(|note| differences::is_inexact_value(note));
         if let Some(nginx) = self.nginx
             && !has_grpc
-            && let Some(cause) = blocker.as_ref().or(findings.keys().next())
+            && let Some(cause) = blocker.as_ref().or(findings.keys().next()).or(inexact)
         {
             self.output.note(cause.with_advice("nginx keeps serving the affected requests"));
             return (
@@ -137,17 +138,18 @@ impl Translator<'_> {
             Vec::new()
         });
         let mut routes = Vec::new();
-        for (pattern, effect) in effects {
+        for (pattern, effect, directive) in effects {
+            self.output.note_differences(directive);
             let settings = match effect {
-                Effect::ForMethod(method, block) => {
-                    let inner = scope.enter(block, Context::Location, self.output);
+                Effect::ForMethod(method) => {
+                    let inner = scope.enter(directive, Context::Location, self.output);
                     for mut route in self.script_routes(&inner, path) {
                         route.matcher.methods = vec![method.to_owned()];
                         routes.push(route);
                     }
                     continue;
                 }
-                Effect::Restart(target, directive) => {
+                Effect::Restart(target) => {
                     match self.restart(&pattern, target) {
                         Some(route) => routes.push(route),
                         None => self.output.report_blocking(directive.unsupported("rewrite")),

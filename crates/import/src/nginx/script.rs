@@ -12,21 +12,22 @@ use crate::route;
 
 pub(super) enum Effect<'a> {
     /// An `if` block that responds to the requests with one method.
-    ForMethod(&'a str, &'a Directive),
+    ForMethod(&'a str),
     /// The settings of a redirect or a fixed response.
     Respond(Value),
     /// The path with which the location's backend receives the request.
     Rewrite(String),
     /// The path for which a `rewrite` directive selects a location again.
-    Restart(String, &'a Directive),
+    Restart(String),
 }
 
-/// Translates the script of a block that receives the paths in `path`.
+/// Translates the script of a block that receives the paths in `path`. Each effect comes with
+/// the paths that it applies to, and with its directive.
 pub(super) fn translate<'a>(
     scope: &Scope<'a>,
     site: Site<'_>,
     path: &Pattern,
-) -> Result<Vec<(Pattern, Effect<'a>)>, Finding> {
+) -> Result<Vec<(Pattern, Effect<'a>, &'a Directive)>, Finding> {
     let mut statements = Vec::new();
     for directive in &scope.block.block {
         if directive.name != "if" || answered_method(directive).is_some() {
@@ -43,13 +44,15 @@ pub(super) fn translate<'a>(
         statements.iter().rposition(|statement| is_listed("if return rewrite", &statement.name));
     for (index, directive) in statements.into_iter().enumerate() {
         if let Some(method) = answered_method(directive) {
-            effects.push((path.clone(), Effect::ForMethod(method, directive)));
+            effects.push((path.clone(), Effect::ForMethod(method), directive));
             continue;
         }
-        let effect = match directive.name.as_str() {
+        let (pattern, effect) = match directive.name.as_str() {
             "return" => {
+                let is_redirect = is_listed("30* http* $*", directive.arg(0));
+                let key = if is_redirect { "redirect" } else { "respond" };
                 let response = response(directive, scope, site, path)
-                    .ok_or_else(|| directive.unsupported("respond"))?;
+                    .ok_or_else(|| directive.unsupported(key))?;
                 (path.clone(), Effect::Respond(response))
             }
             "rewrite" => match rewrite::translate(directive, scope, site, path) {
@@ -59,7 +62,7 @@ pub(super) fn translate<'a>(
                 Some((pattern, Target::NewLocation(target)))
                     if !directive.arg(2).is_empty() || Some(index) == last_action =>
                 {
-                    (pattern, Effect::Restart(target, directive))
+                    (pattern, Effect::Restart(target))
                 }
                 _ => return Err(directive.unsupported("rewrite")),
             },
@@ -74,8 +77,8 @@ pub(super) fn translate<'a>(
             _ => continue,
         };
         // An effect on all of `path` makes the later directives unreachable.
-        let is_final = effect.0 == *path;
-        effects.push(effect);
+        let is_final = pattern == *path;
+        effects.push((pattern, effect, directive));
         if is_final {
             break;
         }

@@ -6,7 +6,8 @@ use crate::values;
 
 /// Headers that clients and proxies always spell with hyphens.
 const STANDARD_HEADERS: &str = "x-forwarded-* x-real-ip x-request-id user-agent cache-control accept-* content-* if-* sec-* cf-*";
-/// Each underscore in the name of a variable doubles the spellings of its header.
+/// Each underscore in the name of a variable doubles the spellings of its header. Above this number,
+/// the spellings that mix hyphens and underscores are omitted.
 const MAX_UNDERSCORES: usize = 3;
 
 /// What is known about the requests that a site receives on one listener.
@@ -25,12 +26,10 @@ pub(super) enum Usage {
     Header,
     /// A URL or path, with the number of capture groups that its route provides.
     Url(usize),
-    /// Like `Url`, for a `rewrite`, which escapes the captures in a query.
-    Rewrite(usize),
 }
 
 /// Converts text with nginx variables into a tidegate template. Returns `None` if a variable has no
-/// equivalent for this `usage`.
+/// equivalent for this `usage`. `differences` has the notes for the inexact equivalents.
 pub(super) fn template(
     text: &str,
     scope: &Scope<'_>,
@@ -39,21 +38,19 @@ pub(super) fn template(
 ) -> Option<String> {
     // `{query}` includes the question mark, so this pair is translated as one variable.
     let text = text.replace("$is_args$args", "${is_args_args}");
-    expand(&text, values::literal, |before, name| {
-        if keeps_meaning(before, name, usage) { variable(name, scope, site, usage) } else { None }
-    })
+    expand(&text, values::literal, |name| variable(name, scope, site, usage))
 }
 
 /// Expands text whose variables are all constants.
 pub(super) fn constant(text: &str, scope: &Scope<'_>) -> Option<String> {
-    expand(text, str::to_owned, |_, name| scope.constant(name).map(str::to_owned))
+    expand(text, str::to_owned, |name| scope.constant(name).map(str::to_owned))
 }
 
 /// Translates a variable that names a header, a cookie or a query parameter.
 pub(super) fn request_key(variable: &str, scope: &Scope<'_>) -> Option<String> {
     match variable.split_once('_')? {
         (_, name) if !values::is_token(name) => None,
-        ("$http", name) => match &header_spellings(name, scope)?[..] {
+        ("$http", name) => match &header_spellings(name, scope)[..] {
             [only] => Some(format!("header:{only}")),
             _ => None,
         },
@@ -63,33 +60,15 @@ pub(super) fn request_key(variable: &str, scope: &Scope<'_>) -> Option<String> {
     }
 }
 
-/// Whether tidegate writes the variable `name` as nginx does if it follows the text `before`.
-fn keeps_meaning(before: &str, name: &str, usage: Usage) -> bool {
-    let parameter = before.split_once('?').and_then(|(_, query)| query.rsplit('&').next());
-    match name {
-        // Within a query, `{query}` starts with `&` instead of `?`.
-        "request_uri" | "is_args_args" => parameter.is_none(),
-        // nginx decodes the path, which names the same resource only in the path of a URL.
-        "uri" => parameter.is_none() && usage != Usage::Header,
-        // nginx does not escape the name.
-        "remote_user" => usage == Usage::Header,
-        // In a query, tidegate escapes a capture as the value of a parameter.
-        _ if name == "whole_path" || name.starts_with(|c: char| c.is_ascii_digit()) => {
-            let is_escaped = matches!(usage, Usage::Rewrite(_));
-            parameter.is_none_or(|parameter| is_escaped && parameter.contains('='))
-        }
-        _ => true,
-    }
-}
-
-/// Lists the headers that `$http_NAME` reads, or returns `None` if there are too many.
-fn header_spellings(name: &str, scope: &Scope<'_>) -> Option<Vec<String>> {
+/// Lists the headers that `$http_NAME` reads.
+fn header_spellings(name: &str, scope: &Scope<'_>) -> Vec<String> {
     let mut spellings = vec![name.to_ascii_lowercase().replace('_', "-")];
     if scope.value("underscores_in_headers") != "on" || is_listed(STANDARD_HEADERS, &spellings[0]) {
-        return Some(spellings);
+        return spellings;
     }
     if name.matches('_').count() > MAX_UNDERSCORES {
-        return None;
+        spellings.push(name.to_ascii_lowercase());
+        return spellings;
     }
     for (index, _) in name.match_indices('_') {
         for mut spelling in spellings.clone() {
@@ -97,7 +76,7 @@ fn header_spellings(name: &str, scope: &Scope<'_>) -> Option<Vec<String>> {
             spellings.push(spelling);
         }
     }
-    Some(spellings)
+    spellings
 }
 
 /// Returns the template text for the nginx variable `name`, or `None` if it has no equivalent.
@@ -107,11 +86,10 @@ fn variable(name: &str, scope: &Scope<'_>, site: Site<'_>, usage: Usage) -> Opti
         "scheme" => "{scheme}",
         "remote_addr" | "proxy_add_x_forwarded_for" => "{client}",
         "request_uri" => "{path}{query}",
-        // `rewrite` uses the second name for a capture of the whole path.
-        "uri" | "whole_path" => "{path}",
+        "uri" => "{path}",
         "is_args_args" => "{query}",
         "request_id" => "{request_id}",
-        "remote_user" if scope.get("auth_basic").is_some() => "{identity}",
+        "remote_user" if usage == Usage::Header && scope.get("auth_basic").is_some() => "{identity}",
         "upstream_addr" if usage == Usage::Header => "{backend}",
         "https" if site.is_tls => "on",
         "https" => "",
@@ -122,13 +100,13 @@ fn variable(name: &str, scope: &Scope<'_>, site: Site<'_>, usage: Usage) -> Opti
         }
         // `$1` to `$9` refer to the capture groups of the route's pattern.
         _ if matches!(name.as_bytes(), [b'1'..=b'9']) => {
-            let (Usage::Url(groups) | Usage::Rewrite(groups)) = usage else { return None };
+            let Usage::Url(groups) = usage else { return None };
             return (name.parse::<usize>().ok()? <= groups).then(|| format!("{{{name}}}"));
         }
         _ => {
             return match name.strip_prefix("http_") {
                 Some(header) if usage == Usage::Header => {
-                    let spellings = header_spellings(header, scope)?;
+                    let spellings = header_spellings(header, scope);
                     Some(spellings.iter().map(|name| format!("{{header:{name}}}")).collect())
                 }
                 _ => scope.constant(name).map(values::literal),
@@ -139,12 +117,11 @@ fn variable(name: &str, scope: &Scope<'_>, site: Site<'_>, usage: Usage) -> Opti
 }
 
 /// Replaces each `$name`, `${name}` or `$1` in `text` with the result of `lookup`, and passes the
-/// text between them through `literal`. `lookup` receives the result so far, and the name. Returns
-/// `None` if a lookup fails.
+/// text between them through `literal`. Returns `None` if a lookup fails.
 fn expand(
     text: &str,
     literal: fn(&str) -> String,
-    lookup: impl Fn(&str, &str) -> Option<String>,
+    lookup: impl Fn(&str) -> Option<String>,
 ) -> Option<String> {
     let mut pieces = text.split('$');
     let mut expanded = literal(pieces.next()?);
@@ -158,7 +135,7 @@ fn expand(
                 piece.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(piece.len()),
             )
         };
-        expanded.extend([lookup(&expanded, name)?, literal(rest)]);
+        expanded.extend([lookup(name)?, literal(rest)]);
     }
     Some(expanded)
 }

@@ -50,6 +50,54 @@ fn a_note_needs_a_reason_and_names_its_line() {
 }
 
 #[test]
+fn an_inexact_nginx_value_gets_a_note_or_stays_with_nginx() {
+    for (template, exact, inexact, note) in [
+        ("return 302 /login@$request_uri;", "", "?next=", "`/a&b=1`"),
+        ("rewrite ^(.*)$ /a?path=@ break;", "$1", "${uri}", "decoded"),
+        ("rewrite ^/a/(.*) /b?@$1 break;", "name=", "", "a capture"),
+        ("rewrite ^(.*)$ /a?path=$1 @;", "break", "redirect", "a capture"),
+        ("rewrite ^ /a@ break;", "$uri", "$request_uri", "part of the path"),
+        ("return 204; } location ~ ^/b/(.*) { return 302 /c@$1;", "/", "?name=", "a capture"),
+        ("proxy_set_header A @;", "$request_uri", "$uri", "decoded"),
+        ("add_header A @;", "$request_uri", "$uri", "decoded"),
+    ] {
+        for value in [exact, inexact] {
+            let line = template.replace('@', value);
+            let text = format!("location / {{ {line} proxy_pass http://a; }}");
+            let (import, kept) = (run(nginx::import, &text).unwrap(), keep(&text));
+            assert!(import.findings.is_empty(), "{}", import.yaml);
+            assert_eq!(import.notes.concat().contains(note), value == inexact, "{line}");
+            assert_eq!(kept.nginx.is_some(), value == inexact, "{line}");
+            assert!(!kept.notes.concat().contains(note), "{line}");
+        }
+    }
+}
+
+#[test]
+fn an_inexact_haproxy_value_gets_a_note_if_it_is_translated() {
+    for (action, value, note) in [
+        ("set-header A %[req.hdr(X-Forwarded-For)]", "{client}", "the client's address"),
+        ("set-header A %[req.hdr(User-Agent)]", "{header:user-agent}", "copies all of it"),
+        ("redirect location /a?next=%[capture.req.uri]", "/a?next={path}{query}", "`/a&b=1`"),
+        ("redirect prefix /a?next=", "/a?next={path}{query}", "`/a&b=1`"),
+    ] {
+        let text = format!("{HAPROXY} http-request {action}");
+        let import = run(haproxy::import, &text).unwrap();
+        assert!(import.findings.is_empty() && import.yaml.contains(value), "{}", import.yaml);
+        assert!(import.notes.concat().contains(note), "{}", import.yaml);
+        let closed = run(haproxy::import, &format!("{text}%[mystery]")).unwrap();
+        assert!(!closed.notes.concat().contains(note), "{}", closed.yaml);
+    }
+}
+
+#[test]
+fn a_long_header_name_is_read_in_two_spellings() {
+    let text = format!("underscores_in_headers on; proxy_set_header A $http_a_b_c_d_e; {NGINX}");
+    let yaml = active(&run(nginx::import, &text).unwrap().yaml);
+    assert!(yaml.contains("{header:a-b-c-d-e}{header:a_b_c_d_e}"), "{yaml}");
+}
+
+#[test]
 fn a_kept_location_gets_no_notes_about_its_translation() {
     let notes =
         keep("location / { sub_filter a b; proxy_pass http://unix:/a.sock; }").notes.concat();

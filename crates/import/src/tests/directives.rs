@@ -143,8 +143,7 @@ fn haproxy_lines_that_would_change_their_meaning_are_reported() {
     for (lines, advice) in [
         ("server b 10.0.0.1:443 ssl verify required ca-file a", "verifyhost"),
         ("server b b:443 ssl verifyhost b sni req.hdr(host)", "cannot depend on the request"),
-        ("http-request set-header A %[req.hdr(X-Forwarded-For)]", "request_headers"),
-        ("http-request redirect location /login?next=%[pathq]", "`redirect`"),
+        ("http-request set-header A %[req.hdr(Forwarded)]", "request_headers"),
         ("http-request set-header X-Real-IP a if { hdr(X-Real-IP) -m found }", "trusted_proxies"),
         ("http-request deny if { path_sub // }", "blocked"),
         ("bind :443 ssl crt /certs", "directory"),
@@ -163,13 +162,6 @@ fn haproxy_lines_that_would_change_their_meaning_are_reported() {
 #[test]
 fn nginx_variables_that_would_change_their_meaning_are_reported() {
     for (template, same, different) in [
-        ("return 302 /login@$request_uri;", "", "?next="),
-        ("rewrite ^(.*)$ /a?path=@ break;", "$1", "$uri"),
-        ("rewrite ^/a/(.*) /b?@$1 break;", "name=", ""),
-        ("rewrite ^(.*)$ /a?path=$1 @;", "break", "redirect"),
-        ("rewrite ^ /a@ break;", "$uri", "$request_uri"),
-        ("return 204; } location ~ ^/b/(.*) { return 302 /c@$1;", "/", "?name="),
-        ("proxy_set_header A @;", "$request_uri", "$uri"),
         ("add_header Content-Type @; return 200 a;", "a/b", "$arg_type"),
         ("underscores_in_headers @; limit_req zone=a;", "off", "on"),
     ] {
