@@ -205,18 +205,18 @@ pub(crate) fn is_inexact_value(note: &Finding) -> bool {
     INEXACT_VALUES.contains(&note.message.as_str())
 }
 
-/// Returns a note for each of the HTTP settings in `lines` that suggests a proxy in front.
-pub(crate) fn behind_proxy(lines: &[&Directive]) -> Vec<Finding> {
-    static PATTERNS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
+/// Returns a note for each of `lines` that suggests a proxy in front. They are the HTTP settings of
+/// the sites in `file` whose routes do not pass that proxy's headers.
+pub(crate) fn behind_proxy(lines: &[&Directive], file: &[&Directive]) -> Vec<Finding> {
+    static PATTERNS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
         [
             r"(\$http_|hdr[a-z_]*\()(x.forwarded|x.real.ip|cf.connecting)|forwardfor.* (except|if-none)",
-            r"^ssl_certificate |^bind .* ssl( |$)|^set_real_ip_from |set-src |^(listen|bind) 127\.",
             r"x-forwarded-proto:? https$",
             r"^option forwardfor|\$proxy_add_x_forwarded_for",
         ]
         .map(|pattern| Regex::new(pattern).expect("the expression is valid"))
     });
-    let [reads_headers, knows_peers, claims_tls, appends_client] = &*PATTERNS;
+    let [reads_headers, claims_tls, appends_client] = &*PATTERNS;
     let texts: Vec<_> = lines
         .iter()
         .filter(|line| !is_listed("log_format log-format* *capture", &line.name))
@@ -224,8 +224,10 @@ pub(crate) fn behind_proxy(lines: &[&Directive]) -> Vec<Finding> {
             (line, format!("{} {}", line.name, line.peek().join(" ")).to_ascii_lowercase())
         })
         .collect();
-    // A site that has no certificate, and whose routes copy no headers, may rely on a proxy for TLS.
-    let may_lack_tls = !texts.iter().any(|(_, text)| knows_peers.is_match(text));
+    // A host that has no certificate may rely on a proxy for TLS.
+    let may_lack_tls = !file.iter().any(|line| {
+        line.name == "ssl_certificate" || (line.name == "bind" && line.peek().contains(&"ssl"))
+    });
     let passes_scheme = !texts.iter().any(|(_, text)| text.contains("x-forwarded-proto"));
     let signs = texts.iter().filter(|(_, text)| {
         let needs_tls =

@@ -80,11 +80,12 @@ impl Output {
         self.notes.extend(differences::of(line));
     }
 
-    /// Records the known differences of a translated file. `http_lines` are its settings for HTTP.
+    /// Records the known differences of a translated file. `http_lines` are the settings of its
+    /// HTTP sites that do not pass the forwarded headers of any peer.
     pub(crate) fn note_file(&mut self, lines: &[&Directive], http_lines: &[&Directive]) {
         self.notes.extend(differences::in_file(lines));
         if self.node["trusted_proxies"].is_null() {
-            self.notes.extend(differences::behind_proxy(http_lines));
+            self.notes.extend(differences::behind_proxy(http_lines, lines));
         }
     }
 

@@ -64,6 +64,14 @@ pub(super) struct Rules<'a> {
     pub(super) sets_source: bool,
 }
 
+impl Rules<'_> {
+    /// Whether a forwarded header is set unless it is present, which only a trusted proxy can prevent.
+    pub(super) fn has_default_header(&self) -> bool {
+        self.forwardfor.is_some_and(|line| line.has("if-none"))
+            || self.request.iter().any(|rule| matches!(rule.action, Action::DefaultHeader(..)))
+    }
+}
+
 /// Collects the request and response rules of a section in HAProxy's order of evaluation, and
 /// reports the rules that cannot be translated.
 pub(super) fn rules<'a>(

@@ -15,7 +15,8 @@ use crate::output::Output;
 use crate::{sites, values, yaml};
 
 /// Adds a rule to `output` for each address of a `frontend` or `listen` section. A rule whose
-/// connection settings cannot be translated rejects all clients.
+/// connection settings cannot be translated rejects all clients. Returns whether a rule drops
+/// forwarded headers unless their sender is in `trusted_proxies`.
 pub(super) fn translate(
     section: &Section<'_>,
     all: &[Section<'_>],
@@ -23,7 +24,7 @@ pub(super) fn translate(
     tables: &Tables<'_>,
     globals: &Globals<'_>,
     output: &mut Output,
-) {
+) -> bool {
     let header = section.header;
     let rules = actions::rules(section, tables, output);
     let client_address = client_address::translate(section, all, output);
@@ -52,6 +53,8 @@ pub(super) fn translate(
     if section.get("bind").is_none() && header.name == "frontend" {
         output.report(header.finding("has no address; add a `bind` line"));
     }
+    let mut needs_trust =
+        rules.has_default_header() || used.iter().any(|backend| backend.rules.has_default_header());
     let mut seen = BTreeSet::new();
     for bind in section.all("bind") {
         let Some(addresses) = connection::addresses(bind) else {
@@ -72,6 +75,7 @@ pub(super) fn translate(
                 is_behind_proxy: trusts_cdn
                     || (address.ip().is_loopback() && !bind.has("accept-proxy")),
             };
+            needs_trust |= !frontend.is_behind_proxy;
             let mut rule = json!({ yaml::COMMENT: header.position.to_string() });
             let routing = if is_http {
                 Ok(http_settings(section, &frontend, &used, output))
@@ -96,6 +100,7 @@ pub(super) fn translate(
             }
         }
     }
+    needs_trust
 }
 
 /// Translates a frontend's access list and connection limit, and the PROXY protocol setting on

@@ -79,11 +79,14 @@ pub fn import(source: &Source) -> Result<Translation, Finding> {
             },
         );
     }
+    let mut needing_trust = BTreeSet::new();
     for section in sections.iter().filter(|section| section.header.name != "backend") {
-        frontend::translate(section, &sections, &backends, &tables, &globals, &mut output);
+        if frontend::translate(section, &sections, &backends, &tables, &globals, &mut output) {
+            needing_trust.extend(section.backend_names().chain([section.name()]));
+        }
     }
     let lines: Vec<_> = headers.iter().flat_map(|header| &header.block).collect();
-    let http = sections.iter().filter(|section| section.is_http());
+    let http = sections.iter().filter(|section| section.is_http() && needing_trust.contains(section.name()));
     output.note_file(&lines, &http.flat_map(|section| section.lines.clone()).collect::<Vec<_>>());
     output.report_leftovers(&headers);
     output.finish(&source.name)

@@ -136,11 +136,13 @@ impl<'a> Section<'a> {
     /// Whether this section can send traffic to the backend `name`.
     pub(super) fn uses_backend(&self, name: &str) -> bool {
         let is_own = self.header.name == "listen" && self.name() == name;
-        is_own
-            || self
-                .lines
-                .iter()
-                .any(|line| line.name.ends_with("_backend") && line.peek().first() == Some(&name))
+        is_own || self.backend_names().any(|other| other == name)
+    }
+
+    /// Lists the names in `use_backend` and `default_backend`.
+    pub(super) fn backend_names(&self) -> impl Iterator<Item = &'a str> {
+        let lines = self.lines.iter().copied().filter(|line| line.name.ends_with("_backend"));
+        lines.filter_map(|line| line.peek().first().copied())
     }
 
     pub(super) fn is_http(&self) -> bool {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::scope::Scope;
 use super::variables::Site;
 use super::{headers, listener};
-use crate::directive::Directive;
+use crate::directive::{Directive, is_listed};
 use crate::output::Output;
 use crate::route;
 
@@ -19,6 +19,16 @@ const NOT_COPIED: &str = "copying X-Forwarded-Proto and X-Forwarded-For would di
 pub(super) fn is_untrusted(scope: &Scope<'_>, is_loopback: bool) -> bool {
     (is_loopback || scope.get("set_real_ip_from").is_some())
         && !listener::sets_trusted_proxies(scope)
+}
+
+/// Whether a `server` has real IP settings or listens only on loopback. Its routes then copy the
+/// forwarded headers, unless `trusted_proxies` covers them.
+pub(super) fn passes_headers(server: &Directive) -> bool {
+    let addresses: Vec<_> =
+        server.children("listen").filter_map(|listen| listen.peek().first().copied()).collect();
+    let is_local = addresses.iter().all(|address| is_listed("127.* [::1]* localhost*", address));
+    (is_local && !addresses.is_empty())
+        || server.children("set_real_ip_from").next().is_some()
 }
 
 /// Makes a proxying route pass the forwarded headers that nginx does not overwrite.

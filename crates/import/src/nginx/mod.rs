@@ -85,8 +85,8 @@ fn translate(source: &Source, first_port: Option<u16>) -> Result<Translation, Fi
     for block in main.children("stream") {
         stream::translate(&root.enter(block, Context::Stream, &mut output), &mut output);
     }
-    let proxying = main.children("http").filter(|http| http::has_backends(http));
-    output.note_file(&settings(&main), &proxying.flat_map(settings).collect::<Vec<_>>());
+    let http_lines: Vec<_> = main.children("http").flat_map(settings_without_trust).collect();
+    output.note_file(&settings(&main), &http_lines);
     output.report_leftovers(&main.block);
     let nginx = kept::file::render(&main, &kept, &directory, source, &mut output);
     if nginx.is_none() && first_port.is_some() {
@@ -103,6 +103,17 @@ fn settings(block: &Directive) -> Vec<&Directive> {
         lines.extend(block.block.iter().flat_map(settings));
     }
     lines
+}
+
+/// Lists the settings of the proxying servers that drop the forwarded headers of a proxy in front.
+fn settings_without_trust(http: &Directive) -> Vec<&Directive> {
+    let (mut servers, shared): (Vec<_>, Vec<_>) =
+        http.block.iter().partition(|line| line.name == "server");
+    servers.retain(|server| http::has_backends(server) && !front_proxy::passes_headers(server));
+    if servers.is_empty() || contains(&http.block, "set_real_ip_from") {
+        return Vec::new();
+    }
+    shared.into_iter().chain(servers).flat_map(settings).collect()
 }
 
 fn contains(directives: &[Directive], names: &str) -> bool {

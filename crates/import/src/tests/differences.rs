@@ -26,17 +26,23 @@ fn a_note_needs_a_reason_and_names_its_line() {
     let nginx = |line: &str| run(nginx::import, &format!("\n\n\n\n{line}\n{NGINX}")).unwrap();
     let haproxy = |line: &str| run(haproxy::import, &format!("{HAPROXY}{line}")).unwrap();
     let appends = "proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;";
+    let proxied = "location / { proxy_pass http://a; }";
+    let local = "listen local\n mode http\n bind 127.0.0.1:82\n server a a:1";
     for (import, note) in [
         (nginx(""), ""),
         (nginx("log_format a $http_x_forwarded_for; access_log /var/log/nginx/access.log;"), ""),
         (nginx(&format!("{appends} proxy_set_header X-Forwarded-Proto $scheme;")), ""),
         (nginx(appends), "trusted_proxies"),
+        (nginx(&format!("{appends} server {{ listen 127.0.0.1:82; }}")), "trusted_proxies"),
+        (nginx(&format!("server {{ listen 127.0.0.1:82; {appends} {proxied} }}")), ""),
         (nginx("proxy_set_header X-Forwarded-Proto https;"), "trusted_proxies"),
         (nginx("proxy_set_header X-Sendfile-Type X-Accel-Redirect;"), "does not follow"),
         (nginx("access_log /logs/all;"), "standard output"),
         (haproxy("global\n maxconn 5\n log /dev/log local0"), ""),
         (haproxy("option forwardfor\n bind :443 ssl crt a.pem"), ""),
         (haproxy("option forwardfor"), "trusted_proxies"),
+        (haproxy(&format!("option forwardfor\n{local}")), "trusted_proxies"),
+        (haproxy(&format!("{local}\n option forwardfor except 127.0.0.1")), ""),
         (haproxy("maxconn 5"), "lets them wait"),
         (haproxy("cookie SESSION prefix"), "server's prefix"),
         (haproxy("log 127.0.0.1 local1"), "standard output"),
@@ -95,6 +101,12 @@ fn a_long_header_name_is_read_in_two_spellings() {
     let text = format!("underscores_in_headers on; proxy_set_header A $http_a_b_c_d_e; {NGINX}");
     let yaml = active(&run(nginx::import, &text).unwrap().yaml);
     assert!(yaml.contains("{header:a-b-c-d-e}{header:a_b_c_d_e}"), "{yaml}");
+}
+
+#[test]
+fn a_default_header_needs_a_trusted_proxy_even_on_loopback() {
+    let text = HAPROXY.replace(":81", "127.0.0.1:81\n option forwardfor if-none");
+    assert!(run(haproxy::import, &text).unwrap().notes.concat().contains("trusted_proxies"));
 }
 
 #[test]
