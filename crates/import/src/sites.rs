@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
+use crate::matcher::requires_trusted_proxy;
 use crate::route::LIMITS;
 use crate::values::Names;
 use crate::{inherit, yaml};
@@ -123,5 +124,8 @@ fn name_hint(route: &Value) -> String {
         .unwrap_or_default()
         .replace("(?i)", "")
         .replace("(?s)", "");
-    if route["redirect"].is_null() { hint } else { hint + "-redirect" }
+    let hint = if route["redirect"].is_null() { hint } else { hint + "-redirect" };
+    // The route for direct clients keeps the plain name, because an operator edits that one first.
+    let mut headers = conditions["headers"].as_object().into_iter().flatten();
+    if headers.any(|(name, _)| requires_trusted_proxy(name)) { hint + "-via-proxy" } else { hint }
 }

@@ -21,6 +21,8 @@ use crate::yaml;
 
 const NEEDS_TRUST: &str = "routes see this header only from `trusted_proxies`; list your proxies \
     there, and write `match` by hand";
+const COPIED_ROUTES: &str = "each route gets a copy for trusted proxies that send this header, whose \
+    name contains `-via-proxy`; add restrictions such as `auth` to both routes";
 
 pub(super) struct Backend<'a> {
     pub(super) rules: Rules<'a>,
@@ -112,7 +114,12 @@ impl<'a, 'r> Run<'a, 'r> {
         let (mut settings, line) = match self.forward() {
             Ok((settings, line)) | Err(Stop::Respond(settings, line)) => (settings, line),
             Err(Stop::Close(finding)) => (output.close(finding), self.frontend.header),
-            Err(Stop::Split(test, line)) => return Err(Split(test, line)),
+            Err(Stop::Split(test, line)) => {
+                if test.headers.keys().any(|name| requires_trusted_proxy(name)) {
+                    output.note(line.finding(COPIED_ROUTES));
+                }
+                return Err(Split(test, line));
+            }
         };
         settings[LIMITS] = self.limits;
         if let Some(finding) = self.blocker {

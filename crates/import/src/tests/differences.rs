@@ -110,6 +110,14 @@ fn a_default_header_needs_a_trusted_proxy_even_on_loopback() {
 }
 
 #[test]
+fn the_copy_of_a_route_for_a_trusted_proxy_is_marked() {
+    let rule = "set-header X-Forwarded-Proto https unless { hdr(X-Forwarded-Proto) -m found }";
+    let import = run(haproxy::import, &format!("{HAPROXY} http-request {rule}")).unwrap();
+    assert!(import.notes.concat().contains("to both routes"), "{}", import.yaml);
+    assert_eq!(active(&import.yaml).matches("-via-proxy").count(), 1, "{}", import.yaml);
+}
+
+#[test]
 fn a_kept_location_gets_no_notes_about_its_translation() {
     let notes =
         keep("location / { sub_filter a b; proxy_pass http://unix:/a.sock; }").notes.concat();
