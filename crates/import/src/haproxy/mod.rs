@@ -86,7 +86,9 @@ pub fn import(source: &Source) -> Result<Translation, Finding> {
         }
     }
     let lines: Vec<_> = headers.iter().flat_map(|header| &header.block).collect();
-    let http = sections.iter().filter(|section| section.is_http() && needing_trust.contains(section.name()));
+    let http = sections
+        .iter()
+        .filter(|section| section.is_http() && needing_trust.contains(section.name()));
     output.note_file(&lines, &http.flat_map(|section| section.lines.clone()).collect::<Vec<_>>());
     output.report_leftovers(&headers);
     output.finish(&source.name)

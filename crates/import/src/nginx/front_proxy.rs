@@ -27,8 +27,7 @@ pub(super) fn passes_headers(server: &Directive) -> bool {
     let addresses: Vec<_> =
         server.children("listen").filter_map(|listen| listen.peek().first().copied()).collect();
     let is_local = addresses.iter().all(|address| is_listed("127.* [::1]* localhost*", address));
-    (is_local && !addresses.is_empty())
-        || server.children("set_real_ip_from").next().is_some()
+    (is_local && !addresses.is_empty()) || server.children("set_real_ip_from").next().is_some()
 }
 
 /// Makes a proxying route pass the forwarded headers that nginx does not overwrite.

@@ -89,7 +89,9 @@ fn variable(name: &str, scope: &Scope<'_>, site: Site<'_>, usage: Usage) -> Opti
         "uri" => "{path}",
         "is_args_args" => "{query}",
         "request_id" => "{request_id}",
-        "remote_user" if usage == Usage::Header && scope.get("auth_basic").is_some() => "{identity}",
+        "remote_user" if usage == Usage::Header && scope.get("auth_basic").is_some() => {
+            "{identity}"
+        }
         "upstream_addr" if usage == Usage::Header => "{backend}",
         "https" if site.is_tls => "on",
         "https" => "",
