@@ -123,7 +123,13 @@ fn apply(
                 "$request_uri" => "{path}{query}".into(),
                 "$uri" => "path".into(),
                 "$host" => "host".into(),
-                other => variables::request_key(other, scope)?.into(),
+                other => match variables::request_key(other, scope) {
+                    Some(key) => key.into(),
+                    None => {
+                        let name = other.strip_prefix("$http_")?;
+                        values::is_token(name).then(|| variables::header(name, scope))?.into()
+                    }
+                },
             };
             pool["balance"] = "consistent_hash".into();
         }

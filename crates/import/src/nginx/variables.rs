@@ -60,6 +60,11 @@ pub(super) fn request_key(variable: &str, scope: &Scope<'_>) -> Option<String> {
     }
 }
 
+/// Returns the template text for `$http_NAME`, which joins all spellings of the header.
+pub(super) fn header(name: &str, scope: &Scope<'_>) -> String {
+    header_spellings(name, scope).iter().map(|name| format!("{{header:{name}}}")).collect()
+}
+
 /// Lists the headers that `$http_NAME` reads.
 fn header_spellings(name: &str, scope: &Scope<'_>) -> Vec<String> {
     let mut spellings = vec![name.to_ascii_lowercase().replace('_', "-")];
@@ -107,10 +112,7 @@ fn variable(name: &str, scope: &Scope<'_>, site: Site<'_>, usage: Usage) -> Opti
         }
         _ => {
             return match name.strip_prefix("http_") {
-                Some(header) if usage == Usage::Header => {
-                    let spellings = header_spellings(header, scope);
-                    Some(spellings.iter().map(|name| format!("{{header:{name}}}")).collect())
-                }
+                Some(name) if usage == Usage::Header => Some(header(name, scope)),
                 _ => scope.constant(name).map(values::literal),
             };
         }

@@ -1,7 +1,7 @@
 //! A difference from nginx or HAProxy appears in the report if it applies to the file.
 
 use super::kept::keep;
-use super::{HAPROXY, NGINX, active, run};
+use super::{HAPROXY, NGINX, active, complete, run};
 use crate::{haproxy, nginx};
 
 #[test]
@@ -97,10 +97,14 @@ fn an_inexact_haproxy_value_gets_a_note_if_it_is_translated() {
 }
 
 #[test]
-fn a_long_header_name_is_read_in_two_spellings() {
-    let text = format!("underscores_in_headers on; proxy_set_header A $http_a_b_c_d_e; {NGINX}");
-    let yaml = active(&run(nginx::import, &text).unwrap().yaml);
-    assert!(yaml.contains("{header:a-b-c-d-e}{header:a_b_c_d_e}"), "{yaml}");
+fn a_variable_reads_the_spellings_of_its_header() {
+    for (line, template) in [
+        ("proxy_set_header A $http_a_b_c_d_e;", "{header:a-b-c-d-e}{header:a_b_c_d_e}"),
+        ("upstream app { hash $http_a_b; server a:1; }", "{header:a-b}{header:a_b}"),
+    ] {
+        let yaml = complete(nginx::import, &format!("underscores_in_headers on; {line} {NGINX}"));
+        assert!(yaml.contains(template), "{yaml}");
+    }
 }
 
 #[test]

@@ -1,14 +1,7 @@
 //! Translations that the comparison of traffic cannot show.
 
-use super::{HAPROXY, Importer, NGINX, active, run};
+use super::{HAPROXY, Importer, NGINX, active, complete, run};
 use crate::{Translation, haproxy, nginx};
-
-#[track_caller]
-fn complete(import: Importer, text: &str) -> String {
-    let Translation { yaml, findings, .. } = run(import, text).unwrap();
-    assert!(findings.is_empty(), "{yaml}");
-    yaml
-}
 
 #[test]
 fn only_possible_restrictions_turn_a_site_into_comments() {

@@ -18,6 +18,14 @@ fn run(import: Importer, text: &str) -> Result<Translation, Finding> {
     import(&Source::isolated("in", text.as_bytes())?)
 }
 
+/// Returns the YAML of a translation that must have no findings.
+#[track_caller]
+fn complete(import: Importer, text: &str) -> String {
+    let Translation { yaml, findings, .. } = run(import, text).unwrap();
+    assert!(findings.is_empty(), "{yaml}");
+    yaml
+}
+
 /// Returns `yaml` without its comments.
 fn active(yaml: &str) -> String {
     yaml.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#')).collect()
