@@ -1,8 +1,8 @@
 //! A difference from nginx or HAProxy appears in the report if it applies to the file.
 
 use super::kept::keep;
-use super::{HAPROXY, NGINX, active, complete, run};
-use crate::{haproxy, nginx};
+use super::{HAPROXY, NGINX, active, complete, from_haproxy, from_nginx};
+use crate::nginx;
 
 #[test]
 fn only_a_value_that_makes_a_difference_gets_a_note() {
@@ -23,8 +23,8 @@ fn only_a_value_that_makes_a_difference_gets_a_note() {
 
 #[test]
 fn a_note_needs_a_reason_and_names_its_line() {
-    let nginx = |line: &str| run(nginx::import, &format!("\n\n\n\n{line}\n{NGINX}")).unwrap();
-    let haproxy = |line: &str| run(haproxy::import, &format!("{HAPROXY}{line}")).unwrap();
+    let nginx = |line: &str| from_nginx(&format!("\n\n\n\n{line}\n{NGINX}"));
+    let haproxy = |line: &str| from_haproxy(&format!("{HAPROXY}{line}"));
     let appends = "proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;";
     let proxied = "location / { proxy_pass http://a; }";
     let local = "listen local\n mode http\n bind 127.0.0.1:82\n server a a:1";
@@ -70,7 +70,7 @@ fn an_inexact_nginx_value_gets_a_note_or_stays_with_nginx() {
         for value in [exact, inexact] {
             let line = template.replace('@', value);
             let text = format!("location / {{ {line} proxy_pass http://a; }}");
-            let (import, kept) = (run(nginx::import, &text).unwrap(), keep(&text));
+            let (import, kept) = (from_nginx(&text), keep(&text));
             assert!(import.findings.is_empty(), "{}", import.yaml);
             assert_eq!(import.notes.concat().contains(note), value == inexact, "{line}");
             assert_eq!(kept.nginx.is_some(), value == inexact, "{line}");
@@ -88,10 +88,10 @@ fn an_inexact_haproxy_value_gets_a_note_if_it_is_translated() {
         ("redirect prefix /a?next=", "/a?next={path}{query}", "`/a&b=1`"),
     ] {
         let text = format!("{HAPROXY} http-request {action}");
-        let import = run(haproxy::import, &text).unwrap();
+        let import = from_haproxy(&text);
         assert!(import.findings.is_empty() && import.yaml.contains(value), "{}", import.yaml);
         assert!(import.notes.concat().contains(note), "{}", import.yaml);
-        let closed = run(haproxy::import, &format!("{text}%[mystery]")).unwrap();
+        let closed = from_haproxy(&format!("{text}%[mystery]"));
         assert!(!closed.notes.concat().contains(note), "{}", closed.yaml);
     }
 }
@@ -110,13 +110,13 @@ fn a_variable_reads_the_spellings_of_its_header() {
 #[test]
 fn a_default_header_needs_a_trusted_proxy_even_on_loopback() {
     let text = HAPROXY.replace(":81", "127.0.0.1:81\n option forwardfor if-none");
-    assert!(run(haproxy::import, &text).unwrap().notes.concat().contains("trusted_proxies"));
+    assert!(from_haproxy(&text).notes.concat().contains("trusted_proxies"));
 }
 
 #[test]
 fn the_copy_of_a_route_for_a_trusted_proxy_is_marked() {
     let rule = "set-header X-Forwarded-Proto https unless { hdr(X-Forwarded-Proto) -m found }";
-    let import = run(haproxy::import, &format!("{HAPROXY} http-request {rule}")).unwrap();
+    let import = from_haproxy(&format!("{HAPROXY} http-request {rule}"));
     assert!(import.notes.concat().contains("to both routes"), "{}", import.yaml);
     assert_eq!(active(&import.yaml).matches("-via-proxy").count(), 1, "{}", import.yaml);
 }
@@ -172,7 +172,7 @@ fn a_returned_text_has_the_type_of_its_extension() {
                server {{ location {location} {{ return 200 a; }} }} }}\n\
              # configuration file /mime.types:\ntypes {{ x/json json; }}"
         );
-        let yaml = run(nginx::import, &text).unwrap().yaml;
+        let yaml = from_nginx(&text).yaml;
         assert!(yaml.contains(&format!("content_type: {expected}")), "{yaml}");
     }
 }
@@ -191,7 +191,7 @@ fn an_empty_rate_limit_key_is_noted_only_if_a_route_can_test_it() {
             "limit_req_zone {first} zone=a:1m rate=1r/s; limit_req_zone {second} zone=b:1m rate=1r/s;
              limit_req zone=a; limit_req zone=b; {NGINX}"
         );
-        let import = run(nginx::import, &text).unwrap();
+        let import = from_nginx(&text);
         assert_eq!(import.findings.is_empty(), is_complete, "{}", import.yaml);
         let report = if is_complete { import.notes } else { import.findings };
         assert!(report.concat().contains("empty key"), "{report:?}");

@@ -1,6 +1,6 @@
 //! Translations that the comparison of traffic cannot show.
 
-use super::{HAPROXY, Importer, NGINX, active, complete, run};
+use super::{HAPROXY, Importer, NGINX, active, complete, from_haproxy, from_nginx, run};
 use crate::{Translation, haproxy, nginx};
 
 #[test]
@@ -31,7 +31,7 @@ fn only_possible_restrictions_turn_a_site_into_comments() {
 fn an_outer_regex_does_not_bypass_a_nested_one() {
     let text =
         "location /a/ { location ~ php { deny all; } } location ~ php { proxy_pass http://app; }";
-    assert!(!active(&run(nginx::import, text).unwrap().yaml).contains("app:80"));
+    assert!(!active(&from_nginx(text).yaml).contains("app:80"));
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn haproxy_lines_that_would_change_their_meaning_are_reported() {
         ),
         ("http-request set-path /a%[path]\n http-request deny if { path /a/b }", "earlier rule"),
     ] {
-        let findings = run(haproxy::import, &format!("{HAPROXY} {lines}")).unwrap().findings;
+        let findings = from_haproxy(&format!("{HAPROXY} {lines}")).findings;
         assert!(findings.concat().contains(advice), "{findings:?}");
     }
 }
@@ -163,11 +163,7 @@ fn nginx_variables_that_would_change_their_meaning_are_reported() {
             let text = format!(
                 "limit_req_zone $http_api_key zone=a:1m rate=1r/s; location / {{ {line} proxy_pass http://a; }}"
             );
-            assert_eq!(
-                run(nginx::import, &text).unwrap().findings.is_empty(),
-                value == same,
-                "{line}"
-            );
+            assert_eq!(from_nginx(&text).findings.is_empty(), value == same, "{line}");
         }
     }
 }

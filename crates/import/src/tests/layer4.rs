@@ -1,14 +1,7 @@
 //! Port ranges and the affinity of TCP services.
 
-use super::{Importer, active, run};
+use super::{Importer, active, complete, from_haproxy};
 use crate::{haproxy, nginx};
-
-/// The YAML of a translation that must be complete.
-fn translated(import: Importer, text: &str) -> String {
-    let translation = run(import, text).unwrap();
-    assert!(translation.findings.is_empty(), "{:?}", translation.findings);
-    active(&translation.yaml)
-}
 
 #[test]
 fn range_is_one_rule_that_keeps_the_port_unless_the_backend_has_one() {
@@ -20,7 +13,7 @@ fn range_is_one_rule_that_keeps_the_port_unless_the_backend_has_one() {
         (nginx::import, stream, ":$server_port"),
         (nginx::import, stream, ":21"),
     ] {
-        let yaml = translated(import, &text.replace('@', port));
+        let yaml = active(&complete(import, &text.replace('@', port)));
         assert_eq!(yaml.matches("listen:").count(), 1, "{yaml}");
         assert!(yaml.contains("0.0.0.0:30000-30999") && yaml.contains("app:21"), "{yaml}");
         assert_eq!(yaml.contains("keep_port: true"), port != ":21", "{yaml}");
@@ -29,7 +22,7 @@ fn range_is_one_rule_that_keeps_the_port_unless_the_backend_has_one() {
 
 #[test]
 fn port_offset_needs_a_rule_for_each_port() {
-    let yaml = translated(haproxy::import, "listen a\n bind :81-83\n server a app:+1000\n");
+    let yaml = active(&complete(haproxy::import, "listen a\n bind :81-83\n server a app:+1000\n"));
     assert_eq!(yaml.matches("listen:").count(), 3, "{yaml}");
     assert!(yaml.contains("app:1083") && !yaml.contains("keep_port"), "{yaml}");
 }
@@ -40,7 +33,7 @@ fn invalid_and_overlapping_ranges_are_reported() {
         let text = format!(
             "listen a\n bind :81\n server a a:1\nlisten b\n bind :{range}\n server b b:1\n"
         );
-        let findings = run(haproxy::import, &text).unwrap().findings;
+        let findings = from_haproxy(&text).findings;
         assert!(findings.iter().any(|line| line.starts_with("in:5: ")), "{range}: {findings:?}");
     }
 }
@@ -54,7 +47,7 @@ fn affinity_by_source_ignores_ports_and_affinity_by_destination_keeps_one_server
     ] {
         let text =
             format!("listen db\n bind :81\n {line}\n server a a:1 check\n server b b:1 check\n");
-        let yaml = translated(haproxy::import, &text);
+        let yaml = active(&complete(haproxy::import, &text));
         assert!(yaml.contains(expected), "{yaml}");
         assert_eq!(yaml.contains("hash"), expected.contains("hash"), "{yaml}");
     }
@@ -72,7 +65,7 @@ fn affinity_by_destination_is_reported_if_the_table_has_several_entries() {
         let text = format!(
             "listen db\n bind {bind}\n stick-table type ip size {size}\n stick on {key}\n server a a:1 check\n"
         );
-        let translation = run(haproxy::import, &text).unwrap();
+        let translation = from_haproxy(&text);
         assert_eq!(active(&translation.yaml).contains("active_standby"), has_one_entry, "{text}");
         let is_reported = translation.findings.iter().any(|line| line.starts_with("in:4: "));
         assert_ne!(is_reported, has_one_entry, "{text}");

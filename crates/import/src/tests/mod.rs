@@ -18,6 +18,14 @@ fn run(import: Importer, text: &str) -> Result<Translation, Finding> {
     import(&Source::isolated("in", text.as_bytes())?)
 }
 
+fn from_nginx(text: &str) -> Translation {
+    run(nginx::import, text).unwrap()
+}
+
+fn from_haproxy(text: &str) -> Translation {
+    run(haproxy::import, text).unwrap()
+}
+
 /// Returns the YAML of a translation that must have no findings.
 #[track_caller]
 fn complete(import: Importer, text: &str) -> String {
@@ -63,7 +71,7 @@ fn untranslated_nginx_restrictions_close_their_location() {
         let text = format!(
             "location / {{ proxy_pass http://public; }}\nlocation /a {{ {guard} proxy_pass http://private; }}"
         );
-        let Translation { yaml, findings, .. } = run(nginx::import, &text).unwrap();
+        let Translation { yaml, findings, .. } = from_nginx(&text);
         assert!(findings[0].starts_with("in:2: "), "{findings:?}");
         assert!(
             yaml.contains("respond: 503")
@@ -87,7 +95,7 @@ fn untranslated_haproxy_restrictions_close_their_backend() {
         let text = format!(
             "{HAPROXY} use_backend b if {{ path /a }}\nbackend b\n mode http\n {guard}\n server b private:80"
         );
-        let Translation { yaml, findings, .. } = run(haproxy::import, &text).unwrap();
+        let Translation { yaml, findings, .. } = from_haproxy(&text);
         assert!(findings[0].starts_with("in:8: "), "{findings:?}");
         assert!(
             yaml.contains("respond: 503")
@@ -100,8 +108,7 @@ fn untranslated_haproxy_restrictions_close_their_backend() {
 
 #[test]
 fn a_harmless_finding_leaves_the_route_open() {
-    let Translation { yaml, findings, .. } =
-        run(nginx::import, &format!("error_page 502 /a;{NGINX}")).unwrap();
+    let Translation { yaml, findings, .. } = from_nginx(&format!("error_page 502 /a;{NGINX}"));
     assert_eq!(findings.len(), 1);
     assert!(yaml.contains("upstream: app"), "{yaml}");
 }
@@ -109,14 +116,14 @@ fn a_harmless_finding_leaves_the_route_open() {
 #[test]
 fn a_statistics_listener_becomes_a_comment() {
     let text = format!("{HAPROXY}listen stats\n bind :8404\n stats uri /");
-    let Translation { yaml, findings, .. } = run(haproxy::import, &text).unwrap();
-    assert!(findings.is_empty() && yaml.contains("dashboard") && !yaml.contains("8404"), "{yaml}");
+    let yaml = complete(haproxy::import, &text);
+    assert!(yaml.contains("dashboard") && !yaml.contains("8404"), "{yaml}");
 }
 
 #[test]
 fn a_port_with_other_servers_on_ipv6_is_reported() {
     let text = format!("{NGINX}server {{ listen 81; listen [::]:81; server_name b; return 204; }}");
-    let Translation { yaml, findings, .. } = run(nginx::import, &text).unwrap();
+    let Translation { yaml, findings, .. } = from_nginx(&text);
     assert!(findings[0].contains("IPv6") && !active(&yaml).contains("[::]"), "{yaml}");
 }
 
@@ -125,8 +132,8 @@ fn a_dump_provides_its_own_includes() {
     let dump = format!(
         "# configuration file /n/main:\nhttp {{ include sites/*; }}\n# configuration file /n/sites/a:\n{NGINX}"
     );
-    let Translation { yaml, findings, .. } = run(nginx::import, &dump).unwrap();
-    assert!(findings.is_empty() && yaml.contains("# sites/a:3"), "{yaml}");
+    let yaml = complete(nginx::import, &dump);
+    assert!(yaml.contains("# sites/a:3"), "{yaml}");
 }
 
 #[test]
@@ -150,7 +157,7 @@ fn haproxy_expands_variables_only_in_double_quotes() {
     let text = format!(
         "global\n setenv A 1\n{HAPROXY} http-request set-header X \"$A ${{B-2}}\"\\ '${{A}}'"
     );
-    let yaml = run(haproxy::import, &text).unwrap().yaml;
+    let yaml = from_haproxy(&text).yaml;
     assert!(yaml.contains(r#"X: "1 2 $${{A}}""#), "{yaml}");
 }
 
@@ -159,7 +166,7 @@ fn access_lists_that_would_be_weaker_are_closed() {
     let trust = "set_real_ip_from 0.0.0.0/0; real_ip_header X-Forwarded-For;";
     let guarded = format!("allow 10.0.0.1; deny all; {NGINX}");
     let shared = format!("{trust} real_ip_recursive on; {guarded}");
-    assert!(run(nginx::import, &shared).unwrap().findings.is_empty());
+    assert!(from_nginx(&shared).findings.is_empty());
     for (import, text) in [
         (nginx::import as Importer, format!("{trust} {guarded}")),
         (nginx::import, format!("{guarded} server {{ {trust} real_ip_recursive on; }}")),
@@ -188,7 +195,7 @@ fn trust_in_one_hop_is_reported_and_closes_only_access_lists() {
                 location / {{ proxy_pass http://public; }}
                 location /a {{ {guard} proxy_pass http://private; }}"
             );
-            let Translation { yaml, findings, .. } = run(nginx::import, &text).unwrap();
+            let Translation { yaml, findings, .. } = from_nginx(&text);
             assert!(findings.len() == 1 && findings[0].contains("could forge"), "{yaml}");
             assert!(yaml.contains("public:80"), "{yaml}");
             assert_eq!(active(&yaml).contains("private:80"), !is_closed, "{yaml}");
@@ -199,16 +206,16 @@ fn trust_in_one_hop_is_reported_and_closes_only_access_lists() {
 #[test]
 fn forwardfor_applies_after_the_header_is_deleted() {
     let text = format!("{HAPROXY} http-request del-header x-forwarded-for\n");
-    assert!(!run(haproxy::import, &text).unwrap().yaml.contains("{client}"));
+    assert!(!from_haproxy(&text).yaml.contains("{client}"));
     let text = format!("{text} option forwardfor");
-    assert!(run(haproxy::import, &text).unwrap().yaml.contains("{client}"));
+    assert!(from_haproxy(&text).yaml.contains("{client}"));
 }
 
 #[test]
 fn a_backend_overrides_the_check_type_of_its_defaults() {
     let text =
         format!("defaults\n option httpchk\n default-server check\n{HAPROXY} option redis-check");
-    assert!(run(haproxy::import, &text).unwrap().yaml.contains("type: redis"));
+    assert!(from_haproxy(&text).yaml.contains("type: redis"));
 }
 
 #[test]
@@ -216,7 +223,7 @@ fn a_head_check_that_expects_a_body_is_reported() {
     let text = format!(
         "{HAPROXY} server b b:80 check\n option httpchk HEAD /\n http-check expect string ok"
     );
-    let Translation { yaml, findings, .. } = run(haproxy::import, &text).unwrap();
+    let Translation { yaml, findings, .. } = from_haproxy(&text);
     assert!(findings.concat().contains("no body") && !yaml.contains("method: HEAD"), "{yaml}");
 }
 
@@ -224,7 +231,7 @@ fn a_head_check_that_expects_a_body_is_reported() {
 fn an_undefined_capture_is_reported() {
     for action in ["return 301 /b/$2;", "rewrite ^ /b/$1 permanent;"] {
         let text = format!("location ~ ^/a/(.*) {{ {action} }}");
-        assert_eq!(run(nginx::import, &text).unwrap().findings.len(), 1, "{action}");
+        assert_eq!(from_nginx(&text).findings.len(), 1, "{action}");
     }
 }
 
@@ -237,9 +244,9 @@ fn a_regex_for_all_paths_needs_no_fallback() {
 #[test]
 fn a_static_error_page_is_translated_unless_it_changes_the_status() {
     let text = "error_page 500 502 /e.html; location = /e.html { root /www; internal; } location / { proxy_pass http://app; }";
-    let Translation { yaml, findings, .. } = run(nginx::import, text).unwrap();
-    assert!(findings.is_empty() && yaml.contains(r#"{ "502": /www/e.html }"#), "{yaml}");
-    assert_eq!(run(nginx::import, &text.replace("502", "502 =200")).unwrap().findings.len(), 1);
+    let yaml = complete(nginx::import, text);
+    assert!(yaml.contains(r#"{ "502": /www/e.html }"#), "{yaml}");
+    assert_eq!(from_nginx(&text.replace("502", "502 =200")).findings.len(), 1);
 }
 
 #[test]
@@ -259,7 +266,7 @@ fn a_limit_zone_is_found_by_its_complete_name() {
     let zones = "limit_req_zone $remote_addr zone=ab:1m rate=7r/s; limit_req_zone $remote_addr zone=a:1m rate=9r/s;";
     for (zone, expected) in [("ab", "limit: 7"), ("a", "limit: 9"), ("b", "respond: 503")] {
         let text = format!("{zones} limit_req zone={zone}; {NGINX}");
-        let yaml = run(nginx::import, &text).unwrap().yaml;
+        let yaml = from_nginx(&text).yaml;
         assert!(yaml.contains(expected), "{yaml}");
     }
 }
@@ -271,8 +278,7 @@ fn acls_on_forwarded_headers_close_their_routes() {
         "http-request deny if { hdr(X-Forwarded-For) 10.0.0.1 }",
         "http-request deny if { req.hdr(X_Real_IP) -m found }",
     ] {
-        let Translation { yaml, findings, .. } =
-            run(haproxy::import, &format!("{HAPROXY} {rule}")).unwrap();
+        let Translation { yaml, findings, .. } = from_haproxy(&format!("{HAPROXY} {rule}"));
         assert!(
             findings.concat().contains("trusted_proxies") && yaml.contains("respond: 503"),
             "{yaml}"
@@ -284,7 +290,7 @@ fn acls_on_forwarded_headers_close_their_routes() {
 fn a_statistics_uri_with_a_query_leaves_its_path_open() {
     for (uri, is_closed) in [("/?stats", false), ("/stats", true)] {
         let Translation { yaml, findings, notes, .. } =
-            run(haproxy::import, &format!("{HAPROXY} stats uri {uri}")).unwrap();
+            from_haproxy(&format!("{HAPROXY} stats uri {uri}"));
         assert!(findings.is_empty() && notes.concat().contains("dashboard"), "{yaml}");
         assert_eq!(yaml.contains("status: 404"), is_closed, "{yaml}");
     }
@@ -295,8 +301,7 @@ fn request_uri_in_proxy_pass_overrides_a_rewrite() {
     for (uri, is_rewritten) in [("", true), ("$request_uri", false)] {
         let text =
             format!("location /a/ {{ rewrite ^/a/(.*) /$1 break; proxy_pass http://app{uri}; }}");
-        let Translation { yaml, findings, .. } = run(nginx::import, &text).unwrap();
-        assert!(findings.is_empty(), "{yaml}");
+        let yaml = complete(nginx::import, &text);
         assert_eq!(yaml.contains("rewrite:"), is_rewritten, "{yaml}");
     }
 }
@@ -304,12 +309,12 @@ fn request_uri_in_proxy_pass_overrides_a_rewrite() {
 #[test]
 fn proxy_pass_header_cancels_proxy_hide_header() {
     let text = "proxy_hide_header X-C; proxy_hide_header X-B; location / { proxy_pass_header x-c; proxy_pass http://app; }";
-    let Translation { yaml, findings, .. } = run(nginx::import, text).unwrap();
-    assert!(findings.is_empty() && !yaml.contains("X-C") && yaml.contains("X-B"), "{yaml}");
+    let yaml = complete(nginx::import, text);
+    assert!(!yaml.contains("X-C") && yaml.contains("X-B"), "{yaml}");
 }
 
 #[test]
 fn an_internal_location_warns_about_accel_redirects() {
     let text = "location /files/ { internal; proxy_pass http://app; }";
-    assert!(run(nginx::import, text).unwrap().findings.concat().contains("X-Accel-Redirect"));
+    assert!(from_nginx(text).findings.concat().contains("X-Accel-Redirect"));
 }
