@@ -186,14 +186,9 @@ impl Output {
         });
         if let Some(&(_, index)) = conflict {
             // The remaining rule would otherwise receive this address's clients.
-            let mut other = self.rules[index].settings.take();
-            self.close_existing(
-                &mut other,
-                listen.finding(
-                    "overlaps another listener on this port; give each one its own IP address",
-                ),
-            );
-            self.rules[index].settings = other;
+            let advice = "overlaps another listener on this port; give each one its own IP address";
+            closed::mark(&mut self.rules[index].settings, &listen.finding(advice));
+            self.report_blocking(listen.finding(advice));
             return;
         }
         match self.rules.last_mut() {

@@ -11,6 +11,8 @@ use crate::{values, yaml};
 pub(crate) const LIMITS: &str = "# limits";
 pub(crate) const FORWARDED_HEADERS: [&str; 4] =
     ["x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-proto"];
+pub(crate) const USE_SYSTEM_RESOLVER: &str =
+    "tidegate uses /etc/resolv.conf; make sure that it resolves the backends";
 pub(crate) const USE_DASHBOARD: &str =
     "the dashboard and the metrics of the admin listener replace this statistics page";
 

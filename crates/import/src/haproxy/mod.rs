@@ -68,16 +68,10 @@ pub fn import(source: &Source) -> Result<Translation, Finding> {
             .all("tcp-request content")
             .into_iter()
             .find(|line| section.header.name == "listen" && line.peek().first() != Some(&"accept"));
-        backends.insert(
-            section.name(),
-            Backend {
-                rules: actions::rules(section, &tables, &mut output),
-                routes,
-                proxy_protocol,
-                content_rule,
-                set_src: section.get(client_address::SET_SRC),
-            },
-        );
+        let rules = actions::rules(section, &tables, &mut output);
+        let set_src = section.get(client_address::SET_SRC);
+        let backend = Backend { rules, routes, proxy_protocol, content_rule, set_src };
+        backends.insert(section.name(), backend);
     }
     let mut needing_trust = BTreeSet::new();
     for section in sections.iter().filter(|section| section.header.name != "backend") {
@@ -174,13 +168,9 @@ fn resolve_sections<'a>(
             }
             "resolvers" => {
                 // Docker puts its own name server into /etc/resolv.conf.
-                for line in header
-                    .children("nameserver")
-                    .filter(|line| !line.peek().contains(&"127.0.0.11:53"))
-                {
-                    output.report(line.finding(
-                        "tidegate uses /etc/resolv.conf; make sure that it resolves the backends",
-                    ));
+                let is_docker = |line: &Directive| line.peek().contains(&"127.0.0.11:53");
+                for line in header.children("nameserver").filter(|line| !is_docker(line)) {
+                    output.report(line.finding(route::USE_SYSTEM_RESOLVER));
                 }
             }
             "userlist" => output

@@ -125,11 +125,8 @@ impl<'a, 'r> Run<'a, 'r> {
         if let Some(finding) = self.blocker {
             output.close_existing(&mut settings, finding);
         }
-        Ok(Route::new(
-            Matcher { path: self.path, ..self.requests.passed.clone() },
-            settings,
-            &line.position,
-        ))
+        let matcher = Matcher { path: self.path, ..self.requests.passed.clone() };
+        Ok(Route::new(matcher, settings, &line.position))
     }
 
     /// Runs the frontend's rules and then the chosen backend's rules. Returns the route's settings
@@ -208,10 +205,8 @@ impl<'a, 'r> Run<'a, 'r> {
                     self.require_original_path(line)?;
                 }
                 // A backend without a page of its own uses the frontend's.
-                return Err(Stop::Respond(
-                    error_file::apply(self.frontend.pages, line, settings),
-                    line,
-                ));
+                let settings = error_file::apply(self.frontend.pages, line, settings);
+                return Err(Stop::Respond(settings, line));
             }
             Action::EditHeader(name, edit) => self.edit(name, edit, None, line)?,
             Action::DefaultHeader(name, value) => self.set_default(name, value, line)?,

@@ -44,10 +44,8 @@ impl Translator<'_> {
         let mut listeners: BTreeMap<_, Vec<Member<'_>>> = BTreeMap::new();
         for server in &servers {
             if server.scope.get("listen").is_none() {
-                listeners
-                    .entry((80, SocketAddr::from(([0, 0, 0, 0], 80))))
-                    .or_default()
-                    .push((server, server.scope.block));
+                let address = SocketAddr::from(([0, 0, 0, 0], 80));
+                listeners.entry((80, address)).or_default().push((server, server.scope.block));
             }
             for &listen in server.scope.all("listen") {
                 if let Some(address) = listener::address(listen, self.output) {
@@ -147,12 +145,8 @@ impl Translator<'_> {
         }
         let (owners, unknown_name) = assign_hosts(members, default, named_hosts, self.output);
         let origin = kept::Origin { address, is_tls, default_server: default.index };
-        let site = Site {
-            host: "",
-            port: address.port(),
-            is_tls,
-            is_loopback: address.ip().is_loopback(),
-        };
+        let is_loopback = address.ip().is_loopback();
+        let site = Site { host: "", port: address.port(), is_tls, is_loopback };
         let mut hosts = Vec::new();
         for (host, server) in owners {
             let routes = if listener::admission(&server.scope, is_tls, self.output) == admission {

@@ -46,12 +46,8 @@ impl Translator<'_> {
             routes.extend(self.settle(scope, path, |this| this.location_routes(scope, path)).0);
         }
         if !is_complete(&routes, &Pattern::Any) {
-            routes.extend(
-                self.settle(server, &Pattern::Any, |this| {
-                    vec![this.content_route(server, &Pattern::Any)]
-                })
-                .0,
-            );
+            let fallback = |this: &mut Self| vec![this.content_route(server, &Pattern::Any)];
+            routes.extend(self.settle(server, &Pattern::Any, fallback).0);
         }
         // The server's script runs before every location.
         self.close_all(&mut routes, blocker.as_ref());
@@ -84,10 +80,8 @@ impl Translator<'_> {
             && let Some(cause) = blocker.as_ref().or(findings.keys().next()).or(inexact)
         {
             self.output.note(cause.with_advice("nginx keeps serving the affected requests"));
-            return (
-                vec![Route::new(Matcher::path(path.clone()), nginx.clone(), &scope.block.position)],
-                None,
-            );
+            let matcher = Matcher::path(path.clone());
+            return (vec![Route::new(matcher, nginx.clone(), &scope.block.position)], None);
         }
         notes.into_iter().for_each(|note| self.output.note(note));
         for finding in findings.into_keys() {
@@ -193,11 +187,8 @@ impl Translator<'_> {
         if !settings["rewrite"].is_null() || !settings["strip_prefix"].is_null() {
             return None;
         }
-        Some(self.finish(
-            Ok((pattern.clone(), with_rewrite(settings, target, scope.block))),
-            scope,
-            pattern,
-        ))
+        let settings = with_rewrite(settings, target, scope.block);
+        Some(self.finish(Ok((pattern.clone(), settings)), scope, pattern))
     }
 
     /// Returns the pattern and settings with which a block serves requests: its access controls,
@@ -286,10 +277,8 @@ fn with_rewrite(mut settings: Value, target: String, location: &Directive) -> Va
     let sends_original =
         pass_directive(location).is_some_and(|pass| pass.arg(0).ends_with("$request_uri"));
     if !settings["upstream"].is_null() && !sends_original {
-        yaml::merge(
-            &mut settings,
-            &json!({ "rewrite": target, "strip_prefix": null, "rewrite_prefix": null }),
-        );
+        let rewrite = json!({ "rewrite": target, "strip_prefix": null, "rewrite_prefix": null });
+        yaml::merge(&mut settings, &rewrite);
     }
     settings
 }

@@ -77,16 +77,7 @@ impl<'a> Scope<'a> {
         let review = catalog::review(block, context, output);
         let blocker = self.blocker.clone().or(review.blocker);
         let omission = self.omission.clone().or(review.omission);
-        Scope {
-            block,
-            blocker,
-            omission,
-            is_fragment: self.is_fragment,
-            levels,
-            upstreams,
-            limit_zones,
-            directory: self.directory,
-        }
+        Scope { block, blocker, omission, levels, upstreams, limit_zones, ..*self }
     }
 
     /// Returns the directives called `name` from the innermost block that has any. The name `allow`

@@ -6,7 +6,7 @@ use super::scope::Scope;
 use super::{failover, variables};
 use crate::directive::{Directive, Finding, is_listed};
 use crate::output::Output;
-use crate::{values, yaml};
+use crate::{route, values, yaml};
 
 /// The traffic that an upstream receives.
 #[derive(Clone, Copy, PartialEq)]
@@ -73,10 +73,7 @@ pub(super) fn translate(
         && let Some(resolver) = scope.get("resolver")
         && !resolver.peek().contains(&"127.0.0.11")
     {
-        output
-            .report(resolver.finding(
-                "tidegate uses /etc/resolv.conf; make sure that it resolves the backends",
-            ));
+        output.report(resolver.finding(route::USE_SYSTEM_RESOLVER));
     }
     if is_tls {
         pool["backend_tls"] = backend_tls(scope, pass, authority, output)?;
@@ -123,13 +120,9 @@ fn apply(
                 "$request_uri" => "{path}{query}".into(),
                 "$uri" => "path".into(),
                 "$host" => "host".into(),
-                other => match variables::request_key(other, scope) {
-                    Some(key) => key.into(),
-                    None => {
-                        let name = other.strip_prefix("$http_")?;
-                        values::is_token(name).then(|| variables::header(name, scope))?.into()
-                    }
-                },
+                other => variables::request_key(other, scope)
+                    .or_else(|| variables::header(other.strip_prefix("$http_")?, scope))?
+                    .into(),
             };
             pool["balance"] = "consistent_hash".into();
         }

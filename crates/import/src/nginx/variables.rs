@@ -61,8 +61,9 @@ pub(super) fn request_key(variable: &str, scope: &Scope<'_>) -> Option<String> {
 }
 
 /// Returns the template text for `$http_NAME`, which joins all spellings of the header.
-pub(super) fn header(name: &str, scope: &Scope<'_>) -> String {
-    header_spellings(name, scope).iter().map(|name| format!("{{header:{name}}}")).collect()
+pub(super) fn header(name: &str, scope: &Scope<'_>) -> Option<String> {
+    let spellings = values::is_token(name).then(|| header_spellings(name, scope))?;
+    Some(spellings.iter().map(|name| format!("{{header:{name}}}")).collect())
 }
 
 /// Lists the headers that `$http_NAME` reads.
@@ -112,7 +113,7 @@ fn variable(name: &str, scope: &Scope<'_>, site: Site<'_>, usage: Usage) -> Opti
         }
         _ => {
             return match name.strip_prefix("http_") {
-                Some(name) if usage == Usage::Header => Some(header(name, scope)),
+                Some(name) if usage == Usage::Header => header(name, scope),
                 _ => scope.constant(name).map(values::literal),
             };
         }

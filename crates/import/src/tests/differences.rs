@@ -43,6 +43,7 @@ fn a_note_needs_a_reason_and_names_its_line() {
         (haproxy("option forwardfor"), "trusted_proxies"),
         (haproxy(&format!("option forwardfor\n{local}")), "trusted_proxies"),
         (haproxy(&format!("{local}\n option forwardfor except 127.0.0.1")), ""),
+        (from_haproxy(&format!("{local}\n option forwardfor if-none")), "trusted_proxies"),
         (haproxy("maxconn 5"), "lets them wait"),
         (haproxy("cookie SESSION prefix"), "server's prefix"),
         (haproxy("log 127.0.0.1 local1"), "standard output"),
@@ -105,12 +106,6 @@ fn a_variable_reads_the_spellings_of_its_header() {
         let yaml = complete(nginx::import, &format!("underscores_in_headers on; {line} {NGINX}"));
         assert!(yaml.contains(template), "{yaml}");
     }
-}
-
-#[test]
-fn a_default_header_needs_a_trusted_proxy_even_on_loopback() {
-    let text = HAPROXY.replace(":81", "127.0.0.1:81\n option forwardfor if-none");
-    assert!(from_haproxy(&text).notes.concat().contains("trusted_proxies"));
 }
 
 #[test]
