@@ -82,9 +82,13 @@ impl Builder {
             properties.insert(key.name.to_owned(), property);
             match key.presence {
                 Presence::Required(_) => required.push(key.name),
-                Presence::RequiredUnless(_, unless) => {
-                    let names = [&[key.name], unless].concat();
-                    object.insert("anyOf".to_owned(), requires_one_of(&names).into());
+                Presence::RequiredUnless(ref kind, unless) => {
+                    let mut alternatives = requires_one_of(&[&[key.name], unless].concat());
+                    // Such a list may be empty only if one of the other keys is set.
+                    if matches!(kind, Kind::OneOrMore(_)) {
+                        alternatives[0]["properties"][key.name] = json!({ "minItems": 1 });
+                    }
+                    object.insert("anyOf".to_owned(), alternatives.into());
                 }
                 _ => {}
             }
