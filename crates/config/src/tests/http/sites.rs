@@ -168,12 +168,34 @@ fn each_site_that_bypasses_a_protected_route_gets_a_warning() {
 }
 
 #[test]
+fn deny_list_waives_nothing_and_site_wide_setting_waives_no_path() {
+    let admin = format!("match: {{ path_prefix: /admin }}, {OFFICE}");
+    let first = site(&["match: { host: a.test }"]);
+    for (protected, access) in [
+        (&*admin, "deny: [198.51.100.7]"),
+        (&admin, "allow: [198.51.100.0/24]"),
+        (&format!("name: rest, {OFFICE}"), "deny: [198.51.100.7]"),
+    ] {
+        let rule = web(&[protected]);
+        let second = site(&[&format!("match: {{ host: b.test }}, access: {{ {access} }}")]);
+        let found = warnings(&[("web.yaml", &rule), ("a.yaml", &first), ("b.yaml", &second)]);
+        let expected =
+            "b.yaml:4:11: rules[0].routes[0].match: `b.test/` bypasses the `access` of the route";
+        assert_starts(&found, &["a.yaml:4:11: ", expected]);
+    }
+}
+
+#[test]
 fn sites_that_keep_or_waive_the_protection_get_no_warning() {
     let admin = format!("match: {{ path_prefix: /admin }}, {OFFICE}");
     let rest = format!("name: rest, {OFFICE}");
     for (own, added) in [
         (&*admin, &*format!("match: {{ host: a.test }}, routes: [{{ {admin} }}]")),
         (&admin, "match: { host: a.test, path_prefix: /api }"),
+        (
+            &admin,
+            "match: { host: a.test }, routes: [{ match: { path_prefix: /admin }, access: { allow: [198.51.100.0/24] } }]",
+        ),
         (&rest, &format!("match: {{ host: a.test }}, {OFFICE}")),
         (&rest, "match: { host: a.test }, access: { allow: [0.0.0.0/0, \"::/0\"] }"),
         ("respond: 404", "match: { host: a.test }"),

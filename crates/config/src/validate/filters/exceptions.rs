@@ -15,24 +15,35 @@ pub(super) struct Barrier {
     pub(super) name: &'static str,
     /// A route that has one of these keys has made its own decision.
     pub(super) stated_by: &'static [&'static str],
+    /// Like `stated_by`, for a site. A site that only blocks some clients admits all others, which
+    /// may be unintended.
+    pub(super) stated_in_site_by: &'static [&'static str],
     pub(super) opt_out: &'static str,
 }
 
 pub(super) static BARRIERS: [Barrier; 4] = [
-    Barrier { name: "`auth`", stated_by: &["auth"], opt_out: "auth: { enabled: false }" },
+    Barrier {
+        name: "`auth`",
+        stated_by: &["auth"],
+        stated_in_site_by: &["auth"],
+        opt_out: "auth: { enabled: false }",
+    },
     Barrier {
         name: "`require_claims`",
         stated_by: &["auth", "require_claims"],
+        stated_in_site_by: &["auth", "require_claims"],
         opt_out: "auth: { enabled: false }",
     },
     Barrier {
         name: "`access`",
         stated_by: &["access", "match.client"],
+        stated_in_site_by: &["access.allow", "match.client"],
         opt_out: r#"access: { allow: ["0.0.0.0/0", "::/0"] }"#,
     },
     Barrier {
         name: "`authorization`",
         stated_by: &["authorization"],
+        stated_in_site_by: &["authorization"],
         opt_out: "authorization: { default: allow }",
     },
 ];

@@ -64,7 +64,7 @@ impl<'a> SiteRoutes<'a> {
             }
             protections[protected].all_missing_from(&protections[winner]).find(|key| {
                 match barrier(key) {
-                    Some(barrier) => !self.states(winner, barrier, positions),
+                    Some(barrier) => !self.waives(winner, protected, barrier, positions),
                     // An error response or a limit for all remaining hosts is not meant for sites.
                     None => !self.http.routes[protected].is_catch_all(),
                 }
@@ -130,12 +130,23 @@ impl<'a> SiteRoutes<'a> {
         found
     }
 
-    /// Whether `route` or its parent makes its own decision about `barrier`.
-    fn states(&self, route: usize, barrier: &Barrier, positions: &Positions) -> bool {
-        let parent = self.http.routes[route].parent.map(|parent| parent.index);
+    /// Whether `route` or its parent makes its own decision about the `barrier` of `protected`.
+    fn waives(
+        &self,
+        route: usize,
+        protected: usize,
+        barrier: &Barrier,
+        positions: &Positions,
+    ) -> bool {
+        let routes = &self.http.routes;
+        let parent = routes[route].parent.map(|parent| parent.index);
         parent.into_iter().chain([route]).any(|level| {
+            // A setting for the whole site is no decision about a path such as `/admin`.
+            if routes[level].is_catch_all() && !routes[protected].is_catch_all() {
+                return false;
+            }
             let path = &self.records[level].path;
-            barrier.stated_by.iter().any(|key| positions.has(&format!("{path}.{key}")))
+            barrier.stated_in_site_by.iter().any(|key| positions.has(&format!("{path}.{key}")))
         })
     }
 
