@@ -185,10 +185,13 @@ fn is_http(rule: &SpannedNode) -> bool {
     child(rule, "protocol").is_some_and(|protocol| has_text(protocol, "http"))
 }
 
-/// Whether sites can extend `rule`, and it has no other destination for its requests.
+/// Whether sites can extend `rule`, and it has no other destination for its requests. A key
+/// without a value counts as a destination, so that commenting out its last item remains an error.
 fn awaits_sites(rule: &SpannedNode) -> bool {
-    let is_set = |key| child(rule, key).is_some_and(|node| !matches!(node.value, Value::Null));
-    is_set("name") && is_http(rule) && !["backends", "upstream", "routes"].into_iter().any(is_set)
+    let has_name = child(rule, "name").is_some_and(|name| !matches!(name.value, Value::Null));
+    let has_destination =
+        ["backends", "upstream", "routes"].into_iter().any(|key| child(rule, key).is_some());
+    has_name && is_http(rule) && !has_destination
 }
 
 /// Whether `route` names a host. A route that is not a mapping gets an error from the schema check.

@@ -105,6 +105,16 @@ fn named_http_rule_needs_no_sites() {
 }
 
 #[test]
+fn destination_without_a_value_is_an_error_unless_the_rule_has_sites() {
+    for key in ["backends", "routes"] {
+        let rule = format!("{WEB}    {key}:\n      # - app:1\n");
+        let errors = Dir::with_files(&[("web.yaml", &rule), ("a.yaml", "")]).load().unwrap_err();
+        assert!(errors.contains("rules[0].backends: is missing"), "{errors}");
+        load_files(&[("web.yaml", &rule), ("a.yaml", &site(&["match: { host: a.test }"]))]);
+    }
+}
+
+#[test]
 fn errors_name_the_file_line_and_field_of_the_site() {
     let rules = web(&["name: main, match: { host: main.test }"])
         + "  - { name: db, listen: 5432, backends: \"db:1\" }\n";
