@@ -161,18 +161,13 @@ fn host_without_a_certificate_is_reported_once() {
 }
 
 #[test]
-fn on_demand_and_a_cdn_need_no_certificate_for_a_host() {
+fn only_on_demand_needs_no_certificate_for_a_host() {
     let on_demand = "acme: { domains: b.com, on_demand: { ask: 'http://127.0.0.1:1/' } }";
-    let (base, proxies) = (site(FILES, &["a.com"]), "trusted_proxies: [192.0.2.0/24]\n");
-    for text in [
-        site(on_demand, &["a.com"]),
-        format!("{base}{proxies}"),
-        format!(
-            "{base}    require: {{ headers: {{ X-Origin: 0123456789abcdef0123456789abcdef }} }}"
-        ),
+    assert!(uncovered(&site(on_demand, &["a.com"])).is_empty());
+    for keys in [
+        "trusted_proxies: [192.0.2.0/24]",
+        "    require: { headers: { X-Origin: 0123456789abcdef0123456789abcdef } }",
     ] {
-        assert!(uncovered(&text).is_empty(), "{text}");
+        assert_eq!(uncovered(&(site(FILES, &["a.com"]) + keys)), ["a.com"], "{keys}");
     }
-    let passes_tls = format!("{base}    proxy_protocol: {{ accept: true }}\n{proxies}");
-    assert_eq!(uncovered(&passes_tls), ["a.com"]);
 }

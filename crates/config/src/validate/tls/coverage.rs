@@ -5,7 +5,7 @@ use tidegate_proxy::RuleSpec;
 
 use super::hosts::{CoveredNames, route_hosts};
 use crate::error::quote;
-use crate::file::{File, Mode, Rule, Tls};
+use crate::file::{File, Mode, Tls};
 use crate::validate::Diagnostics;
 use crate::validate::route_context::RoutesByRule;
 
@@ -19,7 +19,7 @@ pub(in crate::validate) fn check(
     for (index, rule) in rules {
         let Some(config) = &file.rules[*index] else { continue };
         let Some(tls) = &config.tls else { continue };
-        if tls.mode != Mode::Terminate || rule.acme_on_demand || is_behind_cdn(file, config) {
+        if tls.mode != Mode::Terminate || rule.acme_on_demand {
             continue;
         }
         let covered = CoveredNames::new(rule, rule.acme_names.iter().map(String::as_str));
@@ -30,14 +30,6 @@ pub(in crate::validate) fn check(
             }
         }
     }
-}
-
-/// Whether an HTTP proxy is in front of the rule. It presents its own certificate to clients, and
-/// may verify the rule's certificate under another name. A proxy that sends PROXY headers usually
-/// passes the client's handshake through.
-fn is_behind_cdn(file: &File, rule: &Rule) -> bool {
-    let trusts_proxies = !file.trusted_proxies.is_empty() && !rule.proxy_protocol.accept;
-    trusts_proxies || rule.require.is_some()
 }
 
 fn hint(tls: &Tls, host: &str) -> &'static str {
