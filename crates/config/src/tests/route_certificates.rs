@@ -134,6 +134,7 @@ fn only_a_private_ca_gets_private_names() {
         assert_eq!(names(&text(public)), ["a.com"], "{public}");
         assert_eq!(uncovered(&text(public)), hosts[1..], "{public}");
     }
+    assert!(names(&site(FROM_ROUTES, &["web.service.consul", "a.onion"])).is_empty());
     for private in ["https://ca.internal:9000/acme", "https://myssl.com/letsencrypt.org"] {
         assert_eq!(names(&text(private)), ["a.com", "a.home.arpa", "a.internal", "app"]);
     }

@@ -12,9 +12,10 @@ const PUBLIC_CA_DOMAINS: [&str; 7] = [
 ];
 
 /// Top-level domains that are reserved or commonly used in private networks.
-const PRIVATE_SUFFIXES: [&str; 16] = [
+const PRIVATE_SUFFIXES: [&str; 18] = [
     "alt",
     "arpa",
+    "consul",
     "corp",
     "docker",
     "example",
@@ -26,6 +27,7 @@ const PRIVATE_SUFFIXES: [&str; 16] = [
     "local",
     "localdomain",
     "localhost",
+    "onion",
     "private",
     "svc",
     "test",
