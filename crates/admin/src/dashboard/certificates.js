@@ -30,7 +30,7 @@ export function onDemandSummary(status) {
 }
 
 export const acmeColumns = [
-  { name: "ACME name", title: "The name in tls.acme.domains. Hover over a name to see its CA", cell: text((c) => c.name, (c) => c.location) },
+  { name: "ACME name", title: "The name from tls.acme.domains or from a route. Hover over a name to see its CA", cell: text((c) => c.name, (c) => c.location) },
   { name: "Rules", title: "The rules that serve the name", cell: text((c) => shortList(c.rules)) },
   { name: "State", title: "A name is served with a self-signed certificate until the CA issues one",
     cell: text((c) => (c.state === "placeholder" ? "self-signed" : c.state.replaceAll("_", " "))) },

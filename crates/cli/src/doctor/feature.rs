@@ -23,9 +23,8 @@ impl Feature {
             Feature::Core => true,
             Feature::Cluster => facts.is_clustered(),
             Feature::Acme => {
-                file.is_some_and(|file| {
-                    !file.acme.names.is_empty() || file.acme.on_demand.is_some()
-                }) || status.is_some_and(|status| status.acme.is_some())
+                file.is_some_and(|file| file.acme.may_order())
+                    || status.is_some_and(|status| status.acme.is_some())
             }
             Feature::Certificates => {
                 file.is_some_and(|file| file.has_certificates)

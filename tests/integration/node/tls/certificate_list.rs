@@ -54,6 +54,7 @@ async fn lists_files_and_acme_names_and_reports_the_failed_order() {
     assert!(renew("A.test.").await.unwrap().contains("a.test is being ordered"));
     let error = renew("file.test").await.unwrap_err().to_string();
     assert!(error.contains("no rule lists `file.test`"), "{error}");
+    assert!(error.contains("`from_routes`"), "{error}");
 
     // A removed name leaves no series behind that would keep an alert firing.
     let without_acme = format!(

@@ -217,7 +217,7 @@ fn missing_finding(names: &[&str]) -> Option<Finding> {
         measured: format!("no DNS address for {}", short_list(names.iter().copied())),
         needed: "an A or AAAA record that points to tidegate".to_owned(),
         why: "the CA cannot validate a name without an address. Create the record, or remove the \
-              name from `tls.acme.domains`"
+              name from `tls.acme.domains` or from its route"
             .to_owned(),
         ..Finding::default()
     })

@@ -20,7 +20,7 @@ use crate::operate::state_dir::StateDirArgs;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ExportArgs {
-    /// A name from `tls.acme.domains`
+    /// A name from `tls.acme.domains` or `from_routes`
     name: String,
     /// Write `fullchain.pem` and `privkey.pem` to this directory
     #[arg(long)]

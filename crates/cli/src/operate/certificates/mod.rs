@@ -42,7 +42,7 @@ enum CertificatesCommand {
     },
     /// Renew an ACME certificate now, or retry a failed order. Does not wait for the result
     Renew {
-        /// A name from `tls.acme.domains`, or an on-demand name
+        /// A name from `tls.acme.domains` or `from_routes`, or an on-demand name
         name: String,
         #[command(flatten)]
         node: NodeArgs,

@@ -65,8 +65,8 @@ impl CertificateCommands {
         };
         self.acme.renew(name).map_err(|error| match error {
             RenewError::UnknownName => CommandError::NotFound(format!(
-                "no rule lists `{}` in `tls.acme.domains`; `tidegate certificates` shows the names. \
-                 To renew a certificate file, {file_hint}",
+                "no rule lists `{}` in `tls.acme.domains` or adds it with `from_routes`; \
+                 `tidegate certificates` shows the names. To renew a certificate file, {file_hint}",
                 printable(name, MAX_NAME_CHARS)
             )),
             RenewError::RateLimited { .. } => CommandError::Conflict(error.to_string()),

@@ -32,8 +32,8 @@ const LOG_TARGET: &str = "tidegate::node::acme::state";
 /// Why a renewal cannot be requested.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenewError {
-    /// No rule has the name in `tls.acme.domains`.
-    #[error("no rule has this name in `tls.acme.domains`")]
+    /// No rule has the name in `tls.acme.domains`, or adds it with `from_routes`.
+    #[error("no rule has this name in `tls.acme.domains`, or adds it with `from_routes`")]
     UnknownName,
     /// The CA's `Retry-After` has not passed.
     #[error("the CA accepts no new attempt before {}: {message}", time::rfc3339(*.until_ms))]
