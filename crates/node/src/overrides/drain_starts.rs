@@ -16,7 +16,8 @@ pub(super) struct DrainStarts(HashMap<RuleName, HashMap<Endpoint, u32>>);
 
 impl DrainStarts {
     /// Reads the overrides that apply to `file_plan`. A backend keeps its start for as long as it is
-    /// draining, so that repeating a command does not postpone the timeout.
+    /// draining, so that repeating a command does not postpone the timeout. The earlier start is not
+    /// stored, so a restarted node uses the time of the repeated command.
     pub(super) fn update(&mut self, file_plan: &Plan, store: &OverrideStore, now: Instant) {
         let (previous, pools) = (std::mem::take(&mut self.0), pools_by_name(file_plan));
         for (target, register, entry, _) in active_overrides(store, now) {

@@ -1,10 +1,12 @@
 //! Decides when a draining backend releases the clients whose sticky cookie never expires. A backend
 //! is draining if it is drained or has weight 0.
 //!
-//! The decision uses only replicated data, so all nodes agree on it, also after a restart. An
-//! operator's command has a start time. A weight of 0 in the configuration and a drain by service
-//! discovery have none, so the cookie's issue time stands in for it. That time precedes the start,
-//! because the cookies of a draining backend are not renewed.
+//! An operator's command has a start time, which is replicated with the command. If the command is
+//! repeated, a running node keeps the first time, but a node that starts later knows only the last.
+//!
+//! A weight of 0 in the configuration and a drain by service discovery have no start time, so the
+//! cookie's issue time stands in for it, unless a command also drains the backend. That time precedes
+//! the start, because the cookies of a draining backend are not renewed.
 
 /// How long a draining backend keeps such clients, in seconds.
 #[doc(hidden)]
