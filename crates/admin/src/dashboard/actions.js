@@ -109,7 +109,7 @@ function affectedPools({ address }) {
 
 export const drain = (backend) => confirmAction({
   title: `Drain ${backendName(backend)}?`, verb: "Drain",
-  text: `All nodes stop sending new clients to this backend in ${affectedPools(backend)}. Open connections continue, and clients with a sticky cookie stay, by default for up to an hour. To move them now, select “${CUT_FIELD.label}”.`,
+  text: `All nodes stop sending new clients to this backend in ${affectedPools(backend)}. Open connections continue, and clients with a sticky cookie stay, by default for up to an hour, unless this is the last backend of a group in a traffic split. To move them now, select “${CUT_FIELD.label}”.`,
   path: "api/v1/backends/drain", body: { backend: backend.address, keep_last: true }, fields: [CUT_FIELD],
 });
 
@@ -119,7 +119,7 @@ export const undrain = (backend) => confirmAction({
 });
 
 export const setWeight = (backend) => confirmAction({
-  title: `Set the weight of ${backend.label ?? backend.name}`, text: `The weight applies to ${backend.rule} on all nodes. A backend with weight 0 receives no new clients, but clients with a sticky cookie stay. To move them now, drain the backend and close its connections.`, verb: "Set",
+  title: `Set the weight of ${backend.label ?? backend.name}`, text: `The weight applies to ${backend.rule} on all nodes. A backend with weight 0 receives no new clients, but clients with a sticky cookie stay, unless it is the last backend of a group in a traffic split. To move them now, drain the backend and close its connections.`, verb: "Set",
   path: "api/v1/backends/weight", body: { backend: backend.name, ...(backend.upstream ? { upstream: backend.upstream } : ownerOf(backend.rule)), keep_last: true },
   fields: [{ name: "weight", label: "Weight", type: "number", min: 0, max: 65535, required: true, value: backend.weight }],
 });

@@ -82,7 +82,8 @@ impl BackendPlanner {
             keep_last,
         )?;
         if !close_connections {
-            warning.insert_str(0, &sticky_note(&self.config.snapshot(), &pools));
+            let note = sticky_note(&self.config.snapshot(), &pools, backend, Reach::AllAddresses);
+            warning.insert_str(0, &note);
         }
         let closed_note = if close_connections { "; its open connections are closed" } else { "" };
         let pool_list = join_pool_names(&pools);
@@ -291,8 +292,11 @@ impl BackendPlanner {
             )?,
             _ => shared_address_warning(&self.config.snapshot(), &pools, backend, Reach::Entry),
         };
-        let clients_note =
-            if weight == 0 { sticky_note(&self.config.snapshot(), &pools) } else { String::new() };
+        let clients_note = if weight == 0 {
+            sticky_note(&self.config.snapshot(), &pools, backend, Reach::Entry)
+        } else {
+            String::new()
+        };
         let message = format!(
             "{} has weight {weight} in {}{clients_note}{warning}",
             display_name(backend, &pools),

@@ -42,7 +42,7 @@ pub(super) fn check_last_backend(
         true => Ok(shared_address_warning(snapshot, pools, backend, reach)),
         false if keep_last => Err(CommandError::LastUsableBackend(affected)),
         false => {
-            let exception = sticky_exception(snapshot, pools);
+            let exception = sticky_exception(&sticky_effect(snapshot, pools, backend, reach));
             let pools = join_truncated(affected.into_iter());
             Ok(format!(
                 "; no other backend is available, so clients of {pools} will be rejected{exception}"
@@ -51,44 +51,86 @@ pub(super) fn check_last_backend(
     }
 }
 
-/// Qualifies the warning about rejected clients if a route with sticky cookies uses one of `pools`.
-fn sticky_exception(snapshot: &Snapshot, pools: &[NamedPool<'_>]) -> &'static str {
-    match longest_sticky_stay(snapshot, pools) {
-        Some(_) => ", unless their sticky cookie names a backend that was drained without `--cut`",
-        None => "",
+/// Returns a note to append to the response about the sticky clients of `backend`, which is drained
+/// or gets weight 0 in `pools`. Returns an empty string if no route with sticky cookies uses them.
+pub(super) fn sticky_note(
+    snapshot: &Snapshot,
+    pools: &[NamedPool<'_>],
+    backend: &Endpoint,
+    reach: Reach,
+) -> String {
+    let effect = sticky_effect(snapshot, pools, backend, reach);
+    let mut note = String::new();
+    if effect.empties_group {
+        note += "; it is the last available backend of a group, so that group's sticky clients \
+                 leave it now";
     }
+    if let Some(stay) = effect.longest_stay {
+        let clients = if effect.empties_group { "other clients" } else { "clients" };
+        let duration = match stay {
+            Duration::MAX => "until their browser session ends".to_owned(),
+            _ => format!("for up to {}", humantime::format_duration(stay)),
+        };
+        note += &format!(
+            "; {clients} with a sticky cookie stay on it {duration}; to move them now, drain it with `--cut`"
+        );
+    }
+    note
 }
 
-/// Returns a note to append to the response if sticky clients keep using a backend of `pools` that
-/// is drained or has weight 0. Returns an empty string if no route with sticky cookies uses them.
-pub(super) fn sticky_note(snapshot: &Snapshot, pools: &[NamedPool<'_>]) -> String {
-    let duration = match longest_sticky_stay(snapshot, pools) {
-        None => return String::new(),
-        Some(Duration::MAX) => "until their browser session ends".to_owned(),
-        Some(stay) => format!("for up to {}", humantime::format_duration(stay)),
-    };
-    format!(
-        "; clients with a sticky cookie stay on it {duration}; to move them now, drain it with `--cut`"
-    )
+/// What happens to the clients with a sticky cookie when their backend starts to drain.
+#[derive(Default)]
+struct StickyEffect {
+    /// The longest time for which a cookie keeps a client on the backend. `Duration::MAX` means that
+    /// there is no limit, and `None` that no cookie keeps a client.
+    longest_stay: Option<Duration>,
+    /// A group of a split loses its last available backend. A route does not select such a group,
+    /// whatever the cookie says.
+    empties_group: bool,
 }
 
-/// The longest time for which a sticky cookie keeps a client on a draining backend of `pools`.
-/// `Duration::MAX` means that there is no limit, and `None` that no such cookie exists.
-fn longest_sticky_stay(snapshot: &Snapshot, pools: &[NamedPool<'_>]) -> Option<Duration> {
+fn sticky_effect(
+    snapshot: &Snapshot,
+    pools: &[NamedPool<'_>],
+    backend: &Endpoint,
+    reach: Reach,
+) -> StickyEffect {
     let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
-    let mut longest = None;
+    let mut emptied = HashSet::new();
+    for pool in snapshot.pools().filter(|pool| scope.contains(&pool.plan().rule)) {
+        let statuses = pool.snapshot().backends;
+        if !statuses.iter().any(|status| serves_without(pool, status, backend, reach)) {
+            emptied.insert(&pool.plan().rule);
+        }
+    }
+    let mut effect = StickyEffect::default();
     for rule in &snapshot.rules {
         let Some(http) = &rule.plan.http else { continue };
         if scope.contains(&rule.plan.pool.rule) {
-            longest = longest.max(sticky_stay(&http.options));
+            effect.longest_stay = effect.longest_stay.max(sticky_stay(&http.options));
         }
         for route in &http.routes {
-            if route.action.groups().iter().any(|group| scope.contains(&group.pool.rule)) {
-                longest = longest.max(sticky_stay(&route.options));
+            let Some(stay) = sticky_stay(&route.options) else { continue };
+            let groups = route.action.groups().iter().filter(|group| group.weight > 0);
+            let is_split = groups.clone().count() > 1;
+            for group in groups.filter(|group| scope.contains(&group.pool.rule)) {
+                if is_split && emptied.contains(&group.pool.rule) {
+                    effect.empties_group = true;
+                } else {
+                    effect.longest_stay = effect.longest_stay.max(Some(stay));
+                }
             }
         }
     }
-    longest
+    effect
+}
+
+/// Qualifies the warning about rejected clients if sticky clients stay.
+fn sticky_exception(effect: &StickyEffect) -> &'static str {
+    match effect.longest_stay {
+        Some(_) => ", unless their sticky cookie names a backend that was drained without `--cut`",
+        None => "",
+    }
 }
 
 fn sticky_stay(options: &HttpOptions) -> Option<Duration> {
@@ -140,20 +182,10 @@ fn pools_left_unserved(
     let scope: HashSet<_> = pools.iter().map(|pool| &pool.plan.rule).collect();
     // Whether a backend would be in service after the command.
     let remains = |pool: &Pool, status: &BackendStatus| {
-        if !can_serve(pool.plan(), status) {
-            return false;
-        }
-        if !scope.contains(&pool.plan().rule) {
-            return true;
-        }
-        if status.name == *backend || has_address(status, backend) {
-            return false;
-        }
-        match &status.address {
-            Some(address) if reach == Reach::AllAddresses => {
-                !pool.aliases(address).contains(backend)
-            }
-            _ => true,
+        if scope.contains(&pool.plan().rule) {
+            serves_without(pool, status, backend, reach)
+        } else {
+            can_serve(pool.plan(), status)
         }
     };
     let groups = listed_groups(snapshot).into_iter().map(|(_, group)| group);
@@ -163,6 +195,17 @@ fn pools_left_unserved(
             && !group.has_usable_backend(&mut after, remains)
     });
     unserved.map(|group| group.name.to_string()).collect()
+}
+
+/// Whether the backend with this `status` is still in service after `removed` has left `pool`.
+fn serves_without(pool: &Pool, status: &BackendStatus, removed: &Endpoint, reach: Reach) -> bool {
+    if !can_serve(pool.plan(), status) || status.name == *removed || has_address(status, removed) {
+        return false;
+    }
+    match &status.address {
+        Some(address) if reach == Reach::AllAddresses => !pool.aliases(address).contains(removed),
+        _ => true,
+    }
 }
 
 /// Returns a warning to append to the response if neither the disk nor a peer would preserve

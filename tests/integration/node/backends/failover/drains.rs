@@ -106,3 +106,24 @@ async fn drain_reports_how_long_sticky_clients_stay() {
         assert!(message.contains(expected), "{message}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_of_the_last_backend_of_a_group_reports_that_sticky_clients_leave() {
+    let apps = [App::running().await, App::running().await, App::running().await];
+    let [first, second, other] = apps.each_ref().map(|app| app.address.to_string());
+    let keys = format!(
+        "protocol: http, sticky: cookie, routes: [{{ name: app, groups: [\
+         {{ weight: 1, backends: ['{first}', '{second}'] }}, {{ weight: 1, backends: ['{other}'] }}] }}]"
+    );
+    let nodes = start_nodes(1, &keys).await;
+    for app in &apps {
+        wait_for_state(&nodes[0], app, "up").await;
+    }
+    for (app, clients_stay) in [(&apps[0], true), (&apps[1], false)] {
+        let body = json!({ "backend": app.address.to_string() });
+        let message = run_command(&nodes[0], CommandKind::Drain, body).await.unwrap();
+        assert_eq!(message.contains("stay on it"), clients_stay, "{message}");
+        assert_eq!(message.contains("leave it now"), !clients_stay, "{message}");
+        wait_for_state(&nodes[0], app, "drain").await;
+    }
+}
