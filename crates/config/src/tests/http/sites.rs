@@ -178,6 +178,33 @@ fn each_site_that_bypasses_a_protected_route_gets_a_warning() {
 }
 
 #[test]
+fn site_gets_one_warning_for_each_protected_route() {
+    let nested = "routes: [{ match: { path: /admin/a } }, { match: { path: /admin/b } }]";
+    let rule = web(&[
+        &format!("match: {{ path_prefix: /admin }}, {OFFICE}, {nested}"),
+        "match: { path_prefix: /.git }, respond: 403",
+    ]);
+    let [first, second] =
+        ["a", "b"].map(|name| site(&[&format!("match: {{ host: {name}.test }}")]));
+    let found = warnings(&[("web.yaml", &rule), ("a.yaml", &first), ("b.yaml", &second)]);
+    assert_eq!(found.len(), 4, "{found:#?}");
+    for file in ["a.yaml", "b.yaml"] {
+        for key in ["`access`", "`respond`"] {
+            let is_expected = |text: &String| text.starts_with(file) && text.contains(key);
+            assert!(found.iter().any(is_expected), "{file} {key}: {found:#?}");
+        }
+    }
+}
+
+#[test]
+fn waiver_covers_the_nested_routes_that_inherit_the_protection() {
+    let rule = web(&[&format!("name: rest, {OFFICE}, routes: [{{ match: {{ path: /a }} }}]")]);
+    let public = site(&["match: { host: a.test }, access: { allow: [0.0.0.0/0, \"::/0\"] }"]);
+    let found = warnings(&[("web.yaml", &rule), ("a.yaml", &public)]);
+    assert!(!found.iter().any(|text| text.starts_with("a.yaml")), "{found:#?}");
+}
+
+#[test]
 fn deny_list_waives_nothing_and_site_wide_setting_waives_no_path() {
     let admin = format!("match: {{ path_prefix: /admin }}, {OFFICE}");
     let first = site(&["match: { host: a.test }"]);

@@ -62,21 +62,28 @@ impl<'a> SiteRoutes<'a> {
             {
                 return None;
             }
-            protections[protected].all_missing_from(&protections[winner]).find(|key| {
-                match barrier(key) {
-                    Some(barrier) => !self.waives(winner, protected, barrier, positions),
+            protections[protected].all_missing_from(&protections[winner]).find_map(|key| {
+                let owner = self.owner_of(key, protected, &protections);
+                let is_intended = match barrier(key) {
+                    Some(barrier) => self.waives(winner, owner, barrier, positions),
                     // An error response or a limit for all remaining hosts is not meant for sites.
-                    None => !self.http.routes[protected].is_catch_all(),
-                }
+                    None => self.http.routes[owner].is_catch_all(),
+                };
+                (!is_intended).then_some((key, owner))
             })
         };
         let is_protected = |plan: usize| !protections[self.route_indexes[plan]].is_empty();
         let is_weaker = |winner: usize, protected: usize| bypassed_key(winner, protected).is_some();
-        let found = takeovers(self.plans, Exceptions::Skip, is_protected, is_weaker);
-        let mut bypassed = HashSet::new();
+        let found = takeovers(self.plans, Exceptions::Skip, usize::MAX, is_protected, is_weaker);
+        let (mut bypassed, mut reported) = (HashSet::new(), HashSet::new());
         for bypass in self.first_of_each_file(found) {
-            let Some(key) = bypassed_key(bypass.winner, bypass.protected) else { continue };
-            let protected = self.route_indexes[bypass.protected];
+            let Some((key, protected)) = bypassed_key(bypass.winner, bypass.protected) else {
+                continue;
+            };
+            bypassed.insert(self.route_indexes[bypass.protected]);
+            if !reported.insert((self.origin_of(bypass.winner), protected)) {
+                continue;
+            }
             let message = format!(
                 "{} bypasses the {key} of {} for {}, because only one route serves a request",
                 quote(&self.plans[bypass.winner].label()),
@@ -91,7 +98,6 @@ impl<'a> SiteRoutes<'a> {
                 _ => "nest a copy of that route here, or move the setting to the rule".to_owned(),
             };
             diagnostics.warn(&self.match_field(bypass.winner), message, hint);
-            bypassed.insert(protected);
         }
         bypassed
     }
@@ -103,7 +109,7 @@ impl<'a> SiteRoutes<'a> {
             let [one, other] = [winner, shadowed].map(|plan| self.origin_of(plan));
             one.file_index != other.file_index
         };
-        let found = takeovers(self.plans, Exceptions::Include, has_host, is_in_other_file);
+        let found = takeovers(self.plans, Exceptions::Include, 1, has_host, is_in_other_file);
         for Bypass { protected: shadowed, winner, example } in self.first_of_each_file(found) {
             let message = format!(
                 "{} shadows {} of {} for {}",
@@ -128,6 +134,13 @@ impl<'a> SiteRoutes<'a> {
             seen.insert((self.origin_of(bypass.winner), self.route_indexes[bypass.protected]))
         });
         found
+    }
+
+    /// The route that sets the protection `key` of `route`. This is its parent if it is inherited.
+    fn owner_of(&self, key: &str, route: usize, protections: &[Protections]) -> usize {
+        let Some(parent) = self.http.routes[route].parent else { return route };
+        let mut added = protections[route].all_missing_from(&protections[parent.index]);
+        if added.any(|added| added == key) { route } else { parent.index }
     }
 
     /// Whether `route` or its parent makes its own decision about the `barrier` of `protected`.

@@ -143,11 +143,12 @@ pub fn exceptions(
     found
 }
 
-/// Like [`bypasses`], but finds at most one bypass for each winner. A winner with its own host also
-/// counts as a bypass of a route that serves all remaining hosts.
+/// Like [`bypasses`], but finds up to `max_per_winner` bypasses for each winner. A winner with its
+/// own host also counts as a bypass of a route that serves all remaining hosts.
 pub fn takeovers(
     plans: &[MatchPlan],
     exceptions: Exceptions,
+    max_per_winner: usize,
     is_protected: impl Fn(usize) -> bool,
     is_weaker: impl Fn(usize, usize) -> bool,
 ) -> Vec<Bypass> {
@@ -162,13 +163,16 @@ pub fn takeovers(
     let mut analysis = Analysis { plans, stems: &stems, all, search, comparisons: 0 };
     let ports = WildcardPorts::new(plans);
     for (winner, plan) in plans.iter().enumerate() {
-        let stem = stems[winner].as_str();
+        let (stem, reported) = (stems[winner].as_str(), found.len());
         let broader = plan.host.as_ref().map(|host| ports.broader_hosts(host)).unwrap_or_default();
         let hosts = [&plan.host].into_iter().chain(&broader);
         for protected in
             hosts.flat_map(|host| index.above(host, stem).chain(index.below(host, stem)))
         {
-            if analysis.work() > BASE_BUDGET + winner * BUDGET_PER_ROUTE {
+            // Half of the budget is reserved for the first bypass of each winner.
+            let count = found.len() - reported;
+            let budget = if count == 0 { BASE_BUDGET } else { BASE_BUDGET / 2 };
+            if count == max_per_winner || analysis.work() > budget + winner * BUDGET_PER_ROUTE {
                 break;
             }
             analysis.comparisons += 1;
@@ -181,7 +185,6 @@ pub fn takeovers(
                 && let Some(example) = analysis.lost_path(winner, protected, exceptions).transpose()
             {
                 found.push(Bypass { protected, winner, example: example.ok() });
-                break;
             }
         }
     }
