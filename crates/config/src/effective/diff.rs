@@ -190,8 +190,8 @@ fn canonical_upstream(written: &Yaml) -> Value {
     to_json(&file.ok().and_then(|mut file| file.upstreams.pop()))
 }
 
-/// The indexes at which the lists under `key` differ. If their lengths differ, the whole list counts
-/// as changed, and `key` is appended to `paths` instead.
+/// The indexes at which the lists under `key` differ. If their lengths differ or an item has moved,
+/// the whole list counts as changed, and `key` is appended to `paths` instead.
 fn edited_items(old: &Yaml, new: &Yaml, key: &str, paths: &mut Vec<String>) -> Vec<usize> {
     let [before, after] =
         [old, new].map(|section| section[key].as_sequence().map_or(&[][..], Vec::as_slice));
@@ -199,7 +199,13 @@ fn edited_items(old: &Yaml, new: &Yaml, key: &str, paths: &mut Vec<String>) -> V
         paths.push(key.to_owned());
         return Vec::new();
     }
-    (0..after.len()).filter(|i| before[*i] != after[*i]).collect()
+    let edited = Vec::from_iter((0..after.len()).filter(|i| before[*i] != after[*i]));
+    let replaced: HashSet<_> = edited.iter().map(|i| &before[*i]).collect();
+    if edited.iter().any(|i| replaced.contains(&after[*i])) {
+        paths.push(key.to_owned());
+        return Vec::new();
+    }
+    edited
 }
 
 /// Appends the paths at which two written rules differ. Only edited routes are expanded with their

@@ -24,8 +24,9 @@ const LEADING_KEYS: [&str; 4] = ["name", "match", "listen", "address"];
 pub fn changed_lines(key: Option<&str>, values: [Option<&Value>; 2]) -> Vec<String> {
     let texts = values.map(|value| value.map(|value| to_text(key, value)).unwrap_or_default());
     let [old, new] = texts.each_ref().map(|text| Vec::from_iter(text.lines()));
+    // This algorithm aligns unique lines first, such as the hosts of otherwise equal routes.
     let edits =
-        capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(time::now() + TIMEOUT));
+        capture_diff_slices_deadline(Algorithm::Patience, &old, &new, Some(time::now() + TIMEOUT));
     let mut lines = Vec::new();
     for group in group_diff_ops(edits, CONTEXT_LINES) {
         if !lines.is_empty() {

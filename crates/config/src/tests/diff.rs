@@ -8,6 +8,7 @@ use tidegate_cluster::transport::keyring::{Key, KeyId, Keyring};
 use super::guards::{KeySite, key_sites};
 use super::*;
 use crate::effective::diff::{CompareMode, ParsedConfig, compare, diff};
+use crate::effective::yaml_diff::changed_lines;
 use crate::schema::{Kind, Word};
 
 /// Pairs of values with different meanings. Each text key accepts at least one pair.
@@ -158,4 +159,24 @@ fn new_gossip_keys_are_reported_although_the_plan_is_the_same() {
     });
     assert_eq!(old, new);
     assert_eq!(diff(&old, &new).global, ["cluster.keys_file"]);
+}
+
+#[test]
+fn routes_that_only_move_are_not_shown_as_edited() {
+    let routes = [["blog", "git", "shop"], ["git", "shop", "zoo"]].map(|hosts| {
+        serde_json::json!(hosts.map(|host| {
+            serde_json::json!({ "match": { "host": host }, "backends": ["app:1"], "sticky": "cookie" })
+        }))
+    });
+    let [old, new] = routes
+        .each_ref()
+        .map(|routes| load_valid(&rule(&format!("protocol: http\nroutes: {routes}"))).plan);
+    assert_eq!(Vec::from_iter(diff(&old, &new).rules.into_values().flatten()), ["routes"]);
+
+    let mut lines = changed_lines(Some("routes"), routes.each_ref().map(Some));
+    lines.retain(|line| !line.starts_with(' ') && line.contains("host"));
+    assert!(
+        lines.len() == 2 && lines[0].ends_with("blog") && lines[1].ends_with("zoo"),
+        "{lines:?}"
+    );
 }
