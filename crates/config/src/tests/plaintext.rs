@@ -149,3 +149,19 @@ fn digest_covers_the_ports_and_the_action_but_not_the_addresses() {
     assert_ne!(base, digest("listen: '10.0.0.2:81'"));
     assert_ne!(base, digest("listen: '10.0.0.2:80', action: serve"));
 }
+
+#[test]
+fn sticky_cookie_for_both_schemes_needs_a_decision_about_secure() {
+    for (action, keys, count) in [
+        ("serve", "sticky: cookie\n    routes: [{ match: { path: /a }, backends: ['b:1'] }]", 1),
+        ("serve", "routes: [{ match: { path: /a }, backends: ['b:1'], sticky: cookie }]", 1),
+        ("serve", "sticky: { secure: false }", 0),
+        ("serve", "sticky: { secure: true }", 0),
+        ("serve", "sticky: client", 0),
+        ("redirect", "sticky: cookie", 0),
+    ] {
+        let warnings = load_valid(&site(&format!("listen: 80, action: {action}"), keys)).warnings;
+        let found = warnings.iter().filter(|warning| warning.message.contains("`Secure`"));
+        assert_eq!(found.count(), count, "{action} {keys}: {warnings:?}");
+    }
+}

@@ -7,7 +7,7 @@ use tidegate_proxy::plan::http_plan::{CookiePlan, StickyPlan};
 use tidegate_proxy::upstream::PoolPlan;
 
 use crate::error::quote;
-use crate::file::{Balance, SameSite, Sticky, StickyBy};
+use crate::file::{Balance, PlaintextMode, SameSite, Sticky, StickyBy};
 use crate::validate::Diagnostics;
 use crate::validate::context::RuleContext;
 
@@ -33,7 +33,9 @@ pub(super) fn plan(
     }
     let plan = match &config.by {
         StickyBy::Cookie | StickyBy::SessionCookie(_) => {
-            return Some(StickyPlan::Cookie(cookie_plan(config, hosts, &field_path, diagnostics)));
+            let cookie = cookie_plan(config, hosts, &field_path, diagnostics);
+            check_both_schemes(&cookie, context, diagnostics);
+            return Some(StickyPlan::Cookie(cookie));
         }
         StickyBy::Header(name) => Some(StickyPlan::Header(name.clone())),
         StickyBy::Client => Some(StickyPlan::Client),
@@ -120,6 +122,24 @@ fn cookie_plan(
         domain,
         secure,
         same_site: config.same_site.into(),
+    }
+}
+
+/// Warns if the rule also serves plain HTTP, and the scheme decides whether `cookie` is secure.
+/// Browsers neither send nor replace a secure cookie over HTTP (RFC 6265bis, section 5.7).
+fn check_both_schemes(
+    cookie: &CookiePlan,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    let plaintext = context.rule.tls.as_ref().and_then(|tls| tls.plaintext.as_ref());
+    let serves_http = plaintext.is_some_and(|config| matches!(config.action, PlaintextMode::Serve));
+    let field = context.field("sticky");
+    if serves_http && cookie.secure.is_none() && diagnostics.positions.has(&field) {
+        let message = "a client that gets this cookie over HTTPS is no longer sticky over HTTP, \
+                       because the cookie is `Secure`";
+        let hint = "write `secure: false` in `sticky`, or `secure: true` if only HTTPS needs it";
+        diagnostics.warn(&field, message, hint);
     }
 }
 
