@@ -49,6 +49,9 @@ pub(super) fn unknown_key_error(
         synonyms::find(name, section_name(field), keys).or_else(|| synonym(name, keys))
     {
         format!("did you mean `{synonym}`?")
+    } else if name == "extend" && outer.is_empty() {
+        // Sites are expanded before the schema check, so no section declares this key.
+        "move it and its `routes` into an item of `rules:`".to_owned()
     } else if let Some(hint) = misplaced_key_hint(name, field, keys, outer, positions) {
         hint
     } else if let Some((section, key)) = flattened_key(name, keys) {

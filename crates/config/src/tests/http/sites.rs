@@ -128,6 +128,7 @@ fn errors_name_the_file_line_and_field_of_the_site() {
         (valid.clone() + "    listen: 81\n", "5:5: rules[0].listen: `extend` adds only `routes`"),
         (valid.clone() + "    routes: []\n", "5:5: rules[0].routes: `routes` is set twice"),
         ("rules:\n  - extend: web\n".to_owned(), "2:5: rules[0].routes: is missing"),
+        ("extend: web\n".to_owned(), "1:1: extend: unknown key `extend`; move it and its `routes`"),
         (site(&["name: all"]), "4:9: rules[0].routes[0].match: has no `host`"),
         (site(&["match: { path: /a }"]), "4:11: rules[0].routes[0].match: has no `host`"),
         (site(&["match: { hots: a.test }"]), "4:20: rules[0].routes[0].match.hots: unknown key"),
