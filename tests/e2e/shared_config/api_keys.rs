@@ -34,7 +34,8 @@ fn revoked_key_stays_revoked_until_it_is_reinstated() {
     let mut site = Site::start(3);
     site.write("api.yaml", &rules(81, AUTH));
     write_keys(&site, &["acme", "globex"]);
-    site.nodes[0].run("apply api.yaml").expect(true, &["+ keys.csv: 2 keys"]);
+    site.nodes[0].run("apply api.yaml --dry-run").expect(true, &["+ keys.csv: 2 keys"]);
+    site.nodes[0].run("apply api.yaml").expect(true, &["+ 1 file added: keys.csv"]);
     site.nodes[0].run("api-keys revoke acme").expect(true, &["`tidegate apply`"]);
     site.nodes[0].run("apply api.yaml --dry-run").expect(true, &["keys.csv: 1 key removed"]);
     assert_statuses(&site, [200, 200]);
