@@ -56,7 +56,8 @@ fn events_outside_the_main_crate_name_their_target() {
     for source in sources().iter().filter(|source| source.path.starts_with("crates/")) {
         let code: String = source.code().map(|(_, line)| line.trim()).collect();
         let names_target = |call: &str| {
-            let after_name = call.trim_start_matches(|c: char| c.is_alphabetic() || c == '_');
+            let after_name =
+                call.trim_start_matches(|c: char| c.is_alphabetic() || "_$".contains(c));
             call.starts_with("field::") || after_name.starts_with("!(target: ")
         };
         if !code.split("tracing::").skip(1).all(names_target) {

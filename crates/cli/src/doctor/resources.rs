@@ -2,11 +2,10 @@
 
 use tidegate_admin::humanize;
 use tidegate_net::connections_for;
+use tidegate_node::MIN_FILE_LIMIT;
 
 use super::{CheckResult, Facts, Finding, shell_quote};
 
-/// Minimum recommended file descriptor limit, enough for about 8,000 connections.
-const MIN_FILE_LIMIT: u64 = 16_384;
 /// The file descriptor limit in the systemd unit.
 const UNIT_FILE_LIMIT: u64 = 1 << 20;
 /// Minimum free share of memory or disk space.

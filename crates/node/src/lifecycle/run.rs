@@ -17,8 +17,9 @@ use super::upgrade::{Role, Takeover, run_launcher};
 use crate::instance::{ConfigFiles, Node, RunLoop};
 
 const LOG_TARGET: &str = "tidegate::node::run";
-/// A lower file descriptor limit is logged at the default level.
-const AMPLE_DESCRIPTORS: u64 = 16_384;
+/// Minimum recommended file descriptor limit, enough for about 8,000 connections. A lower limit is
+/// logged at the default level, and `tidegate doctor` reports it.
+pub const MIN_FILE_LIMIT: u64 = 16_384;
 
 /// Runs a node with the configuration at `path`. Each accepted configuration is saved in the
 /// `last_good` directory, if given, and used if the file is rejected at startup. Exits 0 after a
@@ -93,13 +94,13 @@ async fn fail_startup(takeover: Option<Arc<Takeover>>, reason: String) -> ExitCo
 /// Logs the result of raising the file descriptor limit, which a proxy usually reaches first.
 fn log_descriptor_limit(raised: std::io::Result<u64>) {
     match raised {
-        Ok(limit) if limit >= AMPLE_DESCRIPTORS => {
-            let connections = connections_for(limit);
-            tracing::debug!(target: LOG_TARGET, descriptors = limit, connections, "file descriptor limit");
-        }
-        Ok(limit) => {
-            let connections = connections_for(limit);
-            tracing::info!(target: LOG_TARGET, descriptors = limit, connections, "file descriptor limit");
+        Ok(descriptors) => {
+            let connections = connections_for(descriptors);
+            if descriptors >= MIN_FILE_LIMIT {
+                tracing::debug!(target: LOG_TARGET, descriptors, connections, "file descriptor limit");
+            } else {
+                tracing::info!(target: LOG_TARGET, descriptors, connections, "file descriptor limit");
+            }
         }
         Err(error) => {
             tracing::warn!(target: LOG_TARGET, %error, "cannot raise the file descriptor limit")

@@ -61,6 +61,16 @@ impl Drop for MemoryReservation {
     }
 }
 
+/// Logs the limit. This is a macro, because the level of an event must be a constant.
+macro_rules! log_limit {
+    ($level:ident, $limit:expr) => {
+        match $limit {
+            Some(bytes) => tracing::$level!(target: LOG_TARGET, bytes, "memory limit"),
+            None => tracing::$level!(target: LOG_TARGET, "no memory limit"),
+        }
+    };
+}
+
 /// The state that the thread shares with the node.
 #[derive(Clone, Copy, Default)]
 struct Status {
@@ -88,10 +98,7 @@ impl MemoryMonitor {
         let first_sample = source.sample(now);
         let budget = Budget::new(setting, first_sample);
         // Only a later change of the limit is logged at the default level.
-        match budget.limit {
-            Some(bytes) => tracing::debug!(target: LOG_TARGET, bytes, "memory limit"),
-            None => tracing::debug!(target: LOG_TARGET, "no memory limit"),
-        }
+        log_limit!(debug, budget.limit);
         let status = Arc::new(Mutex::new(Status { budget, ..Status::default() }));
         let monitor = MonitorThread {
             setting,
@@ -287,7 +294,7 @@ impl MonitorThread {
         (status.budget, status.pressure) = (budget, pressure);
         drop(status);
         if budget.limit != previous.budget.limit {
-            log_limit(budget.limit);
+            log_limit!(info, budget.limit);
         }
         let is_news = pressure > self.reported || pressure == Normal && self.reported > Normal;
         if !is_news {
@@ -309,12 +316,5 @@ impl MonitorThread {
         let [used, limit] = [used, limit.unwrap_or(0)].map(|bytes| bytes >> 20);
         let text = format!("{node} uses {used} of {limit} MiB of memory and {action}");
         self.events.tell(EventKind::MemoryPressure, node, text);
-    }
-}
-
-fn log_limit(limit: Option<u64>) {
-    match limit {
-        Some(bytes) => tracing::info!(target: LOG_TARGET, bytes, "memory limit"),
-        None => tracing::info!(target: LOG_TARGET, "no memory limit"),
     }
 }
