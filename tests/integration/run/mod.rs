@@ -123,6 +123,12 @@ rules: [{{ name: web, listen: \"127.0.0.1:{listen}\", backends: [\"{}\"] }}]
         assert!(becomes_true(TIMEOUT, || status(admin).contains("  1 of 1 up\n")));
         let text = status(admin);
         assert!(text.contains(&format!("  web (tcp) on 127.0.0.1:{listen}\n")), "{text}");
+        let mut drain = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        drain.args(["drain", &backend.local_addr().unwrap().to_string(), "--force"]);
+        assert!(
+            drain.env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}")).status().unwrap().success()
+        );
+        assert!(becomes_true(TIMEOUT, || status(admin).contains("  0 of 1 up, 1 drained\n")));
     }
 }
 

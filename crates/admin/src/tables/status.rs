@@ -93,14 +93,21 @@ fn add_listener_lines(view: &Rules, lines: &mut KeyValueLines) {
 
 /// Counts each address once. An address is up only if it is up or a standby in all of its pools.
 fn count_backends(view: &Backends) -> Option<String> {
-    let (mut all, mut not_up) = (BTreeSet::new(), BTreeSet::new());
+    let (mut all, mut not_up, mut drained) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for backend in &view.backends {
         all.insert(&backend.address);
         if !["up", "standby"].contains(&backend.state.as_str()) {
             not_up.insert(&backend.address);
         }
+        if backend.state == "drain" {
+            drained.insert(&backend.address);
+        }
     }
-    (!all.is_empty()).then(|| format!("{} of {} up", all.len() - not_up.len(), all.len()))
+    let drained = match drained.len() {
+        0 => String::new(),
+        count => format!(", {count} drained"),
+    };
+    (!all.is_empty()).then(|| format!("{} of {} up{drained}", all.len() - not_up.len(), all.len()))
 }
 
 /// Adds the lines of `--verbose`. A detail that needs attention already has a line.
