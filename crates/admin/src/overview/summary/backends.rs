@@ -43,7 +43,7 @@ pub(super) fn problems(
             continue;
         }
         if let Some(standby) = members.iter().find(|backend| backend.state == "standby") {
-            let name = humanize::backend(standby.label.as_deref(), &standby.address);
+            let name = display_name(standby);
             let text = format!(
                 "{}: only standbys are left ({name}: {})",
                 no_backend_text(&[pool]),
@@ -152,7 +152,7 @@ fn incident_problem(
     let (down, degraded): (Vec<&str>, Vec<&str>) =
         affected.into_iter().partition(|pool| has_outage(pool));
     let first = failed[0];
-    let name = humanize::backend(first.label.as_deref(), &first.address);
+    let name = display_name(first);
     let (description, reason) = match (addresses.len(), first.why.as_deref()) {
         (1, detail) => (
             format!("{name} is {}", first.state),
@@ -181,6 +181,13 @@ fn incident_problem(
         text += &format!("; also affects {}", join_names(&degraded));
     }
     Problem { addresses, ..outage_problem(text, &down, pools) }
+}
+
+/// The address of a backend, after its label or else the name that it is configured with.
+fn display_name(backend: &BackendRow) -> String {
+    let has_name = !backend.name.is_empty() && backend.name != backend.address;
+    let name = has_name.then_some(backend.name.as_str());
+    humanize::backend(backend.label.as_deref().or(name), &backend.address)
 }
 
 fn no_backend_text(pools: &[&str]) -> String {
@@ -299,6 +306,15 @@ mod tests {
         let keys = Vec::from_iter(problems.iter().map(|problem| problem.key.as_str()));
         assert_eq!(keys, ["outage/api", "outage/web", "backend/a:1", "backend/b:1"]);
         assert_eq!(problems[2].text, "Backend a:1 is down in api and web");
+    }
+
+    #[test]
+    fn backend_is_shown_with_its_configured_name() {
+        for (name, expected) in [("app:1", "app:1 (10.0.0.1:1)"), ("10.0.0.1:1", "10.0.0.1:1")] {
+            let address = "10.0.0.1:1".into();
+            let row = BackendRow { name: name.into(), address, ..BackendRow::default() };
+            assert_eq!(display_name(&row), expected);
+        }
     }
 
     #[test]
