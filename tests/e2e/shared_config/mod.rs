@@ -108,7 +108,7 @@ fn rejected_changes_leave_every_node_unchanged() {
         ("port.yaml --force", "lb2  REJECTED: cannot listen on 0.0.0.0:7000"),
         ("dead.yaml", "lb1  REJECTED: failed its probation"),
         ("green.yaml --token-file wrong", "the token does not match"),
-        ("green.yaml --admin http://10.0.0.2:9900", "neither on loopback nor encrypted"),
+        ("green.yaml --admin http://10.0.0.2:9900", "nor encrypted; set `admin.tls`"),
     ] {
         site.nodes[0].run(&format!("apply {arguments}")).expect(false, &[expected]);
         site.wait_for_revision(1, "blue");

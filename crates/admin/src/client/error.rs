@@ -42,7 +42,7 @@ pub enum ClientError {
     LastUsableBackend(Target, Vec<String>),
     /// A request with secrets would cross the network unencrypted.
     #[error(
-        "{0} is neither on loopback nor encrypted; use an `https://` URL, or run the command on the node"
+        "{0} is neither on loopback nor encrypted; set `admin.tls` and use an `https://` URL, or make `admin.listen` include loopback and run the command on the node"
     )]
     Plaintext(Target),
     /// The connection ended while the node was running a change.

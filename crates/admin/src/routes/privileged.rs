@@ -20,7 +20,7 @@ pub(super) fn authorize(
     } else if uses_session {
         "requires the admin token, not a dashboard session"
     } else if !conn.is_local() && !conn.is_tls {
-        "from another host requires TLS: set admin.tls"
+        "requires TLS, except on a loopback address: set admin.tls"
     } else {
         return Ok(());
     };
