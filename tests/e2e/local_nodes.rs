@@ -17,7 +17,8 @@ const REQUIREMENTS: [Requirement; 3] = [
 /// requires that `status` shows this node, and `fails TEXT` requires that it fails with this text.
 const PRELUDE: &str = r#"
 set -eux
-unset TIDEGATE_ADMIN TIDEGATE_ADMIN_FILE TIDEGATE_TOKEN_FILE
+umask 022
+unset TIDEGATE_ADMIN TIDEGATE_ADMIN_CA TIDEGATE_ADMIN_FILE TIDEGATE_TOKEN_FILE
 tidegate=$0
 ip link set lo up
 ip address add 10.0.0.1/32 dev lo
@@ -85,6 +86,7 @@ reaches here
 kill $!; wait $! || true
 configure /etc/tidegate installed 127.0.0.1:9900
 start /etc/tidegate
+cp /etc/tidegate/secret /etc/tidegate/token
 reaches installed
 "$tidegate" status 2>&1 | grep 'although lb.yaml has the address http://127.0.0.1:9901'
 reaches here --admin 127.0.0.1:9901
@@ -135,6 +137,118 @@ configure . here 10.0.0.2:9901
 fails 'no node is listening at http://127.0.0.1:9900'
 configure . here 127.0.0.1:9902
 fails 'a token is required' --admin 127.0.0.1:9901
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn command_beside_a_file_does_not_use_the_installed_file_for_another_node() {
+    run_script(
+        r#"
+configure /etc/tidegate installed 127.0.0.1:9900
+start /etc/tidegate
+configure . here 127.0.0.1:9901
+fails 'a token is required'
+echo 'rules: []' >lb.yaml
+reaches installed
+kill $!; wait $!
+rm /etc/tidegate/log
+configure /etc/tidegate installed 10.0.0.1:9900
+start /etc/tidegate
+configure . here 127.0.0.1:9901
+fails 'no node is listening at http://127.0.0.1:9901'
+"$tidegate" health 2>&1 | grep 'no node is listening at http://127.0.0.1:9901'
+"$tidegate" health 2>&1 | grep 'checking the node of lb.yaml at http://127.0.0.1:9901'
+echo '[' >lb.yaml
+fails 'no node is listening at http://127.0.0.1:9900'
+fails 'ignoring lb.yaml: its YAML'
+configure . here 10.0.0.2:9901
+fails 'no node is listening at http://127.0.0.1:9900'
+fails 'ignoring lb.yaml: its admin address 10.0.0.2:9901'
+chown 12345 lb.yaml
+fails 'no node is listening at http://127.0.0.1:9900'
+fails 'ignoring lb.yaml: it belongs to another user'
+rm lb.yaml
+reaches installed
+chmod 666 /etc/tidegate/lb.yaml
+fails 'ignoring /etc/tidegate/lb.yaml: it is world-writable'
+"$tidegate" health 2>&1 | grep 'ignoring /etc/tidegate/lb.yaml'
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn doctor_does_not_use_the_address_and_token_in_a_file_of_another_user() {
+    run_script(
+        r#"
+configure . here 127.0.0.1:9901
+start .
+"$tidegate" doctor --json | grep '"node": "here"'
+chown 12345 lb.yaml
+"$tidegate" doctor --json | grep 'no node is listening at http://127.0.0.1:9900'
+"$tidegate" doctor --json lb.yaml | grep '"node": "here"'
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn another_program_at_the_address_of_a_file_receives_only_probes() {
+    run_script(
+        r#"
+mkdir other
+cat >other/lb.yaml <<END
+admin: { listen: "127.0.0.1:9950" }
+access_log: { output: access.log }
+rules: [{ listen: "127.0.0.1:9901", protocol: http, routes: [{ respond: { status: 200 } }] }]
+END
+start other
+configure . here 127.0.0.1:9901
+fails 'http://127.0.0.1:9901 is not a tidegate admin listener' --token-file secret
+"$tidegate" doctor --json | grep 'http://127.0.0.1:9901 is not a tidegate admin listener'
+kill $!; wait $!
+grep /readyz other/access.log
+test -z "$(grep /api/ other/access.log)"
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn file_or_token_link_that_another_user_controls_is_ignored() {
+    run_script(
+        r#"
+configure . here 127.0.0.1:9901
+start .
+chmod 666 lb.yaml
+fails 'no node is listening at http://127.0.0.1:9900'
+chmod 664 lb.yaml
+cp secret copy; chown 12345 copy; ln -s copy inner; ln -s inner outer
+sed -i 's/token_file: secret/token_file: outer/' lb.yaml
+reaches here
+chown -h 12345 inner
+fails 'a token is required'
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn given_ca_verifies_the_address_from_a_file() {
+    run_script(
+        r#"
+configure . here 10.0.0.1:9900
+"$tidegate" certs --dir certs --server-name 10.0.0.1
+"$tidegate" certs --dir wrong
+sed -i 's|secret }|secret, tls: { cert: certs/server.crt, key: certs/server.key } }|' lb.yaml
+start .
+fails 'TLS handshake with https://10.0.0.1:9900 failed' --admin-ca wrong/ca.crt
+"$tidegate" health --admin-ca wrong/ca.crt 2>&1 | grep 'TLS handshake'
+reaches here --admin-ca certs/ca.crt
+test -z "$("$tidegate" status --admin-ca certs/ca.crt 2>&1 >/dev/null)"
+fails '`--admin-ca` is ignored' --admin-ca certs/ca.crt --admin 127.0.0.1:1
 "#,
     );
 }

@@ -1,6 +1,5 @@
 //! Shared arguments and helpers for commands that call a node's admin API.
 
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,19 +8,19 @@ use serde::de::DeserializeOwned;
 use tidegate_admin::client::DEFAULT_URL;
 use tidegate_admin::operations::GetStatus;
 use tidegate_admin::tables::Width;
-use tidegate_admin::{Client, ClientError, Target, TargetError, access_file, tables};
+use tidegate_admin::{Client, ClientError, Target, TargetError, access_file};
 use tidegate_base::common::file::{open_typed, read_text};
 use tidegate_base::common::parse_duration;
 use tidegate_net::tls::{Roots, Trust};
 
 use crate::console::{CliError, block_on, failed, print, print_note, terminal_width};
-use crate::local_nodes::{LocalNode, WORKING_FILE, select_target};
-use crate::operate::old_processes::{outdated_rule_warnings, wait_for_current_rules};
+use crate::local_nodes::{LocalNode, WORKING_FILE, default_file, probe, select_target};
 
-/// Shorter than the timeout of a container health check, which is often 3 s.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The token that `tidegate init --shared-config` creates for the packaged service.
 const DEFAULT_TOKEN_FILE: &str = "/etc/tidegate/token";
+/// The trust for an address from a configuration file, unless a CA is given. The connection does not
+/// leave the host, and the certificate need not name the address.
+pub(crate) const LOCAL_TRUST: Trust = Trust::Anybody;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct AdminArgs {
@@ -35,10 +34,22 @@ pub(crate) struct AdminArgs {
     admin_ca: Option<PathBuf>,
 }
 
+impl AdminArgs {
+    /// Warns if `--admin-ca` has no effect on a connection to `target`.
+    pub(crate) fn warn_about_unused_ca(&self, target: &Target) {
+        if self.admin_ca.is_some() && !target.is_https() {
+            print_note(format_args!(
+                "warning: `--admin-ca` is ignored, because the connection is not encrypted; use an \
+                 `https://` URL for `--admin`"
+            ));
+        }
+    }
+}
+
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeArgs {
     #[command(flatten)]
-    admin: AdminArgs,
+    pub(crate) admin: AdminArgs,
     /// Read the admin token from this file [env: TIDEGATE_TOKEN_FILE] [default: /etc/tidegate/token
     /// for the default URL, or `admin.token_file` in the node's ./lb.yaml or /etc/tidegate/lb.yaml]
     #[arg(long, value_name = "FILE")]
@@ -109,73 +120,29 @@ pub(crate) fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> Str
     path.to_owned() + &pairs.collect::<String>()
 }
 
-/// Runs `tidegate health`: prints `ready`, or fails if the node is not ready.
-pub(crate) fn health(args: &AdminArgs) -> Result<(), CliError> {
-    let (given, trust) = (given_target(args)?, load_trust_roots(args)?);
-    let check = |target, trust| {
-        // Probes need no token, so none is sent.
-        let client = Client::new(target, None).with_trust(trust).with_timeout(HEALTH_TIMEOUT);
-        block_on(client.check_ready())
-    };
-    // Probes run often, so the configuration is read only if the default URL has no node.
-    let mut result = check(given.clone().map_or_else(default_target, Ok)?, trust)?;
-    if given.is_none()
-        && matches!(result, Err(ClientError::NotListening(_) | ClientError::NotTidegate(..)))
-    {
-        let (target, trust) = find_target(&LocalNode::find_all())?;
-        result = check(target, trust)?;
-    }
-    result.map_err(failed)?;
-    print("ready\n")
-}
-
-/// Runs `tidegate reload`: makes the node reload its configuration, and prints the result.
-pub(crate) fn reload(args: &NodeArgs) -> Result<(), CliError> {
-    let client = admin_client(args)?;
-    let config = block_on(client.reload())?.map_err(failed)?;
-    if config.ok {
-        let status = block_on(wait_for_current_rules(&client))?;
-        let warnings = outdated_rule_warnings(&status);
-        if let Some(revision) = status.ok().and_then(|status| status.shared_config?.revision) {
-            print_note(format_args!(
-                "note: this node runs shared revision {revision} and ignores any rules in its \
-                 file; change the rules with `tidegate apply`"
-            ));
-        }
-        return print(&(tables::render_reload_result(&config) + &warnings));
-    }
-    let errors = config.error.unwrap_or_default();
-    Err(CliError::Failed(format!(
-        "the configuration was rejected; the previous configuration stays active:\n{errors}"
-    )))
-}
-
-/// Runs `tidegate leave`: asks the node to shut down gracefully, without waiting for it to
-/// exit.
-pub(crate) fn leave(args: &NodeArgs) -> Result<(), CliError> {
-    let client = admin_client(args)?;
-    block_on(client.leave())?.map_err(failed)?;
-    print("graceful shutdown started: the node will drain, leave its cluster and exit\n")
-}
-
 /// Builds an admin API client. The URL and the token come from the command-line options, their
 /// environment variables, or else from this host's configuration files. If the options and the
 /// variables name neither, the file in `TIDEGATE_ADMIN_FILE` supplies both, provided that it exists.
 pub(crate) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
-    let (client, passed_over) = find_client(args)?;
-    if let Some(other) = passed_over {
-        print_note(format_args!(
-            "note: using the node at {}, although {WORKING_FILE} has the address {other}; select a \
-             node with --admin",
-            client.target()
-        ));
+    let Search { client, note } = find_client(args)?;
+    if let Some(note) = note {
+        print_note(format_args!("{note}"));
     }
+    let client = client.map_err(failed)?;
+    args.admin.warn_about_unused_ca(client.target());
     Ok(client)
 }
 
-/// Like [`admin_client`], but prints nothing. Also returns the URL in `./lb.yaml` if the search
-/// found another node.
-pub(crate) fn find_client(args: &NodeArgs) -> Result<(Client, Option<Target>), CliError> {
+/// The result of the search for a node.
+pub(crate) struct Search {
+    /// The client, or the reason why there is no node.
+    pub(crate) client: Result<Client, ClientError>,
+    /// Explains why the address in the default file is not used.
+    pub(crate) note: Option<String>,
+}
+
+/// Like [`admin_client`], but prints nothing.
+pub(crate) fn find_client(args: &NodeArgs) -> Result<Search, CliError> {
     let (given, file) = (given_target(&args.admin)?, token_file(args));
     // The file is missing if the node was started without the variable.
     if given.is_none()
@@ -184,32 +151,60 @@ pub(crate) fn find_client(args: &NodeArgs) -> Result<(Client, Option<Target>), C
     {
         let client = access_file::read(&path)
             .map_err(|error| failed(format!("cannot read {}: {error}", path.display())))?;
-        return Ok((client, None));
+        return Ok(Search { client: Ok(client), note: None });
     }
     let token = file.as_deref().map(read_token).transpose()?;
-    let trust = load_trust_roots(&args.admin)?;
-    let nodes = if given.is_some() && token.is_some() { Vec::new() } else { LocalNode::find_all() };
-    let is_given = given.is_some();
-    let (target, trust) = match given {
-        Some(target) => (target, trust),
-        None => find_target(&nodes)?,
-    };
-    let passed_over = nodes
-        .iter()
-        .find(|node| !is_given && node.file == WORKING_FILE && !node.listens_at(&target))
-        .map(|node| node.target.clone());
-    let token = match token {
-        Some(token) => Some(token),
-        None => find_token(&target, &trust, &nodes)?,
-    };
-    Ok((Client::new(target, token).with_trust(trust), passed_over))
+    let ca = load_ca(&args.admin)?;
+    if let Some(target) = given {
+        let nodes = if token.is_some() { Vec::new() } else { LocalNode::find_all() };
+        let client = build_client(target, ca.unwrap_or(Trust::System), token, &nodes)?;
+        return Ok(Search { client: Ok(client), note: None });
+    }
+    search_host(token, ca.unwrap_or(LOCAL_TRUST))
 }
 
-/// The URL of the node that runs on this host, and the trust for its certificate.
-fn find_target(nodes: &[LocalNode]) -> Result<(Target, Trust), CliError> {
-    let target = block_on(select_target(default_target()?, nodes))?;
-    // The connection does not leave the host, and the certificate need not name the address.
-    Ok((target, Trust::Anybody))
+/// Selects the node at the default address, or else the node of the default file.
+fn search_host(token: Option<String>, trust: Trust) -> Result<Search, CliError> {
+    let (default, file) = (default_target()?, default_file());
+    let is_working_file = file == Some(Path::new(WORKING_FILE));
+    let (node, mut note) = match file.map(LocalNode::read_trusted).transpose() {
+        Ok(node) => (node, None),
+        // Many users cannot read the installed file, which matters only without a default node.
+        Err(_) if !is_working_file && block_on(probe(&default))?.is_ok() => (None, None),
+        Err(note) => (None, Some(note)),
+    };
+    let target = match block_on(select_target(default, node.as_ref()))? {
+        Ok(target) => target,
+        Err(error) => return Ok(Search { client: Err(error), note }),
+    };
+    // Files supply tokens only for the address in the default file.
+    let mut nodes = Vec::new();
+    match node {
+        Some(node) if node.listens_at(&target) => nodes = LocalNode::find_all(),
+        Some(node) if is_working_file => {
+            note = Some(format!(
+                "note: using the node at {target}, although {WORKING_FILE} has the address {}; \
+                 select a node with --admin",
+                node.target
+            ));
+        }
+        _ => {}
+    }
+    Ok(Search { client: Ok(build_client(target, trust, token, &nodes)?), note })
+}
+
+/// Builds a client with `token`, or else with the token for `target` in this host's files.
+fn build_client(
+    target: Target,
+    trust: Trust,
+    token: Option<String>,
+    nodes: &[LocalNode],
+) -> Result<Client, CliError> {
+    let token = match token {
+        Some(token) => Some(token),
+        None => find_token(&target, &trust, nodes)?,
+    };
+    Ok(Client::new(target, token).with_trust(trust))
 }
 
 /// Finds the token of the node at `target` in this host's files.
@@ -236,8 +231,9 @@ fn find_token(
 }
 
 /// Builds a client for the admin API in the configuration at `path`. Returns `None` if the options
-/// or the environment select a node, or if the address belongs to another host.
-pub(crate) fn configured_client(args: &NodeArgs, path: &Path) -> Option<Client> {
+/// or the environment select a node, if the file is invalid, or if the address belongs to another
+/// host. Unless the command line names the file (`is_named`), another user must not control it.
+pub(crate) fn configured_client(args: &NodeArgs, path: &Path, is_named: bool) -> Option<Client> {
     let is_selected = args.admin.admin.is_some()
         || non_empty_env_var("TIDEGATE_ADMIN").is_some()
         || access_file::path().is_some_and(|path| path.exists());
@@ -245,16 +241,15 @@ pub(crate) fn configured_client(args: &NodeArgs, path: &Path) -> Option<Client> 
     if is_selected || !(path.is_file() || path.is_dir()) {
         return None;
     }
-    let loaded = tidegate_config::load(path).ok()?;
-    let admin = &loaded.plan.admin;
-    // Binding tests whether the address belongs to this host.
-    UdpSocket::bind((admin.listen.ip(), 0)).ok()?;
-    let target: Target = access_file::local_url(admin.listen, admin.tls.is_some()).parse().ok()?;
+    let node =
+        if is_named { LocalNode::read_named(path)? } else { LocalNode::read_trusted(path).ok()? };
+    tidegate_config::load(path).ok()?;
     let token = match token_file(args) {
         Some(file) => Some(read_token(&file).ok()?),
-        None => admin.token.clone(),
+        None => node.token_for(&node.target),
     };
-    Some(Client::new(target, token).with_trust(load_trust_roots(&args.admin).ok()?))
+    let trust = load_ca(&args.admin).ok()?.unwrap_or(LOCAL_TRUST);
+    Some(Client::new(node.target, token).with_trust(trust))
 }
 
 fn token_file(args: &NodeArgs) -> Option<PathBuf> {
@@ -271,17 +266,17 @@ fn default_token(target: &Target, file: &Path) -> Option<String> {
     read_token(file).ok().filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
-/// The trust roots for the admin API's certificate.
-fn load_trust_roots(args: &AdminArgs) -> Result<Trust, CliError> {
+/// The CA from `--admin-ca` or, without that option, from the environment.
+pub(crate) fn load_ca(args: &AdminArgs) -> Result<Option<Trust>, CliError> {
     let file =
         args.admin_ca.clone().or_else(|| non_empty_env_var("TIDEGATE_ADMIN_CA").map(Into::into));
-    let Some(file) = file else { return Ok(Trust::System) };
+    let Some(file) = file else { return Ok(None) };
     let roots = Roots::read(file).map_err(failed)?;
-    Ok(Trust::Roots(roots.into()))
+    Ok(Some(Trust::Roots(roots.into())))
 }
 
 /// The admin API's URL from `--admin` or, without that option, from the environment.
-fn given_target(args: &AdminArgs) -> Result<Option<Target>, CliError> {
+pub(crate) fn given_target(args: &AdminArgs) -> Result<Option<Target>, CliError> {
     match (&args.admin, non_empty_env_var("TIDEGATE_ADMIN")) {
         (None, Some(text)) => text
             .parse()
@@ -291,7 +286,7 @@ fn given_target(args: &AdminArgs) -> Result<Option<Target>, CliError> {
     }
 }
 
-fn default_target() -> Result<Target, CliError> {
+pub(crate) fn default_target() -> Result<Target, CliError> {
     DEFAULT_URL.parse().map_err(failed)
 }
 

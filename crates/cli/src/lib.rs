@@ -203,8 +203,7 @@ impl Cli {
     fn parse_args(argv: &[OsString]) -> Result<Cli, clap::Error> {
         let mut command = help::with_grouped_help(help::examples::with_examples(Cli::command()));
         let matches = command.try_get_matches_from_mut(argv)?;
-        let admin_url = std::env::var("TIDEGATE_ADMIN").ok();
-        for message in help::ignored_options::find(&matches, admin_url.as_deref()) {
+        for message in help::ignored_options::find(&matches) {
             console::print_note(format_args!("warning: {message}"));
         }
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
@@ -285,10 +284,10 @@ pub fn main() -> ExitCode {
         Command::Backend(command) => operate::overrides::change_backend(&command),
         Command::Split(args) => operate::split::run(args),
         Command::Purge(args) => operate::purge::run(args),
-        Command::Health(args) => admin_api::health(&args),
-        Command::Reload(args) => admin_api::reload(&args),
+        Command::Health(args) => operate::lifecycle::health(&args),
+        Command::Reload(args) => operate::lifecycle::reload(&args),
         Command::Upgrade(args) => operate::upgrade::run(&args),
-        Command::Leave(args) => admin_api::leave(&args),
+        Command::Leave(args) => operate::lifecycle::leave(&args),
         Command::Maintenance(args) => operate::maintenance::run(&args),
         Command::Forget(args) => operate::forget::forget(&args),
         Command::Keys(command) => setup::keys::command::run(command),
@@ -375,8 +374,6 @@ mod tests {
         std::fs::write(dir.path().join("ca.crt"), "").unwrap();
         let certs = format!("certs --dir {} --client a", dir.path().display());
         for (line, count) in [
-            ("status --admin-ca ca.crt", 1),
-            ("status --admin-ca ca.crt --admin https://127.0.0.1:1", 0),
             ("config show a.yaml --admin-ca ca.crt", 1),
             ("-t --last-good a", 1),
             ("client --connect 127.0.0.1:1 --plain --certs a", 1),
@@ -385,7 +382,7 @@ mod tests {
         ] {
             let matches = Cli::command().try_get_matches_from(argv(&format!("tidegate {line}")));
             assert_eq!(
-                crate::help::ignored_options::find(&matches.unwrap(), None).len(),
+                crate::help::ignored_options::find(&matches.unwrap()).len(),
                 count,
                 "{line}"
             );

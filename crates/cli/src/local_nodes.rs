@@ -6,9 +6,8 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::Duration;
 
-use tidegate_admin::{Client, Target, access_file};
+use tidegate_admin::{Client, ClientError, Target, access_file};
 use tidegate_base::common::Host;
 use tidegate_base::common::file::open;
 use tidegate_config::AdminAccess;
@@ -19,12 +18,11 @@ use tidegate_net::tls::Trust;
 pub(crate) const WORKING_FILE: &str = "lb.yaml";
 /// The configuration files to try, in order, if the command line names none.
 pub(crate) const DEFAULT_PATHS: [&str; 2] = [WORKING_FILE, "/etc/tidegate/lb.yaml"];
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The kernel's limit for the symbolic links in a path.
+const MAX_LINK_DEPTH: u32 = 40;
 
 /// A node that is configured on this host. It may not be running.
 pub(crate) struct LocalNode {
-    /// One of [`DEFAULT_PATHS`].
-    pub(crate) file: &'static str,
     /// The URL of the admin listener.
     pub(crate) target: Target,
     listen: SocketAddr,
@@ -34,7 +32,25 @@ pub(crate) struct LocalNode {
 impl LocalNode {
     /// Reads the default files, and skips those that cannot be used.
     pub(crate) fn find_all() -> Vec<LocalNode> {
-        DEFAULT_PATHS.into_iter().filter_map(LocalNode::read).collect()
+        DEFAULT_PATHS.iter().flat_map(|file| LocalNode::read_trusted(Path::new(file))).collect()
+    }
+
+    /// Reads a file that the command line does not name, unless another user controls it.
+    ///
+    /// # Errors
+    /// Returns a note that explains why the file is ignored.
+    pub(crate) fn read_trusted(file: &Path) -> Result<LocalNode, String> {
+        let may_read_token = |path: &Path| has_trusted_links(path, MAX_LINK_DEPTH);
+        let node = match open_trusted(file) {
+            Ok(_) => LocalNode::new(AdminAccess::load(file, open_trusted, may_read_token)),
+            Err(error) => Err(error.to_string()),
+        };
+        node.map_err(|reason| format!("note: ignoring {}: {reason}", file.display()))
+    }
+
+    /// Reads a file that the command line names, whoever owns it.
+    pub(crate) fn read_named(file: &Path) -> Option<LocalNode> {
+        LocalNode::new(AdminAccess::load(file, open, |_| true)).ok()
     }
 
     /// Whether a connection to `target` arrives at this node's admin address.
@@ -59,48 +75,77 @@ impl LocalNode {
         if self.listens_at(target) { self.token.clone() } else { None }
     }
 
-    fn read(file: &'static str) -> Option<LocalNode> {
-        let AdminAccess { listen, has_tls, token } =
-            AdminAccess::load(Path::new(file), open_trusted)?;
+    fn new(access: Option<AdminAccess>) -> Result<LocalNode, String> {
+        let AdminAccess { listen, has_tls, token } = access.ok_or(
+            "its YAML or its `admin` section is invalid, or uses a variable that is not set; see \
+             `tidegate check`",
+        )?;
         if listen.port() == 0 || !is_host_address(listen.ip().to_canonical()) {
-            return None;
+            return Err(format!("its admin address {listen} is not a fixed address of this host"));
         }
-        let target = access_file::local_url(listen, has_tls).parse().ok()?;
-        Some(LocalNode { file, target, listen, token })
+        let url = access_file::local_url(listen, has_tls);
+        let target = url.parse::<Target>().map_err(|error| error.to_string())?;
+        Ok(LocalNode { target, listen, token })
     }
 }
 
-/// Returns the first URL at which a node is running. `default` comes before the URLs of `nodes`, so
-/// that a file never diverts a command from the node at the default address. If no node is running,
-/// the result is the first URL of `nodes`, which the command's error then names.
-pub(crate) async fn select_target(default: Target, nodes: &[LocalNode]) -> Target {
-    let others = nodes.iter().filter(|node| !node.listens_at(&default));
-    let others: Vec<&Target> = others.map(|node| &node.target).collect();
-    if others.is_empty() {
-        return default;
-    }
-    for target in [&default].into_iter().chain(others) {
-        // The probe carries no token.
-        let probe = Client::new(target.clone(), None).with_timeout(PROBE_TIMEOUT);
-        let probe = probe.with_trust(Trust::Anybody);
-        if !Box::pin(probe.is_absent()).await {
-            return target.clone();
-        }
-    }
-    nodes.first().map_or(default, |node| node.target.clone())
+/// The file of a command that names none: the first of [`DEFAULT_PATHS`] that exists. Even if that
+/// file cannot be used, the next one does not replace it, because a command that is meant for a test
+/// node would then act on the installed node.
+pub(crate) fn default_file() -> Option<&'static Path> {
+    DEFAULT_PATHS.into_iter().map(Path::new).find(|path| path.exists())
 }
 
-/// Opens a configuration file that the caller or root owns. Another user could otherwise make the
-/// caller send any of its files, as the token, to that user's process. The owner of a symbolic link
-/// counts too, because relative paths start in the link's directory.
+/// Returns `default` if a node runs there, so that a file never diverts a command from that node,
+/// and otherwise the URL of `node`.
+///
+/// # Errors
+/// No node runs at the URL of `node` either, so nothing may be sent to it.
+pub(crate) async fn select_target(
+    default: Target,
+    node: Option<&LocalNode>,
+) -> Result<Target, ClientError> {
+    let Some(node) = node.filter(|node| !node.listens_at(&default)) else { return Ok(default) };
+    if probe(&default).await.is_ok() {
+        return Ok(default);
+    }
+    probe(&node.target).await?;
+    Ok(node.target.clone())
+}
+
+/// Checks whether a node may run at `target`, which is an address of this host.
+pub(crate) async fn probe(target: &Target) -> Result<(), ClientError> {
+    let client = Client::new(target.clone(), None).with_trust(Trust::Anybody);
+    Box::pin(client.probe()).await
+}
+
+/// Opens a configuration file that the caller or root owns, and that is not world-writable. Another
+/// user could otherwise make the caller send any of its files, as the token, to that user's process.
 fn open_trusted(path: &Path) -> io::Result<File> {
     let file = open(path)?;
-    let owners = [path.symlink_metadata()?.uid(), file.metadata()?.uid()];
-    let caller = rustix::process::geteuid().as_raw();
-    if owners.iter().any(|&owner| owner != caller && owner != 0) {
-        return Err(io::ErrorKind::PermissionDenied.into());
+    let metadata = file.metadata()?;
+    if !is_trusted_owner(metadata.uid()) || !has_trusted_links(path, MAX_LINK_DEPTH) {
+        return Err(io::Error::other("it belongs to another user"));
+    }
+    if metadata.mode() & 0o002 != 0 {
+        return Err(io::Error::other("it is world-writable"));
     }
     Ok(file)
+}
+
+/// Whether the caller or root owns every symbolic link on the way to `path`. The owner of the file
+/// itself is not checked, because the packaged token belongs to the service's user.
+fn has_trusted_links(path: &Path, max_depth: u32) -> bool {
+    path.ancestors().all(|step| {
+        let Ok(destination) = step.read_link() else { return true };
+        max_depth > 0
+            && step.symlink_metadata().is_ok_and(|link| is_trusted_owner(link.uid()))
+            && has_trusted_links(&step.with_file_name(destination), max_depth - 1)
+    })
+}
+
+fn is_trusted_owner(uid: u32) -> bool {
+    uid == 0 || uid == rustix::process::geteuid().as_raw()
 }
 
 /// Whether `ip` is a wildcard or belongs to this host. A trial bind cannot tell, because it always
@@ -129,7 +174,6 @@ mod tests {
             ("[::]:9900", "127.0.0.1", true),
         ] {
             let node = LocalNode {
-                file: WORKING_FILE,
                 target: listen.parse().unwrap(),
                 listen: listen.parse().unwrap(),
                 token: Some("secret".to_owned()),

@@ -27,6 +27,8 @@ use crate::operations::{
 
 /// Default timeout for a complete response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of the check for a node at an address.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default timeout of a reload.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for the handover and the response, after the new process of an upgrade is ready.
@@ -150,14 +152,20 @@ impl Client {
         self.expect_status(StatusCode::OK, status, &body)
     }
 
-    /// Whether the URL certainly has no node: the connection fails, or the response is not JSON. A
-    /// listener that stays silent or closes the connection may be an overloaded node.
-    pub async fn is_absent(&self) -> bool {
-        match self.send(Method::GET, "/readyz", None).await {
-            Ok((_, body)) => serde_json::from_str::<serde_json::Value>(&body).is_err(),
-            Err(error) => {
-                matches!(error, ClientError::NotListening(_) | ClientError::Unreachable(..))
+    /// Checks, without sending the token, whether a node may run at the URL. A listener that stays
+    /// silent or closes the connection passes, because it may be an overloaded node.
+    ///
+    /// # Errors
+    /// The connection fails, or the response is not JSON.
+    #[doc(hidden)]
+    pub async fn probe(&self) -> Result<(), ClientError> {
+        let client = Client { token: None, timeout: PROBE_TIMEOUT, ..self.clone() };
+        match client.send(Method::GET, "/readyz", None).await {
+            Ok((_, body)) => self.parse::<serde_json::Value>(body).map(|_| ()),
+            Err(error @ (ClientError::NotListening(_) | ClientError::Unreachable(..))) => {
+                Err(error)
             }
+            Err(_) => Ok(()),
         }
     }
 

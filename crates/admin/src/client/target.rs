@@ -54,6 +54,12 @@ impl Target {
         &self.endpoint
     }
 
+    /// Whether the scheme is `https`.
+    #[doc(hidden)]
+    pub fn is_https(&self) -> bool {
+        self.tls
+    }
+
     /// The same address with the `http` scheme.
     pub(super) fn without_tls(&self) -> Target {
         Target { tls: false, ..self.clone() }

@@ -10,10 +10,10 @@ use tidegate_admin::operations::{
 };
 use tidegate_admin::{Client, ClientError, Target};
 
-use crate::admin_api::{Format, JsonArgs, NodeArgs, configured_client, find_client};
+use crate::admin_api::{Format, JsonArgs, NodeArgs, Search, configured_client, find_client};
 use crate::console::{CliError, block_on, failed, print, print_note};
 use crate::doctor::{self, Facts, Finding, NodeViews};
-use crate::local_nodes::DEFAULT_PATHS;
+use crate::local_nodes::{default_file, probe};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DoctorArgs {
@@ -38,16 +38,33 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     let named_file = args.file.as_ref().or(args.config.as_ref());
     let file = match named_file {
         Some(file) => Some(file.clone()),
-        None => DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned),
+        None => default_file().map(Path::to_owned),
     };
-    let (client, _) = find_client(&args.node)?;
-    let configured = file.as_deref().and_then(|file| configured_client(&args.node, file));
-    let mut node = block_on(fetch_views(configured.as_ref().unwrap_or(&client)))?;
+    let Search { client: found, note } = find_client(&args.node)?;
+    let fallback = found.as_ref().ok().cloned();
+    let configured =
+        file.as_deref().and_then(|file| configured_client(&args.node, file, named_file.is_some()));
+    if configured.is_none()
+        && let Some(note) = note
+    {
+        print_note(format_args!("{note}"));
+    }
+    let client = configured.as_ref().or(fallback.as_ref());
+    if let Some(client) = client {
+        args.node.admin.warn_about_unused_ca(client.target());
+    }
+    let mut node = block_on(async {
+        let Some(configured) = &configured else { return fetch_views(&found?).await };
+        // Another program may have the file's address, and must not receive the token.
+        probe(configured.target()).await?;
+        fetch_views(configured).await
+    })?;
     // The file may not describe the running node, so try the default address and token too.
     if configured.is_some()
+        && let Some(client) = &fallback
         && let Err(error) = &node
         && may_query_default_node(named_file.is_some(), error)
-        && let Ok(views) = block_on(fetch_views(&client))?
+        && let Ok(views) = block_on(fetch_views(client))?
     {
         if let Some(file) = &file
             && let Some(warning) = fallback_warning(file, client.target(), error)
@@ -56,7 +73,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
         }
         node = Ok(views);
     }
-    let has_token = configured.as_ref().unwrap_or(&client).has_token();
+    let has_token = client.is_some_and(Client::has_token);
     let finding = match &node {
         Ok(_) => None,
         Err(error) => access_finding(error, has_token),

@@ -7,8 +7,8 @@ use std::path::Path;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-/// One message per ignored option. `default_admin_url` is the value of `TIDEGATE_ADMIN`.
-pub(crate) fn find(mut matches: &ArgMatches, default_admin_url: Option<&str>) -> Vec<String> {
+/// One message per ignored option.
+pub(crate) fn find(mut matches: &ArgMatches) -> Vec<String> {
     let mut command = Vec::new();
     while let Some((name, arguments)) = matches.subcommand() {
         command.push(name);
@@ -18,7 +18,6 @@ pub(crate) fn find(mut matches: &ArgMatches, default_admin_url: Option<&str>) ->
         matches.ids().any(|known| known == id)
             && matches.value_source(id) == Some(ValueSource::CommandLine)
     };
-    let admin_url = first_value(matches, "admin").or(default_admin_url).unwrap_or_default();
     // Each option is listed with its argument ID.
     let (options, reason): (&[(&str, &str)], _) = match command[..] {
         [] if is_given("test") => (&[("last_good", "--last-good")], "`--test` starts no node"),
@@ -30,10 +29,6 @@ pub(crate) fn find(mut matches: &ArgMatches, default_admin_url: Option<&str>) ->
         ["config", "show"] if is_given("file") || is_given("config") => {
             (&[("admin_ca", "--admin-ca")], "no node is queried")
         }
-        _ if !admin_url.trim().to_ascii_lowercase().starts_with("https://") => (
-            &[("admin_ca", "--admin-ca")],
-            "the connection is not encrypted; use an `https://` URL for `--admin`",
-        ),
         _ => return Vec::new(),
     };
     let ignored = options.iter().filter(|(id, _)| is_given(id));

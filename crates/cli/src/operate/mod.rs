@@ -7,6 +7,7 @@ pub(crate) mod export_config;
 pub(crate) mod forget;
 pub(crate) mod gossip_keys;
 pub(crate) mod ips;
+pub(crate) mod lifecycle;
 pub(crate) mod maintenance;
 pub(crate) mod notify;
 pub(crate) mod old_processes;

@@ -7,7 +7,7 @@ use tidegate_acme::AcmePlan;
 use tidegate_config::{ConfigErrors, KeyPaths};
 
 use crate::console::{CliError, failed};
-use crate::local_nodes::DEFAULT_PATHS;
+use crate::local_nodes::default_file;
 
 const HINT: &str = "specify the node's file with `--config`, or use `--state-dir`";
 
@@ -41,8 +41,7 @@ impl StateDirArgs {
     }
 
     fn config_file(&self) -> Result<&Path, CliError> {
-        let default = || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists());
-        let file = self.config.as_deref().or_else(default);
+        let file = self.config.as_deref().or(default_file());
         file.ok_or_else(|| failed(format!("no configuration file found; {HINT}")))
     }
 }

@@ -26,7 +26,12 @@ impl AdminAccess {
     /// Reads the `admin` section of the configuration at `path`, whose files are opened with `open`.
     /// Returns `None` if the YAML or that section is invalid. Other sections are ignored, because the
     /// caller may lack their variables and files, and a node keeps running after an invalid edit.
-    pub fn load(path: &Path, open: fn(&Path) -> io::Result<File>) -> Option<AdminAccess> {
+    /// The token file is read only if `may_read_token` accepts its path.
+    pub fn load(
+        path: &Path,
+        open: fn(&Path) -> io::Result<File>,
+        may_read_token: fn(&Path) -> bool,
+    ) -> Option<AdminAccess> {
         let (mut tree, files) = documents::parse(&read_texts(path, open).ok()?).ok()?;
         let Value::Map(sections) = &mut tree.value else { return None };
         sections.retain(|(key, _)| match &key.value {
@@ -44,7 +49,9 @@ impl AdminAccess {
         Some(AdminAccess {
             listen: admin.listen.0,
             has_tls: admin.tls.is_some(),
-            token: token_file.and_then(|file| read_token(&file).ok()),
+            token: token_file
+                .filter(|file| may_read_token(file))
+                .and_then(|file| read_token(&file).ok()),
         })
     }
 }
@@ -61,7 +68,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("lb.yaml"), text).unwrap();
         fs::write(dir.path().join("token"), "secret\r\n").unwrap();
-        let access = AdminAccess::load(&dir.path().join("lb.yaml"), open)?;
+        let access = AdminAccess::load(&dir.path().join("lb.yaml"), open, |_| true)?;
         Some((access.listen.to_string(), access.token))
     }
 
