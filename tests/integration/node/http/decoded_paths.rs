@@ -183,6 +183,7 @@ async fn the_auth_service_evaluates_the_path_that_the_route_and_the_backend_get(
         ("/plain%2Fadmin", 400),
         ("/a.php%0A", 400),
         ("/h/a%2Fb", 400),
+        ("/c/public%0A.css", 400),
     ])
     .await;
     site.assert_backend_receives(&[

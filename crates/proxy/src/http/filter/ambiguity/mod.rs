@@ -101,7 +101,9 @@ pub(in crate::http) fn examine(cx: &HeadersContext<'_>, report: &mut dyn FnMut(F
 #[cold]
 fn misleads_auth_service(cx: &HeadersContext<'_>) -> bool {
     let path = cx.route.effective_path(cx.normal_path);
-    if cx.route.capture_patterns.is_some() && path.contains("%2F") {
+    // A capture can end at a decoded newline, so that the backend receives a shorter path.
+    let has_separator = cx.route.options.path_matching.decodes_separator(&path);
+    if cx.route.capture_patterns.is_some() && has_separator {
         return true;
     }
     let index = cx.http.router.find_undecoded(cx.routed_head, &path, &cx.origin.client);
