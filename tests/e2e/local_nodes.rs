@@ -202,7 +202,7 @@ mkdir other
 cat >other/lb.yaml <<END
 admin: { listen: "127.0.0.1:9950" }
 access_log: { output: access.log }
-rules: [{ listen: "127.0.0.1:9901", protocol: http, routes: [{ respond: { status: 200 } }] }]
+rules: [{ listen: "127.0.0.1:9901", protocol: http, routes: [{ respond: { status: 200, body: "0" } }] }]
 END
 start other
 configure . here 127.0.0.1:9901

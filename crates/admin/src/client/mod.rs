@@ -156,12 +156,12 @@ impl Client {
     /// silent or closes the connection passes, because it may be an overloaded node.
     ///
     /// # Errors
-    /// The connection fails, or the response is not JSON.
+    /// The connection fails, or the response does not report a node's readiness.
     #[doc(hidden)]
     pub async fn probe(&self) -> Result<(), ClientError> {
         let client = Client { token: None, timeout: PROBE_TIMEOUT, ..self.clone() };
         match client.send(Method::GET, "/readyz", None).await {
-            Ok((_, body)) => self.parse::<serde_json::Value>(body).map(|_| ()),
+            Ok((_, body)) => self.parse::<ReadinessResponse>(body).map(|_| ()),
             Err(error @ (ClientError::NotListening(_) | ClientError::Unreachable(..))) => {
                 Err(error)
             }
