@@ -79,6 +79,13 @@ pub(super) struct Loss {
     pub(super) backlog_age: f64,
 }
 
+impl Sample {
+    /// Whether all earlier requests have ended.
+    pub(super) fn is_in_order(&self) -> bool {
+        f64::from(self.concurrency) == self.backlog + 1.0
+    }
+}
+
 impl Backlog {
     pub(super) fn new(now: Instant, phase: Duration) -> Self {
         Backlog {

@@ -5,6 +5,9 @@
 //! a queue, their latency rises along the whole ramp. Slower requests or a slower dependency cause
 //! only one step, so the detector requires two: from the first third of the ramp to the second
 //! third, and from there to the newest samples.
+//!
+//! Each node of a cluster sees only its share of the backlog, so its ramp is short. Slower requests
+//! rarely finish in order, so a smaller rise is sufficient while no request is overtaken.
 
 use std::time::Instant;
 
@@ -12,15 +15,14 @@ use super::LATENCY_SLACK;
 use super::backlog::Sample;
 use super::controller::Overload;
 
-/// The factors by which the latency must rise in each step, and in total.
-const FIRST_STEP: f64 = 1.5;
-const SECOND_STEP: f64 = 1.25;
-const TOTAL_RISE: f64 = 1.75;
+const OUT_OF_ORDER: Thresholds =
+    Thresholds { first_step: 1.5, second_step: 1.25, total_rise: 1.75, backlog: 8.0 };
+const IN_ORDER: Thresholds =
+    Thresholds { first_step: 1.25, second_step: 1.125, total_rise: 1.4, backlog: 5.0 };
 /// The requests of other nodes may already have delayed the start of the ramp. A lower idle latency
 /// therefore replaces the latency at the start, down to this fraction of it.
 const MIN_CALM_FRACTION: f64 = 0.6;
-const MIN_RAMP: usize = 4;
-const MIN_BACKLOG: f64 = 8.0;
+const MIN_RAMP: usize = 3;
 /// The number of samples that must show the rise.
 const MIN_EVIDENCE: f64 = 2.0;
 /// A shorter rise may be a pause of the backend or of this node.
@@ -47,6 +49,14 @@ struct RampRequest {
     latency: Option<f64>,
 }
 
+/// The factors by which the latency must rise in each step and in total, and the minimum backlog.
+struct Thresholds {
+    first_step: f64,
+    second_step: f64,
+    total_rise: f64,
+    backlog: f64,
+}
+
 impl Ramp {
     /// The mean latency of the requests that had at most one request ahead of them.
     pub(super) fn idle_latency(&self) -> Option<f64> {
@@ -71,7 +81,10 @@ impl Ramp {
 
     pub(super) fn observe(&mut self, sample: &Sample, now: Instant) -> Option<Overload> {
         let length = self.count_until(sample.sent_at);
-        if length <= 2 {
+        // If the backlog has grown since, the requests of other nodes may have delayed this one.
+        // The first sample always counts, because a backend may never be idle.
+        let has_grown = sample.backlog >= IN_ORDER.backlog;
+        if length <= 2 && (!has_grown || self.idle_samples == 0.0) {
             self.idle_samples = (self.idle_samples + 1.0).min(IDLE_SAMPLES);
             self.idle_latency += (sample.latency - self.idle_latency) / self.idle_samples;
         }
@@ -79,7 +92,8 @@ impl Ramp {
             self.evidence = 0.0;
             return None;
         }
-        let Some(calm_latency) = self.start_of_rise(length, sample.latency, now) else {
+        let min = if sample.is_in_order() { &IN_ORDER } else { &OUT_OF_ORDER };
+        let Some(calm_latency) = self.start_of_rise(length, sample.latency, min, now) else {
             self.evidence = (self.evidence - 0.5).max(0.0);
             return None;
         };
@@ -90,7 +104,7 @@ impl Ramp {
         self.evidence += 1.0 / sample.cleared;
         if self.evidence < MIN_EVIDENCE
             || sample.at - self.rising_since < MIN_DURATION
-            || sample.backlog < MIN_BACKLOG
+            || sample.backlog < min.backlog
         {
             return None;
         }
@@ -100,16 +114,26 @@ impl Ramp {
     }
 
     /// Returns the calm latency if the first `length` requests rise from it to `latency`.
-    fn start_of_rise(&self, length: usize, latency: f64, now: Instant) -> Option<f64> {
+    fn start_of_rise(
+        &self,
+        length: usize,
+        latency: f64,
+        min: &Thresholds,
+        now: Instant,
+    ) -> Option<f64> {
         let third = length / 3;
-        let start = median_latency(&self.requests[..third], now);
-        if latency <= TOTAL_RISE * start {
+        let mut start = median_latency(&self.requests[..third], now);
+        if third == 1 {
+            // A single request may have been fast by chance.
+            start = start.max(self.idle_latency);
+        }
+        if latency <= min.total_rise * start {
             return None;
         }
         let calm = self.idle_latency().unwrap_or(start).max(MIN_CALM_FRACTION * start).min(start);
         let middle = median_latency(&self.requests[third..length - third], now);
         let slack = LATENCY_SLACK / 2.0;
-        (middle > FIRST_STEP * calm + slack && latency > SECOND_STEP * middle + slack)
+        (middle > min.first_step * calm + slack && latency > min.second_step * middle + slack)
             .then_some(calm)
     }
 

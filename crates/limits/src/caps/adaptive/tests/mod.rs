@@ -51,7 +51,7 @@ fn assert_harmless(flows: &[Flow]) {
 
 #[test]
 fn small_backends_keep_their_throughput_at_twice_the_capacity() {
-    for (nodes, min) in [(1, 43.0), (3, 35.0)] {
+    for (nodes, min) in [(1, 44.0), (3, 37.0)] {
         let (before, after) = (flow(7, 0.5, 0..10), flow(7, 0.5, 40..60));
         assert_on_time_at(
             cluster(nodes, 3),
@@ -140,7 +140,7 @@ fn limit_is_lifted_after_the_overload() {
 
 #[test]
 fn limit_persists_across_an_upgrade() {
-    for (nodes, min_before, min_after) in [(1, 41.0, 44.0), (3, 33.0, 41.0)] {
+    for (nodes, min_before, min_after) in [(1, 43.0, 44.0), (3, 36.5, 41.0)] {
         let (before, after) = (flow(24, 0.5, 10..30), flow(24, 0.5, 30..60));
         let expected = [(flow(7, 0.5, 0..10), 99.0), (before, min_before), (after, min_after)];
         assert_on_time_at(Scenario { upgrade_at: Some(30.0), ..cluster(nodes, 3) }, &expected);
