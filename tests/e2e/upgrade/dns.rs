@@ -5,6 +5,7 @@ use std::process::Command;
 
 use super::{TIMEOUT, UpgradableNode};
 use crate::harness::backend::Backend;
+use crate::harness::host::Host;
 use crate::harness::load::send_request;
 use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::{Requirement, acquire_permit, run, wait_until};
@@ -21,9 +22,17 @@ fn host_names_srv_names_and_added_backends_keep_their_addresses() {
         let resolv_conf = path_string(&directory.path().join("resolv.conf"));
         fs::write(&resolv_conf, "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n").unwrap();
         run(Command::new("mount").args(["--bind", &resolv_conf, "/etc/resolv.conf"]), TIMEOUT);
-        let backend = Backend::http("b");
+        // Each name has its own address. A name loses its address if another name acquires it
+        // just before the outage.
+        let backend =
+            Backend::start(Host::local(), "0.0.0.0:80".parse().unwrap(), "b", &["--http"]);
         let port = backend.address().port();
-        let dnsmasq = start_dnsmasq(&[format!("a.app.test,{port},10,1")]);
+        let dnsmasq = start_name_server(&[
+            "--host-record=a.app.test,127.0.0.1",
+            "--host-record=b.app.test,127.0.0.2",
+            "--host-record=c.app.test,127.0.0.3",
+            &format!("--srv-host=_web._tcp.app.test,c.app.test,{port},10,1"),
+        ]);
         let listeners = [(); 3].map(|()| free_loopback_addr());
         let [host, srv, added] = listeners;
         let config = format!(
@@ -35,7 +44,9 @@ rules:
         );
         let mut node = UpgradableNode::start("n", &config);
         node.command(&format!("backend add b.app.test:{port} --rule added")).unwrap();
-        node.wait_for_metric("tidegate_rule_backends_usable", &[], 3.0);
+        for listen in listeners {
+            wait_until("the name resolves", TIMEOUT, || send_request(listen, "/").ok());
+        }
 
         drop(dnsmasq);
         node.upgrade();
@@ -176,10 +187,15 @@ fn drain_by_address_on_a_single_node_does_not_follow_the_name() {
 
 /// Starts a name server that knows only `container`, with Docker's TTL.
 fn start_docker_dns(container: &str) -> Server {
+    start_name_server(&[&format!("--host-record={container},127.0.0.1,600")])
+}
+
+/// Starts a name server that knows only `records`, which are options of dnsmasq.
+fn start_name_server(records: &[&str]) -> Server {
     let mut command = Command::new("dnsmasq");
     command.args(["--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--user=root"]);
     command.args(["--no-resolv", "--no-hosts", "--local=/#/", "--log-facility=-"]);
     command.args(["--listen-address=127.0.0.1", "--bind-interfaces"]);
-    command.arg(format!("--host-record={container},127.0.0.1,600"));
+    command.args(records);
     Server::launch(command, ([127, 0, 0, 1], 53).into(), temp_dir())
 }
