@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::task::{Context, Poll, ready};
 
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
@@ -19,10 +19,7 @@ use super::TcpOptions;
 /// The connection is refused, the address is unreachable, or no file descriptor or local port is
 /// available.
 pub async fn connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStream> {
-    let stream = start_connect(addr, opts, HandshakeAck::Immediate)
-        .map_err(|error| classify_error(error, addr))?;
-    poll_fn(|cx| poll_connected(cx, &stream, addr)).await?;
-    Ok(stream)
+    open(addr, opts.nodelay, HandshakeAck::Immediate).await
 }
 
 /// Like [`connect`], but sets no socket option.
@@ -30,18 +27,12 @@ pub async fn connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStrea
 /// # Errors
 /// The same as for [`connect`].
 #[doc(hidden)]
-pub async fn connect_without_options(addr: SocketAddr) -> io::Result<TcpStream> {
-    let stream = {
-        let opts = TcpOptions { nodelay: false, ..TcpOptions::default() };
-        start_connect(addr, &opts, HandshakeAck::Immediate)
-            .map_err(|error| classify_error(error, addr))?
-    };
-    poll_fn(|cx| poll_connected(cx, &stream, addr)).await?;
-    Ok(stream)
+pub fn connect_without_options(addr: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> {
+    open(addr, false, HandshakeAck::Immediate)
 }
 
-/// Like [`connect`], but the last ACK of the handshake travels with the first data or the FIN, which
-/// saves a packet. The caller must write or close before it reads.
+/// Like [`connect_without_options`], but the last ACK of the handshake travels with the first data or
+/// the FIN, which saves a packet. The caller must write or close before it reads.
 ///
 /// Later ACKs are delayed too, which can stall a backend that uses Nagle's algorithm for 40 ms. Client
 /// traffic therefore does not use this function.
@@ -49,14 +40,8 @@ pub async fn connect_without_options(addr: SocketAddr) -> io::Result<TcpStream> 
 /// # Errors
 /// The same as for [`connect`].
 #[doc(hidden)]
-pub async fn connect_with_delayed_ack(
-    addr: SocketAddr,
-    opts: &TcpOptions,
-) -> io::Result<TcpStream> {
-    let stream = start_connect(addr, opts, HandshakeAck::Delayed)
-        .map_err(|error| classify_error(error, addr))?;
-    poll_fn(|cx| poll_connected(cx, &stream, addr)).await?;
-    Ok(stream)
+pub fn connect_with_delayed_ack(addr: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> {
+    open(addr, false, HandshakeAck::Delayed)
 }
 
 /// When the kernel acknowledges the backend's SYN.
@@ -64,6 +49,20 @@ pub async fn connect_with_delayed_ack(
 enum HandshakeAck {
     Immediate,
     Delayed,
+}
+
+#[expect(clippy::manual_async_fn, reason = "an `async fn` would store its arguments twice")]
+fn open(
+    addr: SocketAddr,
+    nodelay: bool,
+    ack: HandshakeAck,
+) -> impl Future<Output = io::Result<TcpStream>> {
+    async move {
+        let stream =
+            start_connect(addr, nodelay, ack).map_err(|error| classify_error(error, addr))?;
+        poll_fn(|cx| poll_connected(cx, &stream, addr)).await?;
+        Ok(stream)
+    }
 }
 
 /// Ready when the handshake with `addr` has succeeded or failed.
@@ -82,10 +81,12 @@ fn poll_connected(
 }
 
 /// Sends the SYN. The stream becomes writable when the handshake succeeds or fails.
-fn start_connect(addr: SocketAddr, opts: &TcpOptions, ack: HandshakeAck) -> io::Result<TcpStream> {
+fn start_connect(addr: SocketAddr, nodelay: bool, ack: HandshakeAck) -> io::Result<TcpStream> {
     let socket =
         Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
-    opts.apply_nodelay(&SockRef::from(&socket))?;
+    if nodelay {
+        socket.set_tcp_nodelay(true)?;
+    }
     if ack == HandshakeAck::Delayed {
         // The connection also works on a kernel without this option.
         let _ = socket.set_tcp_quickack(false);
@@ -136,6 +137,7 @@ pub fn is_resource_exhaustion(error: &io::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use socket2::SockRef;
     use tokio::net::TcpSocket;
 
     use super::*;
@@ -147,7 +149,7 @@ mod tests {
         closed_port.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = closed_port.local_addr().unwrap();
         for (ack, is_quick) in [(HandshakeAck::Immediate, true), (HandshakeAck::Delayed, false)] {
-            let stream = start_connect(address, &TcpOptions::default(), ack).unwrap();
+            let stream = start_connect(address, true, ack).unwrap();
             assert_eq!(SockRef::from(&stream).tcp_quickack().unwrap(), is_quick);
         }
     }

@@ -7,7 +7,7 @@ use socket2::SockRef;
 use tidegate_base::common::BackendSocket;
 use tidegate_base::health::CheckKind;
 use tidegate_net::connect::connect_with_delayed_ack;
-use tidegate_net::{self as net, HeaderVersion, ProxyInfo, TcpOptions, write_header, write_local};
+use tidegate_net::{self as net, HeaderVersion, ProxyInfo, write_header, write_local};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
@@ -44,8 +44,7 @@ pub(super) async fn connect(target: CheckTarget<'_>, usage: Usage) -> io::Result
     let mut stream = match target.address {
         BackendSocket::Unix(path) => net::unix::connect(path).await?,
         BackendSocket::Tcp(address) if usage == Usage::OneShot => {
-            let options = TcpOptions { nodelay: false, ..*target.tcp };
-            connect_with_delayed_ack(*address, &options).await?
+            connect_with_delayed_ack(*address).await?
         }
         BackendSocket::Tcp(address) => net::connect(*address, target.tcp).await?,
     };
@@ -81,6 +80,7 @@ fn local_proxy_header(
 
 #[cfg(test)]
 mod tests {
+    use tidegate_net::TcpOptions;
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpListener;
 
