@@ -938,3 +938,9 @@ fn sd_notify_reports_readiness_reload_watchdog_and_shutdown() {
     );
     assert!(node.wait_for_exit(TIMEOUT).unwrap().success());
 }
+
+#[test]
+fn port_that_is_not_bound_yet_is_unavailable_to_other_test_processes() {
+    let port = free_port();
+    assert!(!ports::PortClaims::open().claim(port));
+}
