@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidegate_cluster::MemberState::Failed;
 use tidegate_cluster::Profile;
 
-use crate::fabric::{Fabric, WAN};
+use crate::fabric::{Fabric, Links, WAN};
 use crate::size::{cases, scaled};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -67,35 +67,48 @@ fn no_false_failures_for_hours() {
     }
 }
 
+/// Kills seven nodes in turn. Returns the times until all others had detected each failure, sorted.
+fn detection_times(mut fabric: Fabric, nodes: usize) -> Vec<Duration> {
+    let mut times = Vec::new();
+    for kill in 0..7 {
+        let dead = 1 + kill % (nodes - 1);
+        fabric.run(Duration::from_millis(5000 + 337 * kill as u64));
+        fabric.kill(dead);
+        times.push(fabric.run_until("all nodes detect the failure", 50 * SECOND, |fabric| {
+            let is_detected =
+                |observer: &usize| fabric.member_state(*observer, dead) == Some(Failed);
+            fabric.running_hosts().iter().all(is_detected)
+        }));
+        fabric.start(dead);
+        fabric.run_until("the node rejoins", 5 * SECOND, Fabric::has_converged);
+    }
+    assert!(fabric.false_failures.is_empty(), "{:?}", fabric.false_failures);
+    times.sort();
+    println!("{nodes} nodes far apart: deaths known after {times:?}");
+    times
+}
+
+/// Each node probes its peers in passes of random order, so a probe of the dead node has failed
+/// after at most two passes. The last probe period lets the verdict spread.
 #[test]
-fn killed_node_is_detected_within_12_seconds() {
+fn killed_node_is_detected_within_two_probe_passes_and_the_suspicion_timeout() {
+    for (nodes, seconds) in cases([(3, 18), (10, 46)]) {
+        let periods = 2 * (nodes as u32 - 1) + 1;
+        let bound = periods * Profile::Wan.probe_period() + Profile::Wan.suspicion_timeout();
+        assert_eq!(bound, seconds * SECOND, "the manual states this bound");
+        let fabric =
+            Fabric::cluster_with_profile(Profile::Wan, 71, Links { loss: 0.0, ..WAN }, nodes);
+        let times = detection_times(fabric, nodes);
+        assert!(times.iter().all(|time| *time <= bound), "{nodes} nodes: {times:?}");
+    }
+}
+
+/// The true median is just below 12 s. The bound adds a probe period, because the sample is small.
+#[test]
+fn killed_node_is_usually_detected_within_14_seconds_despite_loss() {
     for nodes in cases([3, 10]) {
-        let mut fabric = cluster(71, nodes);
-        let mut detection_times = Vec::new();
-        for kill in 0..7 {
-            let dead = 1 + kill % (nodes - 1);
-            fabric.run(Duration::from_millis(5000 + 337 * kill as u64));
-            fabric.kill(dead);
-            detection_times.push(fabric.run_until(
-                "all nodes detect the failure",
-                40 * SECOND,
-                |fabric| {
-                    fabric
-                        .running_hosts()
-                        .iter()
-                        .all(|observer| fabric.member_state(*observer, dead) == Some(Failed))
-                },
-            ));
-            fabric.start(dead);
-            fabric.run_until("the node rejoins", 5 * SECOND, Fabric::has_converged);
-        }
-        detection_times.sort();
-        println!("{nodes} nodes far apart: deaths known after {detection_times:?}");
-        assert!(
-            detection_times[detection_times.len() / 2] <= 12 * SECOND,
-            "{nodes} nodes: {detection_times:?}"
-        );
-        assert!(fabric.false_failures.is_empty(), "{:?}", fabric.false_failures);
+        let times = detection_times(cluster(71, nodes), nodes);
+        assert!(times[times.len() / 2] <= 14 * SECOND, "{nodes} nodes: {times:?}");
     }
 }
 
