@@ -6,7 +6,7 @@ use tidegate::config;
 use tidegate::net::socket_registry::Transport::{self, Tcp, Udp};
 use tidegate::node::{Node, ReloadOutcome};
 
-use crate::node::world::{unique_host, wait_until};
+use crate::node::world::{TestNode, unique_host, wait_until};
 
 const WORKERS: usize = 2;
 
@@ -72,4 +72,15 @@ rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 2
     wait_until("the registry is empty", || async { registry.export().unwrap().is_empty() }).await;
     released(9090).await;
     wait_until("the gossip port is free", || async { UdpSocket::bind((host, 9090)).is_ok() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rules_show_the_port_that_was_assigned_for_port_0() {
+    let host = unique_host();
+    let rule = format!("listen: '{host}:0', protocol: http, routes: [{{ respond: 200 }}]");
+    let node = TestNode::start(host, &format!("rules: [{{ name: web, {rule} }}]")).await;
+    let (_, port, _) =
+        registered(&node.node).into_iter().find(|(_, port, _)| *port != 9900).unwrap();
+    let rules: serde_json::Value = node.get_json("/api/v1/rules").await;
+    assert_eq!(rules["rules"][0]["listen"][0], format!("{host}:{port}"));
 }

@@ -131,6 +131,15 @@ impl SocketRegistry {
         Ok((socket, registration))
     }
 
+    /// The address of the socket that was bound for `requested`, which differs if its port is 0.
+    #[doc(hidden)]
+    pub fn bound_address(&self, transport: Transport, requested: SocketAddr) -> SocketAddr {
+        let sockets = self.sockets.lock();
+        let mut descriptions = sockets.oldest_first().map(|group| group.description);
+        let found = descriptions.find(|it| (it.transport, it.requested) == (transport, requested));
+        found.map_or(requested, |description| description.bound)
+    }
+
     /// Creates a registry that reuses the sockets of a previous process.
     pub fn with_inherited(groups: Vec<SocketGroup>) -> Self {
         let inherited = Arc::new(Mutex::new(InheritedSockets::new(groups)));

@@ -17,6 +17,7 @@ use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::startup_wait::wait_for_peers;
 use crate::lifecycle::upgrade::Takeover;
+use crate::listeners::bound_ranges;
 use crate::overrides::updates::close_connections_on_notify;
 use crate::services::Startup;
 use crate::services::memory::{MemorySource, SystemMemory};
@@ -224,7 +225,8 @@ impl Node {
             let http3 = rule.has_http3().then_some(true);
             let plaintext =
                 rule.plaintext.as_ref().map(|plaintext| tracing::field::debug(&plaintext.listen));
-            tracing::info!(target: LOG_TARGET, rule = %rule.name, listen = ?rule.listen_ranges, plaintext, protocol, http3, "listening");
+            let listen = bound_ranges(&self.core.sockets, rule, &rule.listen_ranges);
+            tracing::info!(target: LOG_TARGET, rule = %rule.name, ?listen, plaintext, protocol, http3, "listening");
         }
         let has_tls = self.core.node.config.boot_plan.admin.tls.is_some();
         let dashboard = tidegate_admin::access_file::local_url(self.core.admin_address, has_tls);

@@ -17,6 +17,7 @@ use tidegate_base::common::{DrainWatch, Draining, ListenAddr};
 use tidegate_config::Plan;
 use tidegate_net::socket_registry::{Registration, SocketRegistry, Transport};
 use tidegate_net::{TcpOptions, has_address, port_in_use_hint};
+use tidegate_proxy::plan::{ListenRange, RuleSpec};
 use tidegate_proxy::{QuicRouter, Workers};
 
 pub(crate) use self::port_index::PortIndex;
@@ -87,6 +88,20 @@ pub(crate) fn listen_addresses(
     let rules =
         plan.rules.iter().filter(move |rule| rule.udp.is_some() == (transport == Transport::Udp));
     rules.flat_map(|rule| rule.all_listeners())
+}
+
+/// The `ranges` of `rule`, with the assigned port in place of port 0.
+pub(crate) fn bound_ranges(
+    registry: &SocketRegistry,
+    rule: &RuleSpec,
+    ranges: &[ListenRange],
+) -> Vec<ListenRange> {
+    let transport = if rule.udp.is_some() { Transport::Udp } else { Transport::Tcp };
+    let bound = |range: &ListenRange| match range.first().port() {
+        0 => registry.bound_address(transport, range.first()).into(),
+        _ => *range,
+    };
+    ranges.iter().map(bound).collect()
 }
 
 impl Listeners {

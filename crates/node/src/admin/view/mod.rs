@@ -17,6 +17,7 @@ use tidegate_admin::api_types::{self, Certificates};
 use tidegate_admin::overview::aggregate::LocalViews;
 use tidegate_base::common::NodeName;
 use tidegate_discovery::Watches;
+use tidegate_net::socket_registry::SocketRegistry;
 
 pub(crate) use self::members::MemberList;
 pub(crate) use self::problems::ProblemList;
@@ -35,6 +36,7 @@ pub(crate) struct RuleViews {
     discovery: Arc<Watches>,
     bans: Arc<BanEnforcer>,
     files: Arc<FileRefresher>,
+    sockets: SocketRegistry,
 }
 
 impl RuleViews {
@@ -45,12 +47,13 @@ impl RuleViews {
         discovery: Arc<Watches>,
         bans: Arc<BanEnforcer>,
         files: Arc<FileRefresher>,
+        sockets: SocketRegistry,
     ) -> Self {
-        RuleViews { name, config, acme, discovery, bans, files }
+        RuleViews { name, config, acme, discovery, bans, files, sockets }
     }
 
     pub(super) fn rules(&self) -> api_types::Rules {
-        rules::view(&self.name, &self.config.snapshot())
+        rules::view(&self.name, &self.config.snapshot(), &self.sockets)
     }
 
     pub(super) fn backends(&self) -> api_types::Backends {

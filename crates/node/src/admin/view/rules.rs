@@ -6,24 +6,34 @@ use std::sync::Arc;
 use tidegate_admin::api_types;
 use tidegate_base::balance::Policy;
 use tidegate_base::common::NodeName;
+use tidegate_net::socket_registry::SocketRegistry;
 use tidegate_proxy::http::RouteMirror;
 use tidegate_proxy::plan::http_plan::{RoutePlan, top_level_name};
 use tidegate_proxy::upstream::{Pool, PoolMemo, PoolPlan, PoolStatus};
 use tidegate_proxy::{RequestCounts, Rule, Snapshot};
 
 use super::{cache_stats, requests};
+use crate::listeners::bound_ranges;
 
 /// Builds the response to `GET /api/v1/rules`.
-pub(super) fn view(name: &NodeName, snapshot: &Snapshot) -> api_types::Rules {
+pub(super) fn view(
+    name: &NodeName,
+    snapshot: &Snapshot,
+    sockets: &SocketRegistry,
+) -> api_types::Rules {
     let mut pools = PoolMemo::default();
     api_types::Rules {
         node: name.to_string(),
-        rules: snapshot.rules.iter().map(|running_rule| rule(running_rule, &mut pools)).collect(),
+        rules: snapshot.rules.iter().map(|running| rule(running, sockets, &mut pools)).collect(),
     }
 }
 
 /// Converts a running rule to its API form. Backend and request counts include all of its routes.
-fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
+fn rule(
+    rule: &Rule,
+    sockets: &SocketRegistry,
+    pools: &mut PoolMemo<PoolStatus>,
+) -> api_types::Rule {
     let pool = pools.totals(&rule.pool);
     let counts = rule.stats.counts();
     let (mut usable, mut total) = (healthy_count(&pool), pool.total);
@@ -42,10 +52,13 @@ fn rule(rule: &Rule, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
     let groups = plans.map(group_weights).chain(std::iter::repeat_with(BTreeMap::new));
     let mut route_upstreams = route_upstreams(rule);
     let mut mirrors = route_mirrors(rule);
+    let listen = |ranges| {
+        bound_ranges(sockets, &rule.plan, ranges).iter().map(ToString::to_string).collect()
+    };
     let mut view = api_types::Rule {
         name: rule.plan.name.to_string(),
-        listen: rule.plan.listen_ranges.iter().map(ToString::to_string).collect(),
-        plaintext_listen: rule.plan.plaintext_ranges().iter().map(ToString::to_string).collect(),
+        listen: listen(&rule.plan.listen_ranges),
+        plaintext_listen: listen(rule.plan.plaintext_ranges()),
         udp: rule.plan.udp.is_some(),
         balance: policy_name(&rule.plan.pool).to_owned(),
         active: counts.active,
