@@ -2,7 +2,8 @@
 """Compares the CPU usage of tidegate and HAProxy while they only run health checks.
 
 Both proxies check the same 10,000 backends every 3 s, at the same time and on the same CPU. A round
-lasts for one interval. On loopback, a proxy's CPU time includes the backend's side of each handshake.
+lasts for one interval, and the first round starts once tidegate has spread its checks over the interval.
+On loopback, a proxy's CPU time includes the backend's side of each handshake.
 
 tcp       Both proxies use their default TCP check. HAProxy resets the connection before the handshake
           completes, whereas tidegate completes the handshake and closes the connection normally.
@@ -26,6 +27,7 @@ from harness.bench import PROXY_CPUS, Bench, Row, main, output, ratio, require
 from harness.node import Node, Server, free_port
 
 BACKENDS, INTERVAL_SECONDS = 10_000, 3
+WARM_UP_INTERVALS = 11
 
 
 def measure(name: str, check_type: str, haproxy_check: str, bench: Bench) -> Iterator[Row]:
@@ -36,6 +38,7 @@ def measure(name: str, check_type: str, haproxy_check: str, bench: Bench) -> Ite
     for proxy in (node, haproxy):
         output("taskset", "-apc", str(PROXY_CPUS[0]), str(proxy.process.pid))
     node.wait_until(lambda: healthy_count(node) == BACKENDS)
+    time.sleep(WARM_UP_INTERVALS * INTERVAL_SECONDS)
     rounds = [measure_round([node, haproxy]) for _ in range(bench.rounds)]
     require(healthy_count(node) == BACKENDS, "some health checks have failed")
     costs, baseline = map(list, zip(*rounds, strict=True))

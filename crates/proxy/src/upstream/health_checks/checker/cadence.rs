@@ -10,30 +10,47 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// Checks start only at this many points per interval, so that they share wakeups and warm CPU
 /// caches.
 const TICKS_PER_INTERVAL: u32 = 100;
-/// The number of ticks among which the next start is drawn.
-const JITTER_TICKS: u32 = 10;
+/// A check moves toward its tick by at most this many ticks per run.
+const MAX_ADVANCE_TICKS: u32 = 10;
+/// This many consecutive checks share a tick. Their backends are neighbors in memory, so running them
+/// together avoids most cache misses.
+const CHECKS_PER_TICK: u64 = 100;
+/// The distance between the ticks of consecutive groups. It is coprime to [`TICKS_PER_INTERVAL`], so
+/// the groups use all ticks.
+const TICK_STRIDE: u64 = 37;
 
 /// The ticks of one node.
 pub(super) struct Cadence {
     first_tick: Instant,
-    rng: SmallRng,
+    /// Random, so that nodes that started together check a backend at different times.
+    offset: u64,
 }
 
 impl Cadence {
     pub(super) fn new(seed: u64, now: Instant) -> Self {
-        Cadence { first_tick: now, rng: SmallRng::seed_from_u64(seed) }
+        let offset = SmallRng::seed_from_u64(seed).random_range(0..TICKS_PER_INTERVAL).into();
+        Cadence { first_tick: now, offset }
     }
 
-    /// When to repeat a check that starts `now`. The result is up to 10% early and never late: nodes
-    /// that started together drift apart, and a dead backend is detected within the documented time.
-    pub(super) fn next_start(&mut self, interval: Duration, now: Instant) -> Instant {
+    /// When to repeat the check with this `serial` number, which starts `now`. The check repeats up to
+    /// 10% early until it has reached its own tick, and then exactly at its interval. It is never late,
+    /// so a dead backend is detected within the documented time.
+    pub(super) fn next_start(&self, serial: u64, interval: Duration, now: Instant) -> Instant {
         let interval = interval.max(MIN_INTERVAL);
-        let (tick, deadline) = (interval / TICKS_PER_INTERVAL, now + interval);
-        let since_tick = (deadline - self.first_tick).as_nanos() % tick.as_nanos();
-        let jitter = tick * self.rng.random_range(0..JITTER_TICKS);
-        let advance = Duration::from_nanos(since_tick as u64) + jitter;
-        now + interval.saturating_sub(advance).max(MIN_INTERVAL)
+        let tick = interval / TICKS_PER_INTERVAL;
+        let index =
+            (self.offset + serial / CHECKS_PER_TICK * TICK_STRIDE) % u64::from(TICKS_PER_INTERVAL);
+        let own_tick = self.first_tick + tick * index as u32;
+        let mut advance = remainder(now + interval - own_tick, interval);
+        if advance > tick * MAX_ADVANCE_TICKS {
+            advance = remainder(advance, tick) + tick * (MAX_ADVANCE_TICKS - 1);
+        }
+        now + (interval - advance).max(MIN_INTERVAL)
     }
+}
+
+fn remainder(time: Duration, period: Duration) -> Duration {
+    Duration::from_nanos((time.as_nanos() % period.as_nanos()) as u64)
 }
 
 #[cfg(test)]
@@ -47,14 +64,41 @@ mod tests {
     #[test]
     fn checks_share_wakeups_and_are_never_late() {
         let (start, interval) = (time::now(), Duration::from_secs(3));
-        let (mut cadence, mut wakeups) = (Cadence::new(1, start), BTreeSet::new());
+        let (cadence, mut wakeups) = (Cadence::new(1, start), BTreeSet::new());
         for index in 0..10_000 {
             let now = start + interval * index / 10_000;
-            let next = cadence.next_start(interval, now);
+            let next = cadence.next_start(index.into(), interval, now);
             assert!((interval * 9 / 10..=interval).contains(&(next - now)));
             wakeups.insert(next);
         }
-        assert!((101..110).contains(&wakeups.len()), "{}", wakeups.len());
-        assert_eq!(cadence.next_start(Duration::ZERO, start), start + MIN_INTERVAL);
+        assert!(wakeups.len() <= 110, "{}", wakeups.len());
+        assert_eq!(cadence.next_start(0, Duration::ZERO, start), start + MIN_INTERVAL);
+    }
+
+    /// The thirteenth start of a check that first runs at `start`. Each wakeup is 1 ms late.
+    fn settled_start(seed: u64, serial: u64, start: Instant) -> Instant {
+        let (cadence, interval) = (Cadence::new(seed, start), Duration::from_secs(3));
+        let next =
+            |due: Instant| cadence.next_start(serial, interval, due + Duration::from_millis(1));
+        let settled = (0..12).fold(start, |due, _| next(due));
+        assert_eq!(next(settled) - settled, interval);
+        settled
+    }
+
+    #[test]
+    fn checks_that_start_together_settle_evenly_in_groups_of_neighbors() {
+        let start = time::now();
+        let starts: Vec<_> = (0..10_000).map(|serial| settled_start(1, serial, start)).collect();
+        let groups: Vec<_> = starts.chunk_by(Instant::eq).collect();
+        assert!(groups.iter().all(|group| group.len() == 100));
+        let ticks = groups.iter().map(|group| (group[0] - start).as_millis() % 3000);
+        assert_eq!(ticks.collect::<BTreeSet<_>>().len(), 100);
+    }
+
+    #[test]
+    fn nodes_that_start_together_drift_apart() {
+        let start = time::now();
+        let starts: BTreeSet<_> = (0..10).map(|seed| settled_start(seed, 0, start)).collect();
+        assert!(starts.len() >= 7, "{starts:?}");
     }
 }

@@ -74,7 +74,7 @@ impl Checker {
 
     /// Starts each check when it is due. Returns when no check is left.
     async fn schedule(self, seed: u64) {
-        let (slots, mut cadence) = (CheckSlots::default(), Cadence::new(seed, time::now()));
+        let (slots, cadence) = (CheckSlots::default(), Cadence::new(seed, time::now()));
         loop {
             let slot = slots.acquire().await;
             let now = time::now();
@@ -85,7 +85,7 @@ impl Checker {
                     return;
                 }
                 table.start_next(now, |id, run| {
-                    let next_due_at = cadence.next_start(run.interval, now);
+                    let next_due_at = cadence.next_start(id, run.interval, now);
                     let task = self.clone().run(id, run, slot, next_due_at);
                     spawn_supervised("health check", task).abort_handle()
                 });

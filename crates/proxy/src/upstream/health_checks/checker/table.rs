@@ -7,21 +7,24 @@ use std::time::{Duration, Instant};
 use tidegate_net::tls::Originator;
 use tokio::task::AbortHandle;
 
-use super::subscriber::{Demand, Subscriber};
+use super::subscriber::{CheckSettings, Demand, Subscriber};
 use crate::upstream::health_checks::check::CheckState;
 
 /// Minimum time from the start of a check to an extra check. Pools tend to request extra checks
 /// at nearly the same time, and this delay merges their requests.
 const EXTRA_CHECK_SPACING: Duration = Duration::from_millis(50);
 
-/// The fingerprint of a check's settings, and a serial number.
-pub(super) type CheckId = (u64, u64);
+/// A serial number. Checks that are due together run in this order, which is also the order of their
+/// backends in memory.
+pub(super) type CheckId = u64;
 /// A subscriber's check, and a serial number.
 pub(super) type SubscriberId = (CheckId, u64);
 
 #[derive(Default)]
 pub(super) struct Table {
     checks: BTreeMap<CheckId, Check>,
+    /// Finds the checks by the fingerprint of their settings.
+    by_fingerprint: BTreeSet<(u64, CheckId)>,
     /// The checks that are not in flight, by their next start.
     queue: BTreeSet<(Instant, CheckId)>,
     last_serial: u64,
@@ -41,6 +44,7 @@ pub(super) struct CheckRun {
 struct Check {
     /// Sorted by serial number. There is at least one subscriber, which provides the settings.
     subscribers: VecDeque<(u64, Subscriber)>,
+    fingerprint: u64,
     tls: Option<Arc<Originator>>,
     state: CheckState,
     interval: Duration,
@@ -67,11 +71,15 @@ impl Table {
     /// Adds `subscriber` to the check with its settings, and creates that check if necessary.
     pub(super) fn insert(&mut self, mut subscriber: Subscriber, now: Instant) -> SubscriberId {
         self.last_serial += 1;
-        let id = self.check_id(&subscriber);
+        let settings = subscriber.settings();
+        let fingerprint = settings.fingerprint();
+        let id = self.find_check(fingerprint, &settings).unwrap_or(self.last_serial);
         let check = self.checks.entry(id).or_insert_with(|| {
+            self.by_fingerprint.insert((fingerprint, id));
             subscriber.demand = Demand::NextResult;
             Check {
                 subscribers: VecDeque::with_capacity(1),
+                fingerprint,
                 tls: subscriber.originator(),
                 state: CheckState::default(),
                 interval: subscriber.pool.plan().check.interval,
@@ -94,6 +102,7 @@ impl Table {
         let index = check.position(serial)?;
         let subscriber = check.subscribers.remove(index).map(|(_, subscriber)| subscriber);
         if check.subscribers.is_empty() {
+            self.by_fingerprint.remove(&(check.fingerprint, id));
             match self.checks.remove(&id)?.progress {
                 Progress::Queued(at) => _ = self.queue.remove(&(at, id)),
                 Progress::InFlight(task) => task.abort(),
@@ -148,16 +157,14 @@ impl Table {
         self.queue.insert((at, id));
     }
 
-    /// The ID of the check with the settings of `subscriber`, or else an unused ID.
-    fn check_id(&self, subscriber: &Subscriber) -> CheckId {
-        let settings = subscriber.settings();
-        let fingerprint = settings.fingerprint();
-        for (id, check) in self.checks.range((fingerprint, 0)..=(fingerprint, u64::MAX)) {
-            if check.subscribers().next().is_some_and(|other| other.settings() == settings) {
-                return *id;
+    fn find_check(&self, fingerprint: u64, settings: &CheckSettings<'_>) -> Option<CheckId> {
+        for (_, id) in self.by_fingerprint.range((fingerprint, 0)..=(fingerprint, CheckId::MAX)) {
+            let first = self.checks.get(id).and_then(|check| check.subscribers().next());
+            if first.is_some_and(|subscriber| subscriber.settings() == *settings) {
+                return Some(*id);
             }
         }
-        (fingerprint, self.last_serial)
+        None
     }
 
     /// Queues a check for the earliest possible start, unless it is in flight.
