@@ -42,6 +42,8 @@ pub(super) struct LifoSwitch {
     latest_wait: Duration,
     /// The number of abandoned requests minus the number of shed requests, under LIFO.
     excess_abandoned: i64,
+    /// The evidence includes a request that FIFO has wasted.
+    has_wasted_work: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,6 +65,7 @@ impl LifoSwitch {
 
     pub(super) fn record_served(&mut self, now: Instant, waited: Duration) {
         self.evidence = self.evidence.saturating_sub(1);
+        self.has_wasted_work &= self.evidence > 0;
         self.consecutive_losses = 0;
         self.latest_wait = waited;
         match self.state {
@@ -85,6 +88,7 @@ impl LifoSwitch {
         let weight = if self.is_lifo() {
             LIFO_LOSS_WEIGHT
         } else if loss == Loss::Wasted {
+            self.has_wasted_work = true;
             WASTE_WEIGHT
         } else {
             FIFO_LOSS_WEIGHT
@@ -103,7 +107,11 @@ impl LifoSwitch {
     }
 
     fn lifo_period(&self) -> Duration {
-        if self.excess_abandoned > 0 { IMPATIENT_LIFO_PERIOD } else { LIFO_PERIOD }
+        if self.has_wasted_work || self.excess_abandoned > 0 {
+            IMPATIENT_LIFO_PERIOD
+        } else {
+            LIFO_PERIOD
+        }
     }
 }
 
@@ -187,6 +195,25 @@ mod tests {
             switch.record_lost(start + STEP * step, TIMEOUT, Loss::Wasted);
         }
         assert!(switch.is_lifo());
+    }
+
+    #[test]
+    fn fifo_is_tried_later_if_it_has_wasted_work() {
+        for (loss, period) in [(Loss::Shed, LIFO_PERIOD), (Loss::Wasted, IMPATIENT_LIFO_PERIOD)] {
+            let mut model = Model::new();
+            while !model.switch.is_lifo() {
+                model.now += STEP;
+                model.switch.record_served(model.now, TIMEOUT);
+                model.switch.record_lost(model.now, TIMEOUT, loss);
+            }
+            let started_at = model.now;
+            while model.switch.is_lifo() {
+                model.now += STEP;
+                model.switch.record_lost(model.now, TIMEOUT, Loss::Shed);
+                model.switch.record_served(model.now, Duration::ZERO);
+            }
+            assert_eq!(model.now - started_at, period);
+        }
     }
 
     #[test]

@@ -70,7 +70,7 @@ impl Queue {
     pub(super) fn record_abandoned(&mut self, request: &Request, sent_at: Instant) {
         let (arrived_at, now) = (self.instant(request.arrived_at), self.instant(request.leaves_at));
         if sent_at - arrived_at > now - sent_at {
-            self.switch.record_lost(now, now - arrived_at, Loss::Abandoned);
+            self.switch.record_lost(now, now - arrived_at, Loss::Wasted);
         }
     }
 
