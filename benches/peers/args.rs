@@ -35,6 +35,10 @@ pub(crate) struct Args {
     /// [default: 5, in the cache-hit cases 2, with --summary or --quick 1]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: Option<u64>,
+    /// Requests per second in the HTTP/1.1 and TCP cases with a steady rate [default: see the
+    /// case's title]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    pub rate: Option<u64>,
     /// Load one proxy at a time in every case, and also report rates and latencies
     #[arg(long)]
     pub in_turn: bool,

@@ -85,6 +85,8 @@ pub(crate) enum ServerKind {
     RedisTlsPassthrough,
     /// nginx with a few fixed responses; see [`crate::http1`].
     Http,
+    /// The same, behind a TCP proxy.
+    HttpOverTcp,
     /// nginx, with the features of [`crate::production`] at the proxy.
     HttpProduction(LogFormat),
     /// nginx, with TLS termination at the proxy.
@@ -130,6 +132,11 @@ impl ServerKind {
         ) || self.is_http2()
     }
 
+    /// Whether the server speaks HTTP, although the proxies may only relay it.
+    fn has_http_server(self) -> bool {
+        self.is_http() || self == ServerKind::HttpOverTcp
+    }
+
     /// Whether clients speak HTTP/2.
     pub(crate) fn is_http2(self) -> bool {
         matches!(self, ServerKind::Http2 | ServerKind::Http2ManyStreams | ServerKind::Grpc)
@@ -143,7 +150,7 @@ impl ServerKind {
 
     /// Sends one request on `stream` and reads the response.
     pub(crate) fn send_request(self, stream: &mut (impl Read + Write)) -> Result<(), BoxError> {
-        if self.is_http() {
+        if self.has_http_server() {
             return http1::send_request(stream);
         }
         stream.write_all(b"PING\r\n")?;
@@ -197,7 +204,7 @@ impl Server {
             let runtime = cache_origin::start(address.port(), ADDRESS_COUNT)?;
             return Ok(Server { address, kind, _handle: ServerHandle::InProcess(runtime) });
         }
-        if kind.is_http() {
+        if kind.has_http_server() {
             let process = http1::start(&args.nginx, address.port(), ADDRESS_COUNT, cpus, dir)?;
             return Ok(Server { address, kind, _handle: ServerHandle::External(process) });
         }

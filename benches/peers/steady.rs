@@ -32,6 +32,8 @@ pub(crate) struct Latencies {
     pub median: f64,
     /// The p99 latency, in milliseconds.
     pub p99: f64,
+    /// The p99.9 latency, in milliseconds.
+    pub p999: f64,
 }
 
 impl SteadyLoad {
@@ -58,11 +60,11 @@ impl SteadyLoad {
         }
         let rate = times.len() as f64 / start.elapsed().as_secs_f64();
         times.sort_by(f64::total_cmp);
-        let percentile = |percent: usize| times.get(times.len() * percent / 100).copied();
-        let (Some(median), Some(p99)) = (percentile(50), percentile(99)) else {
-            return Err("no request was sent".into());
+        let percentile = |per_mille: usize| {
+            times.get(times.len() * per_mille / 1000).copied().ok_or("no request was sent")
         };
-        Ok(Latencies { count: times.len(), rate, median, p99 })
+        let (median, p99, p999) = (percentile(500)?, percentile(990)?, percentile(999)?);
+        Ok(Latencies { count: times.len(), rate, median, p99, p999 })
     }
 
     /// Emits the scheduled start times, which are the same for every proxy.

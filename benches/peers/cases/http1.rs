@@ -51,6 +51,7 @@ fn production_case(name: &'static str, title: &'static str, format: LogFormat) -
 /// bottleneck.
 fn steady_case(name: &'static str, title: &'static str, path: &'static str, rate: u64) -> Case {
     Case {
+        peers: vec![Peer::Tidegate, Peer::Nginx, Peer::Haproxy],
         metrics: super::steady_rate_metrics("≤ 1.0 × nginx"),
         workload: Workload::SteadyHttp1(
             path,
@@ -133,6 +134,15 @@ pub(super) fn cases() -> Vec<Case> {
             ..steady_case(
                 "http-tls-steady",
                 "HTTP over TLS 1.3, small responses, 8000 requests/s at random times",
+                "/",
+                8000,
+            )
+        },
+        Case {
+            kind: ServerKind::HttpOverTcp,
+            ..steady_case(
+                "tcp-steady",
+                "HTTP through a TCP proxy, small responses, 8000 requests/s at random times",
                 "/",
                 8000,
             )

@@ -112,6 +112,7 @@ fn steady_rate_metrics(target: &'static str) -> Vec<Metric> {
     vec![
         metric("ms p99 latency", 3, target),
         metric("ms p50 latency", 3, ""),
+        metric("ms p99.9 latency", 3, ""),
         metric("µs CPU per request", 2, ""),
         metric("requests/s", 0, ""),
     ]

@@ -142,7 +142,8 @@ pub(super) fn run_round(
             Ok(vec![cpu_seconds_used().map(|cpu| cpu * 1e6 / calls as f64), Some(rate)])
         }
         Workload::SteadyHttp1(path, load) => {
-            let load = SteadyLoad { seconds: args.seconds(load.seconds), ..load };
+            let rate = args.rate.unwrap_or(load.rate);
+            let load = SteadyLoad { rate, seconds: args.seconds(load.seconds), ..load };
             let client = case.kind.has_tls().then(|| client(&version::TLS13, false)).transpose()?;
             let latencies = keepalive::run_requests(proxy.address, client.as_ref(), path, load)?;
             Ok(steady_rate_values(&latencies, cpu_seconds_used()))
@@ -176,7 +177,8 @@ pub(super) fn run_round(
 /// A round's values, in the order of `steady_rate_metrics`.
 fn steady_rate_values(latencies: &Latencies, cpu_seconds_used: Option<f64>) -> Vec<Option<f64>> {
     let cpu_us_per_op = cpu_seconds_used.map(|cpu| cpu * 1e6 / latencies.count as f64);
-    vec![Some(latencies.p99), Some(latencies.median), cpu_us_per_op, Some(latencies.rate)]
+    let Latencies { median, p99, p999, rate, .. } = *latencies;
+    vec![Some(p99), Some(median), Some(p999), cpu_us_per_op, Some(rate)]
 }
 
 /// Measures the memory and descriptors per idle connection, and the proxy's idle CPU usage.

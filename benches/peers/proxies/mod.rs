@@ -241,6 +241,7 @@ impl Proxy {
         match kind {
             ServerKind::Redis
             | ServerKind::Http
+            | ServerKind::HttpOverTcp
             | ServerKind::HttpProduction(_)
             | ServerKind::HttpCache
             | ServerKind::HttpGzip => wait_for_response(listen, kind, &mut process, &log),
