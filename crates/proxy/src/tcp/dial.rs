@@ -29,8 +29,10 @@ impl Authenticated {
         record: &mut SessionRecord,
     ) -> Result<Connected, PendingClose> {
         let age_before_dial = record.age();
+        let pool = self.pool(record);
+        pool.retry_budget().count_request_batched(record.listener.worker.index, record.dialed_at());
         // A queued client must not occupy a handshake slot. The queue has its own bound.
-        if self.pool(record).plan().queue.size > 0 {
+        if pool.plan().queue.size > 0 {
             drop(self.admitted.client.peer.0.handshake.take());
         }
         // Boxed, so that the long-lived relay does not keep the dial's memory.

@@ -1,7 +1,10 @@
-//! Keeps trying to connect a client while the backends may be restarting.
+//! Keeps trying to connect a client while the backends may be restarting or busy.
 
 use std::pin::pin;
 use std::time::Duration;
+
+use tidegate_base::common::time;
+use tidegate_http::retry::RetryPlan;
 
 use crate::listener::client::Authenticated;
 use crate::session_record::SessionRecord;
@@ -28,13 +31,15 @@ impl Authenticated {
         drop(self.admitted.client.peer.0.handshake.take());
         let mut failed = first;
         loop {
-            let has_next_round = {
-                let pause = self.client_watch().run_until_disconnect(waiter.next_round(failed));
-                record.with_activity(Activity::Waiting, pin!(pause)).await
-            };
-            if !has_next_round.ok_or(WaitingDialError::ClientGone)? {
+            let budget = self.pool(record).retry_budget();
+            if !waiter
+                .round_failed(failed, || budget.take(RetryPlan::default().budget, time::now()))
+            {
                 return Err(error.into());
             }
+            let pause = self.client_watch().run_until_disconnect(waiter.pause());
+            let paused = record.with_activity(Activity::Waiting, pin!(pause)).await;
+            paused.ok_or(WaitingDialError::ClientGone)?;
             if let Some(rule) = record.reloaded_rule(&record.rule) {
                 record.rule = rule;
             }

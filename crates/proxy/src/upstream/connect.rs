@@ -142,12 +142,14 @@ impl Pool {
                     result => result.ok(),
                 }
             };
-            let elapsed = time::now().saturating_duration_since(started_at);
+            let now = time::now();
+            let elapsed = now.saturating_duration_since(started_at);
             let took_us = u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX);
             let address = backend.counters.address.clone();
             let dial_error = match result {
                 Some(Ok((stream, session))) => {
                     backend.counters.record_connect();
+                    backend.counters.activity.record_accept(backend.counters.age(now));
                     self.inner().record_reachable(&backend.counters);
                     return Ok(Connection { stream, session, connect_time: elapsed });
                 }

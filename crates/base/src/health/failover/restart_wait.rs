@@ -57,6 +57,12 @@ impl RestartWait {
         !self.is_over(now) || round.has_refusals() && !self.is_over(self.round_started_at)
     }
 
+    /// Whether a round for a busy backend may follow `round`, although [`RestartWait::round_failed`]
+    /// has ended the wait.
+    pub fn may_retry_busy_backend(&self, round: Round) -> bool {
+        round.has_busy_backend && self.attempts_left > 0
+    }
+
     /// The next pause, which doubles up to a maximum and ends no later than the deadline. `jitter`
     /// is between 0 and 1, and keeps the clients from all reaching a restarted backend together.
     pub fn next_pause(&mut self, now: Instant, jitter: f64) -> Duration {
@@ -84,7 +90,11 @@ mod tests {
 
     /// The whole seconds at which rounds start, if each has `failures` and a timeout takes 2 s.
     fn round_starts(failures: &[ConnectFailure]) -> Vec<u64> {
-        let (start, mut round) = (time::now(), Round::default());
+        round_starts_from(Round::default(), failures)
+    }
+
+    fn round_starts_from(mut round: Round, failures: &[ConnectFailure]) -> Vec<u64> {
+        let start = time::now();
         failures.iter().for_each(|failure| round.record(*failure));
         let (mut wait, mut now) = (RestartWait::new(&FailoverPlan::NODE, 3, start), start);
         let mut starts = Vec::new();
@@ -92,7 +102,7 @@ mod tests {
             wait.start_round(now);
             starts.push((now - start).as_secs());
             now += Duration::from_secs(2) * round.timeouts.into();
-            if !wait.round_failed(round, now) {
+            if !wait.round_failed(round, now) && !wait.may_retry_busy_backend(round) {
                 return starts;
             }
             now += wait.next_pause(now, 1.0);
@@ -109,6 +119,15 @@ mod tests {
     fn timeouts_use_up_attempts_and_do_not_extend_the_wait() {
         assert_eq!(round_starts(&[TimedOut]), [0, 2]);
         assert_eq!(round_starts(&[TimedOut, TimedOut]), [0]);
+    }
+
+    #[test]
+    fn busy_backends_are_retried_while_an_attempt_is_left() {
+        let mut busy = Round::default();
+        busy.record_busy_backend();
+        assert_eq!(round_starts_from(busy, &[TimedOut]), [0, 2, 4]);
+        assert_eq!(round_starts_from(busy, &[TimedOut; 2]), [0, 4]);
+        assert_eq!(round_starts_from(busy, &[TimedOut; 3]), [0]);
     }
 
     #[test]

@@ -41,6 +41,7 @@ pub struct Round {
     pub(super) refusals: u8,
     pub(super) timeouts: u8,
     others: u8,
+    pub(super) has_busy_backend: bool,
 }
 
 impl Round {
@@ -52,6 +53,12 @@ impl Round {
             ConnectFailure::Other => &mut self.others,
         };
         *count = count.saturating_add(1);
+    }
+
+    /// Records that a backend has accepted other connections while the client's attempt timed out.
+    /// Its listen queue is full only at times, so another attempt may succeed.
+    pub fn record_busy_backend(&mut self) {
+        self.has_busy_backend = true;
     }
 
     /// Takes back the refusal of a backend that the client tries again.

@@ -1,4 +1,4 @@
-//! Keeps trying to connect while the backends may be restarting.
+//! Keeps trying to connect while the backends may be restarting or busy.
 
 use std::sync::Arc;
 
@@ -30,7 +30,10 @@ impl<C: Caller> Fetch<'_, C> {
     ) -> Result<AcquiredConnection, AttemptError> {
         let Some(mut waiter) = pool.start_waiting(failed) else { return Err(error) };
         self.has_waited = true;
-        while !self.is_past_deadline() && self.pause(waiter.next_round(failed)).await? {
+        while !self.is_past_deadline()
+            && waiter.round_failed(failed, || self.take_budget_for_resend())
+        {
+            self.pause(waiter.pause()).await?;
             self.tried.truncate(excluded_count);
             let pool = self.caller.follow_reload().unwrap_or_else(|| Arc::clone(self.pool));
             let mut restarting = None;
@@ -48,21 +51,23 @@ impl<C: Caller> Fetch<'_, C> {
         Err(error)
     }
 
-    /// Awaits `next_round`, which returns whether a round follows. The request's deadline ends the
-    /// pause early, so that the following round reports it.
-    async fn pause(&self, next_round: impl Future<Output = bool>) -> Result<bool, AttemptError> {
+    /// Awaits `pause`. The request's deadline ends it early, so that the following round reports it.
+    async fn pause(&self, pause: impl Future<Output = ()>) -> Result<(), AttemptError> {
         let deadline = self.caller.request().timeouts.deadline();
         let pause = async {
             match deadline {
-                Some(deadline) => timeout_at(deadline.into(), next_round).await.unwrap_or(true),
-                None => next_round.await,
+                Some(deadline) => _ = timeout_at(deadline.into(), pause).await,
+                None => pause.await,
             }
         };
         match self.caller.client().map(MessageStream::watch) {
             Some(client) => {
                 client.run_until_disconnect(pause).await.ok_or(AttemptError::ClientGone)
             }
-            None => Ok(pause.await),
+            None => {
+                pause.await;
+                Ok(())
+            }
         }
     }
 }

@@ -295,7 +295,7 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// Takes a token from the pool's retry budget for a resend that `retries` does not control.
     /// Returns whether a token was available.
-    fn take_budget_for_resend(&mut self) -> bool {
+    pub(super) fn take_budget_for_resend(&mut self) -> bool {
         let budget =
             self.retry_plan().map_or_else(|| RetryPlan::default().budget, |plan| plan.budget);
         let is_granted = self.pool.retry_budget().take(budget, time::now());

@@ -22,6 +22,8 @@ pub(in crate::upstream) struct Activity {
     last_response: Mark,
     /// Cleared by the next success.
     last_failure: Mark,
+    /// When the backend last accepted a connection for a client.
+    last_accept: Mark,
     /// The first failed connection attempt since one succeeded.
     unreachable_since: Mark,
     /// When the backend last refused a connection, or closed one without a response.
@@ -64,6 +66,16 @@ impl Activity {
     /// Whether the latest result is a recent failure.
     pub(in crate::upstream) fn is_failing(&self, age: Duration) -> bool {
         self.last_failure.get().is_some_and(|failure| age < failure + FAILURE_MEMORY)
+    }
+
+    #[inline]
+    pub(in crate::upstream) fn record_accept(&self, age: Duration) {
+        self.last_accept.set(age);
+    }
+
+    /// Whether the backend has accepted a connection during the `period` that ends at `age`.
+    pub(in crate::upstream) fn has_accepted_within(&self, period: Duration, age: Duration) -> bool {
+        self.last_accept.get().is_some_and(|at| age < at + period)
     }
 
     pub(in crate::upstream) fn record_unreachable(&self, age: Duration) {

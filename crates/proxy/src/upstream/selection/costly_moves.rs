@@ -130,10 +130,11 @@ impl Selection<'_> {
         else {
             return Ok(Vec::new());
         };
+        let has_next_round = waiter.round_failed(round, || false);
         tokio::select! {
             biased;
             () = wait_for_disconnect(self.wait_context.client) => return Err(WaitingDialError::ClientGone),
-            true = waiter.next_round(round) => {}
+            () = waiter.pause(), if has_next_round => {}
             () = sleep_until((*deadline).into()) => {}
         }
         let waited_ms = time::now().saturating_duration_since(now).as_millis() as u32;

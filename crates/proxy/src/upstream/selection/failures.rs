@@ -119,6 +119,7 @@ impl Selection<'_> {
             let last_error = self.failures.take().and_then(|failures| failures.last_error);
             return Err(last_error.unwrap_or(error));
         }
+        let is_busy = self.is_busy(lease.counters(), &error);
         let error = error.with_totals(self.failure_count() + 1, connect_time);
         if error.is_local_failure() {
             return Err(error);
@@ -133,6 +134,9 @@ impl Selection<'_> {
             && self.is_within_restart_window(lease.counters(), time::now());
         let mut failures = self.failures.take().unwrap_or_default();
         failures.round.record(failure);
+        if is_configured_port && is_busy {
+            failures.round.record_busy_backend();
+        }
         failures.connect_time = connect_time;
         failures.last_error = Some(if confirms_check { DialError::NoBackend } else { error });
         if is_configured_port && failure == ConnectFailure::Refused {
@@ -152,6 +156,16 @@ impl Selection<'_> {
         if let Some(failures) = &self.failures {
             self.pool.inner().eject_refusing(&failures.refusing);
         }
+    }
+
+    /// Whether an attempt that failed with `error` is worth repeating, because it timed out while the
+    /// backend accepted other connections. An explicit `connect_attempts` turns this off.
+    fn is_busy(&self, counters: &BackendCounters, error: &DialError) -> bool {
+        self.pool.plan().failover.refusals_are_free
+            && error.connect_failure() == ConnectFailure::TimedOut
+            && counters
+                .activity
+                .has_accepted_within(error.connect_time(), counters.age(time::now()))
     }
 
     /// Whether a client that has found no backend may wait for one.

@@ -15,12 +15,56 @@ async fn first_round(pool: &Arc<Pool>) -> WaitingDialError {
     dial.await.unwrap_err()
 }
 
-#[tokio::test]
-async fn backend_that_still_responds_is_not_ejected_for_connect_timeouts() {
+/// A listener whose queue is full after one connection.
+fn single_slot_listener() -> (socket2::Socket, SocketAddr) {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
     socket.listen(0).unwrap();
-    let (busy, other) = (socket.local_addr().unwrap().as_socket().unwrap(), Server::start().await);
+    let address = socket.local_addr().unwrap().as_socket().unwrap();
+    (socket, address)
+}
+
+#[tokio::test]
+async fn timeouts_are_retried_only_at_busy_backends_and_within_the_budget() {
+    let hour = Duration::from_secs(3600);
+    for (is_auto, is_accepting, has_budget, is_retried) in [
+        (true, true, true, true),
+        (true, true, false, false),
+        (true, false, true, false),
+        (false, true, true, false),
+    ] {
+        let listeners = [single_slot_listener(), single_slot_listener()];
+        let addresses = listeners.each_ref().map(|(_, address)| *address);
+        let _fillers = addresses.map(|address| std::net::TcpStream::connect(address).unwrap());
+        let mut plan = node_plan(&addresses);
+        plan.connect_timeout = Duration::from_millis(20);
+        // The queue timeout extends the dial's deadline, so that a stall cannot end the round.
+        plan.queue.timeout = hour;
+        plan.failover.refusals_are_free = is_auto;
+        let pool = start_pool(plan);
+        if is_accepting {
+            let lease = pool.try_lease(client(), None).unwrap();
+            lease.counters().activity.record_accept(hour);
+        }
+        let WaitingDialError::Unreachable(_, round) = first_round(&pool).await else { panic!() };
+        let has_next_round = pool.start_waiting(round).unwrap().round_failed(round, || has_budget);
+        assert_eq!(has_next_round, is_retried, "{is_auto} {is_accepting} {has_budget}");
+    }
+}
+
+#[tokio::test]
+async fn successful_dial_shows_that_the_backend_accepts_connections() {
+    let server = Server::start().await;
+    let dialed = start_pool(node_plan(&[server.address])).dial(client(), None).await.unwrap();
+    let (counters, period) = (dialed.lease.counters(), Duration::from_secs(3600));
+    let age = counters.age(time::now());
+    assert!(counters.activity.has_accepted_within(period, age));
+    assert!(!counters.activity.has_accepted_within(period, age + period));
+}
+
+#[tokio::test]
+async fn backend_that_still_responds_is_not_ejected_for_connect_timeouts() {
+    let ((_socket, busy), other) = (single_slot_listener(), Server::start().await);
     let _backlog_filler = std::net::TcpStream::connect(busy).unwrap();
     let connect_timeout = Duration::from_millis(20);
     let pool = start_pool(PoolPlan { connect_timeout, ..node_plan(&[busy, other.address]) });
@@ -71,17 +115,18 @@ async fn waiting_clients_share_their_rounds_until_something_changes() {
     let mut rounds = tokio::task::JoinSet::new();
     for _ in 0..MAX_WAITERS {
         let mut waiter = pool.start_waiting(round).unwrap();
-        rounds.spawn(async move { waiter.next_round(round).await });
+        assert!(waiter.round_failed(round, || false));
+        rounds.spawn(async move { waiter.pause().await });
     }
     for _ in 0..5 {
-        assert!(rounds.join_next().await.unwrap().unwrap());
+        rounds.join_next().await.unwrap().unwrap();
     }
     while rounds.try_join_next().is_some() {}
     assert!(rounds.len() > MAX_WAITERS as usize / 2, "{} are left", rounds.len());
     let _listener = dead.0.listen(16).unwrap();
     pool.dial(client(), None).await.unwrap();
     let all_due = tokio::time::timeout(Duration::from_secs(30), rounds.join_all());
-    assert!(all_due.await.unwrap().into_iter().all(|is_due| is_due));
+    all_due.await.unwrap();
 }
 
 #[tokio::test]

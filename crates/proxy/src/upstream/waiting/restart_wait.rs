@@ -1,4 +1,4 @@
-//! Holds clients for which no backend has accepted a connection, in case one is restarting.
+//! Holds clients for which no backend has accepted a connection, in case one is restarting or busy.
 //!
 //! The caller repeats its complete dial for each round, so that every round sees the current
 //! addresses, groups and rule.
@@ -54,11 +54,19 @@ impl Pool {
 }
 
 impl RestartWaiter {
-    /// Waits until the next round after `failed` is due. Returns `false` if there is none.
-    pub(crate) async fn next_round(&mut self, failed: FailedRound) -> bool {
-        if !self.schedule.round_failed(failed.round, time::now()) {
-            return false;
-        }
+    /// Counts the `failed` round, and returns whether another one follows [`RestartWaiter::pause`].
+    /// A further round for a busy backend adds load, so `take_budget` must allow it.
+    pub(crate) fn round_failed(
+        &mut self,
+        failed: FailedRound,
+        take_budget: impl FnOnce() -> bool,
+    ) -> bool {
+        self.schedule.round_failed(failed.round, time::now())
+            || self.schedule.may_retry_busy_backend(failed.round) && take_budget()
+    }
+
+    /// Waits until the next round is due.
+    pub(crate) async fn pause(&mut self) {
         let room = &self.pool.waiting_room;
         loop {
             sleep(self.schedule.next_pause(time::now(), self.rng.random())).await;
@@ -67,7 +75,7 @@ impl RestartWaiter {
             // Unless something has changed or the wait is ending, the clients take turns to retry.
             if has_changed || self.schedule.is_over(now) || room.try_claim_round(now) {
                 self.schedule.start_round(now);
-                return true;
+                return;
             }
         }
     }

@@ -1,6 +1,7 @@
 //! How a node with default settings hides backend trouble from its clients.
 
 mod app;
+mod busy;
 mod checks;
 mod drains;
 mod outliers;
