@@ -2,11 +2,13 @@
 
 use std::net::{TcpListener, UdpSocket};
 
+use tidegate::admin::Client;
+use tidegate::admin::api_types::Rules;
 use tidegate::config;
 use tidegate::net::socket_registry::Transport::{self, Tcp, Udp};
 use tidegate::node::{Node, ReloadOutcome};
 
-use crate::node::world::{TestNode, unique_host, wait_until};
+use crate::node::world::{unique_host, wait_until};
 
 const WORKERS: usize = 2;
 
@@ -76,11 +78,22 @@ rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 2
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_show_the_port_that_was_assigned_for_port_0() {
-    let host = unique_host();
-    let rule = format!("listen: '{host}:0', protocol: http, routes: [{{ respond: 200 }}]");
-    let node = TestNode::start(host, &format!("rules: [{{ name: web, {rule} }}]")).await;
-    let (_, port, _) =
-        registered(&node.node).into_iter().find(|(_, port, _)| *port != 9900).unwrap();
-    let rules: serde_json::Value = node.get_json("/api/v1/rules").await;
-    assert_eq!(rules["rules"][0]["listen"][0], format!("{host}:{port}"));
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("lb.yaml");
+    let text = format!(
+        "workers: {WORKERS}
+admin: {{ listen: '{host}:9900', health_endpoint: '{host}:0' }}
+rules:
+  - {{ name: web, listen: '{host}:0', protocol: http, routes: [{{ respond: 200 }}] }}
+  - {{ name: dns, listen: '{host}:0', protocol: udp, backends: ['{host}:53'] }}"
+    );
+    std::fs::write(&file, text).unwrap();
+    let node = Node::start(config::load(&file).unwrap().plan).await.unwrap();
+    // Only the listeners of rules have a socket for each worker.
+    let listeners = registered(&node).into_iter().filter(|(_, _, sockets)| *sockets == WORKERS);
+    let expected: Vec<_> = listeners.map(|(_, port, _)| format!("{host}:{port}")).collect();
+
+    let client = Client::new(format!("http://{host}:9900").parse().unwrap(), None);
+    let (_, Rules { rules, .. }) = client.get_json("/api/v1/rules").await.unwrap();
+    assert_eq!(Vec::from_iter(rules.into_iter().flat_map(|rule| rule.listen)), expected);
 }

@@ -59,6 +59,14 @@ pub struct Registration {
     key: SocketKey,
 }
 
+impl Registration {
+    /// The transport and the bound address.
+    #[doc(hidden)]
+    pub fn key(&self) -> SocketKey {
+        self.key
+    }
+}
+
 impl SocketRegistry {
     /// Binds a non-blocking TCP listener with the system's default options. The address must be
     /// assigned to this host.
@@ -129,15 +137,6 @@ impl SocketRegistry {
         let bound = socket.local_addr()?;
         let registration = self.register(Transport::Udp, (address, bound), &[&socket])?;
         Ok((socket, registration))
-    }
-
-    /// The address of the socket that was bound for `requested`, which differs if its port is 0.
-    #[doc(hidden)]
-    pub fn bound_address(&self, transport: Transport, requested: SocketAddr) -> SocketAddr {
-        let sockets = self.sockets.lock();
-        let mut descriptions = sockets.oldest_first().map(|group| group.description);
-        let found = descriptions.find(|it| (it.transport, it.requested) == (transport, requested));
-        found.map_or(requested, |description| description.bound)
     }
 
     /// Creates a registry that reuses the sockets of a previous process.

@@ -28,6 +28,7 @@ use crate::events::{self, EventRing};
 use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::upgrade::{CommandGate, Takeover};
+use crate::listeners::Listeners;
 use crate::peers::peer_calls::PeerClient;
 use crate::peers::peer_channels;
 use crate::services::cache::{self, PeerListener};
@@ -59,6 +60,7 @@ pub(super) async fn assemble(
     let mut rule_deps = standalone_deps(&plan, events::sink(&event_ring), takeover)?;
     let sockets = takeover.map_or_else(SocketRegistry::default, Takeover::sockets);
     // Bind the admin address first, so that probes get a response during startup.
+    let listeners = Listeners::default();
     let control_listeners = bind_control_listeners(&sockets, &plan.admin)?;
     let cache_listener = PeerListener::bind(&sockets, &plan).map_err(BootError::CachePeers)?;
 
@@ -139,7 +141,8 @@ pub(super) async fn assemble(
         memory: Arc::new(memory),
         drain: Arc::new(signal),
         admin_servers: Arc::new(AdminServers::new()),
-        listeners: Arc::default(),
+        assigned_ports: listeners.assigned_ports.clone(),
+        listeners: Arc::new(listeners.into()),
         quic_router: Arc::default(),
         old_processes: Arc::default(),
         delegate: Arc::default(),

@@ -17,7 +17,6 @@ use crate::instance::Node;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::startup_wait::wait_for_peers;
 use crate::lifecycle::upgrade::Takeover;
-use crate::listeners::bound_ranges;
 use crate::overrides::updates::close_connections_on_notify;
 use crate::services::Startup;
 use crate::services::memory::{MemorySource, SystemMemory};
@@ -225,7 +224,7 @@ impl Node {
             let http3 = rule.has_http3().then_some(true);
             let plaintext =
                 rule.plaintext.as_ref().map(|plaintext| tracing::field::debug(&plaintext.listen));
-            let listen = bound_ranges(&self.core.sockets, rule, &rule.listen_ranges);
+            let listen = self.core.assigned_ports.resolve(rule, &rule.listen_ranges);
             tracing::info!(target: LOG_TARGET, rule = %rule.name, ?listen, plaintext, protocol, http3, "listening");
         }
         let has_tls = self.core.node.config.boot_plan.admin.tls.is_some();

@@ -1,6 +1,7 @@
 //! The node's listeners. A rule's address is bound once and stays open across every reload that
 //! still uses it.
 
+mod assigned_ports;
 mod port_index;
 mod quic;
 mod sizing;
@@ -17,9 +18,9 @@ use tidegate_base::common::{DrainWatch, Draining, ListenAddr};
 use tidegate_config::Plan;
 use tidegate_net::socket_registry::{Registration, SocketRegistry, Transport};
 use tidegate_net::{TcpOptions, has_address, port_in_use_hint};
-use tidegate_proxy::plan::{ListenRange, RuleSpec};
 use tidegate_proxy::{QuicRouter, Workers};
 
+pub(crate) use self::assigned_ports::AssignedPorts;
 pub(crate) use self::port_index::PortIndex;
 pub(crate) use self::quic::quic_addresses;
 use self::quic::{PendingQuic, QuicListeners};
@@ -34,6 +35,7 @@ const LOG_TARGET: &str = "tidegate::node::listeners";
 #[derive(Debug, Default)]
 pub(crate) struct Listeners {
     open: BTreeMap<ListenAddr, Registration>,
+    pub(crate) assigned_ports: AssignedPorts,
     pub(crate) udp: UdpListeners,
     pub(crate) quic: QuicListeners,
     /// `cluster.cache_addr`, which no reload changes.
@@ -88,20 +90,6 @@ pub(crate) fn listen_addresses(
     let rules =
         plan.rules.iter().filter(move |rule| rule.udp.is_some() == (transport == Transport::Udp));
     rules.flat_map(|rule| rule.all_listeners())
-}
-
-/// The `ranges` of `rule`, with the assigned port in place of port 0.
-pub(crate) fn bound_ranges(
-    registry: &SocketRegistry,
-    rule: &RuleSpec,
-    ranges: &[ListenRange],
-) -> Vec<ListenRange> {
-    let transport = if rule.udp.is_some() { Transport::Udp } else { Transport::Tcp };
-    let bound = |range: &ListenRange| match range.first().port() {
-        0 => registry.bound_address(transport, range.first()).into(),
-        _ => *range,
-    };
-    ranges.iter().map(bound).collect()
 }
 
 impl Listeners {
@@ -221,11 +209,12 @@ impl Listeners {
         workers: &Workers,
     ) -> HeldSockets {
         for (address, group, registration) in pending.sockets {
+            self.assigned_ports.record(address.0, &registration);
             workers.listen(address, group);
             self.open.insert(address, registration);
         }
         self.quic.open(pending.quic, workers);
-        self.udp.open(pending.udp, inherited, workers)
+        self.udp.open(pending.udp, inherited, &self.assigned_ports, workers)
     }
 
     /// Closes all listeners, after accepting the connections in their queues.

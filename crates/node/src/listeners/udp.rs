@@ -10,7 +10,7 @@ use tidegate_proxy::{UdpSocketId, Workers};
 
 use super::quic::quic_addresses;
 use super::sizing::socket_counts;
-use super::{ListenError, PortIndex, listen_addresses, warn_if_unassigned};
+use super::{AssignedPorts, ListenError, PortIndex, listen_addresses, warn_if_unassigned};
 
 const LOG_TARGET: &str = "tidegate::node::listeners::udp";
 
@@ -100,12 +100,14 @@ impl UdpListeners {
         &mut self,
         mut pending: PendingUdp,
         inherited: &[SocketAddr],
+        assigned_ports: &AssignedPorts,
         workers: &Workers,
     ) -> HeldSockets {
         pending.activate();
         let inherited: BTreeSet<SocketAddr> = inherited.iter().copied().collect();
         let mut held = HeldSockets::new();
         for (listener, UdpGroup { sockets, registration, .. }) in pending.groups {
+            assigned_ports.record(listener.0, &registration);
             self.0.insert(listener, (registration, sockets.len()));
             let sockets = (0..).map(|index| UdpSocketId { listener, index }).zip(sockets);
             match inherited.contains(&listener.0) {

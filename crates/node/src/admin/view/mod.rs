@@ -17,12 +17,12 @@ use tidegate_admin::api_types::{self, Certificates};
 use tidegate_admin::overview::aggregate::LocalViews;
 use tidegate_base::common::NodeName;
 use tidegate_discovery::Watches;
-use tidegate_net::socket_registry::SocketRegistry;
 
 pub(crate) use self::members::MemberList;
 pub(crate) use self::problems::ProblemList;
 pub(crate) use self::status::StatusView;
 use crate::change::reload::FileRefresher;
+use crate::listeners::AssignedPorts;
 use crate::overrides::bans::BanEnforcer;
 use crate::services::acme::Acme;
 use crate::state::ActiveConfig;
@@ -36,7 +36,7 @@ pub(crate) struct RuleViews {
     discovery: Arc<Watches>,
     bans: Arc<BanEnforcer>,
     files: Arc<FileRefresher>,
-    sockets: SocketRegistry,
+    ports: AssignedPorts,
 }
 
 impl RuleViews {
@@ -47,13 +47,13 @@ impl RuleViews {
         discovery: Arc<Watches>,
         bans: Arc<BanEnforcer>,
         files: Arc<FileRefresher>,
-        sockets: SocketRegistry,
+        ports: AssignedPorts,
     ) -> Self {
-        RuleViews { name, config, acme, discovery, bans, files, sockets }
+        RuleViews { name, config, acme, discovery, bans, files, ports }
     }
 
     pub(super) fn rules(&self) -> api_types::Rules {
-        rules::view(&self.name, &self.config.snapshot(), &self.sockets)
+        rules::view(&self.name, &self.config.snapshot(), &self.ports)
     }
 
     pub(super) fn backends(&self) -> api_types::Backends {

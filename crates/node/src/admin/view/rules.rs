@@ -6,34 +6,29 @@ use std::sync::Arc;
 use tidegate_admin::api_types;
 use tidegate_base::balance::Policy;
 use tidegate_base::common::NodeName;
-use tidegate_net::socket_registry::SocketRegistry;
 use tidegate_proxy::http::RouteMirror;
 use tidegate_proxy::plan::http_plan::{RoutePlan, top_level_name};
 use tidegate_proxy::upstream::{Pool, PoolMemo, PoolPlan, PoolStatus};
 use tidegate_proxy::{RequestCounts, Rule, Snapshot};
 
 use super::{cache_stats, requests};
-use crate::listeners::bound_ranges;
+use crate::listeners::AssignedPorts;
 
 /// Builds the response to `GET /api/v1/rules`.
 pub(super) fn view(
     name: &NodeName,
     snapshot: &Snapshot,
-    sockets: &SocketRegistry,
+    ports: &AssignedPorts,
 ) -> api_types::Rules {
     let mut pools = PoolMemo::default();
     api_types::Rules {
         node: name.to_string(),
-        rules: snapshot.rules.iter().map(|running| rule(running, sockets, &mut pools)).collect(),
+        rules: snapshot.rules.iter().map(|running| rule(running, ports, &mut pools)).collect(),
     }
 }
 
 /// Converts a running rule to its API form. Backend and request counts include all of its routes.
-fn rule(
-    rule: &Rule,
-    sockets: &SocketRegistry,
-    pools: &mut PoolMemo<PoolStatus>,
-) -> api_types::Rule {
+fn rule(rule: &Rule, ports: &AssignedPorts, pools: &mut PoolMemo<PoolStatus>) -> api_types::Rule {
     let pool = pools.totals(&rule.pool);
     let counts = rule.stats.counts();
     let (mut usable, mut total) = (healthy_count(&pool), pool.total);
@@ -52,9 +47,8 @@ fn rule(
     let groups = plans.map(group_weights).chain(std::iter::repeat_with(BTreeMap::new));
     let mut route_upstreams = route_upstreams(rule);
     let mut mirrors = route_mirrors(rule);
-    let listen = |ranges| {
-        bound_ranges(sockets, &rule.plan, ranges).iter().map(ToString::to_string).collect()
-    };
+    let listen =
+        |ranges| ports.resolve(&rule.plan, ranges).iter().map(ToString::to_string).collect();
     let mut view = api_types::Rule {
         name: rule.plan.name.to_string(),
         listen: listen(&rule.plan.listen_ranges),

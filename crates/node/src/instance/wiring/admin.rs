@@ -92,7 +92,7 @@ impl Admin {
             stores.discovery.clone(),
             serving.bans.clone(),
             changes.files.clone(),
-            core.sockets.clone(),
+            core.assigned_ports.clone(),
         ));
         let metrics = Arc::new(NodeMetrics {
             node: core.node.clone(),

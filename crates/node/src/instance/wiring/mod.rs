@@ -37,7 +37,7 @@ use crate::change::build::RuleDeps;
 use crate::change::reload_status::ReloadStatus;
 use crate::events::EventRing;
 use crate::lifecycle::upgrade::{CommandGate, OldProcesses, TokenDelegate};
-use crate::listeners::Listeners;
+use crate::listeners::{AssignedPorts, Listeners};
 use crate::services::Services;
 use crate::services::memory::MemoryMonitor;
 use crate::state::{NodeHandles, ReloadLock};
@@ -53,6 +53,7 @@ pub(crate) struct Core {
     pub(super) sockets: SocketRegistry,
     /// The rule listeners. This lock also serializes snapshot changes.
     pub(super) listeners: Arc<tokio::sync::Mutex<Listeners>>,
+    pub(super) assigned_ports: AssignedPorts,
     pub(super) workers: Arc<Workers>,
     pub(super) quic_router: Arc<QuicRouter>,
     pub(super) memory: Arc<MemoryMonitor>,
