@@ -12,10 +12,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 const TICKS_PER_INTERVAL: u32 = 100;
 /// A check moves toward its tick by at most this many ticks per run.
 const MAX_ADVANCE_TICKS: u32 = 10;
-/// This many consecutive checks share a tick. Their backends are neighbors in memory, so running them
-/// together avoids most cache misses.
-const CHECKS_PER_TICK: u64 = 100;
-/// The distance between the ticks of consecutive groups. It is coprime to [`TICKS_PER_INTERVAL`], so
+/// The distance between the ticks of consecutive groups of checks. It is coprime to [`TICKS_PER_INTERVAL`], so
 /// the groups use all ticks.
 const TICK_STRIDE: u64 = 37;
 
@@ -32,16 +29,23 @@ impl Cadence {
         Cadence { first_tick: now, offset }
     }
 
-    /// When to repeat the check with this `serial` number, which starts `now`. The check repeats up to
-    /// 10% early until it has reached its own tick, and then exactly at its interval. It is never late,
-    /// so a dead backend is detected within the documented time.
-    pub(super) fn next_start(&self, serial: u64, interval: Duration, now: Instant) -> Instant {
+    /// The tick of the check with this `serial` number, if the node has `count` checks. Consecutive
+    /// checks share a tick only if the ticks are too few. Their backends are neighbors in memory, so
+    /// running them together avoids most cache misses.
+    pub(super) fn tick_of(&self, serial: u64, count: usize) -> u32 {
+        let ticks = u64::from(TICKS_PER_INTERVAL);
+        // With a power of two, a few more or fewer checks rarely move the others.
+        let group_size = (count as u64).div_ceil(ticks).next_power_of_two();
+        ((self.offset + serial / group_size * TICK_STRIDE) % ticks) as u32
+    }
+
+    /// When to repeat a check that starts `now`. It repeats up to 10% early until it has reached its
+    /// own tick, and then exactly at its interval. It is never late, so a dead backend is detected
+    /// within the documented time.
+    pub(super) fn next_start(&self, own_tick: u32, interval: Duration, now: Instant) -> Instant {
         let interval = interval.max(MIN_INTERVAL);
         let tick = interval / TICKS_PER_INTERVAL;
-        let index =
-            (self.offset + serial / CHECKS_PER_TICK * TICK_STRIDE) % u64::from(TICKS_PER_INTERVAL);
-        let own_tick = self.first_tick + tick * index as u32;
-        let mut advance = remainder(now + interval - own_tick, interval);
+        let mut advance = remainder(now + interval - (self.first_tick + tick * own_tick), interval);
         if advance > tick * MAX_ADVANCE_TICKS {
             advance = remainder(advance, tick) + tick * (MAX_ADVANCE_TICKS - 1);
         }
@@ -67,7 +71,7 @@ mod tests {
         let (cadence, mut wakeups) = (Cadence::new(1, start), BTreeSet::new());
         for index in 0..10_000 {
             let now = start + interval * index / 10_000;
-            let next = cadence.next_start(index.into(), interval, now);
+            let next = cadence.next_start(index % 100, interval, now);
             assert!((interval * 9 / 10..=interval).contains(&(next - now)));
             wakeups.insert(next);
         }
@@ -76,10 +80,15 @@ mod tests {
     }
 
     /// The thirteenth start of a check that first runs at `start`. Each wakeup is 1 ms late.
-    fn settled_start(seed: u64, serial: u64, start: Instant) -> Instant {
+    fn settled_start(seed: u64, serial: u64, count: usize, start: Instant) -> Instant {
         let (cadence, interval) = (Cadence::new(seed, start), Duration::from_secs(3));
-        let next =
-            |due: Instant| cadence.next_start(serial, interval, due + Duration::from_millis(1));
+        let next = |due: Instant| {
+            cadence.next_start(
+                cadence.tick_of(serial, count),
+                interval,
+                due + Duration::from_millis(1),
+            )
+        };
         let settled = (0..12).fold(start, |due, _| next(due));
         assert_eq!(next(settled) - settled, interval);
         settled
@@ -88,17 +97,20 @@ mod tests {
     #[test]
     fn checks_that_start_together_settle_evenly_in_groups_of_neighbors() {
         let start = time::now();
-        let starts: Vec<_> = (0..10_000).map(|serial| settled_start(1, serial, start)).collect();
-        let groups: Vec<_> = starts.chunk_by(Instant::eq).collect();
-        assert!(groups.iter().all(|group| group.len() == 100));
-        let ticks = groups.iter().map(|group| (group[0] - start).as_millis() % 3000);
-        assert_eq!(ticks.collect::<BTreeSet<_>>().len(), 100);
+        for (count, group_size) in [(20, 1), (100, 1), (12_800, 128)] {
+            let settle = |serial| settled_start(1, serial as u64, count, start);
+            let starts: Vec<_> = (0..count).map(settle).collect();
+            let groups: Vec<_> = starts.chunk_by(Instant::eq).collect();
+            assert!(groups.iter().all(|group| group.len() == group_size));
+            let ticks = groups.iter().map(|group| (group[0] - start).as_millis() % 3000);
+            assert_eq!(ticks.collect::<BTreeSet<_>>().len(), groups.len());
+        }
     }
 
     #[test]
     fn nodes_that_start_together_drift_apart() {
         let start = time::now();
-        let starts: BTreeSet<_> = (0..10).map(|seed| settled_start(seed, 0, start)).collect();
+        let starts: BTreeSet<_> = (0..10).map(|seed| settled_start(seed, 0, 1, start)).collect();
         assert!(starts.len() >= 7, "{starts:?}");
     }
 }

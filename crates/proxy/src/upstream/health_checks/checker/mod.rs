@@ -84,8 +84,10 @@ impl Checker {
                     table.has_scheduler = false;
                     return;
                 }
+                let count = table.len();
                 table.start_next(now, |id, run| {
-                    let next_due_at = cadence.next_start(id, run.interval, now);
+                    let next_due_at =
+                        cadence.next_start(cadence.tick_of(id, count), run.interval, now);
                     let task = self.clone().run(id, run, slot, next_due_at);
                     spawn_supervised("health check", task).abort_handle()
                 });

@@ -60,6 +60,10 @@ enum Progress {
 }
 
 impl Table {
+    pub(super) fn len(&self) -> usize {
+        self.checks.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.checks.is_empty()
     }
