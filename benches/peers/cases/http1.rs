@@ -125,7 +125,7 @@ pub(super) fn cases() -> Vec<Case> {
         ),
         steady_case(
             "http-steady",
-            "HTTP, small responses, 8000 requests/s at random times",
+            "HTTP, small responses, at random times (by default, 8000 requests/s)",
             "/",
             8000,
         ),
@@ -133,7 +133,7 @@ pub(super) fn cases() -> Vec<Case> {
             kind: ServerKind::Https,
             ..steady_case(
                 "http-tls-steady",
-                "HTTP over TLS 1.3, small responses, 8000 requests/s at random times",
+                "HTTP over TLS 1.3, small responses, at random times (by default, 8000 requests/s)",
                 "/",
                 8000,
             )
@@ -142,14 +142,14 @@ pub(super) fn cases() -> Vec<Case> {
             kind: ServerKind::HttpOverTcp,
             ..steady_case(
                 "tcp-steady",
-                "HTTP through a TCP proxy, small responses, 8000 requests/s at random times",
+                "HTTP through a TCP proxy, small responses, at random times (by default, 8000 requests/s)",
                 "/",
                 8000,
             )
         },
         steady_case(
             "http-16k-steady",
-            "HTTP, 16 KiB responses, 5000 requests/s at random times",
+            "HTTP, 16 KiB responses, at random times (by default, 5000 requests/s)",
             "/16k",
             5000,
         ),

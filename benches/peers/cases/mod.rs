@@ -194,7 +194,7 @@ fn tcp_cases() -> Vec<Case> {
         Case {
             name: "connect",
             title: "new connection per request: redis-benchmark -c 50 -k 0 -t get",
-            peers: all_proxies(),
+            peers: [all_proxies(), vec![Peer::NginxHalfClose]].concat(),
             baseline: Peer::Nginx,
             metrics: vec![metric("µs CPU per op", 2, "≤ 0.95 × nginx"), metric("op/s", 0, "")],
             workload: Workload::Redis(&["-c", "50", "-k", "0", "-t", "get"], 12_000),

@@ -67,6 +67,8 @@ pub(crate) enum Peer {
     NginxNoForwardingHeaders,
     /// nginx as a cache that sends stored responses with `sendfile`.
     NginxSendfile,
+    /// nginx that relays a TCP half-close, as the other proxies do, instead of closing both sides.
+    NginxHalfClose,
     /// Varnish with malloc storage. It has one thread per busy connection.
     Varnish,
 }
@@ -95,6 +97,7 @@ impl Peer {
             Peer::Nginx => "nginx",
             Peer::NginxNoForwardingHeaders => "nginx-bare",
             Peer::NginxSendfile => "nginx-sendfile",
+            Peer::NginxHalfClose => "nginx-half-close",
             Peer::Varnish => "varnish",
         }
     }
@@ -115,9 +118,10 @@ impl Peer {
             | Peer::HaproxySplice
             | Peer::HaproxyPlain
             | Peer::HaproxyNoForwardingHeaders => Some(("haproxy", "haproxy")),
-            Peer::Nginx | Peer::NginxNoForwardingHeaders | Peer::NginxSendfile => {
-                Some(("nginx", "nginx-light libnginx-mod-stream"))
-            }
+            Peer::Nginx
+            | Peer::NginxNoForwardingHeaders
+            | Peer::NginxSendfile
+            | Peer::NginxHalfClose => Some(("nginx", "nginx-light libnginx-mod-stream")),
             Peer::Varnish => Some(("varnishd", "varnish")),
             _ => None,
         }
@@ -177,10 +181,13 @@ impl Proxy {
                 };
                 (args.haproxy.clone(), vec!["-db", "-f"], config)
             }
-            Peer::Nginx | Peer::NginxNoForwardingHeaders | Peer::NginxSendfile => {
+            Peer::Nginx
+            | Peer::NginxNoForwardingHeaders
+            | Peer::NginxSendfile
+            | Peer::NginxHalfClose => {
                 let config = match kind.is_http() {
                     true => http_config::nginx(peer, kind, listen, server, dir, certificates, args),
-                    false => tcp_config::nginx(listen, server, dir, certificates, args),
+                    false => tcp_config::nginx(peer, listen, server, dir, certificates, args),
                 };
                 (args.nginx.clone(), vec!["-e", "stderr", "-c"], config)
             }

@@ -33,6 +33,7 @@ pub(super) fn haproxy(
 }
 
 pub(super) fn nginx(
+    peer: Peer,
     listen: SocketAddr,
     server: SocketAddr,
     dir: &WorkDir,
@@ -50,12 +51,13 @@ pub(super) fn nginx(
         None => ("", String::new()),
         Some(certificates) => (" ssl", nginx_tls_config(certificates)),
     };
+    let half_close = if peer == Peer::NginxHalfClose { "proxy_half_close on; " } else { "" };
     let connections = host::soft_descriptor_limit().saturating_sub(50);
     let pid = dir.path(&format!("nginx-{}.pid", listen.port()));
     format!(
         "{load_module}daemon off;\nworker_processes 1;\npid {};\nerror_log stderr error;\n\
          events {{ worker_connections {connections}; }}\n\
-         stream {{ server {{ listen {listen} backlog=4096{ssl}; {files}proxy_pass {server}; proxy_timeout 10m; }} }}\n",
+         stream {{ server {{ listen {listen} backlog=4096{ssl}; {files}{half_close}proxy_pass {server}; proxy_timeout 10m; }} }}\n",
         pid.display()
     )
 }
