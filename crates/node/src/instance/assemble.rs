@@ -59,8 +59,8 @@ pub(super) async fn assemble(
     let event_ring = Arc::new(Mutex::new(EventRing::new(rand::random())));
     let mut rule_deps = standalone_deps(&plan, events::sink(&event_ring), takeover)?;
     let sockets = takeover.map_or_else(SocketRegistry::default, Takeover::sockets);
-    // Bind the admin address first, so that probes get a response during startup.
     let listeners = Listeners::default();
+    // Bind the admin address first, so that probes get a response during startup.
     let control_listeners = bind_control_listeners(&sockets, &plan.admin)?;
     let cache_listener = PeerListener::bind(&sockets, &plan).map_err(BootError::CachePeers)?;
 

@@ -222,9 +222,12 @@ impl Node {
         for rule in &plan.rules {
             let protocol = rule.udp.is_some().then_some("udp");
             let http3 = rule.has_http3().then_some(true);
-            let plaintext =
-                rule.plaintext.as_ref().map(|plaintext| tracing::field::debug(&plaintext.listen));
-            let listen = self.core.assigned_ports.resolve(rule, &rule.listen_ranges);
+            let bound = |ranges| self.core.assigned_ports.resolve(rule, ranges);
+            let listen = bound(&rule.listen_ranges);
+            let plaintext = rule
+                .plaintext
+                .as_ref()
+                .map(|plaintext| tracing::field::debug(bound(&plaintext.listen)));
             tracing::info!(target: LOG_TARGET, rule = %rule.name, ?listen, plaintext, protocol, http3, "listening");
         }
         let has_tls = self.core.node.config.boot_plan.admin.tls.is_some();
