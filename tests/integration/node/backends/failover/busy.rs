@@ -15,12 +15,14 @@ use crate::node::world::{TestNode, wait_until};
 async fn client_tries_a_pair_of_busy_backends_twice() {
     let cases = [("http", 1), ("tcp", 1), ("http", 3), ("tcp", 3)];
     join_all(cases.map(async |(protocol, nodes)| {
-        // A stall of this process can make the other client miss the first attempt.
-        let mut results = Vec::new();
-        while results.last() != Some(&Some(4)) {
-            assert!(results.len() < 5, "{protocol} on {nodes} nodes: {results:?}");
-            results.push(count_attempts(protocol, nodes).await);
+        // A stall of this process can make the other client miss the first attempt, which leaves two.
+        for _ in 0..5 {
+            match count_attempts(protocol, nodes).await {
+                None | Some(2) => {}
+                Some(attempts) => return assert_eq!(attempts, 4, "{protocol} on {nodes} nodes"),
+            }
         }
+        panic!("{protocol} on {nodes} nodes: the client never tried again");
     }))
     .await;
 }
@@ -57,7 +59,8 @@ async fn count_attempts(protocol: &str, node_count: usize) -> Option<u64> {
         return None;
     }
 
-    // An HTTP client gets 504, and a TCP client is disconnected.
+    // An HTTP client gets 504, and a TCP client is disconnected. The read times out if the client has
+    // taken the free slot.
     let _ = timeout(Duration::from_secs(15), client.read(&mut [0])).await.ok()?;
     Some(total(node, |backend| backend.connect_failures).await)
 }
