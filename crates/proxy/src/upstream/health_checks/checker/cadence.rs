@@ -11,7 +11,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// caches.
 const TICKS_PER_INTERVAL: u32 = 100;
 /// A check moves toward its tick by at most this many ticks per run.
-const MAX_ADVANCE_TICKS: u32 = 10;
+const STEP_TICKS: u32 = 9;
 /// The distance between the ticks of consecutive groups of checks. It is coprime to [`TICKS_PER_INTERVAL`], so
 /// the groups use all ticks.
 const TICK_STRIDE: u64 = 37;
@@ -46,8 +46,9 @@ impl Cadence {
         let interval = interval.max(MIN_INTERVAL);
         let tick = interval / TICKS_PER_INTERVAL;
         let mut advance = remainder(now + interval - (self.first_tick + tick * own_tick), interval);
-        if advance > tick * MAX_ADVANCE_TICKS {
-            advance = remainder(advance, tick) + tick * (MAX_ADVANCE_TICKS - 1);
+        if advance > tick {
+            // The partial step comes first, so that checks that started together separate immediately.
+            advance = tick + remainder(advance - tick, tick * STEP_TICKS);
         }
         now + (interval - advance).max(MIN_INTERVAL)
     }
@@ -105,6 +106,16 @@ mod tests {
             let ticks = groups.iter().map(|group| (group[0] - start).as_millis() % 3000);
             assert_eq!(ticks.collect::<BTreeSet<_>>().len(), groups.len());
         }
+    }
+
+    #[test]
+    fn checks_that_start_together_separate_at_their_first_repetition() {
+        let start = time::now();
+        let cadence = Cadence::new(1, start);
+        let next = |tick| cadence.next_start(tick, Duration::from_secs(3), start);
+        let mut starts: Vec<_> = (0..100).map(next).collect();
+        starts.sort();
+        assert!(starts.chunk_by(Instant::eq).all(|group| group.len() <= 11));
     }
 
     #[test]
