@@ -56,7 +56,7 @@ impl Round {
     }
 
     /// Records that a backend has accepted other connections while the client's attempt timed out.
-    /// Its listen queue is full only at times, so another attempt may succeed.
+    /// The backend's listen queue is full only at times, so another attempt may succeed.
     pub fn record_busy_backend(&mut self) {
         self.has_busy_backend = true;
     }
