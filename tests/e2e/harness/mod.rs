@@ -6,6 +6,7 @@ pub(crate) mod certs;
 pub(crate) mod echo_connection;
 pub(crate) mod host;
 pub(crate) mod load;
+pub(crate) mod name_server;
 pub(crate) mod namespace;
 pub(crate) mod node;
 pub(crate) mod openssl;

@@ -8,6 +8,7 @@ use std::process::Command;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::load::send_request;
+use crate::harness::name_server::start_name_server;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::{Requirement, acquire_permit, run, signal, wait_until};
@@ -75,13 +76,11 @@ fn gunicorn_on_a_unix_socket_serves_http_and_tcp_rules_across_a_restart() {
 /// Starts dnsmasq with these records of `_web._tcp.app.test`, given as `target,port,priority,weight`.
 /// It includes the address of `a.app.test` in its responses, but not that of the alias `b.app.test`.
 pub(crate) fn start_dnsmasq(records: &[String]) -> Server {
-    let mut command = Command::new("dnsmasq");
-    command.args(["--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--user=root"]);
-    command.args(["--no-resolv", "--no-hosts", "--local=/test/", "--log-facility=-"]);
-    command.args(["--listen-address=127.0.0.1", "--bind-interfaces"]);
-    command.args(["--host-record=a.app.test,127.0.0.1", "--cname=b.app.test,a.app.test"]);
-    command.args(records.iter().map(|record| format!("--srv-host=_web._tcp.app.test,{record}")));
-    Server::launch(command, SocketAddr::from(([127, 0, 0, 1], 53)), temp_dir())
+    let srv_options: Vec<_> =
+        records.iter().map(|record| format!("--srv-host=_web._tcp.app.test,{record}")).collect();
+    let mut options = vec!["--host-record=a.app.test,127.0.0.1", "--cname=b.app.test,a.app.test"];
+    options.extend(srv_options.iter().map(String::as_str));
+    start_name_server("test", &options)
 }
 
 /// The number of requests that each backend gets out of 8, such as `a=2 b=6`.

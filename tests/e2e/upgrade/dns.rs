@@ -7,6 +7,7 @@ use super::{TIMEOUT, UpgradableNode};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::load::send_request;
+use crate::harness::name_server::start_name_server;
 use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::{Requirement, acquire_permit, run, wait_until};
 use crate::namespace::isolated;
@@ -27,12 +28,15 @@ fn host_names_srv_names_and_added_backends_keep_their_addresses() {
         let backend =
             Backend::start(Host::local(), "0.0.0.0:80".parse().unwrap(), "b", &["--http"]);
         let port = backend.address().port();
-        let dnsmasq = start_name_server(&[
-            "--host-record=a.app.test,127.0.0.1",
-            "--host-record=b.app.test,127.0.0.2",
-            "--host-record=c.app.test,127.0.0.3",
-            &format!("--srv-host=_web._tcp.app.test,c.app.test,{port},10,1"),
-        ]);
+        let dnsmasq = start_name_server(
+            "#",
+            &[
+                "--host-record=a.app.test,127.0.0.1",
+                "--host-record=b.app.test,127.0.0.2",
+                "--host-record=c.app.test,127.0.0.3",
+                &format!("--srv-host=_web._tcp.app.test,c.app.test,{port},10,1"),
+            ],
+        );
         let listeners = [(); 3].map(|()| free_loopback_addr());
         let [host, srv, added] = listeners;
         let config = format!(
@@ -187,15 +191,5 @@ fn drain_by_address_on_a_single_node_does_not_follow_the_name() {
 
 /// Starts a name server that knows only `container`, with Docker's TTL.
 fn start_docker_dns(container: &str) -> Server {
-    start_name_server(&[&format!("--host-record={container},127.0.0.1,600")])
-}
-
-/// Starts a name server that knows only `records`, which are options of dnsmasq.
-fn start_name_server(records: &[&str]) -> Server {
-    let mut command = Command::new("dnsmasq");
-    command.args(["--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--user=root"]);
-    command.args(["--no-resolv", "--no-hosts", "--local=/#/", "--log-facility=-"]);
-    command.args(["--listen-address=127.0.0.1", "--bind-interfaces"]);
-    command.args(records);
-    Server::launch(command, ([127, 0, 0, 1], 53).into(), temp_dir())
+    start_name_server("#", &[&format!("--host-record={container},127.0.0.1,600")])
 }

@@ -16,8 +16,9 @@ use super::traffic::{cell_expression, inner_text};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::load::Load;
+use crate::harness::name_server::start_name_server;
 use crate::harness::node::DEFAULT_TIMEOUT;
-use crate::harness::server::{Server, path_string, temp_dir};
+use crate::harness::server::{path_string, temp_dir};
 use crate::harness::{Requirement, acquire_permit, free_port, run, wait_until};
 use crate::namespace::isolated;
 
@@ -68,7 +69,7 @@ fn stopped_container_is_one_problem_with_the_nodes_that_see_it() {
         fs::write(&resolv_conf, "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n").unwrap();
         let bind_mount = ["--bind", &resolv_conf, "/etc/resolv.conf"];
         run(Command::new("mount").args(bind_mount), DEFAULT_TIMEOUT);
-        let dns = start_dnsmasq(&["--host-record=app.test,127.0.0.1,1"]);
+        let dns = start_name_server("test", &["--host-record=app.test,127.0.0.1,1"]);
         let (healthy, mut stopped) = (Backend::http("healthy"), Backend::http("stopped"));
         let name = format!("app.test:{}", stopped.address().port());
         let nodes = start_cluster(3, |ip| {
@@ -85,7 +86,7 @@ fn stopped_container_is_one_problem_with_the_nodes_that_see_it() {
         // A container's name disappears from DNS when it stops.
         stopped.kill();
         drop(dns);
-        let _dns = start_dnsmasq(&[]);
+        let _dns = start_name_server("test", &[]);
         let parts = ["is down in web", "DNS lookup failed", "seen by lb-1, lb-2 and lb-3"];
         let is_merged = format!(
             "{parts:?}.every(part => document.querySelector('#verdict li')?.innerText.includes(part)) \
@@ -154,13 +155,4 @@ fn figures_fit_the_protocol_and_a_slow_upload_leaves_latency_readable() {
     let median_height =
         "const { y } = document.querySelector('#detail path.p50').getBBox(); return 100 - y";
     assert!(browser.run_script(median_height).as_f64().unwrap() > 3.0);
-}
-
-/// Serves the domain `test`, with the records in `options`.
-fn start_dnsmasq(options: &[&str]) -> Server {
-    let mut command = Command::new("dnsmasq");
-    command.args(["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts"]);
-    command.args(["--local=/test/", "--listen-address=127.0.0.1", "--bind-interfaces"]);
-    command.args(options);
-    Server::launch(command, SocketAddr::from(([127, 0, 0, 1], 53)), temp_dir())
 }
