@@ -19,9 +19,10 @@ fn assert_stable(nodes: usize, duration: Duration) {
     let mut fabric = cluster(61, nodes);
     let before = fabric.generations();
     fabric.run(duration);
+    // Packet loss can cause a brief suspicion at any time.
+    fabric.run_until("no node is suspected", 10 * SECOND, Fabric::has_converged);
     assert!(fabric.false_failures.is_empty(), "{nodes} nodes: {:?}", fabric.false_failures);
     assert_eq!(fabric.generations(), before, "{nodes} nodes");
-    assert!(fabric.has_converged(), "{}", fabric.describe_views());
     assert!(fabric.max_backlog < 40 * nodes + 100, "a backlog of {}", fabric.max_backlog);
 }
 
