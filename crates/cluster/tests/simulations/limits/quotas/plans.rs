@@ -86,10 +86,10 @@ fn usage_follows_a_key_through_upgrades_downgrades_and_edited_plans() {
     let algorithms: [fn(u32) -> LimitPlan; 2] =
         [daily_window, |quota| bucket(quota.into(), 30.0 * DAY)];
     for quota in cases(algorithms) {
-        for (scope, consistency, nodes, tolerance) in [
-            (LimitScope::Node, Consistency::Auto, 1, 0),
-            (LimitScope::Cluster, Consistency::Auto, 3, 0),
-            (LimitScope::Cluster, Consistency::Optimistic, 3, 4),
+        for (scope, consistency, nodes) in [
+            (LimitScope::Node, Consistency::Auto, 1),
+            (LimitScope::Cluster, Consistency::Auto, 3),
+            (LimitScope::Cluster, Consistency::Optimistic, 3),
         ] {
             let mut limit = LimitPlan { scope, ..quota(10) };
             limit.sharing.consistency = consistency;
@@ -105,6 +105,11 @@ fn usage_follows_a_key_through_upgrades_downgrades_and_edited_plans() {
             for (pro, plans, count, expected) in steps {
                 set_plans(&mut harness, &[("pro", quota(pro))]);
                 total += admitted(&mut harness, plans, nodes, count);
+                // Each peer of an optimistic node can use 5% of the quota before it must report.
+                let tolerance = match consistency {
+                    Consistency::Optimistic => 2 * expected.div_ceil(20),
+                    _ => 0,
+                };
                 assert!(
                     (expected..=expected + tolerance).contains(&total),
                     "{total}, not {expected}: {limit:?}"
