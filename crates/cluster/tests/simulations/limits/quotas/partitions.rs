@@ -1,5 +1,7 @@
 //! Partitions that heal under traffic, after which the usage of both sides must add up.
 
+use std::ops::Range;
+
 use rand::seq::SliceRandom as _;
 use tidegate_limits::{Consistency, OnIsolated};
 
@@ -127,14 +129,23 @@ fn interrupt_node(harness: &mut Harness, is_crash: bool, is_busy: bool) {
 }
 
 #[test]
-fn reduced_shares_do_not_change_usage() {
+fn reduced_shares_do_not_change_strict_usage() {
     keep_first_release();
+    check_usage_after_reduced_shares(0..4, Consistency::Strict);
+}
+
+/// Optimistic limits exchange levels, which a node before 0.4.0 cannot convert between shares.
+#[test]
+fn reduced_shares_do_not_change_optimistic_usage() {
+    check_usage_after_reduced_shares(4..8, Consistency::Optimistic);
+}
+
+fn check_usage_after_reduced_shares(seeds: Range<u64>, consistency: Consistency) {
     let limits = [bucket(QUOTA.into(), 30.0 * DAY), daily_window(QUOTA)];
-    for (seed, mut limit) in cases((0..8).zip(limits.into_iter().cycle())) {
+    for (seed, mut limit) in cases(seeds.zip(limits.into_iter().cycle())) {
         limit.sharing.on_partition = OnPartition::Proportional;
         limit.sharing.on_isolated = OnIsolated::LocalShare;
-        limit.sharing.consistency =
-            if seed < 4 { Consistency::Strict } else { Consistency::Optimistic };
+        limit.sharing.consistency = consistency;
         let mut harness = Harness::new(seed, LAN, 3, vec![vec![limit]]);
         (0..5).for_each(|_| send_round(&mut harness, &[0, 1, 2]));
         for (is_crash, is_busy) in [(false, false), (true, false), (false, true), (true, true)] {
