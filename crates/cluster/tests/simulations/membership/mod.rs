@@ -14,7 +14,7 @@ use tidegate_cluster::machine::Input;
 
 use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::size::{cases, scaled};
-use crate::versions::NodeVersion;
+use crate::versions::{NodeVersion, without_first_release};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -190,7 +190,8 @@ fn failed_state_survives_restart_of_all_other_nodes() {
 #[test]
 #[ignore = "slow without optimization"]
 fn stale_failed_state_is_dropped_after_node_rejoins_and_leaves() {
-    let mut fabric = Fabric::new(32, LAN);
+    // The first release does not list failed members in a push/pull, so it cannot correct them.
+    let mut fabric = without_first_release(|| Fabric::new(32, LAN));
     fabric.with_disks = true;
     let mut fabric = fabric.with_nodes(4);
     fabric.kill(3);
