@@ -55,6 +55,10 @@ fn check_round_trip(release: &str) {
         cluster.stop();
         cluster.start_from_disk(&previous, 0);
         state.check(&cluster);
+        // That release can count requests twice if it moves a key while a former owner has a copy.
+        if release == RELEASE_WITHOUT_VOTERS {
+            state.override_step = 0;
+        }
         state.change(&cluster);
 
         // An upgrade hands state over in memory, and the new process rewrites the files. Only a cold

@@ -24,6 +24,9 @@ const DOMAINS: [&str; 3] = ["a.test", "b.test", "c.test"];
 /// The backends, and the state that the cluster is expected to have.
 pub(super) struct State {
     pub(super) rules_file: String,
+    /// The amount by which each change raises the quota in the overrides file.
+    pub(super) override_step: usize,
+    override_quota: usize,
     backends: [Backend; 5],
     echo: Backend,
     changes: Vec<Change>,
@@ -50,6 +53,8 @@ impl State {
         };
         State {
             rules_file: String::new(),
+            override_step: 10,
+            override_quota: QUOTA,
             backends: ["b1", "b2", "b3", "b4", "b5"].map(|name| start(name, "--http")),
             echo: start("echo", "--greet"),
             changes: Vec::new(),
@@ -64,6 +69,7 @@ impl State {
         let index = self.changes.len();
         let (node, revision) = (&cluster.nodes[index], index + 1);
         println!("{}: apply revision {revision}", node.name);
+        self.override_quota += self.override_step;
         self.rules_file = cluster.site.write("rules.yaml", &self.rules(cluster, revision));
         cli(node, &format!("apply {} --expect {index}", self.rules_file));
         let certificate_serial = cluster.site.wait_for_certificate(&cluster.ca, DOMAINS[index]);
@@ -91,7 +97,7 @@ impl State {
             self.check_configuration(node);
             self.check_backends(node);
             self.check_clients(cluster, index);
-            for (key, quota) in quotas(self.changes.len()) {
+            for (key, quota) in self.quotas() {
                 wait_for_value(node, &json!({ "quota": quota, "used": self.used }), || {
                     let usage = &cli_json(node, &format!("limits show {key}"))["limits"][0];
                     json!({ "quota": usage["quota"], "used": usage["used"] })
@@ -106,7 +112,7 @@ impl State {
 
     /// Checks that the cluster admits exactly the rest of each quota.
     pub(super) fn exhaust_quotas(self, cluster: &Cluster) {
-        for (key, quota) in quotas(self.changes.len()) {
+        for (key, quota) in self.quotas() {
             for node in cluster.nodes.iter().cycle().take(quota - self.used) {
                 use_quota(node, key, 200);
             }
@@ -165,7 +171,7 @@ impl State {
 
     /// Writes the overrides file of a revision, and returns its rules.
     fn rules(&self, cluster: &Cluster, revision: usize) -> String {
-        let [_, (key, quota)] = quotas(revision);
+        let [_, (key, quota)] = self.quotas();
         let overrides = cluster.site.write("plans.txt", &format!("{key} {quota}\n"));
         let backends = self.backends.each_ref().map(|backend| backend.address().to_string());
         let (acme, echo) = (cluster.ca.section(&DOMAINS[..revision], ""), self.echo.address());
@@ -191,11 +197,11 @@ impl State {
 "
         )
     }
-}
 
-/// The API keys with their quotas in a revision. The second key is in the overrides file.
-fn quotas(revision: usize) -> [(&'static str, usize); 2] {
-    [("basic-key", QUOTA), ("gold-key", QUOTA + 10 * revision)]
+    /// The API keys with their quotas. The second key is in the overrides file.
+    fn quotas(&self) -> [(&'static str, usize); 2] {
+        [("basic-key", QUOTA), ("gold-key", self.override_quota)]
+    }
 }
 
 #[track_caller]
