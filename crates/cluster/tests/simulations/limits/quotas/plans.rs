@@ -105,9 +105,13 @@ fn usage_follows_a_key_through_upgrades_downgrades_and_edited_plans() {
             for (pro, plans, count, expected) in steps {
                 set_plans(&mut harness, &[("pro", quota(pro))]);
                 total += admitted(&mut harness, plans, nodes, count);
-                // Each peer of an optimistic node can use 5% of the quota before it must report.
-                let tolerance = match consistency {
-                    Consistency::Optimistic => 2 * expected.div_ceil(20),
+                let tolerance = match (consistency, limit.algorithm) {
+                    // Each of the two peers reports once it has used 5% of the burst.
+                    (Consistency::Optimistic, Algorithm::TokenBucket(_)) => {
+                        2 * expected.div_ceil(20)
+                    }
+                    // A window reports every request near the end of its quota.
+                    (Consistency::Optimistic, _) => 4,
                     _ => 0,
                 };
                 assert!(
