@@ -18,7 +18,7 @@ use crate::fabric::{LAN, LOSSY, Links};
 use crate::limits::many_keys;
 use crate::scenarios::{Pattern, Topology};
 use crate::size::cases;
-use crate::versions::without_first_release;
+use crate::versions::{NodeVersion, default_versions, without_first_release};
 use crate::world::{BURST, RATE, World, even_demand, plan};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -348,10 +348,7 @@ fn busy_quota_is_full_or_proportional_on_each_side_of_a_partition() {
 fn strict_limit_is_never_exceeded_and_costs_one_round_trip() {
     for topology in [lan(3), lan(10), lan(30)] {
         for (rate, burst) in [(5.0, 5.0), (1.0, 1.0), (100.0, 10.0)] {
-            let run = || topology.small_limit(rate, burst, 5.0);
-            // A large cluster identifies a legacy owner only when its first query times out.
-            let ((worst_1s, worst_10s), counts, mean_wait) =
-                if topology.nodes > 10 { without_first_release(run) } else { run() };
+            let ((worst_1s, worst_10s), counts, mean_wait) = topology.small_limit(rate, burst, 5.0);
             let label = format!("{} nodes, {rate}/s, burst {burst}", topology.nodes);
             println!("{label}: {worst_1s:+}, {worst_10s:+} tokens, held {mean_wait:?}, {counts:?}");
             assert!(worst_1s <= 0.0 && worst_10s <= 0.0, "{label}");
@@ -360,6 +357,10 @@ fn strict_limit_is_never_exceeded_and_costs_one_round_trip() {
                 difference <= 2 + counts.arrived / 200,
                 "{label}: {difference} decisions differ from one bucket's"
             );
+            // A large cluster identifies a legacy owner only when its first query times out.
+            if topology.nodes > 10 && default_versions().contains(&NodeVersion::Released) {
+                continue;
+            }
             assert!(mean_wait <= Duration::from_micros(1400 + 1000), "{label}: held {mean_wait:?}");
         }
         let (_, counts, _) = topology.small_limit(20.0, 10.0, 0.7);
