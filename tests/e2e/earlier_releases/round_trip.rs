@@ -55,7 +55,8 @@ fn check_round_trip(release: &str) {
         cluster.stop();
         cluster.start_from_disk(&previous, 0);
         state.check(&cluster);
-        // That release can count requests twice if it moves a key while a former owner has a copy.
+        // Version 0.2.0 can count requests twice if it moves a key to another quota while a former
+        // owner has a copy of the key.
         if release == RELEASE_WITHOUT_VOTERS {
             state.override_step = 0;
         }

@@ -64,7 +64,7 @@ impl State {
     }
 
     /// Adds a revision, a certificate, a gossip key, a ban, a cookie and a drain. Also changes a
-    /// weight and the overrides file, and checks the result.
+    /// weight, raises the override by `override_step`, and checks the result.
     pub(super) fn change(&mut self, cluster: &Cluster) {
         let index = self.changes.len();
         let (node, revision) = (&cluster.nodes[index], index + 1);
