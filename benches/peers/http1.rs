@@ -147,6 +147,8 @@ pub(crate) fn wrk(
     let url = format!("{}://{address}{}", if has_tls { "https" } else { "http" }, load.path);
     let (connections, duration) = (load.connections.to_string(), format!("{}s", load.seconds));
     let mut args = vec!["-t1", "-c", &connections, "-d", &duration, "--latency"];
+    // A saturated server can need longer than wrk's default of 2 s to accept all connections.
+    args.extend(["--timeout", "10s"]);
     if load.close_connections {
         args.extend(["-H", "Connection: close"]);
     }
