@@ -44,10 +44,10 @@ class Bench:
         file.write_text(text)
         return file
 
-    def start_node(self, name: str, sections: str, workers: int = 1) -> Node:
+    def start_node(self, name: str, sections: str, workers: int = 1, wait: bool = True) -> Node:
         file, admin_port = self.directory / f"{name}.yaml", free_port()
         write_config(file, admin_port, sections, workers)
-        return self.stack.enter_context(run_node(self.binary, file, admin_port))
+        return self.stack.enter_context(run_node(self.binary, file, admin_port, wait))
 
     def start_cluster(self, configs: list[str], workers: list[int] | None = None) -> list[Node]:
         """Starts a node for each of `configs`, and waits until all have joined."""
@@ -59,10 +59,13 @@ class Bench:
                 f'cluster: {{ node_name: n{index}, bind_addr: "{peers[index]}", '
                 f"peers: {json.dumps(peers)}, keys_file: keys }}\n{sections}",
                 workers[index] if workers else 1,
+                # A new node with a credential store is not ready until its seeds are running.
+                wait=False,
             )
             for index, sections in enumerate(configs)
         ]
         for node in nodes:
+            node.wait_until(node.is_ready)
             node.wait_until(
                 lambda: json.loads(node.get("/api/v1/status"))["gossip"]["alive"] == len(nodes)
             )

@@ -134,8 +134,9 @@ def run_server(log_file: Path, *command: str | Path, new_session: bool = True) -
 
 
 @contextlib.contextmanager
-def run_node(binary: Path, file: Path, admin_port: int) -> Iterator[Node]:
+def run_node(binary: Path, file: Path, admin_port: int, wait: bool = True) -> Iterator[Node]:
     with run_server(file.with_suffix(".log"), binary, "run", file) as server:
         node = Node(server.process, admin_port)
-        node.wait_until(node.is_ready)
+        if wait:
+            node.wait_until(node.is_ready)
         yield node
