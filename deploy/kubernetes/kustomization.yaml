@@ -11,4 +11,4 @@ resources:
 images:
   - name: tidegate
     newName: registry.example.com/tidegate      # your registry
-    newTag: "0.7.0"
+    newTag: "0.8.0-dev"
