@@ -28,7 +28,6 @@ pub struct Response {
     pub confirmation: Option<Confirmation>,
     /// Whether the peer is a new node that is still waiting for the cluster's entries. Versions up
     /// to 0.6.0 omit and ignore it.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
     entries: Vec<Entry>,

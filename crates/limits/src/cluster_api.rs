@@ -63,35 +63,29 @@ pub trait UsageSource: Send + Sync {
     /// Registers `waker` for the outcomes of exact limits, in place of the callback of
     /// [`UsageSource::on_urgent`]. The worker that queues an outcome wakes it, unless
     /// [`UsageSource::defer_outcomes`] permits a delay.
-    #[doc(hidden)]
     fn on_outcome(&self, _waker: Waker) {}
 
     /// Moves the outcomes of requests under exact limits to `out`, oldest first. Each outcome
     /// reports whether a token that the key's owner node reserved was used.
-    #[doc(hidden)]
     fn take_outcomes(&self, _out: &mut Vec<TokenOutcome>) {}
 
     /// Promises to take the outcomes by the returned time, which is `until` unless a report is due
     /// earlier. Tokens from a lease then wake the caller only if they cannot wait that long.
-    #[doc(hidden)]
     fn defer_outcomes(&self, until: Instant) -> Instant {
         until
     }
 
     /// The report that renews the lease of a key, unless the lease is unspent or was just reported.
-    #[doc(hidden)]
     fn lease_report(&self, _now: Instant, _limit: LimitId, _key: KeyHash) -> Option<UsageReport> {
         None
     }
 
     /// A number that changes whenever any limit admits a request.
-    #[doc(hidden)]
     fn admissions(&self) -> u64 {
         0
     }
 
     /// Passes the local buckets of all limits, of either scope, to `save` in batches.
-    #[doc(hidden)]
     fn save_buckets(&self, _now: Instant, _save: &mut dyn FnMut(SavedBuckets)) {}
 }
 
@@ -115,31 +109,25 @@ pub trait LevelSink: Send + Sync {
     fn limit_spec(&self, limit: LimitId, start: Instant) -> Option<LimitSpec>;
 
     /// The sizes of the leases of `limit`, or `None` if it uses no leases on this node.
-    #[doc(hidden)]
     fn lease_sizes(&self, _limit: LimitId) -> Option<LeaseSizes> {
         None
     }
 
     /// Lets the workers use the leases of slow limits, or extends that permission.
-    #[doc(hidden)]
     fn open_leases(&self, _grant: LeaseGrant) {}
 
     /// Ends that permission. When this returns, the outcomes of all leased tokens are queued.
-    #[doc(hidden)]
     fn close_leases(&self) {}
 
     /// Like [`LevelSink::close_leases`] for one key, until `ttl_secs` have passed or its owner has
     /// renewed the lease.
-    #[doc(hidden)]
     fn recall_lease(&self, _now: Instant, _key: (LimitId, KeyHash), _ttl_secs: u32) {}
 
     /// Applies an owner's response to a report of a slow limit.
-    #[doc(hidden)]
     fn acknowledge_lease(&self, _now: Instant, _key: (LimitId, KeyHash), _ack: LeaseAck) {}
 
     /// Resizes the lease of a key for the level that its owner has announced. Returns the report
     /// that confirms this, unless the owner needs none.
-    #[doc(hidden)]
     fn apply_announcement(
         &self,
         _now: Instant,
@@ -151,90 +139,73 @@ pub trait LevelSink: Send + Sync {
     }
 
     /// Replaces the cached level of a key, if this node's cumulative admissions are still `total`.
-    #[doc(hidden)]
     fn correct_level(&self, _now: Instant, _key: (LimitId, KeyHash), _level: f64, _total: u32) {}
 
     /// Sets whether any peer is running. Unlike the cluster size, this includes peers that are
     /// leaving.
-    #[doc(hidden)]
     fn set_has_peers(&self, _has_peers: bool) {}
 
     /// The limits with cluster scope. The pointer changes whenever the limits are replaced.
-    #[doc(hidden)]
     fn catalog(&self) -> Option<Arc<LimitCatalog>> {
         None
     }
 
     /// Restores saved buckets. If no limits are loaded yet, they are restored at the first load.
-    #[doc(hidden)]
     fn restore_buckets(&self, _saved: SavedBuckets) {}
 
     /// The IDs of the tiers of all plans.
-    #[doc(hidden)]
     fn plan_ids(&self) -> Vec<LimitId> {
         Vec::new()
     }
 
     /// Receives the [`LevelSink::plan_ids`] of the previous process, before its buckets.
-    #[doc(hidden)]
     fn restore_plan_ids(&self, _saved: Vec<LimitId>) {}
 
     /// The identities of the HTTP limits, which are saved together with their usage.
-    #[doc(hidden)]
     fn identities(&self) -> Vec<LimitIdentity> {
         Vec::new()
     }
 
     /// Sets the limits of the previous process, which this process continues as a reload would.
     /// Call it before [`LevelSink::restore_buckets`].
-    #[doc(hidden)]
     fn restore_identities(&self, _saved: Vec<LimitIdentity>) {}
 
     /// Refills the local buckets of `key` in `limit` and its tiers, of either scope. Returns their
     /// longest period, or zero if this node lacks the limit.
-    #[doc(hidden)]
     fn reset_key(&self, _now: Instant, _limit: LimitId, _key: KeyHash) -> Duration {
         Duration::ZERO
     }
 
     /// Raises the usage of `key` in the local table to the `used` tokens that its owner has counted.
-    #[doc(hidden)]
     fn raise_usage(&self, _now: Instant, _limit: LimitId, _key: KeyHash, _used: f64) {}
 
     /// Aligns the fixed windows of all limits to the wall clock, which shows `unix_ms` at `now`.
     /// Usage is kept, unless its window has ended by that clock.
-    #[doc(hidden)]
     fn align_windows(&self, _now: Instant, _unix_ms: u64) {}
 
     /// Reports that the owner table of `limit` has evicted keys with usage.
-    #[doc(hidden)]
     fn report_full_table(&self, _now: Instant, _limit: LimitId) {}
 
     /// Takes the keys that each reload since the last call has moved to another limit.
-    #[doc(hidden)]
     fn take_moved_keys(&self) -> Vec<MovedKeys> {
         Vec::new()
     }
 
     /// The tier of `limit` that counts `key`, if the key has an override.
-    #[doc(hidden)]
     fn override_tier(&self, _limit: LimitId, _key: KeyHash) -> Option<LimitId> {
         None
     }
 
     /// Takes the usage of the limits that have changed from node scope to cluster scope.
-    #[doc(hidden)]
     fn take_node_usage(&self) -> Vec<NodeUsage> {
         Vec::new()
     }
 }
 
 /// The keys whose override one reload has changed, each with the limit that counts it now.
-#[doc(hidden)]
 pub type MovedKeys = BTreeMap<(KeyHash, LimitId), MovedKey>;
 
 /// A key whose usage must follow it to another limit, because its override has changed.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq)]
 pub struct MovedKey {
     /// Shared by all keys that make the same move.
@@ -244,7 +215,6 @@ pub struct MovedKey {
 }
 
 /// The limits between which a key moves.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MovePath {
     /// The limit that counted the key before the reload, followed by the plans that also did.
@@ -254,7 +224,6 @@ pub struct MovePath {
 }
 
 /// The admissions of one key that this node counted while their limit had node scope.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct NodeUsage {
     /// The key.
@@ -272,7 +241,6 @@ pub struct NodeUsage {
 }
 
 /// How a request under an exact limit ended.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TokenOutcome {
     /// Whether and how the token was used.
@@ -284,7 +252,6 @@ pub struct TokenOutcome {
 }
 
 /// How a request used its token of an exact limit.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenUse {
     /// The request was admitted with a reserved token.
@@ -318,7 +285,6 @@ impl TokenUse {
 }
 
 /// The cost of a request that has ended in an old process after an upgrade.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DelegatedCharge {
     /// The metered limit.
@@ -332,7 +298,6 @@ pub struct DelegatedCharge {
 }
 
 /// The IDs of a node's limits with cluster scope.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitCatalog {
     /// Each limit's ID, and the ID by which older nodes know that limit.
@@ -361,7 +326,6 @@ pub struct LimitCatalog {
 
 /// The properties by which an HTTP limit is recognized after an edit has changed its ID. The
 /// fields and their order are part of the usage file.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitIdentity {
     /// The ID of the limit's list, which equals the ID of its rule or route.
@@ -376,7 +340,6 @@ pub struct LimitIdentity {
 }
 
 /// Buckets from the local table of one limit.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq)]
 pub struct SavedBuckets {
     /// The limit.

@@ -15,17 +15,14 @@ pub mod plan;
 
 mod access;
 mod authorization;
-#[doc(hidden)]
 pub mod auto_ban;
 mod bandwidth;
 mod caps;
 mod client_key;
-#[doc(hidden)]
 pub mod limiter;
 mod metrics;
 pub mod refusals;
 mod renamed;
-#[doc(hidden)]
 pub mod request_limits;
 mod retry_budget;
 #[cfg(test)]
@@ -41,16 +38,12 @@ pub use authorization::{
 };
 pub use bandwidth::client_pacers::{ClientPacer, ClientPacers, HeldBack, HeldBackClients};
 pub use bandwidth::shared_pacers::{BandwidthDemand, PacerControl, SharedPacers};
-#[doc(hidden)]
 pub use caps::adaptive::LowPriorityCap;
 pub use caps::adaptive::{AdaptiveCap, Ending, LearnedLimit, Tells};
 pub use caps::fair_order;
-#[doc(hidden)]
 pub use caps::inherited::{CapUsage, Recount};
-#[doc(hidden)]
 pub use caps::permits::UsedPermits;
 pub use caps::permits::spare_permits;
-#[doc(hidden)]
 pub use caps::permits::waitlist::{PermitQueue, RELEASE_GRACE, Rank, Waiters};
 pub use caps::permits::{CapKey, PermitControl, PermitStore, PermitUsage, SharedCap};
 pub use caps::queue::{CapQueueEntry, CapQueuePlan};
@@ -59,12 +52,9 @@ pub use client_key::{ClientOptions, client_network, client_subnet};
 pub use cluster_api::{
     ClusterSize, LevelSink, LevelUpdate, LimitSpec, NoCluster, UsageReport, UsageSource,
 };
-#[doc(hidden)]
 pub use limiter::cluster::lease_gate::LeaseGrant;
 pub use limiter::cluster::owner_client::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
-#[doc(hidden)]
 pub use limiter::cluster::slow_leases::{LeaseAck, MAX_SLOW_LEASE, slow_lease_size};
-#[doc(hidden)]
 pub use limiter::cluster::{lease_sizes::LeaseSizes, owner_client::TokenTerms};
 pub use limiter::counts::LimitCounts;
 pub use limiter::queue::QueuePlace;
@@ -79,7 +69,6 @@ pub use plan::{
 #[doc(hidden)]
 pub use renamed::*;
 pub use retry_budget::RetryBudget;
-#[doc(hidden)]
 pub use tidegate_base::networks::geoip;
 pub use tidegate_base::networks::{list::NetworkList, set::NetworkSet};
 #[doc(inline)]

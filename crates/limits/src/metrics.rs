@@ -43,7 +43,6 @@ impl Limiter {
 
 impl PermitStore {
     /// Reports the permits that this node holds.
-    #[doc(hidden)]
     pub fn collect(&self, out: &mut dyn Sink) {
         let (held, used) = self.sums();
         let help = "Permits for cluster-wide concurrency limits that this node holds, by state: \

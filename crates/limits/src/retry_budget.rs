@@ -63,7 +63,6 @@ impl RetryBudget {
     }
 
     /// Like [`RetryBudget::count_request`], but cheaper. The budget lags by up to one batch per worker.
-    #[doc(hidden)]
     #[inline]
     pub fn count_request_batched(&self, worker: usize, now: Instant) {
         let shard = self.shard(worker);

@@ -45,6 +45,7 @@ struct SocketWatch<'a> {
 /// Activity of a client that is waiting for a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientEvent {
+    /// The client is gone.
     Disconnected,
     /// The client half-closed and is still waiting.
     HalfClosed,

@@ -26,7 +26,6 @@ pub async fn connect(addr: SocketAddr, opts: &TcpOptions) -> io::Result<TcpStrea
 ///
 /// # Errors
 /// The same as for [`connect`].
-#[doc(hidden)]
 pub fn connect_without_options(addr: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> {
     open(addr, false, HandshakeAck::Immediate)
 }
@@ -39,7 +38,6 @@ pub fn connect_without_options(addr: SocketAddr) -> impl Future<Output = io::Res
 ///
 /// # Errors
 /// The same as for [`connect`].
-#[doc(hidden)]
 pub fn connect_with_delayed_ack(addr: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> {
     open(addr, false, HandshakeAck::Delayed)
 }

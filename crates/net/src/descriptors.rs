@@ -27,7 +27,6 @@ pub fn raise_descriptor_limit() -> io::Result<u64> {
 /// # Errors
 /// `count` exceeds the descriptor limit.
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub fn grow_descriptor_table(count: u32) -> io::Result<()> {
     let last = i32::try_from(count.saturating_sub(1)).map_err(io::Error::other)?;
     rustix::io::fcntl_dupfd_cloexec(io::stderr(), last)?;

@@ -2,18 +2,14 @@
 //! DNS. This is the only crate that contains `unsafe` code.
 
 pub mod client_hello;
-#[doc(hidden)]
 pub mod client_watch;
 pub mod connect;
-#[doc(hidden)]
 pub mod datagram;
 pub mod descriptors;
 pub mod listener;
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub mod neighbor;
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub mod netlink;
 pub mod options;
 #[cfg(feature = "node")]
@@ -24,17 +20,12 @@ pub mod proxy_header;
 pub mod relay;
 mod renamed;
 pub mod resolver;
-#[doc(hidden)]
 pub mod socket_memory;
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub mod socket_registry;
-#[doc(hidden)]
 pub mod system;
-#[doc(hidden)]
 pub mod tcp_info;
 pub mod tls;
-#[doc(hidden)]
 pub mod unix;
 mod write_size;
 
@@ -44,13 +35,11 @@ pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
 pub use descriptors::{connections_for, raise_descriptor_limit};
 pub use listener::{PauseCause, Pauses, poll_accept};
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub use options::has_address;
 pub use options::{Keepalive, TcpOptions, bind_listener, bind_listeners, bind_udp};
 #[cfg(feature = "node")]
 pub use port_holder::port_in_use_hint;
 pub use prefetch::prefetch;
-#[doc(hidden)]
 pub use priority::lower_thread_priority;
 pub use priority::raise_thread_priority;
 pub use proxy_header::{
@@ -62,7 +51,6 @@ pub use relay::{
     ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, close_both, relay, relay_legs,
     reset_on_close,
 };
-#[doc(hidden)]
 pub use relay::{RelayExtras, relay_or_reset, relay_with_extras};
 #[doc(hidden)]
 pub use renamed::*;

@@ -166,7 +166,6 @@ pub(super) fn set_freebind(socket: &Socket, addr: SocketAddr) {
 
 /// Whether the IP address of `addr` is a wildcard or is currently assigned to this host.
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub fn has_address(addr: SocketAddr) -> bool {
     let bound = UdpSocket::bind(SocketAddr::new(addr.ip(), 0));
     !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)

@@ -20,13 +20,11 @@ pub fn raise_thread_priority() -> io::Result<()> {
 }
 
 /// Gives the calling thread a priority slightly above that of the workers, if it is allowed to.
-#[doc(hidden)]
 pub fn moderate_thread_priority() {
     let _ = set_nice(MODERATE_PRIORITY_NICE);
 }
 
 /// Gives the calling thread the priority of the process's main thread, which the workers have too.
-#[doc(hidden)]
 pub fn reset_thread_priority() {
     // SAFETY: `getpriority` takes no pointers, and cannot fail for this process. On Linux, the
     // process ID selects the main thread.
@@ -35,7 +33,6 @@ pub fn reset_thread_priority() {
 }
 
 /// Lowers the priority of the calling thread, so that background work does not delay traffic.
-#[doc(hidden)]
 pub fn lower_thread_priority() {
     // Lowering the priority needs no privileges.
     let _ = set_nice(LOW_PRIORITY_NICE);

@@ -24,6 +24,7 @@ impl SocketMemory {
         }
     }
 
+    /// Returns the bytes that the socket holds in both directions.
     pub fn total(&self) -> usize {
         self.received + self.queued
     }

@@ -16,7 +16,6 @@ const GROUP_WEIGHT_HELP: &str =
 
 impl Workers {
     /// Reports the metrics that do not belong to a rule.
-    #[doc(hidden)]
     pub fn collect(&self, out: &mut dyn Sink) {
         out.gauge("tidegate_workers", "Number of worker threads.", &[], self.count() as f64);
         let help = "Open client connections across all rules.";
@@ -31,7 +30,6 @@ impl Workers {
 
 impl Snapshot {
     /// Reports the metrics of every rule, including its backends and rate limits.
-    #[doc(hidden)]
     pub fn collect(&self, out: &mut dyn Sink) {
         let help = "Access log lines dropped because the output was too slow or failed.";
         let dropped: u64 = self.access_logs().map(|log| log.dropped()).sum();

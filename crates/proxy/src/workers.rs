@@ -77,7 +77,6 @@ impl Workers {
     }
 
     /// Like [`Workers::listen`], for the sockets on which other nodes fetch from `caches`.
-    #[doc(hidden)]
     pub fn listen_for_cache_peers(
         &self,
         address: ListenAddr,
@@ -93,7 +92,6 @@ impl Workers {
     ///
     /// # Errors
     /// The process has run out of file descriptors.
-    #[doc(hidden)]
     pub fn listen_quic<G: QuicSockets>(
         &self,
         address: ListenAddr,
@@ -109,21 +107,18 @@ impl Workers {
     }
 
     /// Closes all QUIC connections immediately, which releases the sockets of draining listeners.
-    #[doc(hidden)]
     pub fn abort_quic(&self, router: &QuicRouter) {
         router.abort();
         self.0.iter().for_each(|handle| handle.worker.registry.wake_all());
     }
 
     /// Starts relaying the datagrams of `socket`. Publish the snapshot with its rule first.
-    #[doc(hidden)]
     pub fn listen_udp(&self, id: UdpSocketId, socket: UdpSocket) {
         self.owner_of(id).send(Command::ListenUdp(id, socket, None));
     }
 
     /// Like [`Workers::listen_udp`], and returns a channel for the flows of the previous process. The
     /// worker buffers the datagrams of clients until the channel is dropped.
-    #[doc(hidden)]
     pub fn import_flows(
         &self,
         id: UdpSocketId,
@@ -136,7 +131,6 @@ impl Workers {
 
     /// Stops serving a UDP socket, and returns its flows in batches. The first batch is empty, and
     /// arrives as soon as the worker has stopped reading.
-    #[doc(hidden)]
     pub fn export_flows(&self, id: UdpSocketId) -> mpsc::UnboundedReceiver<Vec<ExportedFlow>> {
         let (sender, batches) = mpsc::unbounded_channel();
         self.owner_of(id).send(Command::ExportFlows(id, sender));
@@ -144,20 +138,17 @@ impl Workers {
     }
 
     /// Ends the flows of the UDP listener on `address`, and closes its sockets.
-    #[doc(hidden)]
     pub fn unlisten_udp(&self, address: ListenAddr) {
         self.0.iter().for_each(|handle| handle.send(Command::UnlistenUdp(address)));
     }
 
     /// Marks the rules that are published from now on as provisional, so that open UDP flows keep
     /// their rule. Clear the mark after the commit, or after publishing the rollback.
-    #[doc(hidden)]
     pub fn set_probation(&self, is_active: bool) {
         self.0.iter().for_each(|handle| handle.worker.is_on_probation.store(is_active, SeqCst));
     }
 
     /// See [`Workers::set_probation`].
-    #[doc(hidden)]
     pub fn is_on_probation(&self) -> bool {
         self.0.iter().any(|handle| handle.worker.is_on_probation.load(SeqCst))
     }
@@ -195,7 +186,6 @@ impl Workers {
 
     /// Stops accepting from all listeners, which another process has taken over. Each HTTP connection
     /// closes after its next response.
-    #[doc(hidden)]
     pub async fn hand_over(&self) {
         self.0.iter().for_each(|handle| handle.send(Command::HandOver));
         self.settled().await;
@@ -203,7 +193,6 @@ impl Workers {
 
     /// Rejects all further HTTP requests with 421, which lets clients repeat them on a new connection.
     /// An old process does this if it cannot load the node's current rules.
-    #[doc(hidden)]
     pub fn reject_requests(&self) {
         self.0.iter().for_each(|handle| handle.worker.has_outdated_rules.store(true, Relaxed));
     }
@@ -271,7 +260,6 @@ impl Workers {
 
     /// Returns a function that cuts the UDP flows and QUIC connections of a local address, and
     /// returns how many have not ended yet. The function does not keep the workers running.
-    #[doc(hidden)]
     pub fn datagram_session_closer(
         &self,
     ) -> impl Fn(std::net::IpAddr) -> usize + Send + Sync + use<> {
@@ -281,7 +269,6 @@ impl Workers {
     }
 
     /// Makes the workers offer their completed requests and connections to `tap`.
-    #[doc(hidden)]
     pub fn set_tap(&self, tap: &Arc<Tap>) {
         for handle in &self.0 {
             handle.worker.tap.get_or_init(|| Arc::clone(tap));
@@ -289,7 +276,6 @@ impl Workers {
     }
 
     /// Makes the workers report the responses that count toward automatic bans to `queue`.
-    #[doc(hidden)]
     pub fn report_offenses_to(&self, queue: &Arc<OffenseQueue>) {
         for handle in &self.0 {
             handle.worker.offenses.get_or_init(|| Arc::clone(queue));
@@ -318,7 +304,6 @@ impl Workers {
     }
 
     /// The handle for the node's memory monitor.
-    #[doc(hidden)]
     pub fn memory_control(&self) -> MemoryControl {
         MemoryControl(self.0.iter().map(|handle| Arc::clone(&handle.worker)).collect())
     }

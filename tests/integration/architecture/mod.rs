@@ -1,7 +1,6 @@
 //! Enforces the rules of `docs/architecture.md` by reading the manifests and the source code.
 
 mod cycles;
-mod hidden_items;
 mod layers;
 mod layout;
 mod log_targets;

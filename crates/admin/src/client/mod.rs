@@ -157,7 +157,6 @@ impl Client {
     ///
     /// # Errors
     /// The connection fails, or the response does not report a node's readiness.
-    #[doc(hidden)]
     pub async fn probe(&self) -> Result<(), ClientError> {
         let client = Client { token: None, timeout: PROBE_TIMEOUT, ..self.clone() };
         match client.send(Method::GET, "/readyz", None).await {

@@ -55,7 +55,6 @@ impl Target {
     }
 
     /// Whether the scheme is `https`.
-    #[doc(hidden)]
     pub fn is_https(&self) -> bool {
         self.tls
     }

@@ -94,7 +94,6 @@ impl Users {
     }
 
     /// Returns the entries of the htpasswd file `text` whose user and hash are still current.
-    #[doc(hidden)]
     pub fn current_entries(&self, text: &str) -> String {
         let mut current = String::new();
         for (_, entry) in entries(text) {
@@ -119,7 +118,6 @@ impl Users {
     }
 
     /// Lists the users for a comparison with another file.
-    #[doc(hidden)]
     pub fn listed(&self) -> impl Iterator<Item = ListedCredential<'_>> {
         self.users.iter().map(|(name, hash)| {
             ListedCredential::new(KeyHash::of(name.as_bytes()), name, [("password", &*hash.text)])

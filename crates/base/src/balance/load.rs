@@ -30,7 +30,6 @@ pub struct BackendLoad {
     /// Open and opening connections on this node, maintained by leases.
     pub own: AtomicU32,
     /// Connections that have chosen this backend and wait for its cluster-wide permit.
-    #[doc(hidden)]
     pub awaiting_permit: AtomicU32,
     /// The peers' connection count (high 32 bits) and the fraction of it that applies (low 32
     /// bits), packed so that reads are consistent.

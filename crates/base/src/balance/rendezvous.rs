@@ -23,7 +23,6 @@ pub struct HashBalanceFactor {
 
 impl HashBalanceFactor {
     /// Keeps every key on its backend, whatever the load.
-    #[doc(hidden)]
     pub const UNBOUNDED: Self = HashBalanceFactor { percent: u16::MAX };
 
     /// Returns `None` unless `factor` is from 1 to 10.

@@ -108,7 +108,6 @@ pub struct KeyHash(pub u64);
 
 impl KeyHash {
     /// Decodes the big-endian form that cluster messages use.
-    #[doc(hidden)]
     pub fn from_be_bytes(bytes: [u8; 8]) -> Self {
         KeyHash(u64::from_be_bytes(bytes))
     }
@@ -123,7 +122,6 @@ pub fn stable_hash(salt: u64, bytes: &[u8]) -> u64 {
 }
 
 /// Applies [`stable_hash`] to an IP address.
-#[doc(hidden)]
 pub fn address_hash(salt: u64, address: IpAddr) -> u64 {
     match address {
         IpAddr::V4(ip) => stable_hash(salt, &ip.octets()),

@@ -2,7 +2,6 @@
 //! signal. This module imports no other module.
 
 pub mod addr;
-#[doc(hidden)]
 pub mod backend;
 pub mod cell;
 pub mod drain;
@@ -12,31 +11,23 @@ pub mod file;
 pub mod hex;
 pub mod id;
 pub mod identity;
-#[doc(hidden)]
 pub mod manual;
-#[doc(hidden)]
 pub mod memory;
-#[doc(hidden)]
 pub mod metrics;
-#[doc(hidden)]
 pub mod out_of_line;
 mod pool_key;
 pub mod ratio;
-#[doc(hidden)]
 pub mod redact;
 mod renamed;
 pub mod secrecy;
 pub mod tasks;
 pub mod text;
 pub mod time;
-#[doc(hidden)]
 pub mod version;
-#[doc(hidden)]
 pub mod weak_map;
 pub mod whole_file;
 
 pub use addr::{BackendAddr, ClientAddr, Endpoint, EndpointError, GossipAddr, Host, ListenAddr};
-#[doc(hidden)]
 pub use backend::backend_socket::BackendSocket;
 pub use backend::service::{Service, ServiceError};
 pub use cell::{Publisher, View, publish_and_view};

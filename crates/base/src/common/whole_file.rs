@@ -79,7 +79,6 @@ pub fn replace_by(temp_path: &Path, path: &Path, bytes: &[u8], access: Access) -
 ///
 /// # Errors
 /// The same as for [`replace`].
-#[doc(hidden)]
 pub fn replace_with(
     temp_path: &Path,
     path: &Path,

@@ -16,7 +16,6 @@ const SMALL_ZONE_DIVISOR: usize = 5;
 const SMALL_ZONE_RANKS: usize = 2 * CHECKERS;
 
 /// The zones of the nodes that share the health checks.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckerZones {
     /// This node.

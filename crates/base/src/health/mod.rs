@@ -13,7 +13,6 @@
 //!                                                                           select → Selection
 //! ```
 
-#[doc(hidden)]
 pub mod active;
 mod backups;
 mod breaker;
@@ -26,7 +25,6 @@ mod datagram;
 mod dialogue;
 mod ejection;
 mod error_rate;
-#[doc(hidden)]
 pub mod failover;
 mod peers;
 mod plan;
@@ -42,7 +40,6 @@ pub use backups::BackupPolicy;
 pub use breaker::{AnswerFault, BreakerPlan};
 pub use check_sharing::{ALL_BELOW, CheckDuty, CheckSharing};
 pub use checker_rank::CHECKERS;
-#[doc(hidden)]
 pub use checker_zones::CheckerZones;
 pub use circuit::{Circuit, CircuitState, Stance};
 pub use circuit_table::{CircuitTable, SharedCircuit};
@@ -51,14 +48,12 @@ pub use dialogue::{
     Dialogue, Finding, MysqlLogin, MysqlTlsRequest, Step, dialogue, grpc_health_request,
     read_grpc_health, shown,
 };
-#[doc(hidden)]
 pub use dialogue::{MysqlTlsUpgrade, read_patroni_status, role_dialogue};
 pub use ejection::{Ejection, may_eject, most_out};
 pub use error_rate::{ErrorRate, RequestTotals};
 pub use peers::{CombinedVerdict, NoVotes, VoteSource, join};
 pub use plan::{CheckKind, CheckPlan, OutlierPlan, Password};
 pub use rise_fall::RiseFall;
-#[doc(hidden)]
 pub use role::{Role, RoleReport, ServerRole};
 pub use selection::{Condition, Eligibility, Selection, select};
 pub use slow_start::SlowStart;

@@ -20,7 +20,6 @@ pub trait VoteSource: Send + Sync {
 
     /// The zones of those nodes, if they affect the distribution. The source returns the same
     /// allocation until the nodes or their zones change.
-    #[doc(hidden)]
     fn checker_zones(&self) -> Option<Arc<CheckerZones>> {
         None
     }

@@ -1,7 +1,6 @@
 //! The roles of replicated database servers, and how well each one suits a pool.
 
 /// The role that a pool requires of its backends.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// A server that accepts writes.
@@ -13,7 +12,6 @@ pub enum Role {
 }
 
 /// The role that a working server reports to a health check.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerRole {
     /// A primary that holds Patroni's leader lock.
@@ -37,7 +35,6 @@ pub enum ServerRole {
 }
 
 /// A server's statement about itself. Unlike an error, it takes effect without `rise` or `fall`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleReport {
     /// The server works, and has this role.

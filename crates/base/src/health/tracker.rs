@@ -97,7 +97,6 @@ impl HealthTracker {
 
     /// Sets the zones over which [`HealthTracker::apply_votes`] spreads the checkers of `backend`.
     /// The nodes are sorted only if `zones` is another allocation than in the previous call.
-    #[doc(hidden)]
     pub fn set_zones(&mut self, backend: u64, zones: Option<&Arc<CheckerZones>>) {
         match (zones, &self.predecessors) {
             (Some(zones), Some(known)) if known.is_for(zones) => {}

@@ -1,6 +1,5 @@
 //! Sets of IP networks, and GeoIP lookups. Both HTTP routing and the limits use them.
 
-#[doc(hidden)]
 pub mod geoip;
 mod index;
 pub mod list;

@@ -96,7 +96,6 @@ impl NetworkSet {
 
     /// The prefix length of the smallest network that contains the canonical address `ip`.
     #[inline]
-    #[doc(hidden)]
     pub fn longest_prefix(&self, ip: IpAddr) -> Option<u8> {
         let members = self.0.as_ref()?;
         let scanned = members.scanned.iter().filter(|network| network.contains(&ip));
@@ -106,7 +105,6 @@ impl NetworkSet {
 
     /// The most specific entry that contains the canonical address `ip`.
     #[inline]
-    #[doc(hidden)]
     pub fn best_match(&self, ip: IpAddr) -> Option<Specificity> {
         let prefix = self.longest_prefix(ip);
         if let Some(length @ 1..) = prefix {
@@ -134,7 +132,6 @@ impl NetworkSet {
     }
 
     /// Whether the set includes the file of `list`.
-    #[doc(hidden)]
     pub fn has_list(&self, list: &NetworkList) -> bool {
         let mut lists = self.0.iter().flat_map(|members| &members.lists);
         list.file().is_some() && lists.any(|other| other.file() == list.file())
@@ -177,7 +174,6 @@ impl NetworkSet {
     }
 
     /// The first address of each range whose addresses all belong to the same networks.
-    #[doc(hidden)]
     pub fn boundaries(&self) -> impl Iterator<Item = IpAddr> {
         let edges = self.iter().flat_map(|network| [network.network(), address_after(network)]);
         [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)]

@@ -35,7 +35,6 @@ pub fn satisfies_if_range(request: Fields<'_>, head: &StoredHead) -> bool {
 }
 
 /// Whether the response has a validator that changes with any byte of its body (RFC 9110, section 8.8.1).
-#[doc(hidden)]
 pub fn has_strong_validator(head: &StoredHead) -> bool {
     head.fields.get("etag").map_or_else(|| has_strong_date(head), |etag| etag.starts_with(b"\""))
 }

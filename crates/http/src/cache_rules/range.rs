@@ -43,7 +43,6 @@ pub fn complete_length(content_range: &[u8]) -> Option<u64> {
 
 /// Whether the header `name` has a checksum of the whole response. A 206 omits it, because clients
 /// such as the AWS SDKs would compare it with the part that they have received.
-#[doc(hidden)]
 pub fn is_checksum(name: &str) -> bool {
     let has_prefix = |prefix: &&str| {
         name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))

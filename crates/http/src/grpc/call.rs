@@ -31,7 +31,6 @@ impl Call {
 
     /// This call with the timeout that was left when a backend had received the request, after
     /// `delay`. `None` means that the backend is still waiting for the client.
-    #[doc(hidden)]
     #[must_use]
     pub fn left_for_backend(self, delay: Option<Duration>) -> Call {
         /// Allows for connecting and forwarding, so that a timeout of exactly 1 s still counts.

@@ -23,7 +23,6 @@ pub fn cookies<'b>(fields: &'b [Field<'b>]) -> impl Iterator<Item = (&'b [u8], &
 }
 
 /// The cookie value and the complete header value of each `Set-Cookie` for the cookie `name`.
-#[doc(hidden)]
 pub fn set_cookies<'b>(
     fields: &'b [Field<'b>],
     name: &'b str,

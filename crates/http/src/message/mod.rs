@@ -21,7 +21,6 @@ pub const MAX_FIELDS: usize = 100;
 pub const PROXY_FIELDS: usize = 28;
 
 /// Maximum number of fields in a head, including those that proxies add.
-#[doc(hidden)]
 pub const MAX_TOTAL_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
 
 /// The HTTP version of a message.

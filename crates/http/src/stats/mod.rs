@@ -100,7 +100,6 @@ pub struct RequestCounts {
 
 impl RequestStats {
     /// Counts a request that `worker` has served.
-    #[doc(hidden)]
     pub fn observe(&self, worker: usize, status: u16, latency: Duration) {
         let shard = self.shard(worker);
         let class = match status {
@@ -113,7 +112,6 @@ impl RequestStats {
     }
 
     /// Counts a request that received a configured 503 response, which is not an error.
-    #[doc(hidden)]
     pub fn observe_maintenance(&self, worker: usize, latency: Duration) {
         let shard = self.shard(worker);
         shard.calls.get_or_init(Box::default).maintenance.fetch_add(1, Relaxed);
@@ -121,7 +119,6 @@ impl RequestStats {
     }
 
     /// Counts a request with low priority that a backend queue has shed, which is not an error.
-    #[doc(hidden)]
     pub fn observe_low_priority_shed(&self, worker: usize, latency: Duration) {
         let shard = self.shard(worker);
         shard.calls.get_or_init(Box::default).low_priority_shed.fetch_add(1, Relaxed);
@@ -129,7 +126,6 @@ impl RequestStats {
     }
 
     /// Records the gRPC status of a request that is also counted by its HTTP `status`.
-    #[doc(hidden)]
     pub fn observe_call(&self, worker: usize, call: GrpcStatus, status: u16) {
         let calls = &self.shard(worker).calls;
         let calls = calls.get_or_init(Box::default);
@@ -140,7 +136,6 @@ impl RequestStats {
     }
 
     /// Records a truncated response as a failure, regardless of its `status`.
-    #[doc(hidden)]
     pub fn observe_truncated(&self, worker: usize, status: u16) {
         if (1..500).contains(&status) {
             let calls = &self.shard(worker).calls;

@@ -25,19 +25,16 @@ impl Access {
     }
 
     /// Uses lists that are already indexed.
-    #[doc(hidden)]
     pub fn from_sets(allow: NetworkSet, deny: NetworkSet) -> Self {
         Access { allow, deny }
     }
 
     /// The allowed and the denied networks.
-    #[doc(hidden)]
     pub fn sets(&self) -> [&NetworkSet; 2] {
         [&self.allow, &self.deny]
     }
 
     /// Like [`Access::sets`], for editing.
-    #[doc(hidden)]
     pub fn sets_mut(&mut self) -> [&mut NetworkSet; 2] {
         [&mut self.allow, &mut self.deny]
     }
@@ -64,14 +61,12 @@ impl Access {
     }
 
     /// Whether a list has autonomous systems or countries, which [`Access::boundaries`] omits.
-    #[doc(hidden)]
     #[inline]
     pub fn has_geo(&self) -> bool {
         !self.allow.geo().is_empty() || !self.deny.geo().is_empty()
     }
 
     /// The first address of each range whose addresses all get the same decision.
-    #[doc(hidden)]
     pub fn boundaries(&self) -> impl Iterator<Item = IpAddr> {
         self.allow.boundaries().chain(self.deny.boundaries())
     }

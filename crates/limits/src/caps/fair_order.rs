@@ -109,7 +109,6 @@ impl Class {
     /// Returns the class of a client with `in_flight` and `queued` requests. `crowd` is the number of
     /// other clients that wait with one request each. A crowd always has a client with nothing in
     /// flight, so the few parallel requests of an office do not count while it outnumbers them.
-    #[doc(hidden)]
     pub fn of_client(priority: Priority, in_flight: u32, queued: u32, crowd: u32) -> Class {
         let is_modest = in_flight + queued <= crowd.min(MAX_MODEST_REQUESTS);
         Class { priority, in_flight: if is_modest { 0 } else { in_flight } }
@@ -118,7 +117,6 @@ impl Class {
     /// Returns the rank in the cluster of a node's waiters of this class. The `oldest` of them counts
     /// even under LIFO, so that a node's share of the slots does not depend on its current order.
     #[inline]
-    #[doc(hidden)]
     pub fn rank(self, oldest: Instant) -> Rank {
         let in_flight = self.in_flight.min((1 << PRIORITY_SHIFT) - 1);
         Rank { class: ((self.priority as u32) << PRIORITY_SHIFT) | in_flight, since: oldest }

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::{CapReached, ConnectionCaps};
 
 /// The connections that one or more processes count against a local limit.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapUsage {
     /// All connections.
@@ -27,7 +26,6 @@ pub struct CapUsage {
 ///
 /// A client often reconnects as soon as an old process has closed its connection. The last report
 /// still includes that connection, so a limit requests a recount before it rejects the client.
-#[doc(hidden)]
 pub trait Recount: fmt::Debug + Send + Sync {
     /// Resolves when counts that were taken after this call have been applied, or on a timeout.
     fn recount(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -55,7 +53,6 @@ impl CapUsage {
 
 impl ConnectionCaps {
     /// The connections of this process alone.
-    #[doc(hidden)]
     pub fn local_usage(&self) -> CapUsage {
         let inherited = self.open.inherited.usage.lock();
         let mut clients = HashMap::new();
@@ -70,7 +67,6 @@ impl ConnectionCaps {
 
     /// Replaces the connections of old processes that count against these limits. The counts may
     /// exceed a limit.
-    #[doc(hidden)]
     pub fn set_inherited(&self, usage: CapUsage, recount: &Arc<dyn Recount>) {
         let mut inherited = self.open.inherited.usage.lock();
         let previous = &*inherited;

@@ -232,7 +232,6 @@ impl ConnectionCaps {
     }
 
     /// Acquires a permit within this node's equal share of each limit. No other node learns of it.
-    #[doc(hidden)]
     pub fn acquire_share(&self, client: IpAddr) -> Result<Permit, CapReached> {
         let share = |max| self.shared.as_ref().map_or(max, |caps| caps.permits.equal_share(max));
         self.acquire_within(client_key(client, self.ipv6_prefix), share)
@@ -240,7 +239,6 @@ impl ConnectionCaps {
 
     /// Counts a connection that is already open, even if that exceeds the limits. Other nodes do
     /// not learn of the permit.
-    #[doc(hidden)]
     pub fn force_acquire(&self, client: IpAddr) -> Option<Permit> {
         self.acquire_within(client_key(client, self.ipv6_prefix), |_| u32::MAX).ok()
     }

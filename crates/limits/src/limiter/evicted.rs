@@ -47,7 +47,6 @@ impl EvictedKeys {
     }
 
     /// The remembered keys, in no particular order.
-    #[doc(hidden)]
     pub fn keys(&self) -> impl Iterator<Item = u64> {
         self.classes.iter().flatten().flat_map(HashMap::keys).copied()
     }

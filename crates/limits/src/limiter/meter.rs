@@ -153,7 +153,6 @@ impl Meter {
     }
 
     /// The tokens per second that the limit admits in the long run.
-    #[doc(hidden)]
     pub fn average_rate(&self) -> f64 {
         match &self.0 {
             Kind::Bucket(_) => self.rate(),
@@ -162,7 +161,6 @@ impl Meter {
     }
 
     /// The tokens that become available within `span`. A fixed window ends after `window_left`.
-    #[doc(hidden)]
     pub fn refill_within(&self, span: Duration, window_left: Duration) -> f64 {
         if self.refills() {
             return self.rate() * span.as_secs_f64();
@@ -172,7 +170,6 @@ impl Meter {
     }
 
     /// The inverse of [`Meter::refill_within`]: the time until `tokens` more are available.
-    #[doc(hidden)]
     pub fn time_to_refill(&self, tokens: f64, window_left: Duration) -> Duration {
         match &self.0 {
             Kind::Bucket(bucket) => duration((tokens * bucket.ticks_per_token as f64) as Ticks),
@@ -298,7 +295,6 @@ impl Meter {
     }
 
     /// Returns `tokens` to a bucket, up to its size.
-    #[doc(hidden)]
     pub fn credit(&self, used: BucketState, now: Ticks, tokens: u32) -> BucketState {
         self.subtract(used, now, tokens, |bucket| bucket.ticks_per_token)
     }

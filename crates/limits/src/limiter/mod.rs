@@ -4,7 +4,6 @@
 //! A limiter's state persists across reloads. Its successor shares the state, so a client that is
 //! still queued in the old limiter takes tokens from the same buckets.
 
-#[doc(hidden)]
 pub mod calendar;
 mod clients;
 pub(super) mod cluster;
@@ -20,7 +19,6 @@ mod persistence;
 pub(super) mod queue;
 pub(super) mod registry;
 mod rejections;
-#[doc(hidden)]
 pub mod reload;
 mod remaining;
 pub(super) mod subject;

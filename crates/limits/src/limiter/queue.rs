@@ -60,7 +60,6 @@ impl QueuePlace {
 
     /// Releases the slot without counting a rejection, because the client was admitted another way
     /// or now waits for another limit.
-    #[doc(hidden)]
     pub fn leave(mut self) {
         self.admitted = true;
     }

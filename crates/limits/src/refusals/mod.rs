@@ -107,13 +107,11 @@ pub struct RefusedClient {
 
 impl Refusals {
     /// Records a rejection by a limit that does not count admissions. `key` identifies the client.
-    #[doc(hidden)]
     pub fn record(&self, key: u64, name: &dyn Fn() -> ClientName, now: Instant) {
         self.add(&Rejection { key, name, admitted: &|| None }, now);
     }
 
     /// Returns the clients that were recently passed to [`Refusals::record`].
-    #[doc(hidden)]
     pub fn recorded(&self, now: Instant) -> RefusedClients {
         self.clients(now, |_| None)
     }

@@ -39,7 +39,6 @@ impl ClientName {
     }
 
     /// Creates the name for an autonomous system or a country. This released enum cannot gain a variant.
-    #[doc(hidden)]
     pub fn geo(value: GeoValue) -> Self {
         ClientName::Header {
             name: value.attribute().name().into(),
@@ -54,7 +53,6 @@ impl ClientName {
     /// Creates the name for header `name`, whose `value` hashes to `key`. `value` is `None` if only
     /// the hash is known. A possible credential is shown as a fingerprint, preceded by its first
     /// `HINT.0` characters if it has at least `HINT.1`.
-    #[doc(hidden)]
     pub fn header(name: &str, value: Option<&[u8]>, key: u64) -> Self {
         let text = value.map(String::from_utf8_lossy).unwrap_or_default();
         let value = if !text.is_empty() && names_subject(name) && !looks_secret(&text) {

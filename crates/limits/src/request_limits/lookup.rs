@@ -33,7 +33,6 @@ pub struct KeyBucket {
 
 impl KeyBucket {
     /// The bucket in which `limiter` counts `client`.
-    #[doc(hidden)]
     pub fn of_client(limiter: &Arc<Limiter>, client: LimitSubject<'_>) -> KeyBucket {
         let plan = limiter.plan();
         let group = limiter.group_name(client.address);
@@ -79,7 +78,6 @@ impl KeyBucket {
 impl RequestLimits {
     /// The bucket that each limit uses for a request with these `keys`, if it counts the request.
     /// `value` looks up a header or the user, so that a key that is no credential can be named.
-    #[doc(hidden)]
     pub fn buckets<'v>(
         &self,
         keys: &RequestKeys,

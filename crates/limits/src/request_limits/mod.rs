@@ -152,7 +152,6 @@ impl RequestLimits {
     }
 
     /// Gives the limits that are listed in `costs` their own cost.
-    #[doc(hidden)]
     pub fn with_limit_costs(mut self, costs: &BTreeMap<LimitId, u32>) -> Self {
         for (cost, limit) in self.costs.iter_mut().zip(&self.limits) {
             if let Some(listed) = costs.get(&limit.plan().limit.id) {

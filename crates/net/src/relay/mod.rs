@@ -26,22 +26,14 @@ use super::Keepalive;
 use tidegate_base::pacing::Pacer;
 
 mod batch;
-#[doc(hidden)]
 pub mod buffer;
-#[doc(hidden)]
 pub mod closing;
-#[doc(hidden)]
 pub mod corked;
-#[doc(hidden)]
 pub mod direction;
 mod duplex;
-#[doc(hidden)]
 pub mod liveness;
-#[doc(hidden)]
 pub mod pace;
-#[doc(hidden)]
 pub mod splice;
-#[doc(hidden)]
 pub mod transport;
 
 pub use closing::{close_both, reset_on_close};
@@ -71,7 +63,6 @@ pub struct RelayOptions<'a> {
 
 /// The settings that only the node's own relays use.
 #[derive(Clone, Copy, Debug, Default)]
-#[doc(hidden)]
 pub struct RelayExtras<'a> {
     /// One more bandwidth limit per direction: upload, then download.
     pub pacers: [Option<&'a Pacer>; 2],
@@ -232,7 +223,6 @@ pub fn relay_legs<'a, M: ByteCounter>(
 
 /// Like [`relay`], for a caller that then calls [`close_both`]. If the future is dropped before the
 /// relay ends, closing the streams resets them.
-#[doc(hidden)]
 pub fn relay_or_reset<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     client: &'a mut C,
     upstream: &'a mut U,
@@ -243,7 +233,6 @@ pub fn relay_or_reset<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
 }
 
 /// Like [`relay_or_reset`], with further settings.
-#[doc(hidden)]
 pub fn relay_with_extras<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     client: &'a mut C,
     upstream: &'a mut U,
@@ -306,7 +295,6 @@ impl<C: RelayIo, U: RelayIo, M: ByteCounter> Drop for Relay<'_, C, U, M> {
 #[cfg(test)]
 mod shortcut_tests;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod test_streams;
 #[cfg(test)]
 mod tests;

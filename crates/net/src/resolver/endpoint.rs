@@ -13,7 +13,6 @@ use tidegate_base::common::Endpoint;
 ///
 /// # Errors
 /// The name has no address, or the lookup failed.
-#[doc(hidden)]
 pub async fn resolve_endpoint(endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
     if let Some(address) = endpoint.literal() {
         return Ok(vec![address]);

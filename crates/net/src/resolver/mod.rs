@@ -24,7 +24,6 @@ use std::{env, fs};
 use parking_lot::Mutex;
 
 use self::answer::{DnsAnswer, LookupResult, combine_answers, sort_and_dedup};
-#[doc(hidden)]
 pub use self::endpoint::resolve_endpoint;
 pub use self::families::Family;
 use self::families::HostConnectivity;
@@ -62,7 +61,6 @@ const MAX_POSITIVE_TTL: Duration = Duration::from_secs(60);
 const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(2);
 
 /// Whether a lookup may use cached responses.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CacheUse {
     /// A response is reused within its TTL.
@@ -72,7 +70,6 @@ pub enum CacheUse {
 }
 
 /// A lookup that found no address.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct LookupFailure {
     /// The cause.
@@ -186,7 +183,6 @@ impl Resolver {
     }
 
     /// Creates a resolver for tests that queries only `addr`, with no cache and no `/etc/hosts`.
-    #[doc(hidden)]
     pub fn with_nameserver(addr: SocketAddr) -> Resolver {
         let settings = Settings {
             servers: vec![addr],
@@ -214,7 +210,6 @@ impl Resolver {
     }
 
     /// Like [`Resolver::resolve`], with control over the cache and more detail about a failure.
-    #[doc(hidden)]
     pub async fn lookup(
         &self,
         host: &Host,
@@ -269,7 +264,6 @@ impl Resolver {
     }
 
     /// Whether `/etc/hosts` lists `name`.
-    #[doc(hidden)]
     pub fn is_in_hosts_file(&self, name: &str) -> bool {
         let text = read_optional_file(&self.hosts).unwrap_or_default();
         !self.hosts_index.lock().find(&text, name).is_empty()
@@ -277,7 +271,6 @@ impl Resolver {
 
     /// Returns the target of the CNAME record of exactly this name, if it has one.
     #[cfg(feature = "node")]
-    #[doc(hidden)]
     pub async fn alias_target(
         &self,
         name: &hickory_resolver::proto::rr::Name,
@@ -288,7 +281,6 @@ impl Resolver {
 
     /// Looks up the SRV records of `name`, without a cache. `owner` is the [`SrvAnswer::owner`] of the
     /// last successful lookup, if it is known.
-    #[doc(hidden)]
     pub async fn resolve_srv(
         &self,
         name: &str,

@@ -61,7 +61,6 @@ pub struct Registration {
 
 impl Registration {
     /// The transport and the bound address.
-    #[doc(hidden)]
     pub fn key(&self) -> SocketKey {
         self.key
     }

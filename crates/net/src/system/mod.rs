@@ -3,17 +3,13 @@
 #[cfg(feature = "node")]
 pub(super) mod allocator;
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub mod capabilities;
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub mod crash_guard;
 #[cfg(feature = "node")]
-#[doc(hidden)]
 pub mod fd_passing;
 #[cfg(feature = "node")]
 pub(super) mod host;
-#[doc(hidden)]
 pub mod line_writer;
 #[cfg(feature = "node")]
 pub(super) mod reader_gone;

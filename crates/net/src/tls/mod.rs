@@ -22,7 +22,6 @@ mod setup_error;
 mod staple;
 mod terminate;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod testing;
 mod tickets;
 mod unbuffered;
@@ -53,7 +52,6 @@ pub use terminate::Terminator;
 pub use tickets::{MOST_TICKET, TICKET_LIFETIME, TicketKeys, TicketSecret, TicketSet};
 
 /// Returns the AWS-LC crypto provider, with the hybrid post-quantum key exchange preferred.
-#[doc(hidden)]
 pub fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| {

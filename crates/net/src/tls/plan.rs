@@ -24,7 +24,6 @@ pub struct TlsPlan {
 impl TlsPlan {
     /// Whether the plans are equal apart from their server certificates, which a running terminator
     /// can replace.
-    #[doc(hidden)]
     pub fn eq_ignoring_certificates(&self, other: &TlsPlan) -> bool {
         let without_certificates = |plan: &TlsPlan| {
             let mut plan = plan.clone();
@@ -87,7 +86,6 @@ impl ServedPlan {
 
 /// The wildcard that matches `name`, such as `*.example.com` for `www.example.com`. A name with one
 /// label has none, and is returned unchanged.
-#[doc(hidden)]
 pub fn wildcard_for(name: &str) -> String {
     name.split_once('.').map_or_else(|| name.to_owned(), |(_, parent)| format!("*.{parent}"))
 }

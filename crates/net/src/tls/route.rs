@@ -26,11 +26,9 @@ enum NameMatch {
 impl TlsRoute {
     /// The protocol by which a client without TLS is routed. A configured ALPN name cannot collide
     /// with it, because validation rejects two words.
-    #[doc(hidden)]
     pub const NOT_TLS: &'static str = "not TLS";
 
     /// Whether this is the route for clients that do not use TLS.
-    #[doc(hidden)]
     pub fn is_for_plaintext(&self) -> bool {
         self.alpn == [Self::NOT_TLS.as_bytes()]
     }

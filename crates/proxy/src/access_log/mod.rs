@@ -31,11 +31,9 @@ mod file;
 mod format;
 mod record;
 mod syslog;
-#[doc(hidden)]
 pub mod tap;
 mod timestamps;
 
-#[doc(hidden)]
 pub use format::is_built_in_field;
 pub(crate) use record::{BackendNames, Record, RequestDetails, TlsDetails};
 use syslog::Syslog;
@@ -97,7 +95,6 @@ impl AccessLog {
     }
 
     /// Like [`AccessLog::open`], with added fields, masked values and skipped requests.
-    #[doc(hidden)]
     pub fn open_with(plan: &AccessLogPlan, options: Arc<LogOptions>) -> io::Result<Arc<AccessLog>> {
         let queue = Arc::new(LogQueue::default());
         let writer = if let Some(target) = &options.syslog {
@@ -117,7 +114,6 @@ impl AccessLog {
     }
 
     /// The options with which the log was opened.
-    #[doc(hidden)]
     pub fn options(&self) -> &Arc<LogOptions> {
         &self.options
     }

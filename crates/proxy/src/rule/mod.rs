@@ -168,7 +168,6 @@ impl RuleTls {
     }
 
     /// Like [`RuleTls::new`], but accepts only `suites`.
-    #[doc(hidden)]
     pub fn with_cipher_suites(
         plan: &TlsPlan,
         suites: &CipherSuites,

@@ -158,13 +158,11 @@ impl RuleStats {
     }
 
     /// Sets the number of open connections in old processes, which [`RuleCounts::active`] includes.
-    #[doc(hidden)]
     pub fn set_inherited(&self, connections: u64) {
         self.inherited.store(connections, Relaxed);
     }
 
     /// The open connections of this process alone.
-    #[doc(hidden)]
     pub fn local_active(&self) -> u64 {
         let closed: u64 = self.shards.iter().map(|shard| shard.closed.load(Relaxed)).sum();
         let accepted: u64 = self.shards.iter().map(|shard| shard.connections.load(Relaxed)).sum();

@@ -42,13 +42,11 @@ impl InheritedLoad {
 
 impl Pool {
     /// This node's traffic rate, if the pool uses `prefer_zone`.
-    #[doc(hidden)]
     pub fn zone_rate(&self) -> Option<u32> {
         self.inner().zone_demand.as_ref().map(|demand| demand.rate())
     }
 
     /// Continues from the previous process's rate, so that the zone does not appear idle to peers.
-    #[doc(hidden)]
     pub fn inherit_zone_rate(&self, rate: u32) {
         if let Some(demand) = &self.inner().zone_demand {
             demand.inherit_rate(rate);
@@ -56,7 +54,6 @@ impl Pool {
     }
 
     /// The backends to which this process alone has connections, with their number.
-    #[doc(hidden)]
     pub fn local_connections(&self) -> Vec<(SocketAddr, u32)> {
         let set = self.view().load();
         let counts = set.inputs().backends.iter().map(|backend| {

@@ -7,7 +7,6 @@ use super::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 impl PoolStatus {
     /// Reports the metrics of each backend, with `pool` as the `rule` label. Only the pools of HTTP
     /// rules have request counters.
-    #[doc(hidden)]
     pub fn collect(&self, pool: &str, is_http: bool, out: &mut dyn Sink) {
         for backend in &self.backends {
             collect_backend(backend, pool, is_http, out);

@@ -75,7 +75,6 @@ pub use pool::{Pool, Predecessor};
 pub use selection::WaitContext;
 pub use selection::WaitingDialError;
 pub(crate) use selection::drain_timeout::DrainTimeout;
-#[doc(hidden)]
 pub use selection::drain_timeout::STICKY_DRAIN_TIMEOUT_SECS;
 pub(crate) use selection::sticky_backend::StickyBackend;
 pub use selection::subset::BackendFilter;

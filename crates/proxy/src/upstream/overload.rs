@@ -15,27 +15,23 @@ const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 impl Pool {
     /// Whether the backend queue has recently shed a client, except for intended shedding of low priority.
-    #[doc(hidden)]
     pub fn is_shedding(&self, now: Instant) -> bool {
         self.queue().shed_at.lock().is_some_and(|shed_at| now < shed_at + SHEDDING_PERIOD)
     }
 
     /// Whether the backend queue has recently shed requests, all of which had low priority.
-    #[doc(hidden)]
     pub fn sheds_only_low_priority(&self, now: Instant) -> bool {
         let shed_at = *self.queue().low_priority_shed_at.lock();
         shed_at.is_some_and(|shed_at| now < shed_at + SHEDDING_PERIOD) && !self.is_shedding(now)
     }
 
     /// How long the oldest queued client above low priority has waited.
-    #[doc(hidden)]
     pub fn longest_wait_above_low_priority(&self, now: Instant) -> Duration {
         let oldest = self.queue().oldest_above_low_priority();
         oldest.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
     /// Whether the adaptive limit of any backend is holding requests back.
-    #[doc(hidden)]
     pub fn has_lowered_limit(&self, now: Instant) -> bool {
         if !self.plan().adaptive {
             return false;

@@ -112,7 +112,6 @@ impl Pool {
     }
 
     /// Like [`Pool::start`], with the state that all pools of a node share.
-    #[doc(hidden)]
     pub fn start_in_node<'a>(
         plan: PoolPlan,
         carryover: SharedCarryover,
@@ -258,7 +257,6 @@ impl Pool {
     /// are not affected, and every address that stays keeps its health state and connections.
     ///
     /// May be called from any thread. Does nothing if the list is unchanged or the pool is closed.
-    #[doc(hidden)]
     pub fn update(&self, source: Source, backends: Vec<BackendPlan>) {
         self.inner.update(source, backends);
     }
@@ -309,7 +307,6 @@ impl Pool {
     }
 
     /// Sets the Unix time in seconds at which a command drained each backend or set its weight to 0.
-    #[doc(hidden)]
     pub fn set_drain_starts(&self, drain_starts: HashMap<Endpoint, u32>) {
         let mut state = self.inner.state.lock();
         if state.drain_starts != drain_starts {
@@ -358,7 +355,6 @@ impl Pool {
     }
 
     /// The other entries whose drain also applies to the backend at `address`.
-    #[doc(hidden)]
     pub fn aliases(&self, address: &BackendSocket) -> Vec<Endpoint> {
         let state = self.inner.state.lock();
         let aliases = state.aliases.get(address).into_iter().flatten();
@@ -366,7 +362,6 @@ impl Pool {
     }
 
     /// The addresses of `name` that use the settings of another entry, each with that entry.
-    #[doc(hidden)]
     pub fn shared_addresses(&self, name: &Endpoint) -> Vec<(BackendSocket, Endpoint)> {
         let state = self.inner.state.lock();
         let shared = state.aliases.iter().filter_map(|(address, aliases)| {
@@ -380,7 +375,6 @@ impl Pool {
     }
 
     /// The addresses that another entry takes over if `name` is drained, each with that entry.
-    #[doc(hidden)]
     pub fn drain_takeovers(&self, name: &Endpoint) -> Vec<(BackendSocket, Endpoint)> {
         let state = self.inner.state.lock();
         let takeovers = state.aliases.iter().filter_map(|(address, aliases)| {
@@ -391,37 +385,31 @@ impl Pool {
     }
 
     /// Describes each host name and SRV name whose last lookup failed.
-    #[doc(hidden)]
     pub fn dns_failures(&self) -> Vec<String> {
         self.inner.state.lock().sources.dns_failures()
     }
 
     /// The host names and SRV names whose last lookup failed.
-    #[doc(hidden)]
     pub fn unresolved_names(&self) -> Vec<String> {
         self.inner.state.lock().sources.unresolved_names()
     }
 
     /// Whether the backends may be outdated, because DNS or service discovery is failing.
-    #[doc(hidden)]
     pub fn has_failed_lookup(&self) -> bool {
         self.inner.state.lock().sources.has_failed_lookup()
     }
 
     /// Adds the names that this pool has resolved to `lookups`.
-    #[doc(hidden)]
     pub fn export_lookups(&self, lookups: &mut Lookups) {
         lookups.add(&self.inner.state.lock().sources);
     }
 
     /// Adds the verdicts of this pool's health checks to `health`.
-    #[doc(hidden)]
     pub fn export_health(&self, health: &mut SavedHealth) {
         health.add(self.plan(), &self.inner.state.lock());
     }
 
     /// Adds the adaptive limits of this pool's overloaded backends to `limits`.
-    #[doc(hidden)]
     pub fn export_adaptive_limits(&self, limits: &mut SavedLimits) {
         limits.add(self.plan(), &self.inner.state.lock(), time::now());
     }
@@ -480,7 +468,6 @@ impl Pool {
 
     /// Whether any backend could serve a request: not all are down, ejected, drained or at weight
     /// 0.
-    #[doc(hidden)]
     pub fn has_available_backend(&self) -> bool {
         self.view.load().has_available_backend()
     }

@@ -90,7 +90,6 @@ impl Selector {
     }
 
     /// Replaces the default load bound of consistent hashing.
-    #[doc(hidden)]
     pub fn set_hash_factor(&mut self, factor: Option<HashBalanceFactor>) {
         self.hash_factor = factor;
     }

@@ -9,7 +9,6 @@ use crate::common::addr::{BackendAddr, Endpoint};
 use crate::common::id::stable_hash;
 
 /// The socket to which the connections of a backend go.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum BackendSocket {
     /// An IP address and port.

@@ -1,6 +1,5 @@
 //! The names and addresses of backends other than a `host:port`.
 
-#[doc(hidden)]
 pub mod backend_name;
 pub(super) mod backend_socket;
 pub(super) mod released_unix_names;

@@ -1,9 +1,7 @@
 //! Opens files without blocking. Otherwise, a FIFO with no writer would hang startup, validation or
 //! a reload forever.
 
-#[doc(hidden)]
 pub mod file_kind;
-#[doc(hidden)]
 pub mod source_path;
 
 use std::fs::{self, File, Metadata};
@@ -50,7 +48,6 @@ pub fn read_text(file: File, max_bytes: u64) -> io::Result<String> {
 ///
 /// # Errors
 /// The file is unreadable or too large.
-#[doc(hidden)]
 pub fn read_bytes(file: File, max_bytes: u64) -> io::Result<Vec<u8>> {
     // A growing buffer would briefly need twice the size of the file.
     let mut bytes = Vec::with_capacity(file.metadata()?.len().min(max_bytes) as usize + 1);

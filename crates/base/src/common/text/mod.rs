@@ -1,9 +1,7 @@
 //! Decoding of text files (UTF-8 with an optional byte order mark, or UTF-16 with one), and
 //! escaping of untrusted text for terminals.
 
-#[doc(hidden)]
 pub mod percent;
-#[doc(hidden)]
 pub mod table;
 
 use std::borrow::Cow;
@@ -98,7 +96,6 @@ pub fn push_printable(output: &mut String, character: char) {
 
 /// Replaces the characters that would control a terminal with JSON `\uXXXX` escapes. Line feeds are
 /// kept, so that complete log lines can be passed in. JSON text keeps its meaning.
-#[doc(hidden)]
 pub fn escape_controls(text: &str) -> Cow<'_, str> {
     let needs_escape = |character| character != '\n' && steers(character);
     let is_plain_ascii = text.bytes().all(|byte| matches!(byte, b' '..=b'~' | b'\n'));
@@ -140,7 +137,6 @@ pub fn first_fault(errors: &str, location: &str) -> String {
 }
 
 /// Whether `text` has up to 64 letters, digits, `-`, `_` and `.`, and starts with a letter.
-#[doc(hidden)]
 pub fn is_identifier(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.len() <= 64

@@ -1,6 +1,5 @@
 //! The only module that reads the clock. Pure modules take `now` as an argument.
 
-#[doc(hidden)]
 pub mod timer;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -20,7 +19,6 @@ pub fn unix_ms() -> u64 {
 }
 
 /// Like [`unix_ms`], in nanoseconds.
-#[doc(hidden)]
 pub fn unix_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_nanos() as u64
 }

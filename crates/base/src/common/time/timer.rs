@@ -18,6 +18,7 @@ pub struct Timer {
 }
 
 impl Timer {
+    /// Creates a timer that fires at `deadline`.
     pub fn new(deadline: Instant) -> Self {
         Timer { sleep: Box::pin(sleep_until(deadline.into())), deadline, armed: false }
     }
@@ -40,6 +41,7 @@ impl Timer {
         }
     }
 
+    /// Returns the current deadline.
     pub fn deadline(&self) -> Instant {
         self.deadline
     }

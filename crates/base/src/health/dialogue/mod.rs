@@ -34,7 +34,6 @@ pub trait Dialogue: Send {
     fn read(&mut self, received: &[u8]) -> Step;
 
     /// The server's statement about its role, once a [`role_dialogue`] has ended.
-    #[doc(hidden)]
     fn role_report(&self) -> Option<RoleReport> {
         None
     }
@@ -95,7 +94,6 @@ pub fn dialogue(kind: &CheckKind) -> Option<Box<dyn Dialogue>> {
 }
 
 /// The dialogue for `kind` that also queries the server's role, if the protocol has one.
-#[doc(hidden)]
 pub fn role_dialogue(
     kind: &CheckKind,
     mysql_password: Option<&Password>,

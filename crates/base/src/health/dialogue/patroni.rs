@@ -8,7 +8,6 @@ use crate::health::role::{RoleReport, ServerRole};
 /// Evaluates the response to `GET /primary`, and describes the member for operators. The status
 /// shows only whether the member holds the leader lock, so it can be 200 while PostgreSQL is stopped
 /// or not yet promoted. `Err` means that the response states no role.
-#[doc(hidden)]
 pub fn read_patroni_status(status: u16, body: &[u8]) -> Result<(RoleReport, String), String> {
     let member: Value = serde_json::from_slice(body).unwrap_or_default();
     let (200 | 503, Some(state)) = (status, member["state"].as_str()) else {

@@ -39,7 +39,6 @@ const CONCURRENCY_MEMORY: f64 = 20.0;
 
 /// The adaptive limit for the low-priority requests of one node to one pool. In all methods,
 /// `concurrency` is the number of those requests in flight.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct LowPriorityCap {
     /// The requests that have not been evaluated yet, oldest first.

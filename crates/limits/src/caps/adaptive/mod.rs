@@ -96,7 +96,6 @@ impl AdaptiveCap {
 
     /// Starts with the limit of `peer`, if it has one. A backend that joins an overloaded pool has no
     /// calm period to learn from, and would receive all of the excess.
-    #[doc(hidden)]
     pub fn start_like(&self, peer: &AdaptiveCap, now: Instant) {
         let measurements = peer.state.lock().controller.as_ref().map(Controller::measurements);
         if let Some(measurements) = measurements {
@@ -106,7 +105,6 @@ impl AdaptiveCap {
 
     /// Returns the limit if the backend is overloaded at `now`. Only a response lifts a limit, so an
     /// idle backend can still have one, which does not count.
-    #[doc(hidden)]
     pub fn learned_limit(&self, now: Instant) -> Option<LearnedLimit> {
         let State { backlog, controller, .. } = &*self.state.lock();
         match controller {
@@ -119,7 +117,6 @@ impl AdaptiveCap {
     }
 
     /// Starts with a limit that the previous process has learned.
-    #[doc(hidden)]
     pub fn resume(&self, learned: LearnedLimit, now: Instant) {
         let mut state = self.state.lock();
         let clock = state.backlog.clock(now);
@@ -146,14 +143,12 @@ impl AdaptiveCap {
     }
 
     /// Like [`AdaptiveCap::begin`], with the exact time from which [`Ending::took`] will count.
-    #[doc(hidden)]
     pub fn begin_at(&self, sent_at: Instant) {
         self.state.lock().begin(sent_at);
     }
 
     /// Records that the client of a request has left, although the backend may still respond.
     /// [`AdaptiveCap::end`] must still follow.
-    #[doc(hidden)]
     pub fn record_abandoned(&self, now: Instant, sent_at: Instant) {
         let mut state = self.state.lock();
         state.record_loss(now, sent_at);

@@ -12,7 +12,6 @@ use crate::OwnerReply;
 use crate::caps::inherited::Recount;
 
 /// The permits of one key that are in use.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UsedPermits {
     /// The number in use.
@@ -37,7 +36,6 @@ struct InheritedKey {
 impl PermitStore {
     /// Gives up all free permits, and returns those that this process alone uses. Until it gets
     /// more, this process cannot exceed the returned numbers.
-    #[doc(hidden)]
     pub fn trim_to_usage(&self) -> HashMap<CapKey, UsedPermits> {
         let inherited = self.inherited.lock();
         let mut usage = HashMap::new();
@@ -67,7 +65,6 @@ impl PermitStore {
     /// Lets a request that is queued in an old process wait for `key` with its `rank`, until the
     /// result is dropped. Its permit is reserved for [`PermitStore::acquire_inherited`]. Returns
     /// `None` if another such request is waiting.
-    #[doc(hidden)]
     pub fn enqueue_inherited(&self, key: CapKey, rank: Rank) -> Option<impl Send + use<>> {
         let shared_cap = self.find_shared(key)?;
         let is_first = shared_cap.edit_waitlist(|waitlist| {
@@ -84,7 +81,6 @@ impl PermitStore {
 
     /// Acquires a free permit for an old process. The next [`PermitStore::set_inherited`] must
     /// include it. Returns `false` if one must be requested from the key's owner.
-    #[doc(hidden)]
     pub fn acquire_inherited(&self, key: CapKey, cap: u32) -> bool {
         let mut inherited = self.inherited.lock();
         let shared_cap = match inherited.keys.get(&key) {
@@ -103,7 +99,6 @@ impl PermitStore {
 
     /// Removes the permits of old processes without freeing them, because a newer process holds
     /// them now.
-    #[doc(hidden)]
     pub fn forget_inherited(&self) {
         for (key, InheritedKey { used, .. }) in self.inherited.lock().keys.drain() {
             self.update(key, |count| PermitCount {
@@ -116,7 +111,6 @@ impl PermitStore {
 
     /// Replaces the permits that old processes use. They count as held even if no owner has granted
     /// them to this process.
-    #[doc(hidden)]
     pub fn set_inherited(&self, usage: &HashMap<CapKey, UsedPermits>, recount: &Arc<dyn Recount>) {
         let mut inherited = self.inherited.lock();
         for key in usage.keys() {

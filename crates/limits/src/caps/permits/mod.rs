@@ -90,7 +90,6 @@ pub trait PermitControl: Send + Sync {
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
 
     /// Returns the permits of `key` if it is a long-lived key. Only such a key can have a queue.
-    #[doc(hidden)]
     fn long_lived(&self, _key: CapKey) -> Option<Arc<SharedCap>> {
         None
     }

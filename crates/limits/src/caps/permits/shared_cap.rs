@@ -46,13 +46,11 @@ impl SharedCap {
     }
 
     /// Acquires a permit for a connection that is already open, even if that exceeds the limit.
-    #[doc(hidden)]
     pub fn force_acquire(&self) {
         self.change(|count| count.acquire_unconfirmed(u32::MAX));
     }
 
     /// Acquires a permit if this node uses less than its equal share, without a grant from the owner.
-    #[doc(hidden)]
     pub fn acquire_share(&self) -> bool {
         let share = self.agent.equal_share(self.cap.load(Ordering::Relaxed));
         self.change(|count| count.acquire_unconfirmed(share).filter(|count| count.used <= share))
@@ -74,7 +72,6 @@ impl SharedCap {
 
     /// Publishes the requests in `queue` that wait for this key. The cluster agent fetches permits
     /// for them until they are withdrawn with `None`.
-    #[doc(hidden)]
     pub fn set_waiters(&self, queue: Weak<dyn PermitQueue>, waiters: Option<Waiters>) {
         let mut waitlist = self.waitlist.lock();
         let needs_agent = match (waitlist.local, waiters) {
@@ -91,13 +88,11 @@ impl SharedCap {
     }
 
     /// Returns the queued requests on this node that wait for this key.
-    #[doc(hidden)]
     pub fn waiters(&self) -> Option<Waiters> {
         self.waitlist.lock().waiters()
     }
 
     /// Sets the rank of the best request that waits for this key on another node.
-    #[doc(hidden)]
     pub fn set_rival(&self, now: Instant, rival: Option<Rank>) {
         self.handovers.lock().refill(now);
         self.edit_waitlist(|waitlist| waitlist.rival = rival);
@@ -119,7 +114,6 @@ impl SharedCap {
     }
 
     /// Returns the number of permits that this node holds but does not use.
-    #[doc(hidden)]
     pub fn free(&self) -> u32 {
         self.count().free()
     }

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 /// How long a connection waits before the last attempt to get a permit. A client can receive its
 /// response and reach another node before the first node has released the permit.
-#[doc(hidden)]
 pub const RELEASE_GRACE: Duration = Duration::from_millis(4);
 /// The time in which a node earns one more handover for a limit.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(10);
@@ -19,7 +18,6 @@ const MAX_SAVED_HANDOVERS: u32 = 100;
 pub(crate) const PRIORITY_SHIFT: u32 = 12;
 
 /// The position of a waiting request in the whole cluster. The lowest rank is served first.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     /// The request's class, which the queue's order defines.
@@ -42,7 +40,6 @@ impl Rank {
 }
 
 /// The queued requests on this node that can use a permit of one key.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiters {
     /// The number of requests.
@@ -52,7 +49,6 @@ pub struct Waiters {
 }
 
 /// A queue of requests that wait for permits.
-#[doc(hidden)]
 pub trait PermitQueue: fmt::Debug + Send + Sync {
     /// Offers newly granted permits to the queued requests.
     fn permits_added(&self);

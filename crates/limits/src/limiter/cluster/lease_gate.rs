@@ -20,7 +20,6 @@ const REPORT_GRIDS: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(25), Duration::from_millis(5)];
 
 /// The permission of all owners to use the leases of slow limits.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseGrant {
     /// The digest of the limits that all nodes have.

@@ -31,7 +31,6 @@ const OVERDRAFT_SHARE: f64 = 1.0 / 32.0;
 const MIN_OVERDRAFT_SECS: f64 = 0.01;
 
 /// The lease sizes of one limit at one cluster size.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseSizes {
     nodes: u32,

@@ -30,12 +30,10 @@ pub enum OwnerReply {
 
 impl OwnerReply {
     /// The reply to a [tentative](TokenTerms::is_tentative) query that would have to wait.
-    #[doc(hidden)]
     pub const CONTESTED: OwnerReply = OwnerReply::Refused { level: f64::MAX };
 }
 
 /// The terms on which a request queries the owner of its key.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenTerms {
     /// The request needs all of these tokens or none.
@@ -68,13 +66,11 @@ pub trait OwnerClient: Send + Sync {
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_>;
 
     /// Like [`OwnerClient::ask`], for a request with other `terms` than one token now.
-    #[doc(hidden)]
     fn ask_tokens(&self, request: OwnerRequest, _terms: TokenTerms) -> OwnerFuture<'_> {
         self.ask(request)
     }
 
     /// Sends a metered cost to the process that has replaced this one, or else calls `on_failure`.
-    #[doc(hidden)]
     fn forward_charge(&self, _charge: DelegatedCharge, on_failure: Box<dyn FnOnce() + Send>) {
         on_failure();
     }

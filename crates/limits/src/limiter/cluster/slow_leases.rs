@@ -16,7 +16,6 @@ use crate::limiter::ticks::{Ticks, duration};
 use crate::plan::{Action, Consistency};
 
 /// The largest lease. It bounds the tokens of a large quota that one failure can affect.
-#[doc(hidden)]
 pub const MAX_SLOW_LEASE: u32 = 256;
 /// Every token is reported within this time.
 const MAX_REPORT_DELAY: Duration = Duration::from_millis(200);
@@ -36,13 +35,11 @@ const MIN_ADVERTISED_BURST: f64 = 100.0;
 const QUERY_PERIOD: Duration = Duration::from_secs(2);
 
 /// The lease of each of `nodes` in a slow limit. All leases together take at most half the `burst`.
-#[doc(hidden)]
 pub fn slow_lease_size(burst: u32, nodes: u32) -> u32 {
     (burst / 2 / nodes.max(1)).min(MAX_SLOW_LEASE)
 }
 
 /// The owner's response to a report of one key.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LeaseAck {
     /// The low bits of this node's cumulative admissions that the owner has counted.

@@ -224,14 +224,12 @@ impl LimiterRegistry {
     }
 
     /// The current limiter with this ID, of either scope.
-    #[doc(hidden)]
     pub fn find(&self, limit: LimitId) -> Option<Arc<Limiter>> {
         self.all_limiters.lock().find(limit).cloned()
     }
 
     /// Resolves the ID of a limit or tier in a request of an old process. Returns the ID of the
     /// current limit that continues it, and the quota that `id` stands for.
-    #[doc(hidden)]
     pub fn resolve_delegated(&self, id: LimitId) -> Option<(LimitId, Algorithm)> {
         let initial = self.initial.lock();
         match self.find(initial.renames.get(&id).copied().unwrap_or(id)) {
@@ -242,7 +240,6 @@ impl LimiterRegistry {
 
     /// Makes all current and future limiters request their tokens from `delegate`, or with `None`,
     /// decide locally again. Every call must pass the same delegate.
-    #[doc(hidden)]
     pub fn set_delegate(&self, delegate: Option<Arc<dyn OwnerClient>>) {
         let mut initial = self.initial.lock();
         for limiter in self.all_limiters.lock().iter() {
@@ -256,7 +253,6 @@ impl LimiterRegistry {
 
     /// Like [`UsageSource::save_buckets`], but includes the buckets that refill within a second, and
     /// the quota of every tier for [`LimiterRegistry::resolve_delegated`].
-    #[doc(hidden)]
     pub fn export_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
         self.save_limiters(now, Duration::ZERO, save);
         let limiters = self.all_limiters.lock().clone();

@@ -48,7 +48,6 @@ pub struct RequestLimitPlan {
 
 impl RequestLimitPlan {
     /// The names by which the request's values for the key are looked up.
-    #[doc(hidden)]
     pub fn value_names(&self) -> Vec<String> {
         let parts = KeyParts::parse(self.header.as_deref().unwrap_or_default());
         parts.value_names().map(str::to_owned).collect()

@@ -81,6 +81,7 @@ pub struct Direction<'a> {
 }
 
 impl<'a> Direction<'a> {
+    /// Creates an open direction whose rate is limited by `pacers`.
     pub fn new(pacers: Pacers<'a>) -> Self {
         Direction {
             stage: Stage::Open,

@@ -81,7 +81,6 @@ impl Origin {
 }
 
 /// Parses the marker of a restore and encodes it again, for the fuzzer.
-#[doc(hidden)]
 pub fn reencode_restore_marker(marker: &str) -> Option<String> {
     Origin::from_marker(marker).map(|origin| origin.marker())
 }

@@ -10,7 +10,6 @@ use tidegate_http::uri::path::PathMatching;
 use crate::plan::http_plan::{CacheSettings, RoutePlan};
 
 /// The cache that the routes of a rule share.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct RuleCache {
     /// The rule's responses. The store persists across reloads.
@@ -22,7 +21,6 @@ pub struct RuleCache {
 }
 
 /// A route's use of its rule's cache.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct RouteCache {
     /// The route's settings.

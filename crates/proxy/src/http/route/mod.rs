@@ -208,13 +208,11 @@ impl Route {
     }
 
     /// The route's use of its rule's cache, if it has any.
-    #[doc(hidden)]
     pub fn cache(&self) -> Option<&RouteCache> {
         self.cache.as_deref()
     }
 
     /// Whether the route responds to every request with a fixed error.
-    #[doc(hidden)]
     pub fn is_blocking(&self) -> bool {
         self.protections.is_blocking()
     }

@@ -17,7 +17,6 @@ use crate::plan::auth_plan::{AuthMethod, AuthPlan};
 use crate::plan::http_plan::{HttpPlan, RouteAction, RoutePlan};
 
 /// The restrictions that a route enforces, and that another route of its rule may lack.
-#[doc(hidden)]
 pub struct Protections(Vec<Protection>);
 
 enum Protection {

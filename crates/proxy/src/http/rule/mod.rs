@@ -130,7 +130,6 @@ impl HttpRule {
 
     /// Makes the rule respond to the http-01 challenges of `managed`.
     #[cfg(feature = "node")]
-    #[doc(hidden)]
     pub fn with_managed(self, managed: Arc<ManagedCertificates>) -> HttpRule {
         HttpRule { managed: Some(managed), ..self }
     }
@@ -140,14 +139,12 @@ impl HttpRule {
     }
 
     /// The rule's cache, if any route uses it.
-    #[doc(hidden)]
     pub fn cache_store(&self) -> Option<&Arc<Store>> {
         self.filters.cache.as_ref().map(|cache| &cache.store)
     }
 
     /// The route that serves a request with this `head`, whose path is normalized. The client is
     /// unknown, so routes with `match.client` are skipped.
-    #[doc(hidden)]
     pub fn route_for(&self, head: &RequestHead<'_>) -> Option<&Arc<Route>> {
         self.route_at(self.router.find(head, head.path))
     }

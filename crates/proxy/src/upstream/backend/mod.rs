@@ -534,7 +534,6 @@ impl Lease {
     }
 
     /// The backend's `name` in the configuration.
-    #[doc(hidden)]
     pub fn backend_name(&self) -> Option<&Arc<str>> {
         self.0.label.as_ref()
     }
@@ -555,7 +554,6 @@ impl Lease {
     }
 
     /// The name of the backend's upstream.
-    #[doc(hidden)]
     pub fn upstream(&self) -> Option<&Arc<str>> {
         self.0.upstream.as_ref()
     }

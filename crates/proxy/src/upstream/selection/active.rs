@@ -14,20 +14,17 @@ const LOG_TARGET: &str = "tidegate::upstream::active";
 
 impl Pool {
     /// This node's input to the choice of the active backend.
-    #[doc(hidden)]
     pub fn active_view(&self) -> PoolView {
         self.inner().state.lock().active_view(&self.inner().plan)
     }
 
     /// The address of the chosen backend, whether or not this node can reach it.
-    #[doc(hidden)]
     pub fn active_address(&self) -> Option<BackendSocket> {
         let state = self.inner().state.lock();
         Some(state.active.as_ref()?.counters.as_ref()?.address.clone())
     }
 
     /// Sends new connections to the backend of `choice`, and resets the connections to all others.
-    #[doc(hidden)]
     pub fn follow_choice(&self, choice: Choice) {
         let pool = self.inner();
         pool.follow_choice(&mut pool.state.lock(), choice);

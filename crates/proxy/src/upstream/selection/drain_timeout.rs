@@ -9,7 +9,6 @@
 //! the start, because the cookies of a draining backend are not renewed.
 
 /// How long a draining backend keeps such clients, in seconds.
-#[doc(hidden)]
 pub const STICKY_DRAIN_TIMEOUT_SECS: u32 = 3600;
 
 /// A start time that is further in the future than this comes from a wrong clock.

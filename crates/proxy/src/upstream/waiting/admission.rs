@@ -13,7 +13,6 @@ use crate::upstream::pool::Pool;
 
 impl Pool {
     /// The clients that the fair queue has recently shed.
-    #[doc(hidden)]
     pub fn shed_clients(&self) -> RefusedClients {
         let usage = self.queue().usage.get();
         usage.map(|usage| usage.shed.recorded(time::now())).unwrap_or_default()

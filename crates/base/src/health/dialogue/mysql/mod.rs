@@ -47,7 +47,6 @@ const GALERA_NOT_READY: u16 = 1047;
 
 /// The exchange that precedes a TLS handshake. It ends with the `SSLRequest` packet to send and
 /// `Up` with the server version, or with the reason why the server does not accept the connection.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct MysqlTlsUpgrade {
     greeting: Vec<u8>,
@@ -114,7 +113,6 @@ impl MysqlLogin {
     }
 
     /// Starts a login that is followed by the role queries.
-    #[doc(hidden)]
     pub fn for_role(user: &str, password: Option<&Password>) -> Self {
         MysqlLogin {
             auth: password.map(PasswordAuth::new),
@@ -124,7 +122,6 @@ impl MysqlLogin {
     }
 
     /// Makes this the login that follows `upgrade` and the TLS handshake.
-    #[doc(hidden)]
     pub fn after_upgrade(mut self, upgrade: &MysqlTlsUpgrade) -> Self {
         self.read_greeting(&upgrade.greeting);
         self.is_encrypted = true;
