@@ -15,8 +15,8 @@ const COMMIT: Option<&str> = tidegate_commit::commit!();
 
 fn main() -> ExitCode {
     if let Some(commit) = COMMIT {
-        tidegate::base::version::set_commit(commit);
+        tidegate_base::common::version::set_commit(commit);
     }
-    tidegate::base::manual::set_manual_pages(manual::PAGES);
-    tidegate::cli::main()
+    tidegate_base::common::manual::set_manual_pages(manual::PAGES);
+    tidegate_cli::main()
 }

@@ -1,6 +1,6 @@
 //! Embeds the manual. Only the binary contains this module, so editing a page rebuilds no library.
 
-use tidegate::base::manual::ManualPage;
+use tidegate_base::common::manual::ManualPage;
 
 macro_rules! pages {
     ($($path:literal,)*) => {

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate::http::compression::{ContentEncoding, Encoder};
+use tidegate_http::compression::{ContentEncoding, Encoder};
 
 /// The size of one read by a relay.
 const CHUNK_SIZE: usize = 64 * 1024;

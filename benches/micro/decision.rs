@@ -20,13 +20,13 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tidegate::base::{LimitId, publish_and_view};
-use tidegate::cluster::overrides::MAX_BANS;
-use tidegate::net::prefetch;
-use tidegate::traffic::{
+use tidegate_base::common::{LimitId, publish_and_view};
+use tidegate_cluster::overrides::MAX_BANS;
+use tidegate_limits::{
     Action, Algorithm, Bans, Decision, LimitKey, LimitPlan, LimitScope, Limiter, Quota, Sharing,
 };
 use tidegate_net::Allocator;
+use tidegate_net::prefetch;
 
 const KEY_COUNT: u32 = 1_000_000;
 const BATCH_SIZE: usize = 1_000;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::chown;
 use std::time::{Duration, Instant};
 
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use super::{Peer, Proxy, cache_config, tidegate_config};
 use crate::BoxError;

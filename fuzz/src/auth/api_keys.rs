@@ -1,6 +1,6 @@
 //! A keys file keeps its keys when it is rewritten or edited, and an invalid file adds no key.
 
-use tidegate::auth::api_keys::{ApiKeys, KeyHash, edit};
+use tidegate_base::auth::api_keys::{ApiKeys, KeyHash, edit};
 
 /// Reads `bytes` as a keys file.
 pub fn fuzz(bytes: &[u8]) {

@@ -1,9 +1,9 @@
 //! Client credentials and htpasswd files. Also the detection of key and certificate formats, and of
 //! secrets in URLs.
 
-use tidegate::auth::{Credentials, Users};
-use tidegate::base::file::file_kind::FileKind;
-use tidegate::base::redact::{MASK, Mask, Syntax, redact, redact_userinfo};
+use tidegate_base::auth::{Credentials, Users};
+use tidegate_base::common::file::file_kind::FileKind;
+use tidegate_base::common::redact::{MASK, Mask, Syntax, redact, redact_userinfo};
 
 /// Parses `bytes` as an `Authorization` header value, a key file, text to redact and an htpasswd
 /// file, and checks the invariants of each result.

@@ -1,6 +1,6 @@
 //! JSON Web Key Sets.
 
-use tidegate::auth::jwks::{Algorithm, KeySet};
+use tidegate_base::auth::jwks::{Algorithm, KeySet};
 
 /// A published set never yields a secret, and no key accepts an empty signature.
 pub fn fuzz(bytes: &[u8]) {

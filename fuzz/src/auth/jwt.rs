@@ -1,7 +1,7 @@
 //! JSON Web Tokens, their claims and claim paths.
 
-use tidegate::auth::jwks::KeySet;
-use tidegate::auth::jwt::{ClaimPath, Claims, UnverifiedToken};
+use tidegate_base::auth::jwks::KeySet;
+use tidegate_base::auth::jwt::{ClaimPath, Claims, UnverifiedToken};
 
 /// Parses the input as a token, and as a claim path with JSON claims on the next line.
 pub fn fuzz(bytes: &[u8]) {

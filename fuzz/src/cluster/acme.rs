@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use tidegate::acme::message::{Request, Response};
-use tidegate::acme::{AcmePlan, ChallengeKind, IssuerPlan, Record, Replica, Store};
+use tidegate_acme::message::{Request, Response};
+use tidegate_acme::{AcmePlan, ChallengeKind, IssuerPlan, Record, Replica, Store};
 
 /// Parses `bytes` as a stored file, as a request and as a response.
 pub fn fuzz(bytes: &[u8]) {

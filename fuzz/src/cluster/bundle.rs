@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tidegate::config::bundle::{Bundle, Extraction, FileDir};
-use tidegate::config::parse;
+use tidegate_config::bundle::{Bundle, Extraction, FileDir};
+use tidegate_config::parse;
 
 const NODE_CONFIG: &str = "rules: [{ listen: 8001, backends: [\"127.0.0.1:1\"] }]";
 

@@ -5,10 +5,10 @@
 use foca::Codec;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use tidegate::base::time;
-use tidegate::cluster::Profile;
-use tidegate::cluster::membership::codec::SwimCodec;
-use tidegate::cluster::membership::driver::Driver;
+use tidegate_base::common::time;
+use tidegate_cluster::Profile;
+use tidegate_cluster::membership::codec::SwimCodec;
+use tidegate_cluster::membership::driver::Driver;
 
 use super::datagram::{EPOCH_MS, LOCAL, PEER, identity};
 

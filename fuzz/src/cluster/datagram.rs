@@ -16,13 +16,13 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use tidegate::base::{Actor, BootId, NodeId, time};
-use tidegate::cluster::MAX_MEMBERS;
-use tidegate::cluster::machine::{GossipMachine, Input, MachineDeps, Output, Setup};
-use tidegate::cluster::membership::identity::Identity;
-use tidegate::cluster::transport::push_pull::StreamId;
-use tidegate::cluster::wire::records::{Challenge, Join, Meta, Record, decode_records};
-use tidegate::cluster::wire::{Kind, MAX_DATAGRAM, MAX_PAYLOAD, PlainCodec};
+use tidegate_base::common::{Actor, BootId, NodeId, time};
+use tidegate_cluster::MAX_MEMBERS;
+use tidegate_cluster::machine::{GossipMachine, Input, MachineDeps, Output, Setup};
+use tidegate_cluster::membership::identity::Identity;
+use tidegate_cluster::transport::push_pull::StreamId;
+use tidegate_cluster::wire::records::{Challenge, Join, Meta, Record, decode_records};
+use tidegate_cluster::wire::{Kind, MAX_DATAGRAM, MAX_PAYLOAD, PlainCodec};
 
 /// The initial wall clock time, in milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_800_000_000_000;

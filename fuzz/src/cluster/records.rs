@@ -1,6 +1,6 @@
 //! Decoded records survive a round trip through the encoder.
 
-use tidegate::cluster::wire::records::decode_records;
+use tidegate_cluster::wire::records::decode_records;
 
 /// Decodes `payload` as gossip records, and checks that re-encoding them is stable.
 pub fn fuzz(payload: &[u8]) {

@@ -4,8 +4,8 @@
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use tidegate::cluster::replication::quorum::{Decision, QuorumRequest};
-use tidegate::cluster::replication::{History, Request, Response, Store, StoredAcceptor, message};
+use tidegate_cluster::replication::quorum::{Decision, QuorumRequest};
+use tidegate_cluster::replication::{History, Request, Response, Store, StoredAcceptor, message};
 
 /// Parses `bytes` as a request, as a response, as `history.json` and as `quorum.json`.
 pub fn fuzz(mut bytes: &[u8]) {

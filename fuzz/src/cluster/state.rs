@@ -1,10 +1,10 @@
 //! A state or key file either loads or yields a descriptive error. Saved overrides merge safely.
 
-use tidegate::base::time;
-use tidegate::cluster::overrides::{MAX_BACKEND_OVERRIDES, MAX_BANS, Overrides};
-use tidegate::cluster::state::{MAX_SAVED_PEERS, SavedState};
-use tidegate::cluster::transport::keyring::{Keyring, MAX_KEYS};
-use tidegate::node::reencode_restore_marker;
+use tidegate_base::common::time;
+use tidegate_cluster::overrides::{MAX_BACKEND_OVERRIDES, MAX_BANS, Overrides};
+use tidegate_cluster::state::{MAX_SAVED_PEERS, SavedState};
+use tidegate_cluster::transport::keyring::{Keyring, MAX_KEYS};
+use tidegate_node::reencode_restore_marker;
 
 /// Parses `file` as a node's saved state, as a gossip key file, and as the marker of a restore.
 pub fn fuzz(file: &[u8]) {

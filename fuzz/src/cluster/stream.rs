@@ -16,9 +16,9 @@
 
 use std::time::Duration;
 
-use tidegate::cluster::machine::{Input, Output, StreamEvent};
-use tidegate::cluster::transport::push_pull::{EXCHANGE_TIMEOUT, MAX_STREAM_BYTES, StreamId};
-use tidegate::cluster::wire::stream::{MAX_FRAME_PAYLOAD, StreamHalf, StreamHello, stream_halves};
+use tidegate_cluster::machine::{Input, Output, StreamEvent};
+use tidegate_cluster::transport::push_pull::{EXCHANGE_TIMEOUT, MAX_STREAM_BYTES, StreamId};
+use tidegate_cluster::wire::stream::{MAX_FRAME_PAYLOAD, StreamHalf, StreamHello, stream_halves};
 
 use super::datagram::{Harness, LOCAL, PEER, address};
 

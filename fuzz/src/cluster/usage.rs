@@ -1,7 +1,7 @@
 //! A usage file either loads or is rejected, and restores only positive usage.
 
-use tidegate::base::id::stable_hash;
-use tidegate::cluster::limits::usage_file;
+use tidegate_base::common::id::stable_hash;
+use tidegate_cluster::limits::usage_file;
 
 /// The time of the restart, in Unix milliseconds.
 pub const RESTART_MS: u64 = 1_000_000;

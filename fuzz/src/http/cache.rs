@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use tidegate::http::cache::parse_url_pattern;
-use tidegate::http::cache::peer::message::Message;
-use tidegate::http::cache_rules::ignored::IgnoredNames;
-use tidegate::http::cache_rules::range::{self, Selected};
-use tidegate::http::cache_rules::request::{Audience, RequestHeaders, Requester};
-use tidegate::http::cache_rules::storable::{Defaults, Exchange, evaluate};
-use tidegate::http::cache_rules::stored_head::StoredHead;
-use tidegate::http::cache_rules::{conditional, date, tags, vary};
-use tidegate::http::h1::request::parse_request;
-use tidegate::http::h1::response::parse_response;
-use tidegate::http::message::head::{FieldStorage, HeadLimits};
-use tidegate::http::message::header_list::HeaderList;
+use tidegate_http::cache::parse_url_pattern;
+use tidegate_http::cache::peer::message::Message;
+use tidegate_http::cache_rules::ignored::IgnoredNames;
+use tidegate_http::cache_rules::range::{self, Selected};
+use tidegate_http::cache_rules::request::{Audience, RequestHeaders, Requester};
+use tidegate_http::cache_rules::storable::{Defaults, Exchange, evaluate};
+use tidegate_http::cache_rules::stored_head::StoredHead;
+use tidegate_http::cache_rules::{conditional, date, tags, vary};
+use tidegate_http::h1::request::parse_request;
+use tidegate_http::h1::response::parse_response;
+use tidegate_http::message::head::{FieldStorage, HeadLimits};
+use tidegate_http::message::header_list::HeaderList;
 
 /// Parses `bytes` as a request head followed by its response head, and applies every caching rule.
 /// Other input is parsed as a message between caches, a date, and the URL of a purge.

@@ -1,8 +1,8 @@
 //! The forwarded form of a chunked body does not depend on how the input is split. A minimal
 //! decoder and hyper read the same content from it.
 
-use tidegate::http::h1::chunked::{ChunkedBody, ChunkedError, Output};
-use tidegate::http::message::field_name::Role;
+use tidegate_http::h1::chunked::{ChunkedBody, ChunkedError, Output};
+use tidegate_http::message::field_name::Role;
 
 use super::hyper_peer;
 

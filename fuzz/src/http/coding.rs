@@ -1,11 +1,11 @@
 //! Response compression. For any request and response, the rewritten headers stay accurate, and a
 //! client never receives an encoding that it did not accept.
 
-use tidegate::http::compression::{CompressionPlan, ContentEncoding};
-use tidegate::http::h1::request::parse_request;
-use tidegate::http::h1::response::parse_response;
-use tidegate::http::message::head::{FieldStorage, HeadLimits};
-use tidegate::http::message::{Field, Framing};
+use tidegate_http::compression::{CompressionPlan, ContentEncoding};
+use tidegate_http::h1::request::parse_request;
+use tidegate_http::h1::response::parse_response;
+use tidegate_http::message::head::{FieldStorage, HeadLimits};
+use tidegate_http::message::{Field, Framing};
 
 /// Parses `bytes` as a request head followed by its response head, and checks the negotiated
 /// encoding and the rewritten response headers.

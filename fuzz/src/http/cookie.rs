@@ -1,13 +1,13 @@
 //! Removing a cookie from a request preserves the other cookies, and a sticky session cookie has
 //! exactly one encoding.
 
-use tidegate::http::balancing::sticky_cookie::CookieKeys;
-use tidegate::http::headers::cookie::{cookies, set_cookies, write_filtered};
-use tidegate::http::key_values::{KeyValues, cookie_values};
-use tidegate::http::log_options::FieldTemplate;
-use tidegate::http::message::Field;
-use tidegate::http::rewriting::header_rewrites::HeaderRewrites;
-use tidegate::http::template::Values;
+use tidegate_http::balancing::sticky_cookie::CookieKeys;
+use tidegate_http::headers::cookie::{cookies, set_cookies, write_filtered};
+use tidegate_http::key_values::{KeyValues, cookie_values};
+use tidegate_http::log_options::FieldTemplate;
+use tidegate_http::message::Field;
+use tidegate_http::rewriting::header_rewrites::HeaderRewrites;
+use tidegate_http::template::Values;
 
 /// Treats `bytes` as a `Cookie` header value. Removing one cookie must preserve the others, and a
 /// valid sticky session cookie must re-encode to the same bytes.
@@ -58,7 +58,7 @@ fn assert_flag_is_added_once(cookie: &[u8]) {
         path: "",
         query: None,
         client: [0_u8; 4].into(),
-        geoip: tidegate::traffic::geoip::GeoIp::NONE,
+        geoip: tidegate_limits::geoip::GeoIp::NONE,
         identity: "",
         request_id: "",
         captures: None,

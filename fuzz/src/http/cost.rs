@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use tidegate::http::cost::{BodyScanner, Cost, EventScanner, JsonScanner};
+use tidegate_http::cost::{BodyScanner, Cost, EventScanner, JsonScanner};
 
 /// Longer numbers may exceed the scanner's token size.
 const MAX_COMPARED_LEN: usize = 384;

@@ -1,7 +1,7 @@
 //! gRPC parsing: deadlines, messages, the status trailer, and health check responses.
 
-use tidegate::health::{Finding, read_grpc_health};
-use tidegate::http::grpc::{is_grpc, parse_timeout, read_message, write_message};
+use tidegate_base::health::{Finding, read_grpc_health};
+use tidegate_http::grpc::{is_grpc, parse_timeout, read_message, write_message};
 
 /// Parses `bytes` as a `grpc-timeout`, a `grpc-message`, a content type and a health check
 /// response, and checks each result.

@@ -4,17 +4,17 @@
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use tidegate::base::memory::MemoryAccount;
-use tidegate::http::grpc::target_hosts;
-use tidegate::http::h1::response::parse_response;
-use tidegate::http::h2::PREFACE;
-use tidegate::http::h2::connection::{Connection, OpenOptions, Role, ServerLimits};
-use tidegate::http::h2::encode::HeadBuilder;
-use tidegate::http::h2::field_block::{FieldBlock, Pseudo};
-use tidegate::http::h2::hpack::{Decoder, Encoder};
-use tidegate::http::h2::request::{self, RequestState};
-use tidegate::http::message::head::{FieldStorage, HeadLimits};
-use tidegate::http::message::sink::{FieldSink as _, HeadSink as _};
+use tidegate_base::common::memory::MemoryAccount;
+use tidegate_http::grpc::target_hosts;
+use tidegate_http::h1::response::parse_response;
+use tidegate_http::h2::PREFACE;
+use tidegate_http::h2::connection::{Connection, OpenOptions, Role, ServerLimits};
+use tidegate_http::h2::encode::HeadBuilder;
+use tidegate_http::h2::field_block::{FieldBlock, Pseudo};
+use tidegate_http::h2::hpack::{Decoder, Encoder};
+use tidegate_http::h2::request::{self, RequestState};
+use tidegate_http::message::head::{FieldStorage, HeadLimits};
+use tidegate_http::message::sink::{FieldSink as _, HeadSink as _};
 
 /// Passes `bytes` to both ends of a connection, whole and in small reads, then converts `bytes` as an
 /// HTTP/1 response.

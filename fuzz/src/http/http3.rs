@@ -1,12 +1,12 @@
 //! HTTP/3: request streams and unidirectional streams, whose effect must not depend on how they are
 //! split, QPACK field sections, QUIC connection IDs and the headers of forwarded datagrams.
 
-use tidegate::http::h2::request::{self, RequestState};
-use tidegate::http::h3::control::{OpenedTypes, UniStreamParser};
-use tidegate::http::h3::frame::ErrorCode;
-use tidegate::http::h3::qpack::{self, SectionEncoder};
-use tidegate::http::h3::request::RequestParser;
-use tidegate::http::message::head::HeadLimits;
+use tidegate_http::h2::request::{self, RequestState};
+use tidegate_http::h3::control::{OpenedTypes, UniStreamParser};
+use tidegate_http::h3::frame::ErrorCode;
+use tidegate_http::h3::qpack::{self, SectionEncoder};
+use tidegate_http::h3::request::RequestParser;
+use tidegate_http::message::head::HeadLimits;
 use tidegate_proxy::{reencode_connection_id, reencode_forwarded};
 
 /// Small enough for short inputs to exceed it.

@@ -15,7 +15,7 @@ use hyper::body::{Body, Incoming};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
-use tidegate::http::message::{Framing, MAX_TOTAL_FIELDS};
+use tidegate_http::message::{Framing, MAX_TOTAL_FIELDS};
 
 /// A message as hyper reads it.
 #[derive(Debug)]

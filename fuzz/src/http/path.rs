@@ -3,15 +3,15 @@
 
 use std::sync::LazyLock;
 
-use tidegate::http::message::{Field, Framing, RequestHead, Version};
-use tidegate::http::rewriting::reverse_prefix::{ReversePrefix, UrlOwner};
-use tidegate::http::rewriting::rewrite::Rewrite;
-use tidegate::http::route::{MatchPlan, PathPattern, Router, overrides};
-use tidegate::http::template::captures::CapturePatterns;
-use tidegate::http::uri::path::{
+use tidegate_http::message::{Field, Framing, RequestHead, Version};
+use tidegate_http::rewriting::reverse_prefix::{ReversePrefix, UrlOwner};
+use tidegate_http::rewriting::rewrite::Rewrite;
+use tidegate_http::route::{MatchPlan, PathPattern, Router, overrides};
+use tidegate_http::template::captures::CapturePatterns;
+use tidegate_http::uri::path::{
     PathMatching, decode_prefix, decode_slashes, interpretations, normalize, replace_prefix,
 };
-use tidegate::http::uri::query::{decode_component, parameters};
+use tidegate_http::uri::query::{decode_component, parameters};
 
 static ROUTER: LazyLock<Router> = LazyLock::new(|| {
     let paths = [

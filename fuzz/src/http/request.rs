@@ -3,19 +3,19 @@
 
 use std::net::IpAddr;
 
-use tidegate::http::forward::client::{Connection, Origin, Scheme};
-use tidegate::http::forward::client_ip_header::ClientIpHeader;
-use tidegate::http::forward::{ForwardedHeaders, RequestHop, write_request};
-use tidegate::http::h1::partial::read_partial;
-use tidegate::http::h1::request::parse_request;
-use tidegate::http::h2::encode::HeadBuilder;
-use tidegate::http::headers::connection_auth::{has_connection_bound_scheme, is_login};
-use tidegate::http::message::error::HeadError;
-use tidegate::http::message::field_name::Role;
-use tidegate::http::message::head::{FieldStorage, HeadLimits, PROXY_BYTES};
-use tidegate::http::message::header_list::HeaderList;
-use tidegate::http::message::{Framing, MAX_TOTAL_FIELDS, RequestHead, Version};
-use tidegate::http::rewriting::edits::Edits;
+use tidegate_http::forward::client::{Connection, Origin, Scheme};
+use tidegate_http::forward::client_ip_header::ClientIpHeader;
+use tidegate_http::forward::{ForwardedHeaders, RequestHop, write_request};
+use tidegate_http::h1::partial::read_partial;
+use tidegate_http::h1::request::parse_request;
+use tidegate_http::h2::encode::HeadBuilder;
+use tidegate_http::headers::connection_auth::{has_connection_bound_scheme, is_login};
+use tidegate_http::message::error::HeadError;
+use tidegate_http::message::field_name::Role;
+use tidegate_http::message::head::{FieldStorage, HeadLimits, PROXY_BYTES};
+use tidegate_http::message::header_list::HeaderList;
+use tidegate_http::message::{Framing, MAX_TOTAL_FIELDS, RequestHead, Version};
+use tidegate_http::rewriting::edits::Edits;
 
 use super::{hyper_peer, parse_with_prefixes};
 

@@ -1,13 +1,13 @@
 //! Response head parsing. Later bytes never change the result. tidegate and hyper agree that the
 //! forwarded response ends where its framing indicates.
 
-use tidegate::http::forward::{ResponseHop, write_response};
-use tidegate::http::h1::response::parse_response;
-use tidegate::http::message::error::HeadError;
-use tidegate::http::message::head::{FieldStorage, HeadLimits, PROXY_BYTES};
-use tidegate::http::message::header_list::HeaderList;
-use tidegate::http::message::{MAX_TOTAL_FIELDS, ResponseHead, Version};
-use tidegate::http::rewriting::edits::Edits;
+use tidegate_http::forward::{ResponseHop, write_response};
+use tidegate_http::h1::response::parse_response;
+use tidegate_http::message::error::HeadError;
+use tidegate_http::message::head::{FieldStorage, HeadLimits, PROXY_BYTES};
+use tidegate_http::message::header_list::HeaderList;
+use tidegate_http::message::{MAX_TOTAL_FIELDS, ResponseHead, Version};
+use tidegate_http::rewriting::edits::Edits;
 
 use super::{hyper_peer, parse_with_prefixes};
 

@@ -1,7 +1,7 @@
 //! The `traceparent` and `tracestate` headers, and the responses of a trace collector.
 
-use tidegate::http::headers::trace_context::{SpanContext, has_valid_state, state_members};
-use tidegate::http::message::Field;
+use tidegate_http::headers::trace_context::{SpanContext, has_valid_state, state_members};
+use tidegate_http::message::Field;
 use tidegate_proxy::otlp::fuzz_response;
 
 /// Accepted IDs are forwarded unchanged, and an accepted state is bounded ASCII text.

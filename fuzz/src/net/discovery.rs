@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use tidegate::discovery::{Health, Slices};
+use tidegate_discovery::{Health, Slices};
 
 /// Instances are sorted and distinct, and do not depend on how a watch is split into chunks.
 pub fn fuzz(bytes: &[u8]) {

@@ -1,6 +1,6 @@
 //! Responses to `dns` health checks.
 
-use tidegate::health::{DatagramCheck, Finding};
+use tidegate_base::health::{DatagramCheck, Finding};
 
 const QUERY_ID: u16 = 0x1234;
 

@@ -1,8 +1,8 @@
 //! ClientHello parsing for TLS passthrough. Later bytes never change the result, and any server
 //! name used for routing can be written in a route.
 
-use tidegate::net::client_hello::LARGEST_HELLO;
-use tidegate::net::{ClientHello, ClientHelloError, read_hello};
+use tidegate_net::client_hello::LARGEST_HELLO;
+use tidegate_net::{ClientHello, ClientHelloError, read_hello};
 
 use super::parse_with_prefixes;
 

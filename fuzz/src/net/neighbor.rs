@@ -1,7 +1,7 @@
 //! ARP, echo and Neighbor Discovery packets from other hosts.
 
-use tidegate::net::neighbor::echo::is_reply;
-use tidegate::net::neighbor::packet::{Arp, owner};
+use tidegate_net::neighbor::echo::is_reply;
+use tidegate_net::neighbor::packet::{Arp, owner};
 
 /// The addresses that the packets may claim.
 pub const ADDRESSES: [&str; 2] = ["10.0.0.100", "fd00::100"];

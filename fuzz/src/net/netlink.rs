@@ -1,6 +1,6 @@
 //! Replies from the kernel's netlink socket.
 
-use tidegate::net::netlink::message::{decode, decode_sockets};
+use tidegate_net::netlink::message::{decode, decode_sockets};
 
 /// Decodes a datagram. Truncating it must only remove replies from the end.
 pub fn fuzz(bytes: &[u8]) {

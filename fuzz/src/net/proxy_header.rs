@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use tidegate::net::{Header, HeaderVersion, ProxyInfo, read_header, write_header};
+use tidegate_net::{Header, HeaderVersion, ProxyInfo, read_header, write_header};
 
 use super::parse_with_prefixes;
 

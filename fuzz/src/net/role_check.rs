@@ -1,6 +1,6 @@
 //! The replies of Redis, MySQL and Patroni to health checks with a `role`.
 
-use tidegate::health::{
+use tidegate_base::health::{
     CheckKind, Finding, Password, RoleReport, Step, read_patroni_status, role_dialogue,
 };
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tidegate::config::{parse, summary};
+use tidegate_config::{parse, summary};
 
 /// Parses `bytes` as a configuration file, which must yield a summary or an error that names it.
 pub fn fuzz(bytes: &[u8]) {

@@ -1,6 +1,6 @@
 //! The HAProxy importer. Its output has no control characters, and repeats every finding.
 
-use tidegate::import::{Source, haproxy};
+use tidegate_import::{Source, haproxy};
 
 /// Imports `bytes` without access to files or the environment.
 pub fn fuzz(bytes: &[u8]) {

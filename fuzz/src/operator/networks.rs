@@ -1,6 +1,6 @@
 //! A network file either loads and matches its own networks, or every error names the file.
 
-use tidegate::config::parse;
+use tidegate_config::parse;
 
 const CONFIG: &str = "
 networks: { cdn: { file: cdn.txt } }

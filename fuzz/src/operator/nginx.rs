@@ -1,6 +1,6 @@
 //! The nginx importer. Its output has no control characters, and repeats every finding.
 
-use tidegate::import::{Source, nginx};
+use tidegate_import::{Source, nginx};
 
 /// Imports `bytes` without access to files or the environment.
 pub fn fuzz(bytes: &[u8]) {

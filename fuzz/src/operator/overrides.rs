@@ -1,6 +1,6 @@
 //! An `overrides_file` either loads, or every error names the file without quoting a key.
 
-use tidegate::config::parse;
+use tidegate_config::parse;
 
 const CONFIG: &str = "
 rules:

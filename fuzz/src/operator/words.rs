@@ -4,13 +4,13 @@
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
 
-use tidegate::admin::Target;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api::explain::ExplainRequest;
-use tidegate::admin::api::tail::TailRequest;
-use tidegate::base::{Endpoint, PoolKey};
-use tidegate::cluster::replication::join::JoinToken;
-use tidegate::node::NotifyAddress;
+use tidegate_admin::Target;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api::explain::ExplainRequest;
+use tidegate_admin::api::tail::TailRequest;
+use tidegate_base::common::{Endpoint, PoolKey};
+use tidegate_cluster::replication::join::JoinToken;
+use tidegate_node::NotifyAddress;
 
 const COMMANDS: [CommandKind; 8] = [
     CommandKind::Ban,

@@ -10,7 +10,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use tidegate::net::tls::CertInfo;
+use tidegate_net::tls::CertInfo;
 
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base64ct::{Base64UrlUnpadded, Encoding as _};
 use serde_json::json;
-use tidegate::base::{hex, time};
+use tidegate_base::common::{hex, time};
 
 use super::ca::{Ca, CaOptions};
 use super::client::Connection;

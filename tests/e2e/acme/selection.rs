@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use tidegate::net::tls::CertInfo;
+use tidegate_net::tls::CertInfo;
 
 use super::ca::{Ca, CaOptions};
 use super::client::provider;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use super::ca::Ca;
 use super::client::Connection;

@@ -4,11 +4,11 @@ use std::net::{SocketAddr, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tidegate::base::{Actor, BootId, NodeId};
-use tidegate::cluster::membership::identity::Identity;
-use tidegate::cluster::transport::keyring::{Key, KeyId};
-use tidegate::cluster::wire::records::{Join, Leaving, Meta, Record, ViewDigest};
-use tidegate::cluster::wire::{AssociatedData, DatagramCipher, Kind, PlainCodec};
+use tidegate_base::common::{Actor, BootId, NodeId};
+use tidegate_cluster::membership::identity::Identity;
+use tidegate_cluster::transport::keyring::{Key, KeyId};
+use tidegate_cluster::wire::records::{Join, Leaving, Meta, Record, ViewDigest};
+use tidegate_cluster::wire::{AssociatedData, DatagramCipher, Kind, PlainCodec};
 
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::test_cluster::TestCluster;

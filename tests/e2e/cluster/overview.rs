@@ -180,7 +180,7 @@ fn measure_overview_cpu_cost() {
         return;
     }
     let Some(_permit) = acquire_permit(&[]) else { return };
-    tidegate::net::raise_descriptor_limit().unwrap();
+    tidegate_net::raise_descriptor_limit().unwrap();
     let ip = |node: u8| IpAddr::V4(Ipv4Addr::new(127, 0, 0, node));
     let any_ip = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
     let port = free_port(any_ip);

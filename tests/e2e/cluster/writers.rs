@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;

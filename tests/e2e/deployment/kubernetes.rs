@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use crate::deployment::compose::build_image;
 use crate::harness::node::{DEFAULT_TIMEOUT, http_get};

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use super::backend::Backend;
 use super::host::Host;

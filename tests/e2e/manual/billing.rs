@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidegate::base::time::{rfc3339, unix_ms};
+use tidegate_base::common::time::{rfc3339, unix_ms};
 
 use crate::harness::backend::Backend;
 use crate::harness::node::{DEFAULT_TIMEOUT, http_get};

@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;

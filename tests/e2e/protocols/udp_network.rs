@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use tidegate::net::datagram::{AddressPair, SendGuard};
+use tidegate_net::datagram::{AddressPair, SendGuard};
 use tidegate_test_support::udp::{FlowClient, PathReporter};
 
 use crate::harness::host::Host;

@@ -40,7 +40,7 @@ fn measure_round_trips(
 #[ignore = "release: variant that runs alone; starts processes"]
 fn lists_and_kills_thousands_of_connections_while_serving() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
-    tidegate::net::raise_descriptor_limit().unwrap();
+    tidegate_net::raise_descriptor_limit().unwrap();
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let (backend, web) = (Backend::echo("b"), SocketAddr::new(ip, free_port(ip)));
     let rule = |name: &str, listen| {

@@ -1,6 +1,6 @@
 //! API keys in a bundle.
 
-use tidegate::auth::api_keys::KeyHash;
+use tidegate_base::auth::api_keys::KeyHash;
 
 use super::site::{REQUIREMENTS, Site, rules, runs};
 use crate::harness::acquire_permit;

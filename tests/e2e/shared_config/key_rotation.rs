@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use serde_json::json;
-use tidegate::cluster::transport::keyring::rotated::ActiveKeys;
+use tidegate_cluster::transport::keyring::rotated::ActiveKeys;
 use tidegate_test_support::response::Response;
 
 use super::site::{Member, Output, REQUIREMENTS, Site, TIMEOUT, rules};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use super::site::{Member, REQUIREMENTS, Site, rules, runs};
 use crate::harness::acquire_permit;

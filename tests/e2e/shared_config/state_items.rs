@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use serde_json::json;
-use tidegate::auth::api_keys::KeyHash;
+use tidegate_base::auth::api_keys::KeyHash;
 use tidegate_node::registry::{self, Damage, Entry, ITEMS, Item, Repair, Scope, classify};
 
 use super::site::{Member, REQUIREMENTS, Site, TIMEOUT, rules};

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 
-use tidegate::base::time::{of_rfc3339, unix_ms};
+use tidegate_base::common::time::{of_rfc3339, unix_ms};
 
 use super::{HttpConnection, TIMEOUT, UpgradableNode, stop_together};
 use crate::harness::host::Host;

@@ -4,8 +4,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::{fs, thread};
 
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::{Client, Target};
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::{Client, Target};
 
 use super::traffic::SetOnDrop;
 use super::{TIMEOUT, UpgradableNode, wait_for_exit};

@@ -120,7 +120,7 @@ fn enabling_shared_configuration_without_rules_keeps_the_listeners() {
     let backend = Backend::http("b");
     let (config, web) = config(&backend);
     let mut node = UpgradableNode::start("n", &config);
-    tidegate::cli::setup::keys::generate(&node.path("keys")).unwrap();
+    tidegate_cli::setup::keys::generate(&node.path("keys")).unwrap();
     let gossip = free_loopback_addr();
     node.replace_config(&format!(
         "cluster: {{ bind_addr: '{gossip}', keys_file: keys, state_dir: state, shared_config: true }}"

@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use tidegate::net::raise_descriptor_limit;
+use tidegate_net::raise_descriptor_limit;
 use tidegate_test_support::udp::FlowClient;
 
 use super::{TIMEOUT, UpgradableNode, wait_for_exit};

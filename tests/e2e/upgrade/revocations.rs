@@ -87,7 +87,7 @@ fn apply_warns_about_an_old_process_that_has_not_applied_the_rules() {
     let (directory, web, gossip) = (temp_dir(), free_loopback_addr(), free_loopback_addr());
     let [keys, state, rules, token] =
         ["keys", "state", "rules", "token"].map(|name| directory.path().join(name));
-    tidegate::cli::setup::keys::generate(&keys).unwrap();
+    tidegate_cli::setup::keys::generate(&keys).unwrap();
     let cluster = format!(
         "cluster: {{ bind_addr: '{gossip}', keys_file: {keys:?}, state_dir: {state:?}, \
          shared_config: true }}"

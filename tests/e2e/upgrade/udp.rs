@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
-use tidegate::net::raise_descriptor_limit;
+use tidegate_net::raise_descriptor_limit;
 use tidegate_test_support::udp::{FlowClient, FlowPath, PathReporter};
 
 use super::{UpgradableNode, wait_for_exit};

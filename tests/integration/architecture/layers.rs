@@ -1,8 +1,8 @@
 //! Crates, and the modules of the lower crates, depend only on lower layers.
 
-use tidegate::admin::api::{purge, shared_config};
-use tidegate::cluster::cache::purges::MAX_PURGE_TEXT;
-use tidegate::cluster::replication::message::MAX_PAYLOAD_BYTES;
+use tidegate_admin::api::{purge, shared_config};
+use tidegate_cluster::cache::purges::MAX_PURGE_TEXT;
+use tidegate_cluster::replication::message::MAX_PAYLOAD_BYTES;
 use tidegate_test_support::pages::read_page;
 
 use super::cycles::SourceFiles;

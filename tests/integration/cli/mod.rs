@@ -888,7 +888,7 @@ fn doctor_works_without_a_node_and_exits_1_on_findings() {
 #[test]
 fn status_mentions_backends_that_are_down() {
     // One body serves as both the status and the list of backends.
-    let mut body = serde_json::to_value(tidegate::admin::api_types::Status::default()).unwrap();
+    let mut body = serde_json::to_value(tidegate_admin::api_types::Status::default()).unwrap();
     body["backends"] = serde_json::json!([{
         "rule": "web", "address": "10.0.0.7:80", "name": "app:80", "state": "down", "weight": 1,
         "backup": false, "active": 0, "connections": 0, "connect_failures": 0, "last_check": "", "votes": {}

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use super::root;
 

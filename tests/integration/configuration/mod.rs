@@ -12,10 +12,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pages::{all_pages, examples, fenced_blocks};
-use tidegate::cli::test_tools::certs::{self, CertsOptions};
-use tidegate::config::effective::{ShowOptions, show};
-use tidegate::config::node_template::{NewHost, SavedSettings};
-use tidegate::config::{Loaded, load, parse};
+use tidegate_cli::test_tools::certs::{self, CertsOptions};
+use tidegate_config::effective::{ShowOptions, show};
+use tidegate_config::node_template::{NewHost, SavedSettings};
+use tidegate_config::{Loaded, load, parse};
 use tidegate_test_support::{ocsp, pages};
 
 fn root() -> &'static Path {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use serde_json::{Value, json};
-use tidegate::admin::View;
-use tidegate::admin::operations::{Effect, OperationId};
+use tidegate_admin::View;
+use tidegate_admin::operations::{Effect, OperationId};
 
 use super::root;
 

@@ -12,7 +12,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use targets::cluster::datagram::{Harness, source};
-use tidegate::cluster::wire::Kind;
+use tidegate_cluster::wire::Kind;
 
 fn corpus_dir(target: &str) -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus")).join(target)

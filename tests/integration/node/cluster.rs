@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidegate::admin::api_types::{Backends, Limits, Members, PeerLinks};
+use tidegate_admin::api_types::{Backends, Limits, Members, PeerLinks};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -242,7 +242,7 @@ async fn queued_request_gets_route_permit_released_by_another_node() {
     assert_eq!((first.await.unwrap(), queued.await.unwrap()), ("a".into(), "a".into()));
 }
 
-async fn backend_status(node: &TestNode, address: &str) -> tidegate::admin::api_types::Backend {
+async fn backend_status(node: &TestNode, address: &str) -> tidegate_admin::api_types::Backend {
     let backends: Backends = node.get_json("/api/v1/backends").await;
     backends.backends.into_iter().find(|backend| backend.address == address).unwrap()
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use tidegate::admin::Client;
-use tidegate::admin::operations::AddApiKey;
+use tidegate_admin::Client;
+use tidegate_admin::operations::AddApiKey;
 use tidegate_proxy::Reason;
 use tidegate_test_support::pages::read_page;
 use tidegate_test_support::wait::{TEST_TIMEOUT, wait_within_async};
@@ -26,7 +26,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
     let path_of = |name: &str| dir.path().join(name).display().to_string();
     std::fs::write(path_of("a.crt"), cert).unwrap();
     std::fs::write(path_of("a.key"), key).unwrap();
-    tidegate::cli::setup::keys::generate(&dir.path().join("keys")).unwrap();
+    tidegate_cli::setup::keys::generate(&dir.path().join("keys")).unwrap();
     let rule = format!(
         "rules:\n  - {{ name: web, listen: \"{host}:8001\", backends: [{{ name: a, address: \"{to}\" }}], {limit} }}\n  \
          - {{ name: tls, listen: \"{host}:8002\", protocol: http, http3: true, backends: [\"{to}\"], tls: {{ cert: \"{}\", key: \"{}\" }} }}\n  \

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use tidegate::admin::api_types::{Limits, Members, Status};
-use tidegate::cli::setup::keys;
-use tidegate::cluster::transport::keyring::KeyId;
+use tidegate_admin::api_types::{Limits, Members, Status};
+use tidegate_cli::setup::keys;
+use tidegate_cluster::transport::keyring::KeyId;
 
 use crate::node::world::{TestNode, backends_yaml, is_served, unique_host, wait_until, web_rule};
 use crate::support::backend::Backend;
@@ -157,7 +157,7 @@ async fn invalid_key_file_is_ignored_and_reported() {
         let text = fs::read_to_string(&node.file).unwrap();
         assert_eq!(
             node.node.reload(&node.file).await,
-            tidegate::node::ReloadOutcome::Rejected,
+            tidegate_node::ReloadOutcome::Rejected,
             "{text}"
         );
     }

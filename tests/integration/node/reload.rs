@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use tidegate::admin::api_types::{Backends, Members, Rules, Status};
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api_types::{Backends, Members, Rules, Status};
+use tidegate_node::ReloadOutcome;
 
 use crate::node::world::{EchoClient, TestNode, is_served, unique_host, web_rule};
 use crate::support::backend::Backend;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidegate::admin::api_types::Status;
+use tidegate_admin::api_types::Status;
 use tokio::time::timeout;
 
 use crate::node::world::{

@@ -2,11 +2,11 @@
 
 use std::net::{TcpListener, UdpSocket};
 
-use tidegate::admin::Client;
-use tidegate::admin::api_types::Rules;
-use tidegate::config;
-use tidegate::net::socket_registry::Transport::{self, Tcp, Udp};
-use tidegate::node::{Node, ReloadOutcome};
+use tidegate_admin::Client;
+use tidegate_admin::api_types::Rules;
+use tidegate_config as config;
+use tidegate_net::socket_registry::Transport::{self, Tcp, Udp};
+use tidegate_node::{Node, ReloadOutcome};
 
 use crate::node::world::{unique_host, wait_until};
 

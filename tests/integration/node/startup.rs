@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
+use tidegate_admin::api::commands::CommandKind;
 use tokio::time::timeout;
 
 use crate::node::overrides::{is_served_from, run_command};

@@ -2,8 +2,8 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use tidegate::admin::api_types::{Rules, Status};
-use tidegate::node::{DrainOutcome, ReloadOutcome};
+use tidegate_admin::api_types::{Rules, Status};
+use tidegate_node::{DrainOutcome, ReloadOutcome};
 use tidegate_test_support::udp::{FlowClient, PathReporter};
 
 use crate::node::world::{TestNode, backends_yaml, is_served, unique_host, wait_until, web_rule};

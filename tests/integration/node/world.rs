@@ -7,9 +7,9 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde::de::DeserializeOwned;
-use tidegate::admin::{Client, Target};
-use tidegate::config;
-use tidegate::node::{MemorySource, Node};
+use tidegate_admin::{Client, Target};
+use tidegate_config as config;
+use tidegate_node::{MemorySource, Node};
 use tidegate_test_support::ports::probe_tcp;
 pub(crate) use tidegate_test_support::wait::wait_until_async as wait_until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -85,7 +85,7 @@ impl TestNode {
         if size == 1 {
             return vec![TestNode::start(hosts[0], &config_body(hosts[0])).await];
         }
-        tidegate::cli::setup::keys::generate(&keys).unwrap();
+        tidegate_cli::setup::keys::generate(&keys).unwrap();
         let mut nodes = Vec::new();
         for (index, host) in hosts.iter().enumerate() {
             let addresses = format!("bind_addr: '{host}:9090', peers: ['{}:9090']", hosts[0]);
@@ -105,7 +105,7 @@ impl TestNode {
     }
 
     /// Writes another configuration and reloads it.
-    pub(crate) async fn reload(&self, config_body: &str) -> tidegate::node::ReloadOutcome {
+    pub(crate) async fn reload(&self, config_body: &str) -> tidegate_node::ReloadOutcome {
         std::fs::write(&self.file, Self::full_config(self.host, config_body)).unwrap();
         Box::pin(self.node.reload(&self.file)).await
     }

@@ -4,10 +4,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tidegate::balance::Policy;
-use tidegate::health::OutlierPlan;
 use tidegate::proxy::RulePlan;
 use tidegate::upstream::BackendState;
+use tidegate_base::balance::Policy;
+use tidegate_base::health::OutlierPlan;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;

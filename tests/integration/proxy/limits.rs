@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::{Duration, Instant};
 
-use tidegate::base::LimitId;
 use tidegate::proxy::RulePlan;
-use tidegate::traffic::{
+use tidegate_base::common::LimitId;
+use tidegate_limits::{
     AccessPlan, Action, Algorithm, BandwidthPlan, CapsPlan, LimitKey, LimitPlan, LimitScope, Quota,
     Rates, Sharing,
 };

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::base::Endpoint;
-use tidegate::net::TcpOptions;
 use tidegate::proxy::{AccessLog, AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
-use tidegate::traffic::{Action, AuthorizationPlan, AuthorizationRule, Permission};
 use tidegate::upstream::QueuePlan;
+use tidegate_base::common::Endpoint;
+use tidegate_limits::{Action, AuthorizationPlan, AuthorizationRule, Permission};
+use tidegate_net::TcpOptions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::proxy::limits::set_rate_limit;

@@ -9,7 +9,7 @@ use crate::support::random_bytes;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relays_1000_concurrent_connections() {
     // Each connection takes four descriptors of this process.
-    assert!(tidegate::net::raise_descriptor_limit().unwrap() > 4200);
+    assert!(tidegate_net::raise_descriptor_limit().unwrap() > 4200);
     let backend = Backend::echo().await;
     let proxy = Proxy::for_backends(&[backend.address]).await;
     let mut clients = Vec::new();

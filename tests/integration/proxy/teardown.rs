@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use socket2::SockRef;
-use tidegate::base::ListenAddr;
-use tidegate::net::{Keepalive, TcpOptions};
 use tidegate::proxy::{RulePlan, Snapshot};
+use tidegate_base::common::ListenAddr;
+use tidegate_net::{Keepalive, TcpOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -16,8 +16,8 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper_util::rt::TokioIo;
-use tidegate::net::tls::{TerminatePlan, TlsMode};
 use tidegate::proxy::RulePlan;
+use tidegate_net::tls::{TerminatePlan, TlsMode};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::http3::H3Client;

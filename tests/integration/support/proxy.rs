@@ -4,22 +4,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::base::drain::DrainSignal;
 use tidegate::base::events::EventSink;
-use tidegate::base::{Draining, ListenAddr, Publisher, RuleName, drain_signal, publish_and_view};
-use tidegate::health::{CheckPlan, LocalVerdicts, NoVotes, OutlierPlan};
-use tidegate::net::socket_registry::SocketRegistry;
-use tidegate::net::tls::{TicketKeys, TicketSecret, TicketSet};
-use tidegate::net::{Resolver, TcpOptions, bind_listeners};
 use tidegate::proxy::http_plan::{HttpOptions, RouteAction};
 use tidegate::proxy::{
     AccessLog, Authenticator, HttpRule, RouteParts, Rule, RuleCounts, RulePlan, RuleStats, RuleTls,
     Snapshot, Workers,
 };
-use tidegate::traffic::{
+use tidegate::upstream::{BackendPlan, Pool, PoolDeps, PoolPlan};
+use tidegate_base::common::drain::DrainSignal;
+use tidegate_base::common::{
+    Draining, ListenAddr, Publisher, RuleName, drain_signal, publish_and_view,
+};
+use tidegate_base::health::{CheckPlan, LocalVerdicts, NoVotes, OutlierPlan};
+use tidegate_limits::{
     Access, Authorization, CapsPlan, ClientPacers, ConnectionCaps, Limiter, Rates,
 };
-use tidegate::upstream::{BackendPlan, Pool, PoolDeps, PoolPlan};
+use tidegate_net::socket_registry::SocketRegistry;
+use tidegate_net::tls::{TicketKeys, TicketSecret, TicketSet};
+use tidegate_net::{Resolver, TcpOptions, bind_listeners};
 use tokio::net::TcpStream;
 
 use super::http3_gateway;

@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use tempfile::TempDir;
-use tidegate::net::tls::{
+use tidegate_net::tls::{
     Certificate, CertificateFiles, ClientsPlan, OriginatePlan, RevocationLists, Roots, ServedPlan,
     TerminatePlan, TlsMode, TlsPlan, TlsVersion, Trust,
 };

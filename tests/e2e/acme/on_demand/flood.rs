@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::time::{Duration, Instant};
 
-use tidegate::base::stable_hash;
+use tidegate_base::common::stable_hash;
 
 use super::fixture::{HANG, handshakes, orders, start};
 use crate::acme::site::wait_for;

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tempfile::TempDir;
-use tidegate::cli::setup::keys::generate;
+use tidegate_cli::setup::keys::generate;
 
 use super::accuracy::Limit;
 use super::arrivals::Arrival;

@@ -122,7 +122,7 @@ fn write_config(unit: &Unit, root: &Path, certs: &Certs, udp_port: u16) -> Strin
     let [state, logs, _] =
         unit.writable_dirs().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
     fs::write(etc.join("htpasswd"), HTPASSWD).unwrap();
-    tidegate::cli::setup::keys::generate(&etc.join("cluster.keys")).unwrap();
+    tidegate_cli::setup::keys::generate(&etc.join("cluster.keys")).unwrap();
     let certificate = certs.yaml_pair("server");
     let config = format!(
         r#"workers: 1

@@ -353,7 +353,7 @@ fn call_shared_config_operations(api: &mut Client, backend: &str) {
     );
     fs::write(&file, config).unwrap();
     fs::write(home.path().join("token"), "secret").unwrap();
-    tidegate::cli::setup::keys::generate(&home.path().join("keys")).unwrap();
+    tidegate_cli::setup::keys::generate(&home.path().join("keys")).unwrap();
     let mut command = Command::new(binary());
     command.args(["run", "--config", &path_string(&file)]);
     let _node = Server::launch(command, admin, home);

@@ -130,7 +130,7 @@ fn schema_and_loader_agree_on_typical_mistakes() {
     let cases: Vec<_> = texts.iter().map(|(text, _)| json!({ "yaml": text })).collect();
     let mut disagreements = Vec::new();
     for ((text, valid), errors) in texts.iter().zip(validate(&schema(), &cases)) {
-        let loader_error = tidegate::config::parse(text, "lb.yaml", Path::new("")).err();
+        let loader_error = tidegate_config::parse(text, "lb.yaml", Path::new("")).err();
         if errors.is_empty() != *valid || loader_error.is_none() != *valid {
             disagreements.push(format!("{text}\nschema: {errors:?}\nloader: {loader_error:?}"));
         }

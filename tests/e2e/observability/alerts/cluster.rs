@@ -211,6 +211,6 @@ fn start_pair() -> (Member, Member) {
 fn generate_keys() -> (TempDir, String) {
     let dir = temp_dir();
     let file = dir.path().join("cluster.keys");
-    tidegate::cli::setup::keys::generate(&file).unwrap();
+    tidegate_cli::setup::keys::generate(&file).unwrap();
     (dir, format!("keys_file: {}", file.display()))
 }

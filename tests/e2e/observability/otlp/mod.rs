@@ -123,7 +123,7 @@ fn cache_fill_continues_the_trace_on_the_owner() {
     let (collector, backend) = (Collector::start("http", None), Backend::http("b"));
     let directory = temp_dir();
     let keys_file = directory.path().join("keys");
-    tidegate::cli::setup::keys::generate(&keys_file).unwrap();
+    tidegate_cli::setup::keys::generate(&keys_file).unwrap();
     let [listen, gossip] = [(); 2].map(|()| [free_loopback_addr(), free_loopback_addr()]);
     let keys = format!("backends: ['{}'], cache: {{ scope: cluster }}", backend.address());
     let _nodes = [0, 1].map(|index| {

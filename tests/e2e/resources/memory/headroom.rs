@@ -62,7 +62,7 @@ fn reload_of_routes_with_one_upstream_needs_bounded_memory() {
 #[ignore = "release: variant that runs alone; opens thousands of connections"]
 fn unfinished_heads_do_not_lock_out_clients() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
-    tidegate::net::raise_descriptor_limit().unwrap();
+    tidegate_net::raise_descriptor_limit().unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (backend, web) = (runtime.block_on(start_backend()), free_address());
     let config = format!(

@@ -30,7 +30,7 @@ const CONNECTIONS: usize = 120;
 fn node_survives_ten_times_the_load_that_fills_its_cgroup() {
     let Some(_permit) = acquire_permit(&[Requirement::Root, Requirement::IdleHost]) else { return };
     let Some(cgroup) = Cgroup::create() else { return report_missing("a writable memory cgroup") };
-    tidegate::net::raise_descriptor_limit().unwrap();
+    tidegate_net::raise_descriptor_limit().unwrap();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.unwrap();

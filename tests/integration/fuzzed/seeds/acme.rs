@@ -1,8 +1,8 @@
 //! Seeds for stored ACME records and the messages that carry them.
 
 use serde_json::json;
-use tidegate::acme::message::{Request, Response};
-use tidegate::acme::{Challenge, ChallengeKind, PendingOrder, Record, RecordKey, Secret, TxtValue};
+use tidegate_acme::message::{Request, Response};
+use tidegate_acme::{Challenge, ChallengeKind, PendingOrder, Record, RecordKey, Secret, TxtValue};
 
 pub(super) fn records() -> Vec<Vec<u8>> {
     let challenge = Challenge {

@@ -1,7 +1,7 @@
 //! Seeds for the parsers that floating IPs use.
 
-use tidegate::net::neighbor::packet::{announcement, objection, probe};
-use tidegate::net::netlink::message::{decode, decode_sockets};
+use tidegate_net::neighbor::packet::{announcement, objection, probe};
+use tidegate_net::netlink::message::{decode, decode_sockets};
 
 use crate::fuzzed::targets::net::neighbor::ADDRESSES;
 

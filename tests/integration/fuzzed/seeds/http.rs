@@ -130,7 +130,7 @@ pub(crate) fn frames() -> Vec<Vec<u8>> {
         b"\0\0\x08\x06\0\0\0\0\0........",
         b"\0\0",
     ];
-    let client = [tidegate::http::h2::PREFACE, &frames.concat()].concat();
+    let client = [tidegate_http::h2::PREFACE, &frames.concat()].concat();
     // An interim response, a padded response with a Huffman-coded value, trailers, and a GOAWAY.
     let backend = [
         &b"\0\0\0\x04\0\0\0\0\0"[..],

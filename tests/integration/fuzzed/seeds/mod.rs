@@ -5,21 +5,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use foca::{Codec, Header, Member, Message, State};
-use tidegate::base::{KeyHash, LimitId, time};
-use tidegate::cluster::limits::usage_file::UsageFile;
-use tidegate::cluster::membership::codec::SwimCodec;
-use tidegate::cluster::overrides::{
+use tidegate_base::common::{KeyHash, LimitId, time};
+use tidegate_cluster::limits::usage_file::UsageFile;
+use tidegate_cluster::membership::codec::SwimCodec;
+use tidegate_cluster::overrides::{
     BackendRef, OverrideKey, OverrideValue, Overrides, OverridesDigest,
 };
-use tidegate::cluster::state::{self, SavedState, StateDir};
-use tidegate::cluster::wire::limits::WireAlgorithm;
-use tidegate::cluster::wire::records::{Meta, Record, StateDigest, ViewDigest};
-use tidegate::cluster::wire::{Kind, PlainCodec, usage};
-use tidegate::net::{
+use tidegate_cluster::state::{self, SavedState, StateDir};
+use tidegate_cluster::wire::limits::WireAlgorithm;
+use tidegate_cluster::wire::records::{Meta, Record, StateDigest, ViewDigest};
+use tidegate_cluster::wire::{Kind, PlainCodec, usage};
+use tidegate_limits::cluster_api::SavedBuckets;
+use tidegate_limits::{Algorithm, Quota};
+use tidegate_net::{
     HeaderVersion, ProxyInfo, ProxyTlsInfo, read_header, read_hello, write_header, write_local,
 };
-use tidegate::traffic::cluster_api::SavedBuckets;
-use tidegate::traffic::{Algorithm, Quota};
 
 use crate::fuzzed::targets::cluster::datagram::{
     Harness, LOCAL, PEER, UNKNOWN_NODE, encode_step, identity, source,
@@ -149,7 +149,7 @@ fn peer_meta() -> Meta {
     Meta { actor: PEER, seq: 2, name, digest, version, keys: vec![1], sync: None }
 }
 
-fn unknown_member(state: State) -> Member<tidegate::cluster::membership::identity::Identity> {
+fn unknown_member(state: State) -> Member<tidegate_cluster::membership::identity::Identity> {
     Member::new(identity(UNKNOWN_NODE), 1, state)
 }
 

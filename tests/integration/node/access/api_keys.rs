@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use serde_json::json;
-use tidegate::auth::api_keys::KeyHash;
+use tidegate_base::auth::api_keys::KeyHash;
 
 use super::jwt::{Api, ISSUER_A, bearer};
 use crate::node::http::raw_http::{header, status};

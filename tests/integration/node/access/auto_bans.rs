@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::Bans;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::Bans;
+use tidegate_node::ReloadOutcome;
 
 use crate::node::cluster::start_three_nodes;
 use crate::node::http::raw_http::{http_backend, send, status};
@@ -252,7 +252,7 @@ fn invalid_entries_are_reported() {
         (http(&format!("[{}]", [valid; 5].join(", "))), "at most 4"),
     ] {
         let text = web_rule(unique_host(), &format!("backends: [\"b:1\"], {keys}"));
-        let errors = tidegate::config::parse(&text, "lb.yaml", Path::new("")).expect_err(&keys);
+        let errors = tidegate_config::parse(&text, "lb.yaml", Path::new("")).expect_err(&keys);
         assert!(errors.to_string().contains(expected), "{errors}");
     }
 }

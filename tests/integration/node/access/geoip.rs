@@ -6,7 +6,7 @@ use std::{fs, io};
 use futures_util::FutureExt as _;
 use serde_json::Value;
 use tempfile::TempDir;
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 use tidegate_test_support::geoip::{Layout, database};
 use tidegate_test_support::tail::TailCommand;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

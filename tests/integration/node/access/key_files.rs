@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tidegate::auth::api_keys::{KeyHash, edit};
-use tidegate::cli::setup::keys;
+use tidegate_base::auth::api_keys::{KeyHash, edit};
+use tidegate_cli::setup::keys;
 
 use crate::node::cluster::{start_cluster, start_cluster_with};
 use crate::node::http::raw_http::{send, status};

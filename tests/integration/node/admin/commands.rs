@@ -1,8 +1,8 @@
 //! The output of the commands against a running cluster.
 
 use serde_json::Value;
-use tidegate::admin::api_types::{Members, Status};
-use tidegate::admin::overview::Overview;
+use tidegate_admin::api_types::{Members, Status};
+use tidegate_admin::overview::Overview;
 
 use crate::node::cluster::{start_cluster, start_three_nodes};
 use crate::node::world::{TestNode, backends_yaml, is_served, wait_until};

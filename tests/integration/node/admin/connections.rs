@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use tidegate::admin::api::connections::{ConnectionFilter, Connections};
-use tidegate::admin::api_types::NodeResponses;
-use tidegate::admin::{Client, Target};
+use tidegate_admin::api::connections::{ConnectionFilter, Connections};
+use tidegate_admin::api_types::NodeResponses;
+use tidegate_admin::{Client, Target};
 
 use crate::node::overrides::start_three_nodes;
 use crate::node::world::{EchoClient, TestNode, backends_yaml, unique_host, wait_until, web_rule};

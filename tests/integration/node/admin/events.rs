@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
-use tidegate::admin::api_types::{Backends, Event, Events, NodeResponses, Status};
+use tidegate_admin::api_types::{Backends, Event, Events, NodeResponses, Status};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -97,7 +97,7 @@ async fn cluster_events_are_reported_once_on_any_node() {
     follower.wait_for_event(&nodes[0], "node_left", "n3").await;
 
     let outcome = nodes[1].reload("rules: no").await;
-    assert_eq!(outcome, tidegate::node::ReloadOutcome::Rejected);
+    assert_eq!(outcome, tidegate_node::ReloadOutcome::Rejected);
     assert_eq!(follower.wait_for_event(&nodes[0], "config_refused", "n2").await, ["n2"]);
     for (kind, subject) in [
         ("client_banned", "203.0.113.7"),
@@ -234,7 +234,7 @@ async fn reports_expiring_certificate_at_startup_and_reload() {
     follower.wait_for_event(&node, "certificate_expiring", &subject("ending")).await;
 
     let extended_rules = rules + &rule("added", 8003, [85, 5]);
-    assert_eq!(node.reload(&extended_rules).await, tidegate::node::ReloadOutcome::Applied);
+    assert_eq!(node.reload(&extended_rules).await, tidegate_node::ReloadOutcome::Applied);
     follower.wait_for_event(&node, "certificate_expiring", &subject("added")).await;
 
     let all: Events = node.get_json("/api/v1/events?kind=certificate_expiring").await;

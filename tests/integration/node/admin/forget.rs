@@ -1,8 +1,8 @@
 //! `POST /api/v1/members/forget` on running nodes.
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::{Events, Members, Status};
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::{Events, Members, Status};
 
 use crate::node::overrides::{run_command, start_three_nodes};
 use crate::node::world::{TestNode, backends_yaml, wait_until};

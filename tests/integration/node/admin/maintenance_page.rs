@@ -1,6 +1,6 @@
 //! How the responses of a route with `respond: 503` are counted.
 
-use tidegate::admin::api_types::Rules;
+use tidegate_admin::api_types::Rules;
 
 use crate::node::http::raw_http::send;
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};

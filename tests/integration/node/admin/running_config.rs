@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api::running_config::RunningConfig;
-use tidegate::admin::{Client, Target};
-use tidegate::config;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api::running_config::RunningConfig;
+use tidegate_admin::{Client, Target};
+use tidegate_config as config;
+use tidegate_node::ReloadOutcome;
 
 use crate::node::overrides::run_command;
 use crate::node::world::{TestNode, backends_yaml, unique_host, web_rule};

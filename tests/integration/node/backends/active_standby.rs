@@ -8,10 +8,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::{Backends, Status};
-use tidegate::admin::tables::render_status;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::{Backends, Status};
+use tidegate_admin::tables::render_status;
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use serde_json::Value;
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 
 use super::active_standby::{Server, connect_all, fail_over, rule};
 use crate::node::world::{TestNode, unique_host, wait_until};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use tidegate::admin::api_types::{Backends, Status};
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api_types::{Backends, Status};
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::node::world::{EchoClient, TestNode, unique_host, wait_until};

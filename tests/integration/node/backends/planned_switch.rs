@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::Status;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;

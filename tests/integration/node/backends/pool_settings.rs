@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tidegate::admin::api_types::Backends;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api_types::Backends;
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::node::cluster::start_cluster;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::{Backend, Backends};
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::{Backend, Backends};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinHandle;

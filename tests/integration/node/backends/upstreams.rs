@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind::{Drain, Undrain};
-use tidegate::admin::api_types::{Backends, Status};
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api::commands::CommandKind::{Drain, Undrain};
+use tidegate_admin::api_types::{Backends, Status};
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

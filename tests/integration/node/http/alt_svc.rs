@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::Arc;
 
-use tidegate::admin::api_types::{Rules, Status};
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api_types::{Rules, Status};
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_node::ReloadOutcome;
 use tidegate_test_support::pages::example_with;
 use tidegate_test_support::response::Response;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use serde_json::json;
-use tidegate::admin::Client;
-use tidegate::admin::api::explain::ExplainRequest;
-use tidegate::admin::operations::Explain;
-use tidegate::config;
+use tidegate_admin::Client;
+use tidegate_admin::api::explain::ExplainRequest;
+use tidegate_admin::operations::Explain;
+use tidegate_config as config;
 
 use crate::node::http::raw_http::{header, http_backend, send, status};
 use crate::node::world::{TestNode, backends_yaml, unique_host, wait_until, web_rule};

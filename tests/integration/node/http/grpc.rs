@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
-use tidegate::admin::api_types::Backends;
+use tidegate_admin::api_types::Backends;
 use tidegate_test_support::grpc::{GrpcClient, Server};
 use tidegate_test_support::pages::example_with;
 use tonic::Code;

@@ -1,8 +1,8 @@
 //! `POST /api/v1/cache/purge` on running nodes.
 
-use tidegate::admin::api::purge::{PurgeRequest, PurgeResult};
-use tidegate::admin::api_types::{NodeResponses, Status};
-use tidegate::admin::{Client, Target};
+use tidegate_admin::api::purge::{PurgeRequest, PurgeResult};
+use tidegate_admin::api_types::{NodeResponses, Status};
+use tidegate_admin::{Client, Target};
 
 use crate::node::overrides::start_three_nodes;
 use crate::node::world::{TestNode, backends_yaml, unique_host, wait_until, web_rule};
@@ -91,7 +91,7 @@ async fn unsaved_purge_log_and_pool_layout_are_reported() {
         // The log is saved because the seed cannot confirm the purge.
         purge(&node, &PurgeRequest { all: true, ..Default::default() }).await;
         let status: Status = node.get_json("/api/v1/status").await;
-        let text = tidegate::admin::tables::render_status(&status);
+        let text = tidegate_admin::tables::render_status(&status);
         text.contains("cannot save the purge log") && text.contains("cannot save the pool layout")
     })
     .await;

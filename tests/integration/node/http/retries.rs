@@ -1,7 +1,7 @@
 //! Requests whose backend is removed while they wait for it.
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
+use tidegate_admin::api::commands::CommandKind;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

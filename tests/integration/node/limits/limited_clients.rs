@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tidegate::admin::api::limited_clients::{LimitedClient, LimitedClients};
+use tidegate_admin::api::limited_clients::{LimitedClient, LimitedClients};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

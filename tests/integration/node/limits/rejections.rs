@@ -55,7 +55,7 @@ fn status_must_be_an_http_error() {
     for (keys, status, expected) in [("protocol: http,", 200, "400"), ("", 403, "TCP rule")] {
         let limit = format!("rate_limit: {{ requests_per_second: 1, status: {status} }}");
         let text = web_rule(unique_host(), &format!("{keys} backends: [\"b:1\"], {limit}"));
-        let errors = tidegate::config::parse(&text, "lb.yaml", Path::new("")).err().unwrap();
+        let errors = tidegate_config::parse(&text, "lb.yaml", Path::new("")).err().unwrap();
         assert!(errors.to_string().contains(expected), "{errors}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tidegate::admin::api::limited_clients::LimitedClients;
+use tidegate_admin::api::limited_clients::LimitedClients;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;

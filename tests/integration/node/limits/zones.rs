@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use tidegate::admin::api_types::Members;
+use tidegate_admin::api_types::Members;
 
 use crate::node::world::{TestNode, is_served, unique_host, wait_until, web_rule};
 use crate::support::backend::Backend;

@@ -10,7 +10,7 @@ use h2::RecvStream;
 use h2::client::SendRequest;
 use http::{Request, Response};
 use serde_json::Value;
-use tidegate::node::{MemorySample, MemorySource, ReloadOutcome};
+use tidegate_node::{MemorySample, MemorySource, ReloadOutcome};
 use tidegate_test_support::grpc::GrpcClient;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use tidegate::config::json_schema;
+use tidegate_config::json_schema;
 use tidegate_test_support::pages::manual_pages;
 
 use super::table::{ALGORITHMS, quick_rows, slow_rows};

@@ -1,8 +1,8 @@
 //! A command returns when its overrides are on disk and on the peers, and otherwise warns.
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::Status;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::Status;
 
 use super::run_command;
 use super::site::{INLINE, Site};

@@ -1,8 +1,8 @@
 //! The effect of configuration changes on backend overrides.
 
 use serde_json::Value;
-use tidegate::admin::api_types::Status;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api_types::Status;
+use tidegate_node::ReloadOutcome;
 
 use super::site::{INLINE, Site, UPSTREAM, expect_backends};
 use crate::node::world::{TestNode, unique_host, wait_until};

@@ -13,11 +13,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::{Backends, Bans, Members, Rules, Status};
-use tidegate::admin::overview::Overview;
-use tidegate::admin::{Client, Target};
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::{Backends, Bans, Members, Rules, Status};
+use tidegate_admin::overview::Overview;
+use tidegate_admin::{Client, Target};
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;

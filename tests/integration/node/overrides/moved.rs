@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
-use tidegate::admin::api_types::Status;
+use tidegate_admin::api_types::Status;
 
 use super::site::{INLINE, Site, UPSTREAM, expect_backends};
 use crate::node::http::raw_http::{http_backend, send};

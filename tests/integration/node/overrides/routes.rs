@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind::{Add, Drain, Remove, SetWeight, Undrain};
-use tidegate::admin::api_types::{Backends, Rules, Status};
-use tidegate::admin::overview::Overview;
+use tidegate_admin::api::commands::CommandKind::{Add, Drain, Remove, SetWeight, Undrain};
+use tidegate_admin::api_types::{Backends, Rules, Status};
+use tidegate_admin::overview::Overview;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;

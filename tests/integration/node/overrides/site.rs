@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 
 use crate::node::http::raw_http::{header, http_backend, send};
 use crate::node::overrides::splits::expect_output;

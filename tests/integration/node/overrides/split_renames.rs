@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use tidegate::admin::api_types::Status;
-use tidegate::admin::tables::render_reload_result;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api_types::Status;
+use tidegate_admin::tables::render_reload_result;
+use tidegate_node::ReloadOutcome;
 
 use super::splits::{backends, expect_output, named_groups, responder, wait_for_responder};
 use super::wait_for_convergence;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::{Backends, Status};
-use tidegate::admin::tables::render_reload_result;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::{Backends, Status};
+use tidegate_admin::tables::render_reload_result;
+use tidegate_node::ReloadOutcome;
 
 use crate::node::http::raw_http::{header, http_backend, send};
 use crate::node::overrides::{run_command, wait_for_convergence};

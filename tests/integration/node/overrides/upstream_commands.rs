@@ -1,9 +1,9 @@
 //! Commands and views use the names of upstreams and backends.
 
 use serde_json::{Value, json};
-use tidegate::admin::api::commands::CommandKind::{Add, Drain, Remove, SetWeight, Undrain};
-use tidegate::admin::api_types::{Backends, Rules, Status};
-use tidegate::admin::overview::Overview;
+use tidegate_admin::api::commands::CommandKind::{Add, Drain, Remove, SetWeight, Undrain};
+use tidegate_admin::api_types::{Backends, Rules, Status};
+use tidegate_admin::overview::Overview;
 use tokio::task::spawn_blocking;
 
 use crate::node::overrides::{run_command, wait_for_convergence};

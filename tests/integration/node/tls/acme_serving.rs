@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use rustls::HandshakeKind;
 use rustls::version::{TLS12, TLS13};
-use tidegate::net::tls::ChallengeResponses;
-use tidegate::node::ReloadOutcome;
+use tidegate_net::tls::ChallengeResponses;
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

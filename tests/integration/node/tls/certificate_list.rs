@@ -1,11 +1,11 @@
 //! The list of certificates, the status and the renewal command, while the CA is unreachable.
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::{
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::{
     CertificateSource, CertificateState, Certificates, ProblemKind, Status,
 };
-use tidegate::admin::{Client, tables};
+use tidegate_admin::{Client, tables};
 
 use crate::node::tls::certificates::self_signed;
 use crate::node::world::{TestNode, unique_host, wait_until};

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use tidegate::admin::api_types::Status;
-use tidegate::net::tls::TlsMode;
-use tidegate::node::{Node, ReloadOutcome};
+use tidegate_admin::api_types::Status;
+use tidegate_net::tls::TlsMode;
+use tidegate_node::{Node, ReloadOutcome};
 
 use crate::node::world::{TestNode, unique_host};
 use crate::support::backend::Backend;

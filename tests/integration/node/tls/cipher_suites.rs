@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use tidegate::net::tls::CipherSuites;
-use tidegate::node::ReloadOutcome;
+use tidegate_net::tls::CipherSuites;
+use tidegate_node::ReloadOutcome;
 use tidegate_test_support::pages::read_page;
 
 use crate::node::world::{TestNode, unique_host, web_rule};

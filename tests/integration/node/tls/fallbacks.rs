@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rcgen::date_time_ymd;
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 use tokio::time::{sleep, timeout};
 
 use crate::node::world::{TestNode, unique_host, wait_until, web_rule};

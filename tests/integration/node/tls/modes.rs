@@ -5,13 +5,13 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use tidegate::base::drain::{DrainSignal, drain_signal};
-use tidegate::cli::test_tools::backend_server::{Backend, Mode, build_terminator};
-use tidegate::cli::test_tools::certs;
-use tidegate::cli::test_tools::client::{self, Credentials, Summary};
-use tidegate::config;
-use tidegate::net::tls::{CertificateFiles, Originator};
-use tidegate::node::Node;
+use tidegate_base::common::drain::{DrainSignal, drain_signal};
+use tidegate_cli::test_tools::backend_server::{Backend, Mode, build_terminator};
+use tidegate_cli::test_tools::certs;
+use tidegate_cli::test_tools::client::{self, Credentials, Summary};
+use tidegate_config as config;
+use tidegate_net::tls::{CertificateFiles, Originator};
+use tidegate_node::Node;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -179,7 +179,7 @@ async fn every_example_mode_admits_and_rejects_expected_clients() {
 async fn proxy_header_before_tls_is_required_and_forwarded() {
     let fixture = Fixture::start().await;
     let plan = fixture.credentials(None, "localhost").load().unwrap();
-    let to: tidegate::base::Endpoint = format!("{}:8449", fixture.host).parse().unwrap();
+    let to: tidegate_base::common::Endpoint = format!("{}:8449", fixture.host).parse().unwrap();
     let mut stream = TcpStream::connect((fixture.host, 8449)).await.unwrap();
     stream.write_all(b"PROXY TCP4 192.0.2.7 192.0.2.8 4000 443\r\n").await.unwrap();
     let mut stream = Originator::new(&plan, &to).connect_plainly(stream).await.unwrap();

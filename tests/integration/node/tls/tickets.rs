@@ -1,6 +1,6 @@
 //! Session ticket secrets in `status` and in the metrics.
 
-use tidegate::admin::api_types::Status;
+use tidegate_admin::api_types::Status;
 
 use crate::node::world::{TestNode, backends_yaml, unique_host, web_rule};
 use crate::support::backend::Backend;

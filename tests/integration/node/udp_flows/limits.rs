@@ -1,5 +1,5 @@
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
+use tidegate_admin::api::commands::CommandKind;
 
 use super::Fixture;
 use crate::node::overrides::run_command;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 

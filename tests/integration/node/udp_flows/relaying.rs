@@ -1,6 +1,6 @@
 use serde_json::{Value, json};
-use tidegate::admin::Client;
-use tidegate::admin::api::connections::{ConnectionFilter, Connections};
+use tidegate_admin::Client;
+use tidegate_admin::api::connections::{ConnectionFilter, Connections};
 
 use super::{Fixture, receive};
 use crate::node::world::wait_until;

@@ -3,9 +3,9 @@
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
-use tidegate::net::tls::Trust;
 use tidegate::proxy::http_plan::{Group, RouteAction, RouteMatch, RoutePlan};
-use tidegate::traffic::{BandwidthPlan, Rates};
+use tidegate_limits::{BandwidthPlan, Rates};
+use tidegate_net::tls::Trust;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, split};
 
 use super::limits::fixed_route;

@@ -4,11 +4,11 @@ use std::io::Read;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use tidegate::http::compression::CompressionPlan;
-use tidegate::http::h1::chunked::{ChunkedBody, Output};
 use tidegate::proxy::AccessLogFormat;
 use tidegate::proxy::http_plan::{Group, HeaderEdits, RouteAction, RouteMatch, RoutePlan};
-use tidegate::traffic::{BandwidthPlan, Rates};
+use tidegate_http::compression::CompressionPlan;
+use tidegate_http::h1::chunked::{ChunkedBody, Output};
+use tidegate_limits::{BandwidthPlan, Rates};
 
 use super::limits::fixed_route;
 use super::metrics::start_with_access_log;

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::sync::atomic::AtomicBool;
 
-use tidegate::net::tls::Trust;
+use tidegate_net::tls::Trust;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::limits::fixed_route;

@@ -1,7 +1,7 @@
 //! Custom error pages for local responses.
 
-use tidegate::http::headers::accept::Format;
-use tidegate::http::local::error_page::{ErrorPage, ErrorPages};
+use tidegate_http::headers::accept::Format;
+use tidegate_http::local::error_page::{ErrorPage, ErrorPages};
 
 use super::*;
 

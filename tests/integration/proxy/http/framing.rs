@@ -1,7 +1,7 @@
 //! Messages with ambiguous framing are rejected, and similar valid messages are accepted.
 
 use rustls::ClientConfig;
-use tidegate::net::tls::Trust;
+use tidegate_net::tls::Trust;
 
 use super::*;
 use crate::support::tls::{

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use tidegate::proxy::http_plan::{PathMatch, RouteAction, RouteMatch, RoutePlan};
 use tidegate::proxy::{HttpRule, RouteParts, Rule, Snapshot};
-use tidegate::traffic::request_limits::{RequestLimit, RequestLimitPlan};
-use tidegate::traffic::{Access, Action};
+use tidegate_limits::request_limits::{RequestLimit, RequestLimitPlan};
+use tidegate_limits::{Access, Action};
 
 use super::*;
 use crate::proxy::limits::set_rate_limit;

@@ -1,7 +1,7 @@
 //! A larger `max_header` raises every limit on headers, and a smaller one restricts only requests.
 
-use tidegate::health::{CheckKind, CheckPlan};
 use tidegate::upstream::{BackendProtocol, BackendState};
+use tidegate_base::health::{CheckKind, CheckPlan};
 
 use super::*;
 

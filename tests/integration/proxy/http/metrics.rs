@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use tidegate::net::TcpOptions;
 use tidegate::proxy::{AccessLog, AccessLogFormat, AccessLogOutput, AccessLogPlan, RequestCounts};
+use tidegate_net::TcpOptions;
 
 use super::*;
 use crate::support::wait_until;

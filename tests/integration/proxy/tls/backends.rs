@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{HandshakeKind, ServerConfig};
-use tidegate::base::Endpoint;
-use tidegate::net::tls::{OriginatePlan, Originator, Trust};
-use tidegate::net::{HeaderVersion, TcpOptions};
+use tidegate_base::common::Endpoint;
+use tidegate_net::tls::{OriginatePlan, Originator, Trust};
+use tidegate_net::{HeaderVersion, TcpOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate::proxy::RulePlan;
-use tidegate::traffic::{BandwidthPlan, Rates};
+use tidegate_limits::{BandwidthPlan, Rates};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{

@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
-use tidegate::net::tls::{OriginatePlan, TerminatePlan, Trust};
 use tidegate::proxy::RulePlan;
+use tidegate_net::tls::{OriginatePlan, TerminatePlan, Trust};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use rcgen::{SanType, date_time_ymd};
 use rustls::AlertDescription as Alert;
-use tidegate::base::Endpoint;
-use tidegate::net::tls::TerminatePlan;
-use tidegate::traffic::{Action, AuthorizationPlan, AuthorizationRule, LimitKey, Permission};
+use tidegate_base::common::Endpoint;
+use tidegate_limits::{Action, AuthorizationPlan, AuthorizationRule, LimitKey, Permission};
+use tidegate_net::tls::TerminatePlan;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -298,7 +298,7 @@ async fn picks_least_loaded_authorized_backend() {
         (Backend::greeting("1").await, Backend::greeting("2").await, Backend::greeting("3").await);
     let (narrow, wide) = (ca.issue(&["narrow"]), ca.issue(&["wide"]));
     let mut plan = termination_rule(mtls_plan(&ca, true), &[&one, &two, &three]);
-    plan.pool.policy = tidegate::balance::Policy::LeastConnections;
+    plan.pool.policy = tidegate_base::balance::Policy::LeastConnections;
     plan.authorization = Some(AuthorizationPlan {
         default: Permission::Allow,
         rules: vec![

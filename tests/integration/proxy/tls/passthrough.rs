@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::base::Endpoint;
-use tidegate::net::tls::{TlsMode, TlsRoute};
 use tidegate::proxy::RulePlan;
+use tidegate_base::common::Endpoint;
+use tidegate_net::tls::{TlsMode, TlsRoute};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 

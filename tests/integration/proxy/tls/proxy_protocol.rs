@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::net::HeaderVersion;
-use tidegate::net::tls::{TerminatePlan, TlsMode, Trust};
 use tidegate::proxy::RulePlan;
-use tidegate::traffic::{AccessPlan, Action, CapsPlan};
+use tidegate_limits::{AccessPlan, Action, CapsPlan};
+use tidegate_net::HeaderVersion;
+use tidegate_net::tls::{TerminatePlan, TlsMode, Trust};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 

@@ -10,10 +10,10 @@ use rustls::client::{
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, HandshakeKind, NamedGroup, SignatureScheme};
-use tidegate::net::tls::{
+use tidegate_limits::{AuthorizationPlan, Permission};
+use tidegate_net::tls::{
     HandshakeFault, TerminatePlan, Terminator, TicketKeys, TicketSecret, TicketSet,
 };
-use tidegate::traffic::{AuthorizationPlan, Permission};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 

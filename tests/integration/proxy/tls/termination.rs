@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, ClientConnection, ProtocolVersion};
-use tidegate::net::tls::{ServedPlan, TlsVersion};
+use tidegate_net::tls::{ServedPlan, TlsVersion};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

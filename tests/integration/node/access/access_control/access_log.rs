@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tidegate::base::text::steers;
+use tidegate_base::common::text::steers;
 use tokio::io::AsyncWriteExt as _;
 
 use super::client::connect;

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use tidegate::config;
-use tidegate::node::{Node, ReloadOutcome};
+use tidegate_config as config;
+use tidegate_node::{Node, ReloadOutcome};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

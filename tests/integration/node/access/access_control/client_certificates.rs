@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 
 use super::client::{Client, RawHttp2Client, SERVER_NAME, VERSIONS, Version, connect};
 use super::{ALWAYS_200, http_rule};

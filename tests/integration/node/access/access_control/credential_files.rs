@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use tidegate::admin::api_types::Status;
-use tidegate::auth::api_keys::KeyHash;
-use tidegate::config;
-use tidegate::node::{Node, ReloadOutcome};
+use tidegate_admin::api_types::Status;
+use tidegate_base::auth::api_keys::KeyHash;
+use tidegate_config as config;
+use tidegate_node::{Node, ReloadOutcome};
 
 use super::client::{Client, VERSIONS, Version};
 use super::{ALWAYS_200, SECRET_HASH, http_rule};

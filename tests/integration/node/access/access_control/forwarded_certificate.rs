@@ -146,7 +146,7 @@ async fn conflicting_settings_are_reported() {
         ),
     ] {
         let text = crate::node::world::web_rule(unique_host(), &keys);
-        let errors = tidegate::config::parse(&text, "lb.yaml", Path::new("")).expect_err(&keys);
+        let errors = tidegate_config::parse(&text, "lb.yaml", Path::new("")).expect_err(&keys);
         assert!(errors.to_string().contains(expected), "{errors}");
     }
 }

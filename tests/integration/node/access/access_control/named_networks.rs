@@ -3,7 +3,7 @@
 use std::fs;
 
 use tempfile::NamedTempFile;
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 
 use super::credential_files::has_problem_with;
 use super::{ALWAYS_200, SECRET_HASH, http_rule};

@@ -1,6 +1,6 @@
 //! Access lists, bans, trusted proxies and removed rules apply to open connections.
 
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::timeout;

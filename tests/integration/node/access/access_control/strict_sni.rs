@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustls::{AlertDescription, ClientConfig};
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::node::world::{TestNode, backends_yaml, unique_host, web_rule};

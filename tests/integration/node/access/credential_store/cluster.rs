@@ -317,7 +317,7 @@ async fn admin_token_does_not_end_the_wait_for_keys() {
 async fn new_nodes_with_a_rejected_key_need_an_override_for_a_first_key() {
     let mut site = Site::start(3, KEY_RULE).await;
     site.sign_up(0, "acme").await;
-    tidegate::cli::setup::keys::generate(&site.path("other")).unwrap();
+    tidegate_cli::setup::keys::generate(&site.path("other")).unwrap();
     for node in [1, 2] {
         site.stop_node(node).await;
         fs::remove_dir_all(site.path(&format!("state{node}"))).unwrap();

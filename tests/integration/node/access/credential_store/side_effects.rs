@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use tidegate::auth::api_keys::KeyHash;
+use tidegate_base::auth::api_keys::KeyHash;
 
 use super::keys::run;
 use super::site::{ADD, ADMIN_TOKEN, KEY_RULE, LIST, SET, Site};

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tidegate::config;
-use tidegate::node::{Node, ReloadOutcome};
+use tidegate_config as config;
+use tidegate_node::{Node, ReloadOutcome};
 use tidegate_test_support::response::Response;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -42,7 +42,7 @@ impl Site {
         let hosts = (0..count).map(|_| unique_host()).collect();
         let mut site = Site { nodes: vec![None; count], hosts, dir: tempfile::tempdir().unwrap() };
         fs::write(site.path("token"), ADMIN_TOKEN).unwrap();
-        tidegate::cli::setup::keys::generate(&site.path("keys")).unwrap();
+        tidegate_cli::setup::keys::generate(&site.path("keys")).unwrap();
         for (index, host) in site.hosts.clone().into_iter().enumerate() {
             let mut text = format!(
                 "workers: 1\nstate_dir: state{index}\n\

@@ -3,9 +3,9 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use tidegate::admin::operations::OperationId;
-use tidegate::config;
-use tidegate::node::Node;
+use tidegate_admin::operations::OperationId;
+use tidegate_config as config;
+use tidegate_node::Node;
 
 use super::site::{ADD, ADMIN_TOKEN, KEY_RULE, Site, bearer};
 use crate::node::world::wait_until;

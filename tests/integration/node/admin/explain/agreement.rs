@@ -8,9 +8,9 @@ use std::path::Path;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
-use tidegate::admin::api::explain::ExplainRequest;
-use tidegate::config::OfflinePlan;
-use tidegate::node::{ReloadOutcome, explain_offline};
+use tidegate_admin::api::explain::ExplainRequest;
+use tidegate_config::OfflinePlan;
+use tidegate_node::{ReloadOutcome, explain_offline};
 use tidegate_proxy::explain::{Explanation, Verdict};
 
 use super::{explain, named_backend};

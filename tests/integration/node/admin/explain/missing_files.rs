@@ -1,8 +1,8 @@
 //! A missing file affects only the decisions that depend on it.
 
 use serde_json::json;
-use tidegate::config::OfflinePlan;
-use tidegate::node::explain_offline;
+use tidegate_config::OfflinePlan;
+use tidegate_node::explain_offline;
 
 use super::offline::assert_cases;
 use crate::node::access::jwt::bearer;

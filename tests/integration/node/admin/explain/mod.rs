@@ -5,11 +5,11 @@ mod missing_files;
 mod offline;
 
 use serde_json::json;
-use tidegate::admin::Client;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api::explain::{ExplainRequest, RequestExplanation};
-use tidegate::admin::api_types::UrlState;
-use tidegate::admin::operations::Explain;
+use tidegate_admin::Client;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api::explain::{ExplainRequest, RequestExplanation};
+use tidegate_admin::api_types::UrlState;
+use tidegate_admin::operations::Explain;
 
 use crate::node::access::jwt::bearer;
 use crate::node::cluster::start_three_nodes;

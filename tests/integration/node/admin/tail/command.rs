@@ -3,9 +3,9 @@
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-use tidegate::base::time;
-use tidegate::cli::setup::keys;
-use tidegate::cluster::transport::keyring::KeyId;
+use tidegate_base::common::time;
+use tidegate_cli::setup::keys;
+use tidegate_cluster::transport::keyring::KeyId;
 use tidegate_test_support::tail::TailCommand;
 
 use super::{ROUTES, start_node};

@@ -3,9 +3,9 @@
 mod command;
 
 use serde_json::{Value, json};
-use tidegate::admin::api::tail::TailRequest;
-use tidegate::admin::operations::Tail;
-use tidegate::admin::{Client, ClientError};
+use tidegate_admin::api::tail::TailRequest;
+use tidegate_admin::operations::Tail;
+use tidegate_admin::{Client, ClientError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 

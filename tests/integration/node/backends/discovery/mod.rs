@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tidegate::admin::api_types::Backends;
-use tidegate::admin::tables::render_backends;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::api_types::Backends;
+use tidegate_admin::tables::render_backends;
+use tidegate_node::ReloadOutcome;
 use tidegate_test_support::udp::{FlowClient, PathReporter};
 use tidegate_test_support::wait::{wait_until, wait_until_async};
 

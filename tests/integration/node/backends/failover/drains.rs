@@ -1,8 +1,8 @@
 //! How long a draining backend keeps the clients that have a sticky cookie.
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::http::balancing::sticky_cookie::{CookieKeys, Placement};
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_http::balancing::sticky_cookie::{CookieKeys, Placement};
 
 use super::app::Mode;
 use super::*;

@@ -9,7 +9,7 @@ mod resets;
 mod restarts;
 mod sessions;
 
-use tidegate::admin::api_types::{Backend, Backends};
+use tidegate_admin::api_types::{Backend, Backends};
 
 use self::app::App;
 use crate::node::cluster::start_cluster;

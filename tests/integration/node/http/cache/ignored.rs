@@ -1,6 +1,6 @@
 //! `ignore_query` and `ignore_cookies`.
 
-use tidegate::admin::api::purge::PurgeRequest;
+use tidegate_admin::api::purge::PurgeRequest;
 
 use super::*;
 use crate::node::http::purges::purge;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidegate::admin::api::purge::PurgeRequest;
+use tidegate_admin::api::purge::PurgeRequest;
 
 use super::*;
 use crate::node::http::purges::purge;

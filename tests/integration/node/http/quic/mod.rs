@@ -5,7 +5,7 @@ mod site;
 use std::net::{Ipv4Addr, UdpSocket};
 
 use quinn::{ConnectionError, TransportConfig, TransportErrorCode};
-use tidegate::node::{DrainOutcome, ReloadOutcome};
+use tidegate_node::{DrainOutcome, ReloadOutcome};
 use tokio::time::timeout;
 
 use self::site::{HTTP3, NetworkPath, OK_URL, SMALL_URL, Site};
@@ -288,7 +288,7 @@ async fn response_buffer_frees_the_backend_from_a_stalled_client() {
 async fn session_resumes_on_another_node() {
     let dir = tempfile::tempdir().unwrap();
     let keys = dir.path().join("keys");
-    tidegate::cli::setup::keys::generate(&keys).unwrap();
+    tidegate_cli::setup::keys::generate(&keys).unwrap();
     let cluster = |peers: &str| {
         let identity = "node_name: n-HOST, bind_addr: 'HOST:9090'";
         format!("cluster: {{ {identity}, keys_file: {keys:?}, peers: [{peers}] }}")

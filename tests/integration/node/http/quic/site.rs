@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Buf as _;
 use http::Request;
 use rustls::ClientConfig;
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 use tokio::sync::Notify;

@@ -3,12 +3,12 @@
 use std::fs;
 
 use serde_json::json;
-use tidegate::admin::Client;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api::explain::ExplainRequest;
-use tidegate::admin::operations::Explain;
-use tidegate::admin::tables::render_explanation;
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::Client;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api::explain::ExplainRequest;
+use tidegate_admin::operations::Explain;
+use tidegate_admin::tables::render_explanation;
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

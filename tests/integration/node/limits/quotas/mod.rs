@@ -9,9 +9,9 @@ mod spellings;
 use std::fmt::Write as _;
 
 use serde_json::Value;
-use tidegate::admin::Client;
-use tidegate::admin::api::key_usage::{KeyAction, KeyRequest, KeyUsage};
-use tidegate::node::ReloadOutcome;
+use tidegate_admin::Client;
+use tidegate_admin::api::key_usage::{KeyAction, KeyRequest, KeyUsage};
+use tidegate_node::ReloadOutcome;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

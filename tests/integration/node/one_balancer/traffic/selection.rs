@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use serde_json::json;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api_types::Backends;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api_types::Backends;
 
 use crate::node::one_balancer::counts::Count;
 use crate::node::one_balancer::site::Site;

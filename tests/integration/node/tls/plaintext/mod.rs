@@ -5,13 +5,13 @@ mod site;
 
 use serde_json::{Value, json};
 use site::{PLAIN_PORT, Site, TLS_PORT, exchange, http, open, plaintext, request};
-use tidegate::admin::Client;
-use tidegate::admin::api::commands::CommandKind;
-use tidegate::admin::api::explain::ExplainRequest;
-use tidegate::admin::api::purge::PurgeRequest;
-use tidegate::admin::api_types::Rules;
-use tidegate::admin::operations::Explain;
-use tidegate::net::tls::ChallengeResponses;
+use tidegate_admin::Client;
+use tidegate_admin::api::commands::CommandKind;
+use tidegate_admin::api::explain::ExplainRequest;
+use tidegate_admin::api::purge::PurgeRequest;
+use tidegate_admin::api_types::Rules;
+use tidegate_admin::operations::Explain;
+use tidegate_net::tls::ChallengeResponses;
 
 use crate::node::http::raw_http::{header, http_backend, status};
 use crate::node::world::{TestNode, unique_host, wait_until};

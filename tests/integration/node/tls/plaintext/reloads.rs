@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 use tokio::net::TcpStream;
 
 use super::site::{PLAIN_PORT, Site, exchange, http, open, plaintext, request};

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use tidegate::auth::Users;
-use tidegate::http::headers::cookie::SameSite;
-use tidegate::net::tls::Trust;
 use tidegate::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
 use tidegate::proxy::http_plan::{
     CookiePlan, HeaderEdits, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan, StickyPlan,
 };
 use tidegate::proxy::{HttpRule, RouteParts, Rule, Snapshot};
-use tidegate::traffic::Access;
 use tidegate::upstream::{BackendPlan, PoolPlan};
+use tidegate_base::auth::Users;
+use tidegate_http::headers::cookie::SameSite;
+use tidegate_limits::Access;
+use tidegate_net::tls::Trust;
 
 use crate::proxy::http::limits::fixed_route;
 use crate::proxy::http::*;

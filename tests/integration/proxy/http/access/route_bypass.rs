@@ -9,9 +9,9 @@ use tidegate::proxy::http_plan::{
     Group, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
 };
 use tidegate::proxy::{HttpRule, RouteParts, Rule, Snapshot};
-use tidegate::traffic::request_limits::{RequestLimit, RequestLimitPlan};
-use tidegate::traffic::{Access, AccessPlan, Action};
 use tidegate::upstream::PoolPlan;
+use tidegate_limits::request_limits::{RequestLimit, RequestLimitPlan};
+use tidegate_limits::{Access, AccessPlan, Action};
 
 use super::auth::{VALID_AUTH, basic_auth, get_request};
 use crate::proxy::http::http2::H2Client;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidegate::health::BreakerPlan;
+use tidegate_base::health::BreakerPlan;
 
 use crate::proxy::http::*;
 
@@ -100,7 +100,7 @@ async fn reset_client(client: Client, upstream: &mut Client) {
 async fn client_disconnects_do_not_count_as_failures() {
     let backend = ManualBackend::new().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.pool.outlier.max_ejected = tidegate::base::Ratio::percent(100.0);
+    plan.pool.outlier.max_ejected = tidegate_base::common::Ratio::percent(100.0);
     plan.pool.breaker = Some(BreakerPlan { failures: 1, open_for: LONG, ..BreakerPlan::default() });
     let proxy = Proxy::start(plan).await;
     for _ in 0..3 {

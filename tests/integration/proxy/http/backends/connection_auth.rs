@@ -4,11 +4,11 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use h2::client::SendRequest;
-use tidegate::balance::Policy;
-use tidegate::http::retry::RetryPlan;
-use tidegate::net::HeaderVersion;
-use tidegate::net::tls::Trust;
 use tidegate::upstream::BackendProtocol;
+use tidegate_base::balance::Policy;
+use tidegate_http::retry::RetryPlan;
+use tidegate_net::HeaderVersion;
+use tidegate_net::tls::Trust;
 
 use crate::proxy::http::*;
 use crate::support::tls::{TLS13, TestCa, originate_plan};

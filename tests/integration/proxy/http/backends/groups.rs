@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate::health::CheckPlan;
-use tidegate::http::retry::RetryPlan;
 use tidegate::proxy::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, RoutePlan};
 use tidegate::upstream::PoolPlan;
+use tidegate_base::health::CheckPlan;
+use tidegate_http::retry::RetryPlan;
 
 use crate::proxy::http::*;
 

@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use tidegate::proxy::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, RoutePlan};
-use tidegate::traffic::{CapQueuePlan, CapsPlan};
 use tidegate::upstream::QueuePlan;
+use tidegate_limits::{CapQueuePlan, CapsPlan};
 
 use crate::proxy::http::limits::fixed_route;
 use crate::proxy::http::*;

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate::health::BreakerPlan;
-use tidegate::http::retry::{RetryPlan, RetryableMethods};
 use tidegate::proxy::AccessLogFormat;
 use tidegate::upstream::BackendState;
+use tidegate_base::health::BreakerPlan;
+use tidegate_http::retry::{RetryPlan, RetryableMethods};
 use tokio::net::TcpSocket;
 
 use crate::proxy::http::bodies::{assert_streaming_echo, serve_streaming_echo};
@@ -453,7 +453,7 @@ async fn retry_skips_backends_that_refused_connection() {
         let mut plan =
             retry_rule(&[&dead[..], &[healthy.address]].concat(), |plan| plan.attempts = 4);
         plan.pool.connect_attempts = attempts;
-        plan.pool.policy = tidegate::balance::Policy::LeastConnections;
+        plan.pool.policy = tidegate_base::balance::Policy::LeastConnections;
         plan.pool.backends.iter_mut().for_each(|backend| backend.backup = false);
         let proxy = Proxy::start(plan).await;
         for _ in 0..8 {
@@ -511,7 +511,7 @@ async fn truncated_error_response_counts_as_one_failure() {
     .await;
     let mut plan = retry_rule(&[truncating.address], |plan| plan.attempts = 1);
     plan.pool.outlier.failures = 2;
-    plan.pool.outlier.max_ejected = tidegate::base::Ratio::percent(100.0);
+    plan.pool.outlier.max_ejected = tidegate_base::common::Ratio::percent(100.0);
     let proxy = Proxy::start(plan).await;
     for state in [BackendState::Up, BackendState::Ejected] {
         let mut client = Client::connect(&proxy).await;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidegate::balance::Policy;
-use tidegate::http::headers::cookie::SameSite;
-use tidegate::http::retry::RetryPlan;
 use tidegate::proxy::http_plan::{
     CookiePlan, Group, HeaderEdits, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
     StickyPlan,
 };
 use tidegate::upstream::PoolPlan;
+use tidegate_base::balance::Policy;
+use tidegate_http::headers::cookie::SameSite;
+use tidegate_http::retry::RetryPlan;
 
 use crate::proxy::http::limits::fixed_route;
 use crate::proxy::http::*;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tidegate::health::BreakerPlan;
-use tidegate::http::grpc::GrpcStatus;
-use tidegate::http::retry::RetryPlan;
+use tidegate_base::health::BreakerPlan;
+use tidegate_http::grpc::GrpcStatus;
+use tidegate_http::retry::RetryPlan;
 
 use super::super::*;
 use crate::support::wait_until;
@@ -127,7 +127,7 @@ async fn deadline_counts_against_a_backend_only_if_it_has_the_request() {
     for has_request in [false, true] {
         let backend = ManualBackend::new().await;
         let mut plan = http_plan(&[backend.address]);
-        plan.pool.outlier.max_ejected = tidegate::base::Ratio::percent(100.0);
+        plan.pool.outlier.max_ejected = tidegate_base::common::Ratio::percent(100.0);
         let open_for = Duration::from_secs(3600);
         plan.pool.breaker = Some(BreakerPlan { failures: 1, open_for, ..BreakerPlan::default() });
         let proxy = Proxy::start(plan).await;

@@ -1,6 +1,6 @@
 //! ALPN negotiation, and behavior when HTTP/2 is not selected.
 
-use tidegate::net::HeaderVersion;
+use tidegate_net::HeaderVersion;
 
 use super::*;
 

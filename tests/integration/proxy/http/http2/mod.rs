@@ -5,7 +5,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
 use rustls::ClientConfig;
-use tidegate::net::tls::TerminatePlan;
+use tidegate_net::tls::TerminatePlan;
 use tidegate_test_support::response::StreamResponse;
 
 use super::*;

@@ -1,8 +1,8 @@
 //! WebSockets over HTTP/2 (RFC 8441), proxied to HTTP/1.1 backends.
 
 use h2::ext::Protocol;
-use tidegate::health::BreakerPlan;
-use tidegate::http::headers::websocket;
+use tidegate_base::health::BreakerPlan;
+use tidegate_http::headers::websocket;
 
 use super::super::access::route_bypass::restricted_route;
 use super::*;

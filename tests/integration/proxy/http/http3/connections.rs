@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tidegate::http::h3::control::{MAX_REQUEST_ID, goaway};
 use tidegate::proxy::AccessLogFormat;
+use tidegate_http::h3::control::{MAX_REQUEST_ID, goaway};
 
 use super::*;
 use crate::support::wait_until;

@@ -2,8 +2,8 @@
 //! Tests of version-independent behavior run over HTTP/3 through `support::http3_gateway`.
 
 use raw::{GET, POST, RawClient, headers};
-use tidegate::http::h3::frame::{ErrorCode, encode, kind};
 use tidegate::proxy::http_plan::HttpOptions;
+use tidegate_http::h3::frame::{ErrorCode, encode, kind};
 
 use super::*;
 use crate::support::http3::H3Client;

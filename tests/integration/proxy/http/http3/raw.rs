@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use quinn::{ConnectionError, ReadError, ReadToEndError, RecvStream, SendStream};
-use tidegate::http::h3::qpack::{self, SectionEncoder};
+use tidegate_http::h3::qpack::{self, SectionEncoder};
 use tokio::time::timeout;
 
 use crate::support::TEST_TIMEOUT;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 use tidegate_test_support::origin::VersionedOrigin;
 use tidegate_test_support::response::Response;
 

@@ -10,10 +10,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidegate::admin::api::purge::PurgeRequest;
-use tidegate::cli::setup::keys;
-use tidegate::http::cache::peer::PeerTimeouts;
-use tidegate::http::cache::resource_url;
+use tidegate_admin::api::purge::PurgeRequest;
+use tidegate_cli::setup::keys;
+use tidegate_http::cache::peer::PeerTimeouts;
+use tidegate_http::cache::resource_url;
 
 use super::*;
 use crate::node::http::purges::purge;

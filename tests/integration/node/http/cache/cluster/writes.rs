@@ -1,6 +1,6 @@
 //! A successful write invalidates its URLs on all nodes before its client gets the response.
 
-use tidegate::base::time;
+use tidegate_base::common::time;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use serde_json::Value;
-use tidegate::node::ReloadOutcome;
+use tidegate_node::ReloadOutcome;
 
 use super::fixture::{Recorder, wait_for_metric};
 use crate::node::cluster::start_cluster;

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use serde_json::json;
-use tidegate::admin::Client;
-use tidegate::admin::api::explain::ExplainRequest;
-use tidegate::admin::api::tail::TailRequest;
-use tidegate::admin::operations::{Explain, Tail};
-use tidegate::config;
+use tidegate_admin::Client;
+use tidegate_admin::api::explain::ExplainRequest;
+use tidegate_admin::api::tail::TailRequest;
+use tidegate_admin::operations::{Explain, Tail};
+use tidegate_config as config;
 
 use super::fixture::Recorder;
 use crate::node::http::raw_http::{send, status};

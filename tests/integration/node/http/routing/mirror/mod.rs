@@ -10,7 +10,7 @@ mod secrets;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
-use tidegate::admin::tables::render_rules;
+use tidegate_admin::tables::render_rules;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use self::fixture::{Recorder, wait_for_metric};

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use http::Request;
 use serde_json::json;
-use tidegate::config::{self, FileCopies, Source};
-use tidegate::node::Node;
+use tidegate_config::{self as config, FileCopies, Source};
+use tidegate_node::Node;
 
 use super::fixture::Recorder;
 use crate::node::http::routing::site::{

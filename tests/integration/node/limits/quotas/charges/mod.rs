@@ -403,7 +403,7 @@ async fn failed_usage_write_is_a_problem_and_is_counted() {
         assert_eq!(status(&node, "/", KEY).await, 200);
         wait_until("the failure is reported", || async {
             let status = node.get_json("/api/v1/status").await;
-            tidegate::admin::tables::render_status(&status).contains("cannot save rate limit usage")
+            tidegate_admin::tables::render_status(&status).contains("cannot save rate limit usage")
         })
         .await;
         assert!(!node.metrics().await.contains("tidegate_state_writes_total{result=\"failed\"} 0"));

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tidegate::health::{CheckKind, CheckPlan};
-use tidegate::http::retry::RetryPlan;
+use tidegate_base::health::{CheckKind, CheckPlan};
+use tidegate_http::retry::RetryPlan;
 
 use super::*;
 

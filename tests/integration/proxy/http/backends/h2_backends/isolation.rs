@@ -1,6 +1,6 @@
 //! Which requests share a backend connection, and what one client can do to another.
 
-use tidegate::health::OutlierPlan;
+use tidegate_base::health::OutlierPlan;
 use tokio::sync::Barrier;
 
 use super::*;

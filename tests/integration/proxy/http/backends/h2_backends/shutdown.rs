@@ -1,7 +1,7 @@
 //! Backend connections that close while requests are arriving.
 
-use tidegate::http::retry::RetryPlan;
-use tidegate::net::HeaderVersion;
+use tidegate_http::retry::RetryPlan;
+use tidegate_net::HeaderVersion;
 
 use super::*;
 

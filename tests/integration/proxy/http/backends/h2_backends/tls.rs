@@ -1,8 +1,8 @@
 //! TLS backends that negotiate the HTTP version with ALPN.
 
-use tidegate::health::{CheckKind, CheckPlan};
-use tidegate::net::tls::Trust;
 use tidegate::upstream::PoolPlan;
+use tidegate_base::health::{CheckKind, CheckPlan};
+use tidegate_net::tls::Trust;
 use tokio_rustls::server::TlsStream;
 
 use super::*;
