@@ -1,4 +1,4 @@
-//! A cluster-wide backend limit with a queue, shared by nodes of 0.4.0 and of this build.
+//! A cluster-wide backend limit with a queue, shared by nodes of the previous release and of this build.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -11,13 +11,11 @@ use tidegate_test_support::wait::block_until;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
+use super::is_admitted;
 use super::mixed::{Member, check_membership, start_members};
-use super::{is_admitted, release_binary};
 use crate::harness::server::temp_dir;
-use crate::harness::{Requirement, acquire_permit, binary};
+use crate::harness::{Requirement, acquire_permit};
 
-/// The last release in which a node serves its own queue before it returns a permit.
-const RELEASE_WITH_LOCAL_QUEUES: &str = "91c2266c";
 /// Each backend's limit has its own owner, so both versions almost always own some of the limits.
 const BACKENDS: usize = 8;
 const LIMIT: usize = 2;
@@ -33,7 +31,7 @@ struct Concurrency {
 }
 
 #[test]
-#[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
+#[ignore = "release: needs the previous release"]
 fn mixed_cluster_stays_within_backend_limit_and_serves_every_queue() {
     let requirements = [Requirement::EarlierReleases, Requirement::IdleHost];
     let Some(_permit) = acquire_permit(&requirements) else { return };
@@ -42,7 +40,6 @@ fn mixed_cluster_stays_within_backend_limit_and_serves_every_queue() {
     check_backend_limit("tcp", "fifo");
 }
 
-/// Only the nodes of this build can use another `order` than FIFO.
 fn check_backend_limit(protocol: &str, order: &str) {
     let (runtime, dir, gate) = (Runtime::new().unwrap(), temp_dir(), watch::Sender::new(false));
     let (mut addresses, mut loads) = (Vec::new(), Vec::new());
@@ -55,19 +52,10 @@ fn check_backend_limit(protocol: &str, order: &str) {
     let open = format!("protocol: {protocol}, backends: {addresses:?}");
     let limited = format!(
         "{open}, backend_connection_limit: {{ limit: {LIMIT}, scope: cluster }}, \
-         backend_queue: {{ size: 100, timeout: 60s }}"
+         backend_queue: {{ size: 100, timeout: 60s, order: {order} }}"
     );
-    let old = release_binary(RELEASE_WITH_LOCAL_QUEUES);
-    let programs = [("old1", old.clone()), ("new1", binary()), ("old2", old), ("new2", binary())];
-    let mut members = start_members(&programs, dir.path(), &open, &limited);
+    let members = start_members(dir.path(), &open, &limited);
     check_membership(&members);
-    for Member { node, .. } in
-        members.iter_mut().filter(|member| member.node.name.starts_with("new"))
-    {
-        let config = node.config_text().replace("size: 100", &format!("size: 100, order: {order}"));
-        node.replace_config(&config);
-        node.cli("reload").unwrap();
-    }
 
     thread::scope(|scope| {
         for member in &members {

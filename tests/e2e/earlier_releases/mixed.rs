@@ -1,15 +1,13 @@
-//! One node of each release in a cluster. The rules are TCP rules, because c80ac89 has no others.
+//! Nodes of the previous release and of this build in one cluster.
 
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::thread;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidegate::cli::setup::keys;
 
-use super::{cli, is_admitted, release_binary, releases, wait_for_value};
+use super::{cli, is_admitted, previous_release, wait_for_value};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::server::{free_loopback_addr, temp_dir};
@@ -25,29 +23,24 @@ pub(super) struct Member {
 }
 
 #[test]
-#[ignore = "release: needs earlier binaries in TIDEGATE_RELEASES"]
-fn all_releases_share_membership_bans_and_a_rate_limit() {
+#[ignore = "release: needs the previous release"]
+fn both_versions_share_membership_bans_and_a_rate_limit() {
     let requirements = [Requirement::EarlierReleases, Requirement::IdleHost];
     let Some(_permit) = acquire_permit(&requirements) else { return };
-    let mut programs: Vec<_> = releases().map(|name| (name, release_binary(name))).collect();
-    programs.push(("current", binary()));
     let (backend, dir) = (Backend::http("b"), temp_dir());
     let open = format!("backends: ['{}']", backend.address());
     let limit = format!("rate_limit: {{ limit: {LIMIT}, window: 1h, consistency: strict }}");
-    let members = start_members(&programs, dir.path(), &open, &format!("{open}, {limit}"));
+    let members = start_members(dir.path(), &open, &format!("{open}, {limit}"));
     check_membership(&members);
     check_bans(&members);
     check_rate_limit(&members);
     check_membership(&members);
 }
 
-/// Starts a node for each name and binary. `open_keys` and `limited_keys` configure its two rules.
-pub(super) fn start_members(
-    programs: &[(&str, PathBuf)],
-    dir: &Path,
-    open_keys: &str,
-    limited_keys: &str,
-) -> Vec<Member> {
+/// Starts two nodes of each version. `open_keys` and `limited_keys` configure their two rules.
+pub(super) fn start_members(dir: &Path, open_keys: &str, limited_keys: &str) -> Vec<Member> {
+    let (old, new) = (previous_release(), binary());
+    let programs = [("old1", &old), ("new1", &new), ("old2", &old), ("new2", &new)];
     let keys_file = dir.join("cluster.keys");
     keys::generate(&keys_file).unwrap();
     let peers: Vec<_> = programs.iter().map(|_| free_loopback_addr().to_string()).collect();
@@ -106,11 +99,8 @@ fn check_rate_limit(members: &[Member]) {
         for _ in 0..LIMIT {
             for (member, count) in members.iter().zip(&mut admitted) {
                 *count += usize::from(is_admitted(&member.node, client, member.limited_port));
-                thread::sleep(Duration::from_millis(10));
             }
         }
-        // The total is not exact, because c80ac89 decides alone if the owner takes over 10 ms.
-        let is_shared = admitted.iter().sum::<usize>().abs_diff(LIMIT) <= LIMIT / 4;
-        assert!(is_shared && !admitted.contains(&0), "{client}: {admitted:?}, limit {LIMIT}");
+        assert_eq!(admitted, [LIMIT / 4; 4], "{client}");
     }
 }

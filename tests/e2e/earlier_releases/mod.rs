@@ -1,10 +1,8 @@
-//! Compatibility with the binaries of earlier releases, from the directory in `TIDEGATE_RELEASES`.
-//! `.ci/run earlier_releases` builds them.
+//! Compatibility with the binary of the previous release, from the directory in `TIDEGATE_RELEASES`.
+//! `.ci/run earlier_releases` builds it.
 
 mod backend_limit;
 mod cluster;
-mod credential_store;
-mod key_rotation;
 mod mixed;
 mod round_trip;
 mod state;
@@ -23,31 +21,22 @@ use crate::acme::TIMEOUT;
 use crate::harness::{paced, run, wait_until_with_message};
 use crate::upgrade::UpgradableNode;
 
-/// The commits of the releases, newest first. They are also the file names of the binaries.
-fn releases() -> impl Iterator<Item = &'static str> {
-    include_str!("releases.txt").lines()
-}
-
-/// The binary of a release. The test must declare `Requirement::EarlierReleases`.
-pub(crate) fn release_binary(release: &str) -> PathBuf {
-    let path = PathBuf::from(env::var_os("TIDEGATE_RELEASES").unwrap()).join(release);
+/// The binary of the previous release. The test must declare `Requirement::EarlierReleases`.
+pub(crate) fn previous_release() -> PathBuf {
+    let commit = include_str!("previous.txt").trim();
+    let path = PathBuf::from(env::var_os("TIDEGATE_RELEASES").unwrap()).join(commit);
     path.canonicalize().unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 /// Runs a command with the node's installed binary, in the node's directory.
 fn cli(node: &UpgradableNode, arguments: &str) -> String {
-    let mut command = cli_command(node, arguments);
-    node.host.run_inside(|| run(&mut command, TIMEOUT))
-}
-
-fn cli_command(node: &UpgradableNode, arguments: &str) -> Command {
     let mut command = Command::new(node.path("tidegate"));
     command.args(arguments.split(' ')).current_dir(node.config_path().parent().unwrap());
     command.env("TIDEGATE_ADMIN", format!("http://{}", node.admin));
     if node.path("token").exists() {
         command.env("TIDEGATE_TOKEN_FILE", "token");
     }
-    command
+    node.host.run_inside(|| run(&mut command, TIMEOUT))
 }
 
 fn cli_json(node: &UpgradableNode, arguments: &str) -> Value {

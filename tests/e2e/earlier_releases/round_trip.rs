@@ -1,4 +1,4 @@
-//! An upgrade from an earlier release and the return to it, as `docs/upgrades.md` describes them.
+//! An upgrade from the previous release and the return to it, as `docs/upgrades.md` describes them.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -9,31 +9,18 @@ use serde_json::json;
 
 use super::cluster::Cluster;
 use super::state::{ECHO_PORT, HTTP_PORT, State, TCP_PORT};
-use super::{cli, cli_json, release_binary, releases, wait_for_value};
+use super::{cli, cli_json, previous_release, wait_for_value};
 use crate::acme::{ip, scenario};
 use crate::harness::echo_connection::EchoConnection;
 use crate::harness::host::Host;
 use crate::harness::load::Load;
 use crate::harness::{Requirement, binary, report};
 
-/// The last release whose shared configuration has no voters.
-const RELEASE_WITHOUT_VOTERS: &str = "2e5edc43";
-
 #[test]
-#[ignore = "release: needs root, Pebble and earlier binaries in TIDEGATE_RELEASES"]
+#[ignore = "release: needs root, Pebble and the previous release"]
 fn upgrade_and_downgrade_keep_all_state_and_fail_no_request() {
-    check_round_trip(releases().next().unwrap());
-}
-
-#[test]
-#[ignore = "release: needs root, Pebble and earlier binaries in TIDEGATE_RELEASES"]
-fn upgrade_from_a_release_without_voters_and_downgrade_keep_all_state() {
-    check_round_trip(RELEASE_WITHOUT_VOTERS);
-}
-
-fn check_round_trip(release: &str) {
     scenario(&[Requirement::EarlierReleases, Requirement::IdleHost], || {
-        let previous = release_binary(release);
+        let previous = previous_release();
         let mut cluster = Cluster::start(&previous);
         let mut state = State::new();
         state.change(&cluster);
@@ -55,23 +42,11 @@ fn check_round_trip(release: &str) {
         cluster.stop();
         cluster.start_from_disk(&previous, 0);
         state.check(&cluster);
-        // Version 0.2.0 can count requests twice if it moves a key to another quota while a former
-        // owner has a copy of the key.
-        if release == RELEASE_WITHOUT_VOTERS {
-            state.override_step = 0;
-        }
         state.change(&cluster);
 
         // An upgrade hands state over in memory, and the new process rewrites the files. Only a cold
         // start shows that each version reads the other's files.
         cluster.stop();
-        // The manual requires this after a downgrade to a release without voters.
-        if release == RELEASE_WITHOUT_VOTERS {
-            for node in &cluster.nodes {
-                fs::remove_file(node.path("state/cluster.json")).unwrap();
-                fs::remove_file(node.path("state/shared-config/quorum.json")).unwrap();
-            }
-        }
         cluster.start_from_disk(&binary(), 1);
         state.check(&cluster);
         cluster.stop();

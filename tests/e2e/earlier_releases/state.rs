@@ -18,14 +18,14 @@ pub(super) const TCP_PORT: u16 = 7000;
 pub(super) const ECHO_PORT: u16 = 7001;
 const QUOTA_PORT: u16 = 8000;
 const QUOTA: usize = 60;
+/// The amount by which each change raises the quota in the overrides file.
+const OVERRIDE_STEP: usize = 10;
 /// Each change adds one domain.
 const DOMAINS: [&str; 3] = ["a.test", "b.test", "c.test"];
 
 /// The backends, and the state that the cluster is expected to have.
 pub(super) struct State {
     pub(super) rules_file: String,
-    /// The amount by which each change raises the quota in the overrides file.
-    pub(super) override_step: usize,
     override_quota: usize,
     backends: [Backend; 5],
     echo: Backend,
@@ -53,7 +53,6 @@ impl State {
         };
         State {
             rules_file: String::new(),
-            override_step: 10,
             override_quota: QUOTA,
             backends: ["b1", "b2", "b3", "b4", "b5"].map(|name| start(name, "--http")),
             echo: start("echo", "--greet"),
@@ -64,12 +63,12 @@ impl State {
     }
 
     /// Adds a revision, a certificate, a gossip key, a ban, a cookie and a drain. Also changes a
-    /// weight, raises the override by `override_step`, and checks the result.
+    /// weight, raises the override by [`OVERRIDE_STEP`], and checks the result.
     pub(super) fn change(&mut self, cluster: &Cluster) {
         let index = self.changes.len();
         let (node, revision) = (&cluster.nodes[index], index + 1);
         println!("{}: apply revision {revision}", node.name);
-        self.override_quota += self.override_step;
+        self.override_quota += OVERRIDE_STEP;
         self.rules_file = cluster.site.write("rules.yaml", &self.rules(cluster, revision));
         cli(node, &format!("apply {} --expect {index}", self.rules_file));
         let certificate_serial = cluster.site.wait_for_certificate(&cluster.ca, DOMAINS[index]);

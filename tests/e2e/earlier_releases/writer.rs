@@ -1,24 +1,21 @@
-//! An `active_standby` rule keeps its writer through a rolling upgrade from 0.6.0, and back.
+//! An `active_standby` rule keeps its writer through a rolling upgrade and the return.
 
 use std::path::Path;
 use std::thread;
 
-use super::{cli, release_binary};
+use super::{cli, previous_release};
 use crate::cluster::writers::{Writers, server};
 use crate::harness::{Requirement, acquire_permit, binary};
 use crate::namespace::isolated;
 use crate::upgrade::UpgradableNode;
 
-/// The last release that knows its active backend only by address.
-const RELEASE_WITHOUT_NAMES: &str = "2ea8b70d";
-
 #[test]
-#[ignore = "release: needs root and earlier binaries in TIDEGATE_RELEASES"]
+#[ignore = "release: needs root and the previous release"]
 fn rolling_upgrade_and_rollback_keep_the_writer() {
     let requirements =
         [Requirement::EarlierReleases, Requirement::Root, Requirement::Tool("ip", "iproute2")];
     let Some(_permit) = acquire_permit(&requirements) else { return };
-    let (old, new) = (release_binary(RELEASE_WITHOUT_NAMES), binary());
+    let (old, new) = (previous_release(), binary());
     isolated(|| {
         let (mut db1, mut db2) = (server("db1", "127.0.3.1:8001"), server("db2", "127.0.3.2:8002"));
         let writers = Writers::start(&old, |_| "127.0.3.1 db1\n127.0.3.2 db2\n".to_owned());
@@ -31,7 +28,7 @@ fn rolling_upgrade_and_rollback_keep_the_writer() {
             writers.fail_over(&mut db1, "db2");
         }
 
-        // The older version must find the writer at its new address.
+        // The previous release must find the writer at its new address.
         let _moved = server("moved", "127.0.3.9:8002");
         writers.replace_hosts("127.0.3.1 db1\n127.0.3.9 db2\n");
         writers.wait_for("moved");

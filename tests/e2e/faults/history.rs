@@ -9,7 +9,6 @@ use super::step::Fault;
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     pub(super) size: usize,
-    pub(super) skips_jwt_and_udp: bool,
     pub(super) has_all_features: bool,
     pub(super) start: f64,
     /// The state that all nodes had at the start.
@@ -169,7 +168,6 @@ impl History {
         });
         History {
             size: self.size,
-            skips_jwt_and_udp: self.skips_jwt_and_udp,
             has_all_features: self.has_all_features,
             start,
             initial: self.recovered.expect("the cluster has recovered").1,
@@ -183,8 +181,7 @@ impl History {
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = Key> + use<> {
-        let metered = (!self.skips_jwt_and_udp).then_some(Key::Metered);
-        [Key::Steady, Key::Overridden, Key::Greedy, Key::Spent].into_iter().chain(metered)
+        [Key::Steady, Key::Overridden, Key::Greedy, Key::Spent, Key::Metered].into_iter()
     }
 
     /// The faults without those of the previous round.

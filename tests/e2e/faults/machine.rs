@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -9,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 
+use super::step::Version;
 use crate::acme::TIMEOUT;
 use crate::harness::host::Host;
 use crate::harness::{FAKETIME_LIBRARY, binary, run, try_run};
@@ -32,7 +34,14 @@ impl Machine {
         fs::write(dir.join("lb.yaml"), config).unwrap();
         let machine = Machine { host, dir, children: Mutex::default() };
         machine.set_clock(0);
+        machine.install(Version::Current);
         machine
+    }
+
+    /// Replaces the binary that the node's next start or upgrade runs.
+    pub(super) fn install(&self, version: Version) {
+        symlink(version.binary(), self.dir.join("tidegate.new")).unwrap();
+        fs::rename(self.dir.join("tidegate.new"), self.dir.join("tidegate")).unwrap();
     }
 
     pub(super) fn start(&self) {
@@ -40,7 +49,7 @@ impl Machine {
         guard.args(["-c", GUARD_SCRIPT]).stdin(Stdio::piped()).process_group(0);
         let guard = guard.spawn().unwrap();
         let log = File::options().create(true).append(true).open(self.dir.join("log")).unwrap();
-        let mut node = Command::new(binary());
+        let mut node = Command::new(self.dir.join("tidegate"));
         node.args(["run", "--config", "lb.yaml"]).current_dir(&self.dir);
         node.env("LD_PRELOAD", FAKETIME_LIBRARY);
         node.env("FAKETIME_TIMESTAMP_FILE", self.dir.join("clock"));

@@ -30,23 +30,24 @@ use crate::namespace::isolated;
 const DEFAULT_SEED: u64 = 36;
 const DEFAULT_SECONDS: u64 = 140;
 const DEFAULT_SIZES: [usize; 3] = [2, 3, 5];
+const REQUIREMENTS: [Requirement; 6] = [
+    Requirement::Root,
+    Requirement::Tool("ip", "iproute2"),
+    Requirement::Tool("iptables", "iptables"),
+    Requirement::Tool("pebble", "pebble"),
+    Requirement::Tool("faketime", "faketime"),
+    // Ten nodes need more than one CPU.
+    Requirement::IdleHost,
+];
+const FEATURE_TOOLS: [Requirement; 2] =
+    [Requirement::Tool("consul", "consul"), Requirement::Tool("curl", "curl")];
 
 #[test]
 #[ignore = "needs root, Pebble and faketime, and takes two minutes"]
 fn cluster_keeps_its_invariants() {
-    let mut requirements = vec![
-        Requirement::Root,
-        Requirement::Tool("ip", "iproute2"),
-        Requirement::Tool("iptables", "iptables"),
-        Requirement::Tool("pebble", "pebble"),
-        Requirement::Tool("faketime", "faketime"),
-        // Ten nodes need more than one CPU.
-        Requirement::IdleHost,
-    ];
-    if features::is_enabled() {
-        requirements.extend(["consul", "curl"].map(|tool| Requirement::Tool(tool, tool)));
-    }
-    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let has_all_features = setting("FAULT_ALL_FEATURES") == Some(1);
+    let tools = if has_all_features { &FEATURE_TOOLS[..] } else { &[] };
+    let Some(_permit) = acquire_permit(&[&REQUIREMENTS, tools].concat()) else { return };
     let seed = setting("FAULT_SEED").unwrap_or(DEFAULT_SEED);
     let duration = Duration::from_secs(setting("FAULT_SECONDS").unwrap_or(DEFAULT_SECONDS));
     let sizes = setting("FAULT_NODES").map_or(DEFAULT_SIZES.to_vec(), |size| vec![size as usize]);
@@ -54,7 +55,7 @@ fn cluster_keeps_its_invariants() {
     thread::scope(|scope| {
         for size in sizes {
             assert!((2..=9).contains(&size), "FAULT_NODES must be between 2 and 9");
-            let schedule = Schedule::generate(seed, size, duration, features::is_enabled());
+            let schedule = Schedule::generate(seed, size, duration, has_all_features);
             let rounds = 1..=schedule.rounds.len();
             assert!(rounds.contains(&first_round), "the schedule has no round {first_round}");
             if setting("FAULT_LIST") == Some(1) {
@@ -67,16 +68,17 @@ fn cluster_keeps_its_invariants() {
 }
 
 #[test]
+#[ignore = "release: needs root, Pebble, Consul and the previous release, and takes three minutes"]
+fn every_feature_works_through_an_upgrade_and_the_return() {
+    let requirements = [&REQUIREMENTS[..], &FEATURE_TOOLS, &[Requirement::EarlierReleases]];
+    let Some(_permit) = acquire_permit(&requirements.concat()) else { return };
+    isolated(|| runner::run(&Schedule::upgrade_and_return(), 1));
+}
+
+#[test]
 #[ignore = "needs root, Pebble and faketime, and takes 90 s"]
 fn replacing_a_zone_loses_no_usage() {
-    let requirements = [
-        Requirement::Root,
-        Requirement::Tool("ip", "iproute2"),
-        Requirement::Tool("pebble", "pebble"),
-        Requirement::Tool("faketime", "faketime"),
-        Requirement::IdleHost,
-    ];
-    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     isolated(zone_loss::run);
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::clients::{admin_view, client_address, flow_port, get, token_status};
 use super::history::{Observation, Resources, State};
-use super::rules::{DOMAINS, skips_jwt_and_udp};
+use super::rules::DOMAINS;
 use super::testbed::Testbed;
 use super::tokens::SECRET;
 use crate::acme::Connection;
@@ -53,9 +53,6 @@ fn sample(bed: &Testbed, node: usize, flow: &UdpSocket) -> Option<Observation> {
 }
 
 fn sample_jwt_and_udp(bed: &Testbed, flow: &UdpSocket) -> Observation {
-    if skips_jwt_and_udp() {
-        return Observation::default();
-    }
     Observation {
         valid_token_status: token_status(SECRET),
         invalid_token_status: token_status("another secret"),

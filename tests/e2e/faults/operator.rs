@@ -1,15 +1,16 @@
 //! Runs operator commands, and records whether they were acknowledged.
 
+use std::fs;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use super::clients::{admin_request, client_address};
+use super::clients::{admin_request, admin_view, client_address};
 use super::history::{Key, Register, Write};
 use super::lifecycle::{backups, bursts, credentials, rollbacks, rotation};
 use super::origin::HTTP_PORT;
 use super::rules::{self, BACKEND_NAME, DOMAINS, FLOATING_IP};
-use super::step::Operation;
+use super::step::{Operation, Version};
 use super::testbed::Testbed;
 use crate::acme::TIMEOUT;
 use crate::harness::try_run;
@@ -48,6 +49,7 @@ impl Operator<'_> {
             Operation::Renew => self.cli(&format!("certificates renew {}", DOMAINS[0])),
             Operation::Reload => self.cli("reload"),
             Operation::Upgrade => self.cli("upgrade"),
+            Operation::Install(version) => self.install(version),
             Operation::Forget(peer) => self.cli(&format!("forget {}", bed.name(peer))),
             Operation::MoveIp => self.cli(&format!("ips move {FLOATING_IP} {}", bed.name(node))),
             Operation::CreateCredentials => credentials::create(self),
@@ -69,6 +71,15 @@ impl Operator<'_> {
         self.bed.machines[self.node].host.run_inside(|| self.cli(&line))
     }
 
+    fn install(&self, version: Version) -> bool {
+        let machine = &self.bed.machines[self.node];
+        machine.install(version);
+        assert!(self.cli("upgrade"), "{:?}", self.bed.history.lock().notes.last());
+        let pid = &admin_view("status").expect("the new process responds")["pid"];
+        assert_eq!(fs::read_link(format!("/proc/{pid}/exe")).unwrap(), version.binary());
+        true
+    }
+
     fn apply(&self) -> (u32, bool) {
         let bed = self.bed;
         let version = bed.applies.fetch_add(1, Ordering::Relaxed) + 1;
@@ -76,8 +87,7 @@ impl Operator<'_> {
         if bed.features.is_some() {
             return (version, rollbacks::publish(self, &line, version));
         }
-        let option = if bed.allows_missing { " --allow-missing" } else { "" };
-        (version, self.cli(&(line + option)))
+        (version, self.cli(&(line + " --allow-missing")))
     }
 
     /// Writes a version of the rules, and returns the path of the file.
@@ -87,8 +97,7 @@ impl Operator<'_> {
         let line = |round| format!("{} {quota}\n", Key::Overridden.name(round));
         let overrides: String = (0..=bed.round_count).map(line).collect();
         let overrides = bed.site.write(&format!("overrides-{version}"), &overrides);
-        let mut text =
-            rules::render(version, &bed.ca.section(&DOMAINS, ""), &overrides, &bed.secret_file);
+        let mut text = rules::render(bed, version, &overrides);
         text.extend(bed.features.as_ref().map(|features| features.rules(version)));
         bed.site.write(&format!("rules-{version}.yaml"), &text)
     }

@@ -1,8 +1,8 @@
 //! The shared rules, and the numbers in them that clients and checkers need.
 
 use super::origin::{COST, ECHO_PORT, HTTP_PORT};
+use super::testbed::Testbed;
 use super::tokens::ISSUER;
-use super::{features, setting};
 
 pub(super) const FLOATING_IP: &str = "10.0.0.100";
 pub(super) const BACKEND_NAME: &str = "app.test";
@@ -16,20 +16,14 @@ pub(super) const LIMITED_PORT: u16 = 7000;
 pub(super) const API_PORT: u16 = 8000;
 pub(super) const UDP_PORT: u16 = 7001;
 
-/// Whether to omit the rules that older releases reject.
-pub(super) fn skips_jwt_and_udp() -> bool {
-    setting("FAULT_JWT_UDP") == Some(0)
-}
-
 /// The override in a version of the rules. The values repeat, so changes are also undone.
 pub(super) fn overridden_quota(version: u32) -> usize {
     QUOTA + 10 + 10 * (version as usize % 3)
 }
 
-pub(super) fn render(version: u32, acme: &str, overrides_file: &str, secret_file: &str) -> String {
-    let cache_scope = std::env::var("FAULT_CACHE_SCOPE").unwrap_or("cluster".into());
-    let jwt_and_udp = if skips_jwt_and_udp() { String::new() } else { jwt_and_udp(secret_file) };
-    let secure = if features::is_enabled() {
+pub(super) fn render(bed: &Testbed, version: u32, overrides_file: &str) -> String {
+    let (acme, jwt_and_udp) = (bed.ca.section(&DOMAINS, ""), jwt_and_udp(&bed.secret_file));
+    let secure = if bed.features.is_some() {
         "upstream: discovered\n    http3: true"
     } else {
         "routes: [{ respond: { body: secure } }]"
@@ -41,7 +35,7 @@ pub(super) fn render(version: u32, acme: &str, overrides_file: &str, secret_file
     protocol: http
     backends: ['{BACKEND_NAME}:{HTTP_PORT}']
     health_check: {{ interval: 1s, fall: 2, rise: 1 }}
-    cache: {{ scope: {cache_scope}, max_size: 4MiB }}
+    cache: {{ scope: cluster, max_size: 4MiB }}
     routes:
       - {{ name: version, match: {{ path: /version }}, respond: {{ body: '{version}' }} }}
       - name: quota

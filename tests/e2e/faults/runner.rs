@@ -16,7 +16,7 @@ use super::lifecycle::sample::sampler;
 use super::lifecycle::webhooks;
 use super::observe::observe;
 use super::operator::Operator;
-use super::rules::{CERTIFICATE_LIFETIME, FLOATING_IP, skips_jwt_and_udp};
+use super::rules::{CERTIFICATE_LIFETIME, FLOATING_IP};
 use super::schedule::{ROUND, Round, Schedule};
 use super::step::{Action, Fault, Operation, Step};
 use super::testbed::Testbed;
@@ -167,9 +167,7 @@ fn run_round(bed: &Testbed, number: usize, round: &Round) -> Vec<Violation> {
         }
         for node in 0..bed.machines.len() {
             scope.spawn(move || clients::use_quotas(bed, node, number));
-            if !skips_jwt_and_udp() {
-                scope.spawn(move || clients::use_metered_quota(bed, node, number));
-            }
+            scope.spawn(move || clients::use_metered_quota(bed, node, number));
         }
     });
     bed.history.lock().healed = Some(bed.now());

@@ -1,6 +1,10 @@
 //! The faults and commands that a schedule consists of. Nodes are numbered from 0.
 
+use std::path::PathBuf;
 use std::time::Duration;
+
+use crate::earlier_releases::previous_release;
+use crate::harness::binary;
 
 pub(super) const HOUR: i64 = 3600;
 pub(super) const YEAR: i64 = 365 * 24 * HOUR;
@@ -109,6 +113,21 @@ impl Fault {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Version {
+    Previous,
+    Current,
+}
+
+impl Version {
+    pub(super) fn binary(self) -> PathBuf {
+        match self {
+            Version::Previous => previous_release(),
+            Version::Current => binary().canonicalize().unwrap(),
+        }
+    }
+}
+
 /// An operator command.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Operation {
@@ -122,6 +141,8 @@ pub(super) enum Operation {
     Renew,
     Reload,
     Upgrade,
+    /// Replaces the binary and upgrades the node, which must succeed.
+    Install(Version),
     Forget(usize),
     /// Moves the floating IP to the node.
     MoveIp,

@@ -13,12 +13,12 @@ use std::time::{Instant, SystemTime};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::features::{self, Features};
+use super::features::Features;
 use super::history::{History, Span, State};
 use super::lifecycle::record::Lifecycle;
 use super::machine::{Machine, mount_tmpfs};
 use super::origin::Backends;
-use super::rules::{BACKEND_NAME, CERTIFICATE_LIFETIME, FLOATING_IP, skips_jwt_and_udp};
+use super::rules::{BACKEND_NAME, CERTIFICATE_LIFETIME, FLOATING_IP};
 use super::schedule::{FIXED_ADDRESS_NODE, Schedule};
 use super::tokens::SECRET;
 use crate::acme::{Ca, CaOptions, Site, TIMEOUT};
@@ -46,8 +46,6 @@ pub(super) struct Testbed {
     pub(super) applies: AtomicU32,
     /// The number of acknowledgments of each kind of command.
     pub(super) acknowledged: Mutex<BTreeMap<String, usize>>,
-    /// False for releases that lack `apply --allow-missing`.
-    pub(super) allows_missing: bool,
     pub(super) started_at: SystemTime,
     started: Instant,
 }
@@ -69,7 +67,7 @@ impl Testbed {
         shell(&Host::local(), "ip link set br1 address 02:00:00:00:01:fe");
         shell(&Host::local(), "ip address add 10.0.1.254/24 dev br1");
         let switch = Path::new("/proc").join(fs::read_link("/proc/thread-self").unwrap());
-        let features = features::is_enabled().then(|| Features::start(&backend, schedule.size));
+        let features = schedule.has_all_features.then(|| Features::start(&backend, schedule.size));
         let add_machine = |node| {
             let (host, number, switch) = (site.host(node), node + 1, switch.display());
             let setup = format!(
@@ -84,6 +82,7 @@ impl Testbed {
             config.extend(features.as_ref().map(|features| features.node_settings(node)));
             let dir = dir.join(format!("n{node}"));
             let machine = Machine::new(host, dir.clone(), &config);
+            machine.install(schedule.first_version);
             // `join` keeps the admin token that it finds next to the configuration.
             for name in ["cluster.keys", "token"] {
                 fs::copy(Path::new(&token_file).with_file_name(name), dir.join(name)).unwrap();
@@ -92,7 +91,6 @@ impl Testbed {
         };
         let machines: Vec<_> = (0..schedule.size).map(add_machine).collect();
         machines.iter().for_each(Machine::start);
-        let help = run(Command::new(binary()).args(["apply", "--help"]), TIMEOUT);
         let initial = State { rules: None, weight: Some(0), page: Some(0), bans: Some(0) };
         let names = (0..schedule.size).map(|node| format!("n{node}")).collect();
         Testbed {
@@ -102,7 +100,6 @@ impl Testbed {
             origin: Backends::start(&backend),
             history: Mutex::new(History {
                 size: schedule.size,
-                skips_jwt_and_udp: skips_jwt_and_udp(),
                 has_all_features: features.is_some(),
                 initial,
                 lifecycle: Lifecycle { names, ..Lifecycle::default() },
@@ -116,7 +113,6 @@ impl Testbed {
             gossip_network: u8::from(schedule.has_gossip_network),
             applies: AtomicU32::new(0),
             acknowledged: Mutex::default(),
-            allows_missing: help.contains("--allow-missing"),
             started_at: SystemTime::now(),
             started: Instant::now(),
         }

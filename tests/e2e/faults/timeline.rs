@@ -55,7 +55,7 @@ pub(super) fn render(history: &History, started_at: SystemTime) -> String {
 }
 
 pub(super) fn render_schedule(schedule: &Schedule) -> String {
-    let Schedule { seed, size, has_gossip_network, rounds } = schedule;
+    let Schedule { seed, size, has_gossip_network, rounds, .. } = schedule;
     let mut text = format!("seed {seed}, {size} nodes, gossip network: {has_gossip_network}");
     for (index, round) in rounds.iter().enumerate() {
         text += &format!("\nround {}", index + 1);

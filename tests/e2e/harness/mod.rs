@@ -72,7 +72,7 @@ pub(crate) enum Requirement {
     Docker,
     /// A [`static_binary`] that runs in an image without a loader.
     StaticBinary,
-    /// The binaries of earlier releases, in the directory that `TIDEGATE_RELEASES` names.
+    /// The binary of the previous release, in the directory that `TIDEGATE_RELEASES` names.
     EarlierReleases,
     /// [`RECENT_PEBBLE`] on `PATH`.
     RecentPebble,
@@ -116,7 +116,7 @@ impl Requirement {
                     .into()
             }),
             Requirement::EarlierReleases => std::env::var_os("TIDEGATE_RELEASES").is_none().then(|| {
-                "earlier binaries in TIDEGATE_RELEASES (`.ci/run earlier_releases` builds them)".into()
+                "the previous release in TIDEGATE_RELEASES (`.ci/run earlier_releases` builds it)".into()
             }),
             Requirement::RecentPebble => (!is_installed(RECENT_PEBBLE)).then(|| {
                 format!("Pebble 2.10 or later as {RECENT_PEBBLE} (`.ci/run packages` downloads it)")

@@ -5,9 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 
 use tidegate_test_support::response::Response;
 
-use super::site::{REQUIREMENTS, Site, rules};
+use super::site::{Member, REQUIREMENTS, Site, rules};
+use crate::earlier_releases::previous_release;
 use crate::harness::node::DEFAULT_TIMEOUT;
-use crate::harness::{acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, wait_until};
 use crate::protocols::jwt::status;
 
 const AUTH: &str = "    auth: { api_keys: { store: customers } }\n";
@@ -125,6 +126,42 @@ fn last_node_accepts_sign_ups_once_its_peers_are_forgotten() {
     last.stop();
     last.start();
     last.wait_for_output(add, "tg_");
+}
+
+#[test]
+#[ignore = "release: needs root and the previous release"]
+fn new_node_of_the_previous_release_is_not_ready_without_the_rules_and_keys() {
+    let requirements = [&REQUIREMENTS[..], &[Requirement::EarlierReleases]].concat();
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    for has_shared_rules in [true, false] {
+        let mut site = Site::start(0);
+        for _ in 0..3 {
+            let node = site.add_configured_host();
+            if !has_shared_rules {
+                node.edit_config("  shared_config: true\n", &rules(81, AUTH));
+            }
+        }
+        site.nodes[..2].iter_mut().for_each(Member::start);
+        if has_shared_rules {
+            site.wait_for_voters(&[0, 1]);
+            site.write("api.yaml", &rules(81, AUTH));
+            site.nodes[0].run("apply api.yaml").expect(true, &[]);
+        }
+        for node in &site.nodes[..2] {
+            node.wait_for(|status| status["ready"] == true && status["gossip"]["alive"] == 2);
+        }
+        let key = sign_up(&site, "acme");
+
+        // The node can query its seed over TCP, but cannot join it.
+        let new = &mut site.nodes[2];
+        new.binary = Some(previous_release());
+        new.ip("rule add ipproto udp dport 9090 blackhole");
+        new.start();
+        new.wait_for_output("health", "waiting to receive them from 10.0.0.1");
+        new.ip("rule delete ipproto udp dport 9090 blackhole");
+        new.wait_for(|status| status["ready"] == true);
+        assert_eq!(statuses(&site, &key), [200; 3]);
+    }
 }
 
 fn web() -> SocketAddr {

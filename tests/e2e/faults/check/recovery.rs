@@ -99,9 +99,9 @@ fn find_problem(history: &History, seen: &Observation) -> Option<(f64, Violation
     let is_banned = seen.state.get(Register::Ban(0)) == Some(1);
     if !seen.is_ready || !responds || seen.backend_status != Some(200) {
         problem(RULES_DEADLINE, Invariant::Recovery, "is not ready or does not serve")
-    } else if !history.skips_jwt_and_udp && seen.valid_token_status != Some(200) {
+    } else if seen.valid_token_status != Some(200) {
         problem(RULES_DEADLINE, Invariant::Recovery, "does not admit a valid token")
-    } else if !history.skips_jwt_and_udp && seen.flow_port.is_none() {
+    } else if seen.flow_port.is_none() {
         problem(RULES_DEADLINE, Invariant::Recovery, "does not forward datagrams")
     } else if !seen.is_settled {
         problem(RULES_DEADLINE, Invariant::Recovery, "lacks a peer or a confirmed revision")

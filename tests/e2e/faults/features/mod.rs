@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use self::record::{Deliveries, Sink};
-use super::{lifecycle, setting};
+use super::lifecycle;
 use crate::acme::TIMEOUT;
 use crate::harness::run;
 use crate::harness::server::{Server, temp_dir};
@@ -27,10 +27,6 @@ pub(super) const STANDBY_PORTS: [u16; 3] = [8087, 8088, 8089];
 pub(super) const COLLECTOR_PORT: u16 = 4318;
 pub(super) const CONSUL_PORT: u16 = 8500;
 const RULE_PORT: u16 = 8001;
-
-pub(super) fn is_enabled() -> bool {
-    setting("FAULT_ALL_FEATURES") == Some(1)
-}
 
 /// The servers that the features need. They stop on drop.
 pub(super) struct Features {

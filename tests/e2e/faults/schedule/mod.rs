@@ -4,6 +4,7 @@
 //! theme, a combination that stresses one mechanism, and adds random faults and commands to it.
 
 mod lifecycle;
+mod versions;
 
 use std::mem::discriminant;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::step::{Action, Fault, HOUR, Operation, Step, YEAR};
+use super::step::{Action, Fault, HOUR, Operation, Step, Version, YEAR};
 
 /// The minimum length of a round, including its recovery.
 pub(super) const ROUND: Duration = Duration::from_secs(20);
@@ -27,6 +28,9 @@ pub(super) struct Schedule {
     pub(super) size: usize,
     /// Whether gossip and the backends use another network than the floating IP.
     pub(super) has_gossip_network: bool,
+    pub(super) has_all_features: bool,
+    /// The version with which all nodes start.
+    pub(super) first_version: Version,
     pub(super) rounds: Vec<Round>,
 }
 
@@ -84,7 +88,8 @@ impl Schedule {
             builder.round
         };
         let rounds = (1..=duration.as_secs().div_ceil(ROUND.as_secs())).map(next_round).collect();
-        Schedule { seed, size, has_gossip_network, rounds }
+        let first_version = Version::Current;
+        Schedule { seed, size, has_gossip_network, has_all_features, first_version, rounds }
     }
 }
 

@@ -4,12 +4,11 @@ use std::fs;
 use std::process::Command;
 
 use super::{metric, restore};
-use crate::earlier_releases::release_binary;
+use crate::earlier_releases::previous_release;
 use crate::harness::{Requirement, acquire_permit, paced, run, wait_until_with_message};
 use crate::shared_config::joining::{invite, join};
 use crate::shared_config::site::{Member, REQUIREMENTS, Site, TIMEOUT, rules, runs};
 
-const RELEASE_0_6: &str = "2ea8b70d";
 const BANNED: &str = "203.0.113.1";
 const FLOATING_IP: &str = "10.0.0.100";
 const REJECTS_FORMER_MEMBER: &str = "has state from before this cluster was restored";
@@ -194,7 +193,7 @@ fn new_hosts_that_have_met_each_other_all_learn_the_origin() {
 fn previous_release_joins_as_a_new_host_but_not_as_a_former_member() {
     let requirements = [&REQUIREMENTS[..], &[Requirement::EarlierReleases]].concat();
     let Some(_permit) = acquire_permit(&requirements) else { return };
-    let mut site = start_three(|node| node.binary = Some(release_binary(RELEASE_0_6)));
+    let mut site = start_three(|node| node.binary = Some(previous_release()));
     back_up_and_make_mistakes(&site);
     site.nodes.iter_mut().for_each(Member::kill);
     site.nodes[0].binary = None;
@@ -208,7 +207,7 @@ fn previous_release_joins_as_a_new_host_but_not_as_a_former_member() {
     wait_for_conflict(new, "10.0.0.2:9090 has the state of another cluster");
 
     // The identity persists across a rollback and the next upgrade.
-    for binary in [Some(release_binary(RELEASE_0_6)), None] {
+    for binary in [Some(previous_release()), None] {
         lb1.stop();
         lb1.binary = binary;
         lb1.start();
