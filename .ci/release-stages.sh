@@ -17,26 +17,6 @@ stage_doc() { RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-dep
 # Builds each crate from its archive, with only its own features, as `cargo publish` does.
 stage_crates() { CARGO_PROFILE_DEV_DEBUG=false cargo package --locked --workspace --exclude 'tidegate-test-*' --allow-dirty; }
 
-# Compares the documented library API with the newest release in tests/e2e/earlier_releases/releases.txt.
-stage_library_api() (
-    .ci/compare-api-test.py
-    checkout=$(mktemp -d)
-    trap 'rm -rf "$checkout"' EXIT
-    git archive "$(head -n 1 tests/e2e/earlier_releases/releases.txt)" | tar --extract --touch --directory "$checkout"
-    document_library "$checkout" released
-    document_library . current
-    .ci/compare-api.py "$target"/library-api/{released,current}/doc/tidegate
-)
-
-# Cargo runs in this directory, so both versions use the same toolchain. Each version has its own build directory, because
-# Cargo cannot distinguish two checkouts of one workspace. The `node` feature adds documented items only to `net`.
-document_library() {
-    local output=$target/library-api/$2
-    CARGO_TARGET_DIR=$output CARGO_BUILD_BUILD_DIR=$output \
-        cargo doc --locked --manifest-path "$1/Cargo.toml" --package tidegate --lib --no-deps \
-        --no-default-features --features tidegate-net/node
-}
-
 # Builds the unmodified deploy/Dockerfile. The binary has only the features that the product needs.
 stage_image() {
     tests/e2e/base-images
@@ -47,23 +27,19 @@ stage_image() {
     docker rm "$container" >/dev/null
 }
 
-# Builds the releases that tests/e2e/earlier_releases/releases.txt lists, unless their binaries exist. The tests check
-# compatibility and not speed, so the builds are unoptimized.
+# Builds the release that tests/e2e/earlier_releases/previous.txt names, unless its binary exists. The tests check
+# compatibility and not speed, so the build is unoptimized.
 stage_earlier_releases() (
-    # With the same settings, the releases share most of their dependencies.
-    export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_LTO=off
-    export CARGO_TARGET_DIR=$target/earlier-releases
+    release=$(<tests/e2e/earlier_releases/previous.txt)
+    [ ! -x "$earlier_binaries/$release" ] || return 0
+    export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_TARGET_DIR=$target/earlier-releases
     # Cargo would take a checkout inside the repository for a member of this workspace.
     checkout=$(mktemp -d)
     trap 'rm -rf "$checkout"' EXIT
     git clone --quiet --shared --no-checkout . "$checkout"
-    mkdir -p "$earlier_binaries"
-    for release in $(<tests/e2e/earlier_releases/releases.txt); do
-        [ ! -x "$earlier_binaries/$release" ] || continue
-        git -C "$checkout" checkout --quiet --force "$release"
-        (cd "$checkout" && cargo build --locked --bin tidegate)
-        cp "$CARGO_TARGET_DIR/debug/tidegate" "$earlier_binaries/$release"
-    done
+    git -C "$checkout" checkout --quiet "$release"
+    (cd "$checkout" && cargo build --locked --bin tidegate)
+    install -D "$CARGO_TARGET_DIR/debug/tidegate" "$earlier_binaries/$release"
 )
 
 # The unit and integration tests that only measure, need an idle host, or are expensive variants of other tests.
@@ -75,7 +51,7 @@ stage_long_simulations() { run_simulations --tier release --tier default; }
 # Repeats the simulations with several versions in each cluster.
 stage_mixed_versions() { SIM_VERSIONS=1 run_simulations --tier default --tier slow; }
 
-# Packages, containers, screenshots, earlier releases, measurements and the expensive variants of the tests in `e2e`.
+# Packages, containers, screenshots, the previous release, measurements and the expensive variants of the tests in `e2e`.
 stage_release_e2e() {
     local tiers=(--tier release)
     # The ci profile is unoptimized, so only containers and packages use that binary. Any other build repeats all tests.

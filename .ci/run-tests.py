@@ -49,14 +49,18 @@ def main() -> int:
     os.environ["LD_LIBRARY_PATH"] = os.pathsep.join(filter(None, [os.getenv("LD_LIBRARY_PATH"), libraries]))
     durations: dict[str, float] = {}
     passed = True
+    selected_count = 0
     for binary in read_binaries(args.artifacts):
         if binary.target in args.exclude_target:
             continue
         names = [name for name, tier in assign_tiers(binary).items() if is_selected(name, tier, args)]
+        selected_count += len(names)
         if args.list:
             sys.stdout.writelines(f"{binary.target} {name}\n" for name in names)
         elif names:
             passed &= run(binary, names, args.threads, durations)
+    if selected_count == 0:
+        sys.exit(f"no test in the tiers {args.tier} matches {args.filter!r}; check the filter and the #[ignore] reasons")
     if args.durations:
         slowest_first = sorted(durations.items(), key=lambda item: -item[1])
         args.durations.write_text("".join(f"{seconds:8.2f} {name}\n" for name, seconds in slowest_first))

@@ -32,7 +32,7 @@ list_features() {
     cargo tree --locked --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//' | sort -u
 }
 
-# Licenses, sources and bans are checked offline. Advisories need a database that not every host can fetch.
+# Licenses, sources and bans are checked offline. Advisories need a database that not every host can fetch, but GitHub can.
 stage_deny() {
     # A prebuilt binary saves minutes of compilation.
     cargo deny --version 2>/dev/null ||
@@ -42,9 +42,27 @@ stage_deny() {
     cargo deny --manifest-path fuzz/.package/Cargo.toml --locked check --hide-inclusion-graph bans licenses sources
     if timeout 60 cargo deny fetch db; then
         cargo deny --locked check --disable-fetch advisories
+    elif [ -n "${GITHUB_ACTIONS:-}" ]; then
+        echo 'the advisory database could not be fetched; run the job again'
+        return 1
     else
         echo 'NOTE: advisories were not checked, because their database could not be fetched'
     fi
+}
+
+stage_python() {
+    install_python_packages linters ruff==0.17.8 mypy==2.5.0
+    check_python
+    .ci/checks_test.py
+}
+
+# Lints the Python files that .ci/unchecked-python.txt does not list, and checks the types of those that are not tests.
+check_python() {
+    local files
+    files=$(git ls-files --cached --others --exclude-standard '*.py' | grep -vxFf .ci/unchecked-python.txt)
+    xargs linters-python -m ruff check --no-cache <<<"$files"
+    files=$(grep -vE '^tests/e2e/|_test\.py$' <<<"$files") || return 0
+    MYPYPATH=benches xargs linters-python -m mypy --strict --follow-imports silent --allow-untyped-calls --cache-dir /dev/null <<<"$files"
 }
 
 stage_workflows() {

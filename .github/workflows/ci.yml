@@ -32,7 +32,7 @@ jobs:
           toolchain=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
           docker run --rm --init --privileged --cgroupns host --shm-size 2g \
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
-            --volume "$PWD:/src" --workdir /src "rust:$toolchain-bookworm" \
+            --env GITHUB_ACTIONS --volume "$PWD:/src" --workdir /src "rust:$toolchain-bookworm" \
             sh -ec 'git config --global safe.directory /src; rustup toolchain install; .ci/run'
       - if: failure()
         uses: actions/upload-artifact@v4

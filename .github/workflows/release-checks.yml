@@ -17,7 +17,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The earlier releases are built from the history.
+          # The previous release is built from the history.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -30,7 +30,7 @@ jobs:
           toolchain=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
           docker run --rm --init --privileged --cgroupns host --shm-size 2g --volume /var/lib/docker \
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
-            --volume "$PWD:/src" --workdir /src "rust:$toolchain-bookworm" \
+            --env GITHUB_ACTIONS --volume "$PWD:/src" --workdir /src "rust:$toolchain-bookworm" \
             sh -ec 'git config --global safe.directory "*"; rustup toolchain install; .ci/run release'
       - if: always()
         uses: actions/upload-artifact@v4

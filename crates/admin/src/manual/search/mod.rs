@@ -100,11 +100,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig {
-            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-            ..ProptestConfig::default()
-        })]
-
         /// The only `<` characters in an excerpt are those of `<mark>` and `</mark>`.
         #[test]
         fn excerpts_contain_no_markup_from_any_text_or_query(
