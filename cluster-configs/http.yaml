@@ -21,7 +21,7 @@ rules:
     tls:
       cert: ../certs/server.crt
       key: ../certs/server.key
-      # Redirects plain HTTP to HTTPS. Version 0.6.0 cannot read this key.
+      # Redirects plain HTTP to HTTPS.
       plaintext: { listen: "127.0.0.1:8080", action: redirect }
     # Per client address. In a cluster, the limit applies across all nodes.
     rate_limit: { type: fixed_window, limit: 100, window: "1m" }

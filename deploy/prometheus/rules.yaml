@@ -38,15 +38,13 @@ groups:
             rate(tidegate_requests_total{code="5xx",route!="#none"}[5m])
               - ignoring (code) (rate(tidegate_low_priority_shed_total[5m]) > 0 or rate(tidegate_maintenance_responses_total[5m]))
               or ignoring (code) rate(tidegate_requests_total{code="5xx",route!="#none"}[5m])) > 0
-      # These three do not count peers in maintenance. The operand after `or` applies to older versions, which lack that metric.
+      # These three do not count peers in maintenance.
       - record: instance:tidegate_failed_peers:count
-        expr: tidegate_members{state="failed"} - tidegate_peers_in_maintenance or tidegate_members{state="failed"}
+        expr: tidegate_members{state="failed"} - tidegate_peers_in_maintenance
       - record: instance:tidegate_alive_members:count
-        expr: |
-          tidegate_members{state="alive"} - ignoring (state) tidegate_peers_in_maintenance{state="running"}
-            or ignoring (state) tidegate_members{state="alive"}
+        expr: tidegate_members{state="alive"} - ignoring (state) tidegate_peers_in_maintenance{state="running"}
       - record: instance:tidegate_drifting_peers:count
-        expr: tidegate_config_drift - ignoring (state) tidegate_peers_in_maintenance{state="running"} or tidegate_config_drift
+        expr: tidegate_config_drift - ignoring (state) tidegate_peers_in_maintenance{state="running"}
 
   - name: tidegate-alerts
     rules:

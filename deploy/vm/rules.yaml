@@ -7,7 +7,7 @@ rules:
     tls:
       acme:
         domains: [example.com]
-      plaintext: { listen: "[::]:80", action: redirect }    # version 0.6.0 cannot read this key
+      plaintext: { listen: "[::]:80", action: redirect }
     balance: least_connections
     backends: ["10.0.0.11:8080", "10.0.0.12:8080"]
     # health_check: { type: http, path: /healthz }    # default is a TCP connect check

@@ -213,6 +213,11 @@ fn check_package_upgrade(container: &SystemdContainer) {
     assert!(container.exec("dpkg -i /root/later.deb").contains("restarting, because"));
     assert_ne!(container.property("InvocationID"), invocation);
     container.exec(&format!("rm -r {drop_in}; systemctl daemon-reload; tidegate health"));
+
+    let pid = container.property("MainPID");
+    let output = container.exec("/var/lib/dpkg/info/tidegate.postinst configure 0.6.0-1 2>&1");
+    assert!(output.contains("stop the service on all nodes"), "{output}");
+    assert_eq!(container.property("MainPID"), pid);
 }
 
 /// Checks that removal keeps the node's data, and that a purge deletes its user, state and logs.
