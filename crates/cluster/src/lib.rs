@@ -35,7 +35,7 @@ pub mod permits;
 pub mod plan;
 mod protocol;
 pub mod replication;
-mod route;
+mod routes;
 mod service_digests;
 pub mod state;
 pub mod tickets;

@@ -202,17 +202,9 @@ pub trait LevelSink: Send + Sync {
     }
 }
 
-/// The keys whose override one reload has changed, each with the limit that counts it now.
-pub type MovedKeys = BTreeMap<(KeyHash, LimitId), MovedKey>;
-
-/// A key whose usage must follow it to another limit, because its override has changed.
-#[derive(Clone, Debug, PartialEq)]
-pub struct MovedKey {
-    /// Shared by all keys that make the same move.
-    pub path: Arc<MovePath>,
-    /// The tokens used according to the local table, or 0 if the new limit already knows the key.
-    pub used: f64,
-}
+/// The keys whose override one reload has changed, each with the limit that counts it now. Keys
+/// that make the same move share one path.
+pub type MovedKeys = BTreeMap<(KeyHash, LimitId), Arc<MovePath>>;
 
 /// The limits between which a key moves.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -300,8 +292,8 @@ pub struct DelegatedCharge {
 /// The IDs of a node's limits with cluster scope.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitCatalog {
-    /// Each limit's ID, and the ID by which older nodes know that limit.
-    pub positional: BTreeMap<LimitId, LimitId>,
+    /// All shared limits and their tiers.
+    pub configured: BTreeSet<LimitId>,
     /// Positional and previous IDs, and the current ID that each stands for.
     pub aliases: BTreeMap<LimitId, LimitId>,
     /// The aliases that are IDs from before a reload or from the previous process.

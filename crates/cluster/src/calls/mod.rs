@@ -47,7 +47,7 @@ pub enum CallError {
     /// The response is larger than [`MAX_RESPONSE_SIZE`].
     #[error("has a response larger than the {} MiB limit", MAX_RESPONSE_SIZE >> 20)]
     TooLarge,
-    /// The peer's version does not support calls, or does not support this request.
+    /// The peer's version does not know this request.
     #[error("runs an older version that does not support this query")]
     Unsupported,
     /// No response arrived in time.

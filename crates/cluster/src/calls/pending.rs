@@ -1,11 +1,10 @@
 //! Collects the peers' responses to this node's calls.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use tidegate_base::common::{Actor, NodeName};
 
 use super::{CallError, MAX_RESPONSE_SIZE, PeerResponse};
-use crate::membership::roster::Roster;
 use crate::wire::Reason;
 use crate::wire::records::ResponsePart;
 
@@ -18,8 +17,6 @@ pub struct CallId(pub u64);
 pub(crate) struct PendingCalls {
     /// The responses so far, and the number of peers that were queried.
     calls: HashMap<CallId, (Vec<PeerResponse>, usize)>,
-    /// Peers that run a version without calls. They are not queried again.
-    unsupported: HashSet<Actor>,
 }
 
 /// The part of a call that goes to one peer, over one stream.
@@ -29,29 +26,22 @@ pub(crate) struct PeerCall {
     pub(crate) peer: Actor,
     pub(crate) name: NodeName,
     pub(crate) query: Vec<u8>,
-    /// The response so far. It stays `None` if the peer's version does not support calls.
+    /// The response so far.
     pub(crate) response: Option<Result<Vec<u8>, CallError>>,
 }
 
 impl PendingCalls {
     /// Registers a call that expects a result from each of `peer_count` peers.
-    pub(crate) fn start(&mut self, id: CallId, peer_count: usize, members: &Roster) {
-        self.unsupported.retain(|actor| members.row(*actor).is_some());
+    pub(crate) fn start(&mut self, id: CallId, peer_count: usize) {
         self.calls.insert(id, (Vec::new(), peer_count));
     }
 
-    /// Whether `peer` is known to run a version that does not support calls.
-    pub(crate) fn is_unsupported(&self, peer: Actor) -> bool {
-        self.unsupported.contains(&peer)
-    }
-
-    /// Records one peer's result: `failure` if there is one, and otherwise the peer's response. A
-    /// peer with neither is remembered as not supporting calls.
+    /// Records one peer's result: `failure` if there is one, and otherwise the peer's response.
     pub(crate) fn record(&mut self, call: PeerCall, failure: Option<CallError>) {
-        let result = failure.map(Err).or(call.response).unwrap_or_else(|| {
-            self.unsupported.insert(call.peer);
-            Err(CallError::Unsupported)
-        });
+        let result = failure
+            .map(Err)
+            .or(call.response)
+            .unwrap_or_else(|| Err(CallError::Failed("the peer sent no response".to_owned())));
         if let Some((results, _)) = self.calls.get_mut(&call.id) {
             results.push(PeerResponse { node: call.name, result });
         }

@@ -50,11 +50,6 @@ impl Counter {
         if after_silence { new_tokens.min(report.recent) } else { new_tokens }
     }
 
-    /// Counts a token that the actor was granted and will report.
-    pub fn increment(&mut self) {
-        self.0 = self.0.wrapping_add(1);
-    }
-
     /// Lowers the counter toward `total` by at most `refunded` tokens, and returns their number. The
     /// caller must know that `total` is the actor's newest.
     pub fn refund(&mut self, total: u32, refunded: u32) -> u32 {

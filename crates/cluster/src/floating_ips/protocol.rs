@@ -20,7 +20,7 @@ use crate::wire::records::{
 use crate::wire::usage::Relay;
 use crate::wire::{Kind, Reason};
 
-/// Interval between heartbeats to members that have never sent one, such as older versions.
+/// Interval between heartbeats to members that have never sent one.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Silence after which a sender that is not a member is forgotten.
 const SENDER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -122,7 +122,7 @@ pub(super) struct Sender {
     pub(super) is_upgrading: bool,
     pub(super) sync_address: Option<SocketAddr>,
     pub(super) gossip_address: SocketAddr,
-    /// Empty for an older version.
+    /// Empty until the first details arrive.
     pub(super) details: HeartbeatDetails,
 }
 
@@ -243,7 +243,7 @@ impl FloatingIps {
         for sender in senders {
             remote.nodes.extend(&sender.details.addresses);
             if sender.details.addresses.is_empty() {
-                // An older version advertises none.
+                // The details may not have arrived yet.
                 remote.nodes.push(sender.gossip_address.ip());
             }
             remote.neighbors.extend(&sender.details.neighbors);

@@ -13,19 +13,14 @@ use tidegate_base::common::{Actor, KeyHash, LimitId};
 use super::LimitedKey;
 use super::zones::{ZoneLayout, ZoneNames};
 
-/// The members that share limits. Nodes with the same members and placement select the same owners.
+/// The members that share limits. Nodes with the same members and zones select the same owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners {
     members: Vec<Actor>,
     /// The sum of the members' hashes.
     members_hash: u64,
-    /// IDs that select a limit's owners instead of its own ID. Legacy nodes know only positional
-    /// IDs, so all nodes place keys by those while a legacy node is running.
-    placement: Arc<BTreeMap<LimitId, LimitId>>,
     /// The limit that each known override tier belongs to.
     parents: Arc<BTreeMap<LimitId, LimitId>>,
-    /// Each tier selects its own owners instead of its parent's, as older nodes require.
-    separates_tiers: bool,
     /// Set if the members' zones affect the backups.
     zones: Option<Arc<ZoneLayout>>,
 }
@@ -45,15 +40,7 @@ impl Owners {
         Owners::default().with_members(members)
     }
 
-    /// Returns a copy in which each limit in `placement` selects its key owners by hashing the
-    /// mapped ID instead of its own. Nodes that run an older version know limits by those other
-    /// IDs.
-    pub fn with_placement(&self, placement: BTreeMap<LimitId, LimitId>) -> Self {
-        Owners { placement: Arc::new(placement), ..self.clone() }
-    }
-
-    /// Returns a copy with other members and without zones, keeping the limit IDs that are hashed to
-    /// select owners.
+    /// Returns a copy with other members and without zones.
     pub fn with_members(&self, members: impl IntoIterator<Item = Actor>) -> Self {
         let members: Vec<Actor> = members.into_iter().collect();
         let hashes = members.iter().map(|member| mix(member.node.0 ^ mix(member.boot.bits())));
@@ -71,14 +58,6 @@ impl Owners {
         self.zones.is_some()
     }
 
-    pub(super) fn with_separate_tiers(&self, separates_tiers: bool) -> Self {
-        Owners { separates_tiers, ..self.clone() }
-    }
-
-    pub(super) fn separates_tiers(&self) -> bool {
-        self.separates_tiers
-    }
-
     pub(super) fn parents_mut(&mut self) -> &mut BTreeMap<LimitId, LimitId> {
         Arc::make_mut(&mut self.parents)
     }
@@ -89,10 +68,11 @@ impl Owners {
     }
 
     /// Returns a hash that nodes compare to check that they select the same owners. It covers the
-    /// members, their zones, and whether any limit IDs are remapped for older nodes.
+    /// members and their zones.
     pub fn digest(&self) -> u32 {
         let zones = self.zones.as_ref().map_or(0, |layout| layout.digest());
-        (self.members_hash ^ zones).wrapping_add(self.placement.is_empty().into()) as u32
+        // Version 0.7.0 compares this digest with its own, which includes the 1.
+        (self.members_hash ^ zones).wrapping_add(1) as u32
     }
 
     /// Returns the first usable member for `key`: its owner, its backup, and then the others by score.
@@ -164,9 +144,7 @@ impl Owners {
     }
 
     fn placement_hash(&self, limit: LimitId, key: KeyHash) -> u64 {
-        let limit = if self.separates_tiers { limit } else { self.family(limit) };
-        let limit = self.placement.get(&limit).unwrap_or(&limit);
-        stable_hash(limit.0, &key.0.to_le_bytes())
+        stable_hash(self.family(limit).0, &key.0.to_le_bytes())
     }
 
     /// The owners of `key`; `None` without members. Linear in the number of members.

@@ -27,8 +27,6 @@ pub(super) struct Reservation {
     pub(super) granted: u32,
     /// The sequence numbers and grants of earlier claims whose responses the node had not received.
     pub(super) in_flight: Vec<(u32, u32)>,
-    /// The tokens include the batch of a 0.6.0 node, which spends them without a query.
-    pub(super) has_batch: bool,
     pub(super) renewed_at: Instant,
     /// The tokens may belong to delayed requests.
     pub(super) is_booking: bool,
@@ -202,7 +200,6 @@ mod tests {
             tokens: 2,
             granted: 2,
             in_flight: Vec::new(),
-            has_batch: false,
             renewed_at: now,
             is_booking: false,
             is_certain: false,

@@ -34,7 +34,7 @@ impl LinkReports {
 impl GossipMachine {
     /// Returns the names of both ends of each broken link, in order.
     pub fn broken_links(&self) -> Vec<[NodeName; 2]> {
-        let local = self.ownership.paths.broken().map(|peer| [self.setup.actor, peer]);
+        let local = self.ownership.routes.broken().map(|peer| [self.setup.actor, peer]);
         let reported =
             self.diagnostics.link_reports.received.iter().flat_map(|(from, (_, report))| {
                 report.peers.iter().map(move |peer| [*from, *peer])
@@ -54,7 +54,7 @@ impl GossipMachine {
         let is_lagging = self.pace().slowdown() > 1;
         let reports = &mut self.diagnostics.link_reports;
         reports.received.retain(|_, (received_at, _)| now < *received_at + REPORT_TTL);
-        let peers: Vec<Actor> = self.ownership.paths.broken().take(MAX_REPORTED_LINKS).collect();
+        let peers: Vec<Actor> = self.ownership.routes.broken().take(MAX_REPORTED_LINKS).collect();
         if peers.is_empty()
             || is_lagging
             || reports.last_sent.is_some_and(|at| now < at + REPORT_INTERVAL)

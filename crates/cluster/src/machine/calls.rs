@@ -6,9 +6,8 @@
 //!     │◀──────── digest, parts of the response ─│   second
 //! ```
 //!
-//! A node whose version does not support calls skips the query and responds as in a normal
-//! push/pull, which the caller detects. The machine does not respond to queries itself: it emits
-//! [`Output::Query`] and continues, and the response arrives later as an input.
+//! The machine does not respond to queries itself: it emits [`Output::Query`] and continues, and the
+//! response arrives later as an input.
 
 use std::time::Instant;
 
@@ -45,12 +44,11 @@ impl GossipMachine {
                 peers.push((row.identity.actor, name, address));
             }
         }
-        self.calls.start(call, peers.len(), &self.roster);
+        self.calls.start(call, peers.len());
         for (index, (peer, name, address)) in peers.into_iter().enumerate() {
             let failure = |reason: &str| Err(CallError::Failed(reason.to_owned()));
             let address = match address {
                 _ if index >= MAX_QUERIED_PEERS => Err(CallError::NotQueried),
-                _ if self.calls.is_unsupported(peer) => Err(CallError::Unsupported),
                 None => failure("its push/pull address is not known yet"),
                 Some(address) if !self.datagrams.may_contact(address) => {
                     failure("its address is public, and gossip is plaintext")
@@ -66,7 +64,7 @@ impl GossipMachine {
         self.finish_call_if_complete(call);
     }
 
-    /// Sends all active peers, or only `to`, a datagram that every version replies to.
+    /// Sends all active peers, or only `to`, a datagram that requires a reply.
     pub(super) fn ping_peers(&mut self, now: Instant, to: Option<NodeId>) {
         let request = Record::PullMeta.to_bytes();
         for peer in self.peers() {
@@ -78,7 +76,6 @@ impl GossipMachine {
 
     /// Returns the encoded records that open a call to a peer: a state digest, then the query.
     pub(super) fn query_records(&self, call: &PeerCall) -> Vec<Vec<u8>> {
-        // A node without call support expects a digest, and compares state as usual.
         let digest = Record::StateDigest(self.state_digest());
         let query = Record::Query(Query { payload: call.query.clone() });
         vec![digest.to_bytes(), query.to_bytes()]
@@ -141,8 +138,7 @@ impl GossipMachine {
         };
         let mut turn = vec![Record::StateDigest(self.state_digest()).to_bytes()];
         match response {
-            // Even an empty response needs a part. Without any, the caller would conclude that this
-            // node does not support calls.
+            // Even an empty response needs a part, or the caller would report it as missing.
             Ok([]) => turn.push(part(0, &[])),
             Ok(response) => {
                 turn.extend(response.chunks(MAX_RESPONSE_PART_SIZE).map(|chunk| part(0, chunk)))

@@ -18,7 +18,6 @@ use crate::transport::budget::Priority;
 use crate::wire::Kind;
 use crate::wire::records::{DuplicateId, Record};
 
-/// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::machine::clones";
 
 /// Interval between challenges to a boot that may be dead.

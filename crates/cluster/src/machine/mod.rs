@@ -279,7 +279,7 @@ impl GossipMachine {
         let optional = [
             self.driver.next_deadline(),
             self.requests.next_deadline(),
-            self.ownership.paths.next_deadline(),
+            self.ownership.routes.next_deadline(),
         ];
         optional.into_iter().flatten().fold(earliest, Instant::min)
     }

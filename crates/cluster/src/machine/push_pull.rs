@@ -24,7 +24,6 @@ use crate::wire::records::{
 use crate::wire::stream::{FRAME_OVERHEAD, HELLO_LEN, StreamHello};
 use crate::wire::{Kind, PLAINTEXT, Reason};
 
-/// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::machine::sync";
 
 /// Base interval between push/pulls. It is multiplied by log2 of the cluster size, because an
@@ -341,11 +340,7 @@ impl GossipMachine {
                     turn.extend(self.differing_records(now, state)?);
                     self.send_turn(now, stream, state, &turn);
                 }
-                (StreamId::Out(_), 2)
-                    if state.call.as_ref().is_some_and(|call| call.response.is_some()) =>
-                {
-                    return Ok(true);
-                }
+                (StreamId::Out(_), 2) if state.call.is_some() => return Ok(true),
                 (StreamId::Out(_), 2) => {
                     let turn = self.differing_records(now, state)?;
                     self.send_turn(now, stream, state, &turn);

@@ -70,14 +70,13 @@ impl GossipMachine {
             return Ok(());
         }
         self.ownership.unresponsive.record_contact(sender);
-        // The rate limits need to know which peers have sent anything.
-        self.schedule.roster_stale |= self.roster.record_contact(now, sender);
+        self.roster.record_contact(now, sender);
         self.check_loopback_member(now, from, sender)?;
         if kind == Kind::Swim {
             return self.receive_swim(now, sender, payload);
         }
         if kind == Kind::Permits {
-            self.ownership.paths.record_direct_message(sender);
+            self.ownership.routes.record_direct_message(sender);
         }
         let records = decode_records(payload).map_err(|_| Reason::Undecodable)?;
         if kind == Kind::View
@@ -123,13 +122,13 @@ impl GossipMachine {
             && let Some(row) = self.roster.row_mut(peer)
         {
             row.round_trips.record(rtt);
-            self.ownership.paths.set_rtt(peer, row.round_trips.median().unwrap_or(rtt));
+            self.ownership.routes.set_rtt(peer, row.round_trips.median().unwrap_or(rtt));
         }
         // While the cluster lags, a missing direct ack says nothing about the link.
         if let Some(peer) = self.driver.take_indirect_ack()
             && self.driver.slowdown() == 1
         {
-            self.ownership.paths.record_indirect_message(now, peer);
+            self.ownership.routes.record_indirect_message(now, peer);
         }
         if let Err(reason) = received {
             if reason == Reason::FutureGeneration {
@@ -224,12 +223,6 @@ impl GossipMachine {
             Record::KeyRecords(records) => {
                 self.limit_sync.tables_mut().receive_key_records(now, &records, &*self.deps.levels);
             }
-            Record::TokenRequest(request) => {
-                self.limit_sync.receive_token_request(now, peer.actor, request, &*self.deps.levels);
-            }
-            Record::TokenReply(reply) => {
-                self.limit_sync.receive_token_reply(now, peer.actor, reply)
-            }
             // A node that has left must not acknowledge usage, because it cannot pass it on.
             Record::Usage(_) if self.has_left() => {}
             Record::Usage(message) => {
@@ -237,6 +230,7 @@ impl GossipMachine {
                     now,
                     peer.actor,
                     message,
+                    &mut self.ownership.routes,
                     &*self.deps.usage,
                     &*self.deps.levels,
                 );
@@ -249,7 +243,7 @@ impl GossipMachine {
             Record::ServiceDigests(_) => {}
             Record::ViewPart(part) => self.receive_view(now, peer, part),
             Record::PermitPing(ping) => {
-                self.ownership.paths.receive_ping(now, peer.actor, None, ping.is_reply);
+                self.ownership.routes.receive_ping(now, peer.actor, None, ping.is_reply);
             }
             Record::BrokenLinks(report) => {
                 self.diagnostics.link_reports.receive(now, peer.actor, report)

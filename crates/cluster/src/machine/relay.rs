@@ -6,7 +6,7 @@ use std::time::Instant;
 use tidegate_base::common::Actor;
 
 use super::GossipMachine;
-use crate::ownership::paths::Ping;
+use crate::routes::Ping;
 use crate::transport::budget::Priority;
 use crate::wire::permits::PermitPing;
 use crate::wire::records::{MAX_RELAYED_PAYLOAD, Record, Relayed, decode_records};
@@ -17,7 +17,7 @@ impl GossipMachine {
     /// Sends the messages that the protocols have batched, and the pings that test their routes.
     pub(super) fn send_owner_batches(&mut self, now: Instant) {
         let peers = self.roster.rows().filter(|row| row.state.is_active());
-        let pings = self.ownership.paths.take_pings(now, peers.map(|row| row.identity.actor));
+        let pings = self.ownership.routes.take_pings(now, peers.map(|row| row.identity.actor));
         for Ping { to, via, is_reply } in pings {
             self.send_on_route(
                 now,
@@ -27,7 +27,7 @@ impl GossipMachine {
             );
         }
         for (to, batch) in self.ownership.take_batches() {
-            let via = self.ownership.paths.relay(to);
+            let via = self.ownership.routes.relay(to);
             let max_size = if via.is_some() { MAX_RELAYED_PAYLOAD } else { MAX_PAYLOAD };
             for payload in batch.into_payloads(max_size) {
                 self.send_on_route(now, to, via, payload);
@@ -60,11 +60,11 @@ impl GossipMachine {
             return Err(Reason::Undecodable);
         }
         self.ownership.unresponsive.record_contact(from);
-        self.ownership.paths.record_indirect_message(now, from);
+        self.ownership.routes.record_indirect_message(now, from);
         for record in records {
             match record {
                 Record::PermitPing(ping) => {
-                    self.ownership.paths.receive_ping(now, from, Some(sender), ping.is_reply);
+                    self.ownership.routes.receive_ping(now, from, Some(sender), ping.is_reply);
                 }
                 record => self.dispatch(now, origin, &record)?,
             }
@@ -73,7 +73,7 @@ impl GossipMachine {
     }
 
     /// Handles or forwards the copy of a heartbeat. Both hops must be authenticated. Copies also
-    /// travel while the direct link works, so they do not affect the routes of permits.
+    /// travel while the direct link works, so they do not affect the routes of limits.
     pub(super) fn receive_relayed_heartbeat(
         &mut self,
         now: Instant,

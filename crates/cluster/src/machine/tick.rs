@@ -13,7 +13,6 @@ use crate::transport::budget::Priority;
 use crate::wire::Kind;
 use crate::wire::records::{Record, with_zones};
 
-/// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::machine::upkeep";
 
 /// Minimum interval between requests for a node's name.
@@ -71,7 +70,7 @@ impl GossipMachine {
     fn maintain(&mut self, now: Instant) {
         let pace = self.pace();
         self.limit_sync.set_pace(pace);
-        self.ownership.paths.set_slowdown(pace.slowdown());
+        self.ownership.routes.set_slowdown(pace.slowdown());
         self.schedule.roster_stale |= self.driver.take_states_changed();
         self.refresh_roster_if_due(now);
         self.update_address(now);
@@ -102,7 +101,7 @@ impl GossipMachine {
         if !self.pace().is_growing() {
             self.challenge_members(now);
         }
-        self.ownership.paths.retain(|peer| self.roster.is_active(peer));
+        self.ownership.routes.retain(|peer| self.roster.is_active(peer));
         self.for_each_protocol(now, |protocol, cx| protocol.review(cx));
     }
 
@@ -227,7 +226,7 @@ impl GossipMachine {
         self.update_checker_zones(&zones);
         self.limit_sync.set_members(now, &owners, &zones, &*self.deps.levels);
         let running = self.roster.rows().filter(|row| row.state.is_active());
-        let running = running.map(|row| (row.identity.actor, row.last_contact.is_some()));
+        let running = running.map(|row| row.identity.actor);
         self.limit_sync.set_peers(now, &running.collect(), &*self.deps.levels);
     }
 
@@ -292,7 +291,8 @@ impl GossipMachine {
     /// messages that arrived together are batched.
     pub(super) fn send_rate_limit_messages(&mut self, now: Instant) {
         let MachineDeps { usage, levels, .. } = &self.deps;
-        let exchanged = self.limit_sync.run_exchange(now, &**usage, &**levels);
+        let exchanged =
+            self.limit_sync.run_exchange(now, &mut self.ownership.routes, &**usage, &**levels);
         for (id, reply) in self.limit_sync.take_replies() {
             self.reply(id, reply);
         }

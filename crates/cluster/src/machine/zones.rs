@@ -27,7 +27,7 @@ impl GossipMachine {
         }
     }
 
-    /// A node without a zone also sends this record, which shows that it supports zones.
+    /// A node without a zone also sends this record, because its peers would otherwise request it.
     pub(super) fn local_zone(&self) -> Zone {
         Zone { name: self.setup.zone.as_deref().map(str::to_owned) }
     }
@@ -42,30 +42,22 @@ impl GossipMachine {
     pub(super) fn receive_metadata(&mut self, meta: Meta, zone: Option<&Zone>) -> bool {
         let has_moved =
             zone.is_some_and(|zone| self.roster.receive_zone(meta.actor, meta.seq, zone));
-        let has_changed = self.roster.receive_meta(meta) || has_moved;
-        // The version in the metadata can also turn the zones on or off.
-        self.schedule.roster_stale |= has_changed;
-        has_changed
+        self.schedule.roster_stale |= has_moved;
+        self.roster.receive_meta(meta) || has_moved
     }
 
     /// Stores the metadata that a member has sent about itself.
     pub(super) fn receive_direct_metadata(&mut self, meta: Meta, zone: Option<&Zone>) {
-        let lacks_zones = zone.is_none() && self.roster.record_lack_of_zones(meta.actor);
-        self.schedule.roster_stale |= lacks_zones;
-        if self.receive_metadata(meta, zone) || lacks_zones {
+        if self.receive_metadata(meta, zone) {
             self.report_members_changed();
             self.outputs.push_back(Output::VotesChanged);
         }
     }
 
-    /// The zones of this node and its running peers. All nodes must select the same owners, so there
-    /// are none while a running peer is known not to support zones.
+    /// The zones of this node and its running peers.
     pub(super) fn zone_names(&self) -> ZoneNames {
         let mut names = ZoneNames::new();
         for row in self.roster.rows().filter(|row| row.state.is_active()) {
-            if row.ignores_zones() {
-                return ZoneNames::new();
-            }
             names.extend(row.zone.name.clone().map(|name| (row.identity.actor, name)));
         }
         names.extend(self.setup.zone.clone().map(|name| (self.setup.actor, name)));

@@ -8,7 +8,7 @@ use tidegate_base::common::{Endpoint, NodeName, RuleName};
 
 use crate::wire::overrides::MAX_NAME_LEN;
 
-/// Starts the issuer of an automatic ban. Older versions store and forward the issuer unchanged.
+/// Starts the issuer of an automatic ban.
 pub(super) const AUTOMATIC_PREFIX: &str = "auto:";
 
 /// The key of an override. Each key has one register.

@@ -130,7 +130,7 @@ impl OverrideRow {
         match self {
             OverrideRow::Ban(row) => vec![Record::Ban(row).to_bytes()],
             OverrideRow::Drain(row) => vec![Record::Drain(row).to_bytes()],
-            // Version 0.1.0 skips the first record, and drains without closing connections.
+            // A closing drain is a pair of rows, as in `state.json` and as 0.7.0 sends it.
             OverrideRow::CutDrain(row) => {
                 vec![Record::CutDrain(row.clone()).to_bytes(), Record::Drain(row).to_bytes()]
             }

@@ -167,8 +167,7 @@ impl Overrides {
         copy
     }
 
-    /// Makes the drains of `keys`, which an older version has issued, survive edits of their
-    /// backends.
+    /// Makes the drains of `keys`, which were stored unpinned, survive edits of their backends.
     pub fn pin_drains(&self, now: Instant, keys: &[OverrideKey]) {
         for key in keys {
             self.store.lock().pin_drain(now, key);

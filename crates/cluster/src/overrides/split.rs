@@ -1,8 +1,8 @@
 //! Traffic splits: overrides of the weights of a route's groups.
 //!
 //! A split is stored as the removal of a backend that cannot exist, such as
-//! `80.20.FINGERPRINT.split.invalid:1`. Released versions therefore store, forward and checksum it
-//! without applying it. All weights are in one row, so no node sees half of a split. A reset is a
+//! `80.20.FINGERPRINT.split.invalid:1`. Version 0.7.0 and `state.json` have the same
+//! form. All weights are in one row, so no node sees half of a split. A reset is a
 //! row without weights. The weight of an inline group has the form `80-HASH`.
 //!
 //! The route's row with the highest version applies, even if it is lifted. Lifting only lets a
@@ -73,7 +73,7 @@ impl Split {
     }
 
     /// Encodes the split as the host name of a backend that cannot exist, with one label per weight
-    /// and one for the fingerprint. Older versions can then store and forward it.
+    /// and one for the fingerprint.
     fn target(&self) -> BackendRef {
         let mut labels: Vec<_> = self.weights.iter().map(u16::to_string).collect();
         for (label, hash) in labels.iter_mut().zip(&self.backend_hashes) {

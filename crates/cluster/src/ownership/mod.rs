@@ -5,7 +5,6 @@
 //! route and one batch of messages per peer.
 
 mod batch;
-pub(crate) mod paths;
 mod unresponsive;
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,10 +14,10 @@ use tidegate_base::common::Actor;
 use tidegate_limits::CapKey;
 
 use self::batch::Batch;
-use self::paths::Paths;
 use self::unresponsive::{MIN_SILENCE, UnresponsivePeers};
 use crate::limits::owners::{KeyOwners, Owners};
 use crate::membership::roster::Roster;
+use crate::routes::Routes;
 use crate::wire::permits::PermitPing;
 use crate::wire::records::Record;
 
@@ -29,7 +28,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct Ownership {
     owners: Owners,
     pub(crate) unresponsive: UnresponsivePeers,
-    pub(crate) paths: Paths,
+    /// Rate limits use these routes too.
+    pub(crate) routes: Routes,
     /// The exits that the floating IP elections have detected, until the permit protocol takes them.
     pub(crate) detected_exits: Vec<Actor>,
     last_ping: HashMap<Actor, Instant>,
@@ -42,7 +42,7 @@ impl Ownership {
         Ownership {
             owners: Owners::new([local]),
             unresponsive: UnresponsivePeers::default(),
-            paths: Paths::default(),
+            routes: Routes::default(),
             detected_exits: Vec::new(),
             last_ping: HashMap::new(),
             last_run: now,
@@ -107,7 +107,7 @@ impl Ownership {
     /// Records that `peer` was sent a message that requires a response.
     pub(crate) fn record_request(&mut self, now: Instant, peer: Actor) {
         self.unresponsive.record_request(now, peer);
-        self.paths.expect_response(now, peer);
+        self.routes.expect_response(now, peer);
     }
 
     /// Returns the messages that will be sent to `peer` once the pending inputs have been handled.

@@ -113,7 +113,8 @@ pub struct HolderReport {
     pub eager: bool,
     /// The holder suspects that the primary has failed, and requests permits from the backup.
     pub failover: bool,
-    /// The number of the last recall received from this owner. Versions before 0.5.0 omit it.
+    /// The number of the last recall received from this owner. `None` if the holder has no claim on
+    /// the key.
     pub recall_number: Option<u8>,
     /// Set if `needed` includes queued connections that lack a permit.
     pub queue: Option<QueueReport>,

@@ -18,7 +18,6 @@ use tokio::time::{sleep, timeout};
 use super::push_pull::{EXCHANGE_TIMEOUT, StreamId};
 use crate::calls::CLOSED_BY_PEER;
 
-/// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::streams";
 
 /// Maximum bytes per read.

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use tidegate_limits::limiter::calendar::CALENDAR_MONTH;
 use tidegate_limits::{Algorithm, Quota, UsageReport};
 
+use super::encoding::always_some;
+
 /// Maximum rows in one [`Reports`]. A row takes at most 28 bytes.
 pub const MAX_REPORT_ROWS: usize = 39;
 /// Maximum rows in one [`Levels`]. A row takes at most 21 bytes.
@@ -28,9 +30,9 @@ pub struct Reports {
     pub algorithm: WireAlgorithm,
     /// One row per key.
     pub rows: Vec<ReportRow>,
-    /// The tokens by which a partition has reduced the sender's levels. Older nodes omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub withheld: Option<u32>,
+    /// The tokens by which a partition has reduced the sender's levels.
+    #[serde(with = "always_some")]
+    pub withheld: u32,
 }
 
 /// A limit's algorithm and parameters.
@@ -76,9 +78,9 @@ pub struct Levels {
     pub limit: u64,
     /// One row per key.
     pub rows: Vec<LevelRow>,
-    /// The tokens by which a partition has reduced the sender's levels. Older nodes omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub withheld: Option<u32>,
+    /// The tokens by which a partition has reduced the sender's levels.
+    #[serde(with = "always_some")]
+    pub withheld: u32,
 }
 
 /// The level of one key.
@@ -101,9 +103,9 @@ pub struct LowKeys {
     pub limit: u64,
     /// One row per key.
     pub rows: Vec<LowKeyRow>,
-    /// The tokens by which a partition has reduced the sender's levels. Older nodes omit this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub withheld: Option<u32>,
+    /// The tokens by which a partition has reduced the sender's levels.
+    #[serde(with = "always_some")]
+    pub withheld: u32,
 }
 
 /// A key that has few tokens left.
@@ -113,30 +115,6 @@ pub struct LowKeyRow {
     pub key: [u8; 8],
     /// Tokens left.
     pub level: f32,
-}
-
-/// Request for a token of a strict limit.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TokenRequest {
-    /// Request ID that the reply repeats.
-    pub request_id: u64,
-    /// The limit's id.
-    pub limit: u64,
-    /// The sender's algorithm for the limit.
-    pub algorithm: WireAlgorithm,
-    /// The sender's usage, including the requested token.
-    pub row: ReportRow,
-}
-
-/// The reply to a [`TokenRequest`].
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TokenReply {
-    /// The ID of the request.
-    pub request_id: u64,
-    /// Whether the token is granted.
-    pub granted: bool,
-    /// Tokens left.
-    pub level: f64,
 }
 
 impl From<UsageReport> for ReportRow {

@@ -7,7 +7,6 @@ use tidegate_cluster::machine::{CallId, Input};
 use tidegate_cluster::{CallError, PeerResponse};
 
 use crate::fabric::{Fabric, LAN, LOSSY};
-use crate::versions::NodeVersion;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -34,10 +33,9 @@ fn response(node: &str, response: Result<&[u8], CallError>) -> PeerResponse {
     PeerResponse { node: node.into(), result: response.map(<[u8]>::to_vec) }
 }
 
-/// Starts `nodes` nodes of the current version, and waits until they know each other's addresses
+/// Starts `nodes` nodes, and waits until they know each other's addresses
 /// for push/pull (the TCP state sync, whose port also serves calls).
-fn cluster(mut fabric: Fabric, nodes: usize) -> Fabric {
-    fabric.versions = &[NodeVersion::Current];
+fn cluster(fabric: Fabric, nodes: usize) -> Fabric {
     let mut fabric = fabric.with_nodes(nodes);
     fabric.run(5 * SECOND);
     fabric
@@ -99,39 +97,10 @@ fn unresponsive_peers_time_out_without_affecting_others() {
     assert_eq!(call_peers(&mut fabric, Some("n1"), b"and now").0, [response("n1", Ok(b"and now"))]);
 }
 
-/// Host 1 emulates the first release, which does not support calls between nodes.
+/// Only host 2, whose link is cut, does not reply.
 #[test]
-fn older_peer_is_reported_as_unsupported_until_upgraded() {
-    let mut fabric = cluster(Fabric::new(404, LAN), 3);
-    fabric.hosts[1].version = NodeVersion::Released;
-    fabric.run(5 * SECOND);
-    let expected = [response("n1", Err(CallError::Unsupported)), response("n2", Ok(b"who"))];
-    let before = fabric.machine(1).metrics().dropped;
-    assert_eq!(call_peers(&mut fabric, None, b"who").0, expected);
-    // The peer is now known not to support calls, so it is not called again.
-    let served_before = fabric.machine(1).metrics().push_pulls.incoming_completed;
-    for _ in 0..5 {
-        assert_eq!(call_peers(&mut fabric, None, b"who").0, expected);
-    }
-    assert_eq!(fabric.machine(1).metrics().push_pulls.incoming_completed, served_before);
-    assert_eq!(fabric.machine(1).metrics().dropped, before);
-    // After an upgrade, the peer is called again.
-    fabric.kill(1);
-    fabric.run(5 * SECOND);
-    fabric.hosts[1].version = NodeVersion::Current;
-    fabric.start(1);
-    fabric.run_until("the node rejoins", 10 * SECOND, Fabric::has_converged);
-    fabric.run(5 * SECOND);
-    let (responses, _) = call_peers(&mut fabric, Some("n1"), b"who");
-    assert_eq!(responses, [response("n1", Ok(b"who"))]);
-}
-
-/// Host 1 runs the first release and still replies. Only host 2, whose link is cut, does not.
-#[test]
-fn reachable_peers_of_any_version_reply_to_ping() {
+fn reachable_peers_reply_to_ping() {
     let mut fabric = cluster(Fabric::new(406, LAN), 6);
-    fabric.hosts[1].version = NodeVersion::Released;
-    fabric.run(5 * SECOND);
     fabric.cut(0, 2);
     let id = |fabric: &Fabric, host: usize| fabric.machine(host).members()[0].node_id;
     let started_at = fabric.now;

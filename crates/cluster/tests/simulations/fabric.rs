@@ -690,11 +690,11 @@ impl Fabric {
         if self.dropped_kinds.iter().any(|kind| *kind as u8 == bytes[2]) {
             return;
         }
-        if let Some(versions) =
-            self.host_by_address.get(&to).and_then(|to| self.differing_versions(from, *to))
+        if let Some(version) =
+            self.host_by_address.get(&to).and_then(|to| self.translated_version(from, *to))
         {
             self.rewrite_payload(from, to, &mut bytes, |_, kind, payload| {
-                *payload = translate(versions, kind, payload);
+                *payload = translate(version, kind, payload);
             });
         }
         let copies = if self.rng.random_bool(self.links.duplication) { 2 } else { 1 };
@@ -749,12 +749,12 @@ impl Fabric {
         let Some(&to) = self.stream_peers.get(&end) else { return };
         let from_callee = matches!(stream, StreamId::In(_));
         let caller = if from_callee { to } else { end };
-        let message = match (message, self.differing_versions(from, to.host)) {
-            (StreamMessage::Bytes(bytes), Some(versions)) => {
+        let message = match (message, self.translated_version(from, to.host)) {
+            (StreamMessage::Bytes(bytes), Some(version)) => {
                 let translator = self.translators.entry(caller).or_default();
                 StreamMessage::Bytes(translator.translate(
                     from_callee,
-                    versions,
+                    version,
                     self.keys.as_deref(),
                     &bytes,
                 ))
@@ -768,10 +768,10 @@ impl Fabric {
         self.schedule_stream_message(from, to, message);
     }
 
-    /// The versions of the sender and receiver, unless both are current.
-    fn differing_versions(&self, from: usize, to: usize) -> Option<[NodeVersion; 2]> {
+    /// The version of the sender, unless both ends are current.
+    fn translated_version(&self, from: usize, to: usize) -> Option<NodeVersion> {
         let versions = [from, to].map(|host| self.hosts[host].version);
-        (versions != [NodeVersion::Current; 2]).then_some(versions)
+        (versions != [NodeVersion::Current; 2]).then_some(versions[0])
     }
 
     /// Schedules the delivery of `message` after the link delay, but never before an earlier

@@ -58,7 +58,7 @@ pub(crate) fn counter_payload() -> Vec<u8> {
         level: None,
     };
     let algorithm = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
-    Record::Reports(Reports { seq: 1, limit: 7, algorithm, rows: vec![row], withheld: None })
+    Record::Reports(Reports { seq: 1, limit: 7, algorithm, rows: vec![row], withheld: 0 })
         .to_bytes()
 }
 

@@ -1,5 +1,5 @@
-//! Mixed-version clusters, as during an upgrade: commit c80ac89, the current code, and a simulated
-//! future version. All state must propagate in both directions.
+//! Mixed-version clusters, as during an upgrade: the current code and a simulated future version.
+//! All state must propagate in both directions.
 
 use std::time::Duration;
 
@@ -79,29 +79,24 @@ fn members_limits_votes_and_overrides_reach_every_version() {
     }
 }
 
-/// A drain with `cut` also closes open connections. The first release does not know this variant,
-/// so its nodes must receive a plain drain.
+/// A drain with `cut` also closes open connections. It is sent as two rows, and each node must end
+/// up with the closing one.
 #[test]
-fn drain_with_cut_falls_back_to_plain_drain_on_old_nodes() {
+fn drain_with_cut_reaches_every_version() {
     for mut fabric in mixed_clusters(194) {
         let backend_ref =
             BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
         let drain = OverrideKey::Drain(backend_ref);
-        let non_released_hosts = |fabric: &Fabric| -> Vec<usize> {
-            let is_released = |host: &usize| fabric.hosts[*host].version == NodeVersion::Released;
-            fabric.running_hosts().into_iter().filter(|host| !is_released(host)).collect()
-        };
         let drain_with_cut = OverrideValue::Drain { fingerprint: 1, close_connections: true };
-        let issuer = non_released_hosts(&fabric)[0];
-        issue(&mut fabric, issuer, &drain, drain_with_cut, None);
-        fabric.run_until("all nodes drain, and newer nodes also cut", 2 * SECOND, |fabric| {
+        issue(&mut fabric, 0, &drain, drain_with_cut, None);
+        fabric.run_until("all nodes drain and cut", 2 * SECOND, |fabric| {
             let has_cut = |host: usize| {
                 let active = fabric.hosts[host].overrides.active(fabric.now, &drain);
                 active.is_some_and(|entry| entry.value == drain_with_cut)
             };
             overrides_in_sync(fabric)
                 && is_active_everywhere(fabric, &drain)
-                && non_released_hosts(fabric).into_iter().all(has_cut)
+                && fabric.running_hosts().into_iter().all(has_cut)
         });
         fabric.run(5 * SECOND);
         assert_no_decode_errors(&fabric);
@@ -132,7 +127,7 @@ fn new_node_of_any_version_syncs_by_push_pull() {
 #[test]
 fn rolling_upgrade_preserves_overrides() {
     for mut fabric in cases(mixed_clusters(192)) {
-        fabric.hosts.iter_mut().for_each(|host| host.version = NodeVersion::Released);
+        fabric.hosts.iter_mut().for_each(|host| host.version = NodeVersion::Current);
         issue(&mut fabric, 0, &client(1), BAN, None);
         for host in 0..5 {
             fabric.run(SECOND);
@@ -172,7 +167,7 @@ fn mixed_versions_in_sync_cause_no_extra_gossip() {
     };
     let (single_version, mixed_versions) =
         (datagrams_per_minute(&[NodeVersion::Current]), datagrams_per_minute(ALL_VERSIONS));
-    println!("datagrams in a minute: {single_version} of one version, {mixed_versions} of three");
+    println!("datagrams in a minute: {single_version} of one version, {mixed_versions} of two");
     assert!(mixed_versions <= single_version + single_version / 5);
 }
 

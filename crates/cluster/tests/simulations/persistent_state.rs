@@ -10,7 +10,6 @@ use tidegate_test_support::wait::block_until;
 use crate::fabric::{Disk, EPOCH_MS, Fabric, LAN};
 use crate::loopback::{member_states, no_dns, plan, start};
 use crate::size::cases;
-use crate::versions::without_first_release;
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -60,7 +59,7 @@ fn node_with_skewed_clock_joins_once_clock_is_corrected() {
         (34, 3 * DAY_MS, 1),
         (35, -3 * DAY_MS, 1),
     ]) {
-        let mut fabric = without_first_release(|| Fabric::cluster(seed, LAN, peer_count));
+        let mut fabric = Fabric::cluster(seed, LAN, peer_count);
         let new_node = fabric.add_host();
         fabric.hosts[new_node].clock_offset_ms = offset_ms;
         fabric.start(new_node);

@@ -16,13 +16,13 @@ pub(crate) struct StreamTranslator {
 }
 
 impl StreamTranslator {
-    /// Translates bytes from the caller, or from the callee if `from_callee`, between the
-    /// `versions` of the sender and receiver. The bytes must be complete hellos and frames, as
+    /// Translates bytes from the caller, or from the callee if `from_callee`, to the version
+    /// `sender`. The bytes must be complete hellos and frames, as
     /// machines write them.
     pub(crate) fn translate(
         &mut self,
         from_callee: bool,
-        versions: [NodeVersion; 2],
+        sender: NodeVersion,
         keys: Option<&Keyring>,
         bytes: &[u8],
     ) -> Vec<u8> {
@@ -45,7 +45,7 @@ impl StreamTranslator {
             let Ok(Some((frame, length))) = readers[direction].decode_frame(rest) else {
                 return bytes.to_vec();
             };
-            let records = translate(versions, Kind::PushPull, &frame.records);
+            let records = translate(sender, Kind::PushPull, &frame.records);
             writers[direction].encode_frame(frame.more, &records, &mut out);
             rest = &rest[length..];
         }

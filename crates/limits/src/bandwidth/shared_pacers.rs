@@ -254,7 +254,6 @@ mod tests {
         assert_eq!(rates, [1_000_000, 1_000_000, 500_000]);
     }
 
-    /// Older owners do not track debt, so the limit depends on this rule in a mixed cluster.
     #[test]
     fn full_rate_returns_only_after_the_advance_is_repaid() {
         let (pacers, pacer, now) = setup(10);

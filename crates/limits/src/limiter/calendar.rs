@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The `window` of a fixed window that follows the calendar. `Algorithm` is released and cannot gain
+/// The `window` of a fixed window that follows the calendar. `Algorithm` is public and cannot gain
 /// a variant, so this is a reserved value ("month" in ASCII), far above the longest window that can
 /// be configured. It is part of the wire protocol and of the usage file.
 pub const CALENDAR_MONTH: Duration = Duration::from_millis(0x6d_6f_6e_74_68);

@@ -157,7 +157,7 @@ pub(super) struct Accounting {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AlternateIds {
     pub(super) identity: LimitIdentity,
-    /// The ID that older nodes derive from the limit's position in the list.
+    /// The configured ID, which follows from the limit's position in the list.
     pub(super) positional: LimitId,
     /// The ID that the limit had before a reload changed it.
     pub(super) previous: Option<LimitId>,

@@ -20,7 +20,7 @@ const MAX_HANDOVER_TIME: Duration = Duration::from_secs(60);
 /// A 32-bit level represents every whole number of tokens up to this value.
 const MAX_EXACT_LEVEL: f64 = 16_777_216.0;
 
-/// The plans of the process that saved the usage. Older versions do not list their plans.
+/// The plans of the process that saved the usage. A usage file of 0.3.0 lists none.
 #[derive(Clone, Copy)]
 pub(super) struct SavedPlans<'a> {
     pub(super) ids: &'a HashSet<LimitId>,

@@ -1,8 +1,7 @@
 //! The canonical spelling of an `Authorization` value, so that a client cannot get a new quota by
 //! spelling the same credentials differently.
 //!
-//! The canonical spelling is the one that clients normally send. Older nodes hash the value as it
-//! is, so they compute the same key for it.
+//! The canonical spelling is the one that clients normally send.
 
 use std::borrow::Cow;
 use std::iter::repeat_n;

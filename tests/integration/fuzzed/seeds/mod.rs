@@ -135,17 +135,17 @@ fn reset_batch() -> Vec<u8> {
         has_backlog: false,
         bypassed: false,
         body: usage::Body::Response(usage::Response::Status { in_sync: false }),
-        extension: Some(usage::Extension { resets_logged: 1, resets, ..Default::default() }),
+        extension: usage::Extension { resets_logged: 1, resets, ..Default::default() },
         recent: vec![1],
         terms: vec![usage::ClaimTerms { max_delay_ms: 1000, refunded: 1 }],
-        batches: None,
+        holdings: None,
         renewals: None,
     };
     Record::Usage(message).to_bytes()
 }
 
 fn peer_meta() -> Meta {
-    let (name, digest, version) = ("n2".to_owned(), "d".to_owned(), "0.1.0".to_owned());
+    let (name, digest, version) = ("n2".to_owned(), "d".to_owned(), "1.2.3".to_owned());
     Meta { actor: PEER, seq: 2, name, digest, version, keys: vec![1], sync: None }
 }
 

@@ -103,7 +103,7 @@ impl Protocol for PurgeProtocol {
         }
         let next_pull = self.purges.update(|log| {
             send_new_purges(cx, log);
-            self.puller.poll(cx, log, |peer| self.digests.get(peer).is_some())
+            self.puller.poll(cx, log)
         });
         next_pull.into_iter().chain(self.request_summary(cx)).min()
     }

@@ -40,21 +40,15 @@ impl Puller {
         self.next_pull = Some(self.next_pull.map_or(follow_up, |at| at.min(follow_up)));
     }
 
-    /// Sends a pull if one is due, and returns the time of the next. `supports_purges` selects the
-    /// peers that are known to run the protocol.
-    pub(super) fn poll(
-        &mut self,
-        cx: &mut Context<'_>,
-        log: &PurgeLog,
-        supports_purges: impl Fn(Actor) -> bool,
-    ) -> Option<Instant> {
+    /// Sends a pull if one is due, and returns the time of the next.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, log: &PurgeLog) -> Option<Instant> {
         if !log.has_gaps() {
             self.next_pull = None;
         } else if self.next_pull.is_none_or(|at| cx.now >= at) {
             self.next_pull = Some(cx.now + self.retry_interval);
             let ranges = log.missing_ranges(self.cursor);
             self.cursor = ranges.last().map_or(self.cursor, |range| range.origin);
-            if let Some(peer) = self.choose_peer(cx, supports_purges) {
+            if let Some(peer) = self.choose_peer(cx) {
                 let pull = Record::PullPurges(PullPurges { ranges });
                 cx.outbox.send(Kind::Overrides, &[peer], pull.to_bytes());
             }
@@ -64,14 +58,10 @@ impl Puller {
 
     /// Alternates between the source and a random other peer, because the source may be dead or
     /// busy, or it may be the only node that has the purges.
-    fn choose_peer(
-        &mut self,
-        cx: &mut Context<'_>,
-        supports_purges: impl Fn(Actor) -> bool,
-    ) -> Option<Identity> {
+    fn choose_peer(&mut self, cx: &mut Context<'_>) -> Option<Identity> {
         let mut others = cx.peers();
         let source = others.iter().copied().find(|peer| Some(peer.actor) == self.source);
-        others.retain(|peer| Some(*peer) != source && supports_purges(peer.actor));
+        others.retain(|peer| Some(*peer) != source);
         let other = others.choose(cx.rng).copied();
         self.attempts = self.attempts.wrapping_add(1);
         if self.attempts % 2 == 1 { source.or(other) } else { other.or(source) }

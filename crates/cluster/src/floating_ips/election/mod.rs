@@ -143,7 +143,8 @@ impl Election {
 
     /// Handles a peer's heartbeat: records its state, updates when the address becomes vacant,
     /// settles a conflict if both nodes hold the address, and accepts a handover offered to this
-    /// node. A holder's claim is valid for `timeout`. Older versions send no `condition`.
+    /// node. A holder's claim is valid for `timeout`. The `condition` is `None` if the details were
+    /// lost.
     pub(super) fn receive(
         &mut self,
         now: Instant,
@@ -159,7 +160,7 @@ impl Election {
         self.peers.insert(from, peer);
         match (previous.and_then(|peer| peer.condition), condition) {
             (Some(previous), Some(current)) => self.reroutes.observe(previous.hook, current.hook),
-            // An older version does not report when its hook runs.
+            // Without the details, this node cannot know when the holder's hook runs.
             (_, None) if row.holds => self.reroutes.expect_unreported_call(now),
             _ => {}
         }

@@ -129,8 +129,8 @@ impl Election {
         self.candidate(self.local, self.priority, self.fitness, self.condition(now))
     }
 
-    /// Returns the live peers that could take over the address. A peer that runs an older version
-    /// reports no condition, and is assumed to have the same condition as this node.
+    /// Returns the live peers that could take over the address. A peer whose condition is unknown
+    /// is assumed to have the same condition as this node.
     fn candidates(&self, now: Instant) -> impl Iterator<Item = Candidate> {
         let local = self.condition(now);
         let standbys = self.peers.iter().filter(move |(_, peer)| {

@@ -132,11 +132,6 @@ impl Claim {
         self.waiting.iter_mut().for_each(|waiter| waiter.row = None);
     }
 
-    /// Records that `cost` tokens were passed to a request.
-    pub(super) fn hold_tokens(&mut self, now: Instant, cost: u32) {
-        self.held.push_back((now + MAX_HOLD, cost));
-    }
-
     /// Records whether a request was admitted or released its token.
     pub(super) fn record_outcome(&mut self, outcome: TokenOutcome) {
         let was_granted = match outcome.token {

@@ -21,7 +21,7 @@ const DISTANT: Duration = Duration::from_millis(10);
 /// The nodes that a claim deals with at the moment.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::limits) struct Targets {
-    /// The node that grants tokens, or `None` if that is a legacy node.
+    /// The node that grants tokens, or `None` if this node is leaving and no member responds.
     pub(in crate::limits) grantor: Option<Actor>,
     /// The grantor is standing in for the key's owner.
     pub(in crate::limits) failover: bool,
@@ -37,8 +37,6 @@ pub(in crate::limits) struct RowContext {
     pub(in crate::limits) targets: Targets,
     /// The tokens used according to the local table.
     pub(in crate::limits) cached: f32,
-    /// All nodes understand a row that follows an unanswered request for tokens.
-    pub(in crate::limits) allows_concurrent_rows: bool,
     pub(in crate::limits) round_trip: Duration,
     /// Set if this node is the grantor, so that no peer's reservation covers its admissions. It
     /// reports them immediately beyond this number.
@@ -109,10 +107,6 @@ impl Claim {
         if !(has_changed || (needs_exchange && replica.is_idle())) {
             return None;
         }
-        let mut holdings = replica.holdings();
-        if holdings.in_flight > 0 && !context.allows_concurrent_rows {
-            return None;
-        }
         let send_at = replica.next_row_at(context.round_trip)?;
         if send_at > now {
             self.paced_until = Some(self.paced_until.map_or(send_at, |at| at.min(send_at)));
@@ -120,6 +114,7 @@ impl Claim {
         }
 
         self.last_row.0 += 1;
+        let mut holdings = replica.holdings();
         holdings.is_certain = self.is_certain && is_grantor && context.round_trip >= DISTANT;
         if wanted > 0 {
             self.waiting.iter_mut().for_each(|waiter| _ = waiter.row.get_or_insert(self.last_row));

@@ -8,7 +8,7 @@ use tidegate_base::common::Actor;
 use super::SentRequest;
 use crate::limits::round_trip::RoundTrip;
 use crate::pace::Pace;
-use crate::route::{MIN_RETRANSMIT, Route};
+use crate::routes::MIN_RETRANSMIT;
 use crate::wire::usage::Request;
 
 /// Minimum silence before a peer is unresponsive. It allows about 15 attempts on two routes.
@@ -22,17 +22,6 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(40);
 /// Maximum requests retransmitted to a silent peer. The others wait until it responds.
 const MAX_BLIND_RETRANSMITS: usize = 3;
 
-/// Whether a peer implements the usage protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::limits) enum ProtocolSupport {
-    /// The peer has sent a usage message.
-    Current,
-    /// The peer sends other gossip, but ignores usage requests.
-    Legacy,
-    /// There is no evidence yet.
-    Unknown,
-}
-
 /// The state of the whole node on which the timers of each link depend.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
@@ -43,23 +32,12 @@ pub(super) struct Timing {
 
 #[derive(Debug, Default)]
 pub(super) struct Link {
-    /// The peer has sent a usage message.
-    pub(super) supports_usage: bool,
-    /// A message from the peer had an extension.
-    pub(super) supports_extension: bool,
-    /// A message from the peer had the field `batches`.
-    pub(super) supports_concurrent_claims: bool,
-    /// Whether a status message from the peer had the field `renewals`. `None` before the first one.
-    pub(super) supports_recalls: Option<bool>,
-    /// Any datagram has arrived directly from the peer.
-    pub(super) has_gossiped: bool,
     pub(super) unresponsive: bool,
     pub(super) epoch: u32,
     pub(super) pending: BTreeMap<u32, PendingRequest>,
     /// Start of the current wait for a response.
     pub(super) waiting_since: Option<Instant>,
     pub(super) last_response: Option<Instant>,
-    pub(super) route: Route,
     pub(super) rtt: Option<RoundTrip>,
 }
 
@@ -74,16 +52,6 @@ pub(super) struct PendingRequest {
 }
 
 impl Link {
-    /// Classifies the peer. It runs an older version if it gossips, but has never sent a usage
-    /// message and has let a usage request time out.
-    pub(super) fn support(&self) -> ProtocolSupport {
-        match (self.supports_usage, self.unresponsive && self.has_gossiped) {
-            (true, _) => ProtocolSupport::Current,
-            (false, true) => ProtocolSupport::Legacy,
-            (false, false) => ProtocolSupport::Unknown,
-        }
-    }
-
     pub(super) fn timeout(&self, timing: Timing) -> Duration {
         let Some(rtt) = self.expected_rtt(timing) else { return INITIAL_TIMEOUT };
         let minimum = if self.rtt.is_some() { MIN_TIMEOUT } else { INITIAL_TIMEOUT };
@@ -118,29 +86,16 @@ impl Link {
         }
     }
 
-    /// The fields on which a `Summary` depends.
-    pub(super) fn summarized(&self) -> [bool; 4] {
-        [
-            self.supports_usage,
-            self.supports_extension,
-            self.supports_concurrent_claims,
-            self.unresponsive,
-        ]
-    }
-
     /// Returns the sequence number and next retransmission time of the pending requests. Beyond the
     /// first few, a request is included only if the peer has responded since it was last sent.
     pub(super) fn retransmissions(&self, timing: Timing) -> impl Iterator<Item = (u32, Instant)> {
         let (pace, timeout) = (timing.pace, self.timeout(timing));
-        let interval = match self.support() {
-            // A legacy peer gets one attempt, in case it was classified wrongly.
-            ProtocolSupport::Legacy => timeout,
-            _ if self.unresponsive => PROBE_INTERVAL,
-            _ => {
-                let rtt = self.expected_rtt(timing);
-                let interval = rtt.map_or(2 * MIN_RETRANSMIT, RoundTrip::retransmission_timeout);
-                interval.clamp(MIN_RETRANSMIT, timeout / 3)
-            }
+        let interval = if self.unresponsive {
+            PROBE_INTERVAL
+        } else {
+            let rtt = self.expected_rtt(timing);
+            let interval = rtt.map_or(2 * MIN_RETRANSMIT, RoundTrip::retransmission_timeout);
+            interval.clamp(MIN_RETRANSMIT, timeout / 3)
         };
         let eligible = self.pending.iter().enumerate().filter(|(index, (_, pending))| {
             *index < MAX_BLIND_RETRANSMITS || self.last_response > Some(pending.last_sent)

@@ -9,7 +9,6 @@
 
 mod background;
 mod link;
-mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,15 +16,13 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::Actor;
 
 use self::background::Background;
-pub(super) use self::link::ProtocolSupport;
 use self::link::{INITIAL_TIMEOUT, Link, PendingRequest, Timing};
-use self::summary::Summary;
 use super::LimitedKey;
-use super::message_queue::{MAX_DELAY, MessageQueue, Urgency};
+use super::message_queue::{MAX_DELAY, MessageQueue, Path, Urgency};
 use super::round_trip::RoundTrip;
 use crate::pace::Pace;
-use crate::route::RelayRotation;
-use crate::wire::usage::{Body, Relay, Request, Response, UsageMessage, UsageRecords};
+use crate::routes::Routes;
+use crate::wire::usage::{Body, Extension, Relay, Request, Response, UsageMessage, UsageRecords};
 
 /// A stall may be a sign of overload, so background requests pause for this long.
 const PAUSE_AFTER_STALL: Duration = Duration::from_millis(500);
@@ -48,6 +45,13 @@ pub(super) struct Requester {
     urgency: Urgency,
 }
 
+impl Requester {
+    /// The path on which the message arrived.
+    fn path(&self) -> Path {
+        self.via.map_or(Path::Direct, Path::Relay)
+    }
+}
+
 /// A received message that the caller must handle.
 #[derive(Debug)]
 pub(super) enum Incoming {
@@ -62,11 +66,10 @@ pub(super) struct Links {
     started_at: Instant,
     epoch: u32,
     last_seq: u32,
-    relays: RelayRotation,
     peers: BTreeMap<Actor, Link>,
     /// Includes every peer with a pending request.
     waiting: BTreeSet<Actor>,
-    summary: Summary,
+    unresponsive: BTreeSet<Actor>,
     timing: Timing,
     pub(super) background: Background,
     outbox: MessageQueue,
@@ -74,20 +77,17 @@ pub(super) struct Links {
 
 impl Links {
     pub(super) fn new(local: Actor, now: Instant) -> Self {
-        let (peers, outbox) = (BTreeMap::new(), MessageQueue::default());
-        let relays = RelayRotation::default();
         Links {
             local,
             started_at: now,
             epoch: 0,
             last_seq: 0,
-            relays,
             waiting: BTreeSet::new(),
-            summary: Summary::of(&peers),
-            peers,
+            unresponsive: BTreeSet::new(),
+            peers: BTreeMap::new(),
             timing: Timing { pace: Pace::FULL, queueing: None },
             background: Background::new(now),
-            outbox,
+            outbox: MessageQueue::default(),
         }
     }
 
@@ -95,21 +95,16 @@ impl Links {
         self.timing.pace = pace;
     }
 
-    /// Sets the running peers, and whether each has sent any datagram directly. Returns the pending
-    /// requests to peers that are gone.
-    pub(super) fn set_peers(&mut self, peers: &BTreeMap<Actor, bool>) -> Vec<SentRequest> {
+    /// Sets the running peers. Returns the pending requests to peers that are gone.
+    pub(super) fn set_peers(&mut self, peers: &BTreeSet<Actor>) -> Vec<SentRequest> {
         let mut failed = Vec::new();
-        self.peers.retain(|peer, link| {
-            if !peers.contains_key(peer) {
-                failed.extend(link.take_pending(*peer));
-            }
-            link.route.retain_relay(|relay| peers.contains_key(&relay));
-            peers.contains_key(peer)
-        });
-        for (peer, has_gossiped) in peers {
-            self.peers.entry(*peer).or_default().has_gossiped = *has_gossiped;
+        for (peer, mut link) in self.peers.extract_if(.., |peer, _| !peers.contains(peer)) {
+            failed.extend(link.take_pending(peer));
+            self.unresponsive.remove(&peer);
         }
-        self.summary = Summary::of(&self.peers);
+        for peer in peers {
+            self.peers.entry(*peer).or_default();
+        }
         failed
     }
 
@@ -117,50 +112,15 @@ impl Links {
         self.peers.keys().copied()
     }
 
-    /// Returns whether `peer` supports the usage protocol, runs an older version, or is unknown.
-    pub(super) fn support(&self, peer: Actor) -> ProtocolSupport {
-        self.peers.get(&peer).map_or(ProtocolSupport::Unknown, Link::support)
-    }
-
-    /// Whether any peer runs a version whose usage messages lack the `extension` field. Returns
-    /// `None` if no such peer is known, but the version of some peer is still unknown.
-    pub(super) fn has_older_peer(&self) -> Option<bool> {
-        self.summary.has_older_peer
-    }
-
-    /// Whether all peers support concurrent claims. Any peer may become a key's owner, or relay a
-    /// message.
-    pub(super) fn all_support_concurrent_claims(&self) -> bool {
-        self.summary.all_support_concurrent_claims
-    }
-
-    /// Whether any peer ignores the usage protocol.
-    pub(super) fn has_legacy_peer(&self) -> bool {
-        self.summary.has_legacy_peer
-    }
-
-    pub(super) fn unresponsive_peers(&self) -> &[Actor] {
-        &self.summary.unresponsive
-    }
-
-    /// Whether `peer` can hold the leases of slow limits, or `None` if that is still unknown.
-    pub(super) fn supports_recalls(&self, peer: Actor) -> Option<bool> {
-        self.peers.get(&peer)?.supports_recalls
-    }
-
-    /// Whether `peer` can be expected to respond to a message of the recall log.
-    pub(super) fn can_send_recalls(&self, peer: Actor) -> bool {
-        self.peers.get(&peer).is_some_and(|link| {
-            let mut path = link.route.relay().into_iter().chain([peer]);
-            !link.unresponsive && path.all(|node| self.supports_recalls(node) == Some(true))
-        })
+    pub(super) fn unresponsive_peers(&self) -> &BTreeSet<Actor> {
+        &self.unresponsive
     }
 
     pub(super) fn is_peer(&self, node: Actor) -> bool {
         self.peers.contains_key(&node)
     }
 
-    /// Whether requests to `peer` can be expected to succeed. A legacy peer is never responsive.
+    /// Whether requests to `peer` can be expected to succeed.
     pub(super) fn is_responsive(&self, peer: Actor) -> bool {
         self.peers.get(&peer).is_some_and(|link| !link.unresponsive)
     }
@@ -247,20 +207,15 @@ impl Links {
             seq,
             PendingRequest { request, last_sent: now, allowed_delay, is_background, retries: 0 },
         );
-        let via = link.route.relay();
-        let try_direct = link.route.is_direct_retry_due(now);
-        self.transmit(now, to, seq, via, urgency);
-        if try_direct {
-            self.transmit(now, to, seq, None, urgency);
-        }
+        self.transmit(now, to, seq, Path::Preferred, urgency);
         seq
     }
 
     /// Sends a response on the route by which its request arrived.
     pub(super) fn respond(&mut self, now: Instant, to: Requester, response: Response) {
-        let Requester { actor, seq, sent_at, via, urgency } = to;
-        let message = self.message(actor, via, (seq, sent_at), Body::Response(response));
-        self.outbox.push(now, via.unwrap_or(actor), message, urgency);
+        let Requester { actor, seq, sent_at, urgency, .. } = to;
+        let message = self.message(actor, (seq, sent_at), Body::Response(response));
+        self.outbox.push(now, (actor, to.path()), message, urgency);
     }
 
     /// Handles a message from the peer `sender`, and returns the request or response that the
@@ -271,6 +226,7 @@ impl Links {
         now: Instant,
         sender: Actor,
         message: UsageMessage,
+        routes: &mut Routes,
     ) -> Option<Incoming> {
         let (actor, via) = match message.relay {
             None => (sender, None),
@@ -278,34 +234,18 @@ impl Links {
             Some(Relay { from, to }) => {
                 // Only the first hop relays, so a message cannot loop.
                 if from == sender && self.peers.contains_key(&to) {
-                    self.outbox.push(now, to, message, Urgency::Immediate);
+                    self.outbox.push(now, (to, Path::Direct), message, Urgency::Immediate);
                 }
                 return None;
             }
         };
-        let mut urgency = Urgency::Immediate;
         if let Some(link) = self.peers.get_mut(&actor) {
-            let before = link.summarized();
-            link.supports_usage = true;
-            link.supports_extension |= message.extension.is_some();
-            link.supports_concurrent_claims |= message.batches.is_some();
-            if matches!(
-                message.body,
-                Body::Request(Request::Status) | Body::Response(Response::Status { .. })
-            ) {
-                link.supports_recalls = link.supports_recalls.max(Some(message.renewals.is_some()));
-            }
             link.epoch = link.epoch.max(message.epoch);
-            // An older peer would hold back its next report until it has the response.
-            if link.supports_concurrent_claims
-                && matches!(&message.body, Body::Request(request) if request.is_report())
-            {
-                urgency = Urgency::Deferrable;
-            }
-            if link.summarized() != before {
-                self.summary = Summary::of(&self.peers);
-            }
         }
+        let urgency = match &message.body {
+            Body::Request(request) if request.is_report() => Urgency::Deferrable,
+            _ => Urgency::Immediate,
+        };
         let requester =
             Requester { actor, seq: message.seq, sent_at: message.sent_at, via, urgency };
         match message.body {
@@ -314,12 +254,12 @@ impl Links {
                 None
             }
             Body::Request(request) => Some(Incoming::Request(requester, request)),
-            Body::Response(response) => self.receive_response(now, requester, response),
+            Body::Response(response) => self.receive_response(now, requester, response, routes),
         }
     }
 
     /// Retransmits overdue requests. Returns the requests to peers that have timed out.
-    pub(super) fn poll(&mut self, now: Instant) -> Vec<SentRequest> {
+    pub(super) fn poll(&mut self, now: Instant, routes: &mut Routes) -> Vec<SentRequest> {
         let (mut failed, mut overdue) = (Vec::new(), Vec::new());
         self.waiting
             .retain(|peer| self.peers.get(peer).is_some_and(|link| !link.pending.is_empty()));
@@ -327,25 +267,26 @@ impl Links {
             let Some(link) = self.peers.get_mut(peer) else { continue };
             if link.deadline(self.timing).is_some_and(|deadline| now >= deadline) {
                 link.unresponsive = true;
+                self.unresponsive.insert(*peer);
                 failed.extend(link.take_pending(*peer));
             }
             let expired = link.retransmissions(self.timing).filter(|(_, at)| now >= *at);
-            overdue.extend(expired.map(|(seq, _)| (*peer, seq, link.route.relay())));
+            overdue.extend(expired.map(|(seq, _)| (*peer, seq)));
         }
-        if !failed.is_empty() {
-            self.summary = Summary::of(&self.peers);
+        if overdue.is_empty() {
+            return failed;
         }
-        for (peer, seq, via) in overdue {
+        let relays: Vec<Actor> =
+            self.peers().filter(|peer| !self.unresponsive.contains(peer)).collect();
+        for (peer, seq) in overdue {
             if let Some(pending) =
                 self.peers.get_mut(&peer).and_then(|link| link.pending.get_mut(&seq))
             {
                 pending.retries += 1;
             }
-            self.transmit(now, peer, seq, None, Urgency::Immediate);
-            let usable =
-                self.peers.iter().filter(|(other, link)| **other != peer && !link.unresponsive);
-            if let Some(relay) = self.relays.pick(via, usable.map(|(other, _)| *other)) {
-                self.transmit(now, peer, seq, Some(relay), Urgency::Immediate);
+            self.transmit(now, peer, seq, Path::Direct, Urgency::Immediate);
+            if let Some(relay) = routes.pick_relay(peer, &relays) {
+                self.transmit(now, peer, seq, Path::Relay(relay), Urgency::Immediate);
             }
         }
         failed
@@ -400,8 +341,24 @@ impl Links {
 
     /// Takes the messages to send, each with its next hop. The caller sets their `owners_digest`
     /// and `has_backlog`, and the fields after `body`.
-    pub(super) fn take_output(&mut self, now: Instant) -> Vec<(Actor, UsageMessage)> {
-        self.outbox.take_due(now)
+    pub(super) fn take_output(
+        &mut self,
+        now: Instant,
+        routes: &Routes,
+    ) -> Vec<(Actor, UsageMessage)> {
+        let mut output = Vec::new();
+        for (to, path, mut message) in self.outbox.take_due(now) {
+            let via = match path {
+                Path::Preferred => routes.relay(to).filter(|relay| self.is_peer(*relay)),
+                Path::Direct => None,
+                Path::Relay(relay) => Some(relay),
+            };
+            if via.is_some() {
+                message.relay = Some(Relay { from: self.local, to });
+            }
+            output.push((via.unwrap_or(to), message));
+        }
+        output
     }
 
     /// Marks the responding peer as responsive, and updates its route and round-trip time. Returns
@@ -412,11 +369,17 @@ impl Links {
         now: Instant,
         from: Requester,
         response: Response,
+        routes: &mut Routes,
     ) -> Option<Incoming> {
         let Requester { actor, seq, sent_at, via, .. } = from;
         let rtt = Duration::from_micros(self.timestamp(now).wrapping_sub(sent_at).into());
         let link = self.peers.get_mut(&actor)?;
-        link.route.record_response(now, via, link.rtt.map_or(Duration::ZERO, |rtt| rtt.smoothed));
+        routes.record_response(
+            now,
+            actor,
+            via,
+            link.rtt.map_or(Duration::ZERO, |rtt| rtt.smoothed),
+        );
         let had_timed_out = std::mem::take(&mut link.unresponsive);
         link.last_response = Some(now);
         let is_stale = response == Response::Stale;
@@ -432,52 +395,31 @@ impl Links {
         // Under overload, the peer would stall again, and this would repeat without a pause.
         let resends = is_stale && (self.timing.pace.is_full() || link.is_urgent());
         if had_timed_out {
-            self.summary = Summary::of(&self.peers);
+            self.unresponsive.remove(&actor);
         }
         if resends {
             // The peer is back, and its new epoch is known.
-            self.transmit(now, actor, seq, via, Urgency::Immediate);
+            self.transmit(now, actor, seq, from.path(), Urgency::Immediate);
         }
         let PendingRequest { request, .. } = pending?;
         Some(Incoming::Response(SentRequest { to: actor, seq, request }, response))
     }
 
-    /// Sends or resends the pending request `seq` to `to`, directly or through the relay `via`.
-    fn transmit(
-        &mut self,
-        now: Instant,
-        to: Actor,
-        seq: u32,
-        via: Option<Actor>,
-        urgency: Urgency,
-    ) {
-        let is_older_relay = via.is_some_and(|relay| self.supports_recalls(relay) != Some(true));
+    /// Sends or resends the pending request `seq` to `to`.
+    fn transmit(&mut self, now: Instant, to: Actor, seq: u32, path: Path, urgency: Urgency) {
         let Some(link) = self.peers.get_mut(&to) else { return };
         let Some(pending) = link.pending.get_mut(&seq) else { return };
         pending.last_sent = now;
-        // An older relay would drop the whole datagram.
-        if is_older_relay && matches!(pending.request, Request::Recalls(_)) {
-            return;
-        }
-        if via.is_none() {
-            link.route.record_direct_attempt(now);
-        }
         let body = Body::Request(pending.request.clone());
-        let message = self.message(to, via, (seq, self.timestamp(now)), body);
-        self.outbox.push(now, via.unwrap_or(to), message, urgency);
+        let message = self.message(to, (seq, self.timestamp(now)), body);
+        self.outbox.push(now, (to, path), message, urgency);
     }
 
-    /// Adds the message header to `body`, which goes to `to` directly or through the relay `via`.
-    fn message(
-        &self,
-        to: Actor,
-        via: Option<Actor>,
-        (seq, sent_at): (u32, u32),
-        body: Body,
-    ) -> UsageMessage {
+    /// Adds the message header to `body`.
+    fn message(&self, to: Actor, (seq, sent_at): (u32, u32), body: Body) -> UsageMessage {
         let link = self.peers.get(&to);
         UsageMessage {
-            relay: via.map(|_| Relay { from: self.local, to }),
+            relay: None,
             seq,
             sent_at,
             epoch: self.epoch,
@@ -486,10 +428,10 @@ impl Links {
             has_backlog: false,
             bypassed: link.is_some_and(|link| link.unresponsive),
             body,
-            extension: None,
+            extension: Extension::default(),
             recent: Vec::new(),
             terms: Vec::new(),
-            batches: None,
+            holdings: None,
             renewals: None,
         }
     }
@@ -505,7 +447,6 @@ mod tests {
     use tidegate_base::common::{BootId, NodeId, time};
 
     use super::*;
-    use crate::wire::usage::Recalls;
 
     /// Returns the transmissions to a silent peer, and the milliseconds until it is unresponsive.
     fn attempts_until_timeout(pace: Pace, is_background: bool) -> (usize, u128) {
@@ -513,15 +454,15 @@ mod tests {
         let start = time::now();
         let mut links = Links::new(local, start);
         links.set_pace(pace);
-        links.set_peers(&BTreeMap::from([(peer, false)]));
+        links.set_peers(&[peer].into());
         links.start_request(start, peer, Request::Status, Urgency::Immediate, is_background);
         let (mut now, mut attempts) = (start, 0);
         while links.is_responsive(peer) {
-            attempts += links.take_output(now).len();
+            attempts += links.take_output(now, &Routes::default()).len();
             now = links.next_deadline().expect("a request is pending");
-            links.poll(now);
+            links.poll(now, &mut Routes::default());
         }
-        assert_eq!(links.unresponsive_peers(), [peer]);
+        assert_eq!(links.unresponsive_peers(), &[peer].into());
         (attempts, (now - start).as_millis())
     }
 
@@ -547,13 +488,13 @@ mod tests {
             let mut now = time::now();
             let mut links = Links::new(local, now);
             links.set_pace(pace);
-            links.set_peers(&BTreeMap::from([(slow, true), (other, true)]));
+            links.set_peers(&[slow, other].into());
             for ms in round_trips_ms {
                 let seq = links.send(now, slow, Request::Status);
                 let body = Body::Response(Response::Status { in_sync: true });
-                let response = links.message(local, None, (seq, links.timestamp(now)), body);
+                let response = links.message(local, (seq, links.timestamp(now)), body);
                 now += Duration::from_millis(ms);
-                links.receive(now, slow, response);
+                links.receive(now, slow, response, &mut Routes::default());
             }
             assert_eq!(links.timeout(other).as_millis(), expected_ms);
         }
@@ -565,9 +506,9 @@ mod tests {
         let now = time::now();
         let mut links = Links::new(local, now);
         links.set_pace(Pace::new(99, 1));
-        links.set_peers(&BTreeMap::from([(peer, false)]));
+        links.set_peers(&[peer].into());
         links.send_background(now, peer, Request::Status);
-        links.take_output(now);
+        links.take_output(now, &Routes::default());
         let is_soon = |links: &Links| links.next_deadline().unwrap() < now + INITIAL_TIMEOUT;
         assert!(!is_soon(&links));
         links.hasten(now, |_| true);
@@ -575,27 +516,29 @@ mod tests {
     }
 
     #[test]
-    fn recalls_pass_only_through_a_relay_that_supports_them() {
+    fn requests_and_pings_share_their_route() {
         let [local, peer, relay] =
             [1, 2, 3].map(|n| Actor { node: NodeId(n), boot: BootId::new(1) });
-        for is_supported in [true, false] {
-            let now = time::now();
-            let mut links = Links::new(local, now);
-            links.set_peers(&BTreeMap::from([(peer, true), (relay, true)]));
-            links.peers.get_mut(&peer).unwrap().supports_recalls = Some(true);
-            links.peers.get_mut(&relay).unwrap().supports_recalls = Some(is_supported);
-            assert!(links.can_send_recalls(peer));
+        let (now, mut routes) = (time::now(), Routes::default());
+        let mut links = Links::new(local, now);
+        links.set_peers(&[peer, relay].into());
+        let next_hops = |links: &mut Links, routes: &Routes| {
+            links.send(now, peer, Request::Status);
+            Vec::from_iter(links.take_output(now, routes).into_iter().map(|(hop, _)| hop))
+        };
+        assert_eq!(next_hops(&mut links, &routes), [peer]);
 
-            links.send(now, peer, Request::Recalls(Recalls::default()));
-            links.take_output(now);
-            let retry_at = links.next_deadline().unwrap();
-            links.poll(retry_at);
-            let hops: Vec<_> = links.take_output(retry_at).into_iter().map(|(to, _)| to).collect();
-            assert_eq!((hops.contains(&peer), hops.contains(&relay)), (true, is_supported));
+        let body = Body::Response(Response::Status { in_sync: true });
+        let mut response = links.message(local, (1, 0), body);
+        response.relay = Some(Relay { from: peer, to: local });
+        links.receive(now, relay, response, &mut routes);
+        assert_eq!(routes.relay(peer), Some(relay));
+        assert_eq!(next_hops(&mut links, &routes), [relay]);
 
-            let route = &mut links.peers.get_mut(&peer).unwrap().route;
-            route.record_response(retry_at, Some(relay), Duration::ZERO);
-            assert_eq!(links.can_send_recalls(peer), is_supported);
-        }
+        let ping_at = routes.next_deadline().expect("the direct link is tested");
+        let pings = routes.take_pings(ping_at, [peer, relay].into_iter());
+        assert!(pings.iter().any(|ping| ping.to == peer && ping.via.is_none()));
+        routes.receive_ping(ping_at, peer, None, true);
+        assert_eq!(next_hops(&mut links, &routes), [peer]);
     }
 }

@@ -23,7 +23,7 @@ pub struct KeyCopy {
     pub key: KeyHash,
     /// Tokens used across the cluster.
     pub used: f64,
-    /// Each reporter's cumulative total, and its share of `used`. Legacy copies have no shares.
+    /// Each reporter's cumulative total, and its share of `used`.
     pub totals: Vec<(Reporter, u32, f64)>,
 }
 

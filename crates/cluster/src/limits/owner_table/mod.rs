@@ -198,33 +198,6 @@ impl OwnerTable {
         Some(KeySlot(self.entries[index].key))
     }
 
-    /// Handles a token request from a node that runs an older version: merges its report, then
-    /// grants it one token if there is one beyond `reserved`. Returns whether the token was granted
-    /// and the tokens left, or `None` if there is no room for the key.
-    pub fn grant(
-        &mut self,
-        now: TableTime,
-        meter: &Meter,
-        (key, reporter): (KeyHash, Reporter),
-        report: CounterReport,
-        reporter_level: Option<f32>,
-        reserved: u32,
-    ) -> Option<(bool, f64)> {
-        let slot = self.apply_report(now, meter, (key, reporter, true), report, reporter_level)?;
-        let index = self.find(slot)?;
-        let granted = self.level(now, meter, index) - f64::from(reserved) >= 1.0;
-        if granted {
-            let entry = &mut self.entries[index];
-            entry.used = meter.debit(entry.used, now.ticks, 1.0);
-            // Advance the total now, so that the token is not counted again when it is reported.
-            if let Some(row) = self.rows.find_mut(entry.first_row, reporter) {
-                row.counter.increment();
-                row.share += 1.0;
-            }
-        }
-        Some((granted, self.level(now, meter, index)))
-    }
-
     /// The tokens left for `key`, or `None` if the table does not have it.
     pub fn level_of(&self, now: TableTime, meter: &Meter, key: KeyHash) -> Option<f64> {
         match self.find(KeySlot::from_key(key)) {
@@ -267,8 +240,8 @@ impl OwnerTable {
         if let Some(row) = self.rows.find_mut(first_row, reporter) {
             let elapsed = elapsed_since(row.reported_at, now.stamp());
             let silent = elapsed > self.silence_timeout;
-            // Refund granted tokens that are still unused after the silence. A reporter with zero
-            // tenure has forgotten the key, so its total justifies no refund.
+            // Refund the reserved tokens that were assumed used during the silence. A reporter with
+            // zero tenure has forgotten the key, so its total justifies no refund.
             let unused = row.counter.total().wrapping_sub(report.total);
             if silent && report.tenure > 0 && (1..=MAX_REFUNDED_TOKENS).contains(&unused) {
                 let (counter, _) = Counter::from_first_report(report);

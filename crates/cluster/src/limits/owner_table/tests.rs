@@ -229,40 +229,14 @@ fn unsubscribed_reporter_gets_no_level() {
     assert!(!table.outdated_reporters(at_ms(100), &meter, slot, true).0.contains(&B));
 }
 
-#[test]
-fn granted_token_is_not_counted_again_when_reported() {
-    let (mut table, meter) = (table(), meter(0.001, 5.0));
-    let report = |total| CounterReport { total, tenure: total, recent: total };
-    // A reporter with no usage sends three concurrent requests, then reports the tokens.
-    for expected_level in [4.0, 3.0, 2.0] {
-        let (granted, level) = table.grant(at_ms(0), &meter, (KEY, A), report(0), None, 0).unwrap();
-        assert!(granted && (level - expected_level).abs() < 0.01);
-    }
-    for total in [1, 2, 3] {
-        table.apply_report(at_ms(5), &meter, (KEY, A, true), report(total), None).unwrap();
-    }
-    assert_eq!(level(&table, &meter, 5).round(), 2.0);
-    // The reporter has meanwhile taken one token without a grant.
-    table.apply_report(at_ms(6), &meter, (KEY, A, true), report(4), None).unwrap();
-    assert!(table.grant(at_ms(7), &meter, (KEY, B), report(0), None, 0).unwrap().0);
-    for reporter in [A, B, A] {
-        let spent = report(if reporter == A { 4 } else { 0 });
-        let (granted, level) =
-            table.grant(at_ms(8), &meter, (KEY, reporter), spent, None, 0).unwrap();
-        assert!(!granted && level.abs() < 0.01, "{level}");
-    }
-}
-
-/// Three tokens are granted, but the node reports only two. The third is refunded after the
+/// Three tokens are assumed used, but the node reports only two. The third is refunded after the
 /// node has been silent for more than a second.
 #[test]
 fn unused_granted_token_is_refunded() {
     let (mut table, meter) = (table(), meter(0.001, 5.0));
     let report = |total| CounterReport { total, tenure: total, recent: total };
-    for _ in 0..3 {
-        assert!(table.grant(at_ms(0), &meter, (KEY, A), report(0), None, 0).unwrap().0);
-    }
-    // One grant arrived too late. It is not refunded yet, since a request may still be in flight.
+    table.count_admissions((at_ms(0), at_ms(0)), &meter, (KEY, A), (3, 3)).unwrap();
+    // The third token is not refunded yet, since a request may still be in flight.
     table.apply_report(at_ms(500), &meter, (KEY, A, true), report(2), None).unwrap();
     assert_eq!(level(&table, &meter, 500).round(), 2.0);
     for _ in 0..2 {
@@ -346,16 +320,15 @@ fn silent_reporter_is_kept_until_bucket_refills() {
     assert_eq!(sweep(1440), (vec![], 0));
 }
 
-/// A legacy node that has forgotten a key requests it with a total of 0.
+/// A node that has forgotten a key reports it with a total of 0.
 #[test]
 fn reporter_that_forgot_key_gets_no_refund() {
     let (mut table, meter) = (table(), meter(0.001, 10.0));
     let (mut a, _) = reporters();
     a.spend(&mut table, &meter, 0, 6);
     let empty_report = CounterReport { total: 0, tenure: 0, recent: 0 };
-    let (granted, remaining) =
-        table.grant(at_ms(5000), &meter, (KEY, A), empty_report, None, 0).unwrap();
-    assert_eq!((granted, remaining.round()), (true, 3.0));
+    table.apply_report(at_ms(5000), &meter, (KEY, A, true), empty_report, None).unwrap();
+    assert_eq!(level(&table, &meter, 5000).round(), 4.0);
 }
 
 #[test]

@@ -176,11 +176,6 @@ impl RecallLog {
         self.confirmed_by_all >= Some(position.index)
     }
 
-    /// Whether requests may be waiting for the confirmation of the term.
-    pub(super) fn is_term_urgent(&self) -> bool {
-        self.is_term_urgent
-    }
-
     /// Whether [`RecallLog::is_urgent_for`] can be true for any node.
     pub(super) fn may_be_urgent(&self) -> bool {
         self.is_term_urgent || !self.entries.is_empty()

@@ -9,7 +9,7 @@ use super::LimitSync;
 use super::tables::OwnerTables;
 use super::transport::LimitSyncCounts;
 use crate::limits::requests::RequestId;
-use crate::wire::limits::{Levels as LevelRows, LowKeys, Reports, TokenReply, TokenRequest};
+use crate::wire::limits::{Levels as LevelRows, LowKeys, Reports};
 
 impl LimitSync {
     /// Requests tokens for a worker. The reply appears in [`LimitSync::take_replies`].
@@ -86,27 +86,10 @@ impl LimitSync {
         holder.receive_low_keys(cx, owner, now, from, low_keys);
     }
 
-    /// Grants or denies a token request from a node that runs an older version.
-    pub fn receive_token_request(
-        &mut self,
-        now: Instant,
-        from: Actor,
-        request: TokenRequest,
-        levels: &dyn LevelSink,
-    ) {
-        let (_, owner, cx) = &mut self.roles(levels);
-        owner.receive_token_request(cx, now, from, request);
-    }
-
-    /// Passes a token reply from an owner that runs an older version to the waiting worker.
-    pub fn receive_token_reply(&mut self, now: Instant, from: Actor, reply: TokenReply) {
-        self.holder.receive_token_reply(now, from, reply);
-    }
-
-    /// Packs the queued reports, levels, warnings, copies and due requests into datagram payloads,
+    /// Packs the queued reports, levels and warnings into datagram payloads,
     /// and returns each with its recipient.
     pub fn take_payloads(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
-        self.transport.take_payloads(&self.tables, now)
+        self.transport.take_payloads(now)
     }
 
     /// The usage of the keys that this node owns or backs up.

@@ -15,14 +15,12 @@ use tidegate_base::common::{Actor, KeyHash, LimitId};
 
 use super::tables::OwnerTables;
 use crate::limits::LimitedKey;
-use crate::limits::links::{Links, ProtocolSupport};
+use crate::limits::links::Links;
 use crate::limits::owners::Owners;
 use crate::wire::usage::{FetchedRow, MAX_FETCH_KEYS, Request, UsageMessage};
 
 /// Interval between status requests to a peer that is not in sync.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between checks that a legacy peer really is one.
-const LEGACY_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time for which a fetch stays valid. It must cover the requester's next attempt.
 const FETCH_TTL: Duration = Duration::from_millis(50);
 /// The peers that may have stood in for a key's owner.
@@ -67,8 +65,6 @@ struct PeerStatus {
     is_urgent: bool,
     /// The peer or this node may have acted as if the other had failed.
     was_interrupted: bool,
-    /// The last status request went to a legacy peer.
-    was_legacy: bool,
     /// The sequence number of the status request in flight, and whether the peer was marked out of
     /// sync again after that request was sent.
     request: Option<(u32, bool)>,
@@ -280,7 +276,7 @@ impl CatchUp {
             };
             fetch.pending.remove(&from);
             fetch.result.reserved += u32::from(row.reserved);
-            // The maximum stands for any larger number, which only the batches of 0.6.0 reach.
+            // The maximum stands for any larger number.
             fetch.result.contested |= row.is_owner || row.reserved == u16::MAX;
             fetch.updated_at = now;
         }
@@ -323,9 +319,7 @@ impl PeerStatus {
         self.missing = self.missing.max(missing);
         self.had_any_key |= missing == Missing::AnyKey;
         let scheduled = self.next_request_at.get_or_insert(request_at);
-        if !self.was_legacy {
-            *scheduled = (*scheduled).min(request_at + STATUS_INTERVAL);
-        }
+        *scheduled = (*scheduled).min(request_at + STATUS_INTERVAL);
         if let Some((_, outdated)) = &mut self.request {
             *outdated = true;
         }
@@ -343,10 +337,6 @@ impl PeerStatus {
             self.next_request_at.get_or_insert(now);
         } else if !is_active {
             return false;
-        }
-        // A peer that turned out not to be a legacy node must not wait for the slow recheck.
-        if self.was_legacy && links.support(peer) != ProtocolSupport::Legacy {
-            (self.was_legacy, self.next_request_at) = (false, Some(now));
         }
         if self.request.is_none() {
             return self.next_request_at.is_some_and(|request_at| now >= request_at);
@@ -476,10 +466,8 @@ impl CatchUp {
             } else {
                 continue;
             };
-            status.was_legacy = links.support(peer) == ProtocolSupport::Legacy;
             status.request = Some((seq, false));
-            status.next_request_at =
-                Some(if status.was_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });
+            status.next_request_at = Some(now);
         }
         self.has_urgent =
             self.peers.values().any(|status| status.is_urgent && !status.is_settled());

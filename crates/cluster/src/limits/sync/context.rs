@@ -25,7 +25,7 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// See [`Resets::is_outdated`].
     pub(super) fn is_outdated(&self, peer: Actor, key: KeyHash) -> bool {
-        self.resets.is_outdated(self.tables, &self.transport.links, peer, key)
+        self.resets.is_outdated(self.tables, peer, key)
     }
 
     /// See [`Resets::has_unread_resets`].
@@ -36,6 +36,11 @@ impl Context<'_> {
     /// See [`Transport::responder`].
     pub(super) fn responder(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<Actor> {
         self.transport.responder(self.tables, now, limit, key)
+    }
+
+    /// Whether `node` is this node or a responsive peer.
+    pub(super) fn is_responsive(&self, node: Actor) -> bool {
+        node == self.tables.local() || self.transport.links.is_responsive(node)
     }
 
     pub(super) fn all_members_respond(&self) -> bool {

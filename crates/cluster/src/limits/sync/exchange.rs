@@ -8,9 +8,10 @@ use tidegate_limits::{LevelSink, UsageSource};
 
 use super::LimitSync;
 use crate::limits::links::{Incoming, Requester, SentRequest};
+use crate::routes::Routes;
 use crate::wire::pack;
 use crate::wire::records::Record;
-use crate::wire::usage::{Request, Response, UsageMessage, UsageRecords};
+use crate::wire::usage::{Request, Response, UsageMessage};
 
 /// A gap between runs that is treated as a stall. It is shorter than the peers' timeout, so this
 /// node notices every stall during which they may have bypassed it.
@@ -19,27 +20,20 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(130);
 const DISAGREEMENT_PAUSE: u32 = 5;
 
 impl LimitSync {
-    /// Sets the running peers, including those that are leaving, and whether each has sent this
-    /// node a datagram directly.
-    pub fn set_peers(
-        &mut self,
-        now: Instant,
-        peers: &BTreeMap<Actor, bool>,
-        levels: &dyn LevelSink,
-    ) {
-        let changed = !self.transport.links.peers().eq(peers.keys().copied());
+    /// Sets the running peers, including those that are leaving.
+    pub fn set_peers(&mut self, now: Instant, peers: &BTreeSet<Actor>, levels: &dyn LevelSink) {
+        if self.transport.links.peers().eq(peers.iter().copied()) {
+            return;
+        }
         for sent in self.transport.links.set_peers(peers) {
             self.handle_failure(now, sent);
         }
-        if !changed {
-            return;
-        }
-        self.handover.retain_peers(|peer| peers.contains_key(&peer));
-        let nodes: BTreeSet<Actor> = peers.keys().copied().chain([self.tables.local()]).collect();
+        self.handover.retain_peers(|peer| peers.contains(&peer));
+        let nodes: BTreeSet<Actor> = peers.iter().copied().chain([self.tables.local()]).collect();
         self.holder.retain_terms(|node| nodes.contains(&node));
         self.owner.set_holders(now, &nodes);
-        self.resets.retain_peers(|peer| peers.contains_key(&peer));
-        self.catch_up.set_peers(now, peers.keys().copied(), self.tables.owners());
+        self.resets.retain_peers(|peer| peers.contains(&peer));
+        self.catch_up.set_peers(now, peers.iter().copied(), self.tables.owners());
         if peers.is_empty() {
             // The local tables decide from now on.
             self.tables.copy_all_levels(now, levels);
@@ -49,11 +43,12 @@ impl LimitSync {
 
     /// Handles a usage protocol message that the peer `sender` created or relayed. A request is
     /// served and its response queued, and a response completes this node's request.
-    pub fn receive_usage(
+    pub(crate) fn receive_usage(
         &mut self,
         now: Instant,
         sender: Actor,
         mut message: UsageMessage,
+        routes: &mut Routes,
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) {
@@ -66,21 +61,18 @@ impl LimitSync {
             // This node only relays the message.
             Some(_) => None,
         };
-        let separates_tiers = message.extension.as_ref().is_none_or(|peer| peer.separates_tiers);
         // `same_view` means that both nodes select the same owners for every key.
         let same_view = message.owners_digest == self.tables.owners().digest()
-            && separates_tiers == self.tables.owners().separates_tiers();
+            && !message.extension.separates_tiers;
         let mut to_poll = None;
         if let Some(origin) = origin {
             self.catch_up.record_header(now, origin, &message);
-            if let Some(extension) = &message.extension
-                && self.receive_resets(now, origin, extension, levels)
-            {
+            if self.receive_resets(now, origin, &message.extension, levels) {
                 to_poll = Some(origin);
             }
         }
         let was_responsive = origin.is_none_or(|origin| self.transport.links.is_responsive(origin));
-        match self.transport.links.receive(now, sender, message) {
+        match self.transport.links.receive(now, sender, message, routes) {
             Some(Incoming::Request(from, request)) => {
                 let response = self.serve(now, (from, same_view), request, usage, levels);
                 self.transport.links.respond(now, from, response);
@@ -103,23 +95,24 @@ impl LimitSync {
     }
 
     /// Does all work of the usage protocol that is due, and returns the payloads to send.
-    pub fn run_exchange(
+    pub(crate) fn run_exchange(
         &mut self,
         now: Instant,
+        routes: &mut Routes,
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) -> Vec<(Actor, Vec<u8>)> {
         self.detect_stall(now);
         self.refresh_catalog(now, levels);
-        let (holder, owner, cx) = &mut self.roles(levels);
-        holder.collect_token_outcomes(cx, owner, now, usage);
+        let (holder, _, cx) = &mut self.roles(levels);
+        holder.collect_token_outcomes(cx, now, usage);
         // If sending is too far ahead of its pace, the work waits, and is batched in a later run.
         let may_send = self.schedule.next_send() <= now;
         let payloads =
-            if may_send { self.send_due_messages(now, usage, levels) } else { Vec::new() };
-        let (holder, owner, cx) = &mut self.roles(levels);
+            if may_send { self.send_due_messages(now, routes, usage, levels) } else { Vec::new() };
+        let (holder, _, cx) = &mut self.roles(levels);
         // The leases end before the peers can regard a stalled node as unresponsive.
-        holder.update_leases(cx, owner, now, now + STALL_THRESHOLD, usage);
+        holder.update_leases(cx, now, now + STALL_THRESHOLD, usage);
         holder.defer_collection(cx.schedule.next_heartbeat(), usage);
         payloads
     }
@@ -127,11 +120,12 @@ impl LimitSync {
     fn send_due_messages(
         &mut self,
         now: Instant,
+        routes: &mut Routes,
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) -> Vec<(Actor, Vec<u8>)> {
         self.transport.links.start_run(now);
-        let failed = self.transport.links.poll(now);
+        let failed = self.transport.links.poll(now, routes);
         let mut last_failed = None;
         for sent in failed {
             let is_claim = matches!(sent.request, Request::Claims(..));
@@ -141,7 +135,6 @@ impl LimitSync {
             }
             self.handle_failure(now, sent);
         }
-        self.update_placement(now);
         let (holder, owner, cx) = &mut self.roles(levels);
         holder.advance_claims(cx, owner, now);
         self.send_recalls(now, usage, levels);
@@ -149,7 +142,7 @@ impl LimitSync {
         let is_active = self.is_active();
         self.catch_up.send_status_requests(&mut self.transport.links, now, is_active, &self.tables);
         self.queue_forwards(now);
-        let payloads = self.pack_messages(now);
+        let payloads = self.pack_messages(now, routes);
         self.schedule.record_sent(now, payloads.len());
         payloads
     }
@@ -209,7 +202,9 @@ impl LimitSync {
                 owner.serve_fetch(cx, now, limit, &keys)
             }
             // The sender applies the resets in this response, and then repeats the request.
-            Request::Store(records) if self.has_outdated_row(from.actor, &records) => {
+            Request::Store(records)
+                if self.resets.has_outdated_row(&self.tables, from.actor, &records) =>
+            {
                 Response::Status { in_sync: false }
             }
             Request::Store(records) => {
@@ -219,15 +214,10 @@ impl LimitSync {
                 self.owner.record_copies(now);
                 Response::Stored
             }
-            Request::Notices(_, rows) => Response::Noticed(vec![false; rows.len()]),
             Request::Recalls(recalls) => {
                 Response::Recalled(self.serve_recalls(now, (from.actor, &recalls), usage, levels))
             }
         }
-    }
-
-    fn has_outdated_row(&self, peer: Actor, records: &UsageRecords) -> bool {
-        self.resets.has_outdated_row(&self.tables, &self.transport.links, peer, records)
     }
 
     /// Passes the keys that must be copied to their owners to the handover.
@@ -270,9 +260,9 @@ impl LimitSync {
             }
             (Request::Fetch(limit, keys), Response::Fetched(rows, records))
                 if !rows.is_empty()
-                    && records
-                        .as_ref()
-                        .is_none_or(|records| !self.has_outdated_row(to, records)) =>
+                    && records.as_ref().is_none_or(|records| {
+                        !self.resets.has_outdated_row(&self.tables, to, records)
+                    }) =>
             {
                 if let Some(records) = records {
                     self.tables.merge_records(now, &records, Some(to), levels);
@@ -299,20 +289,19 @@ impl LimitSync {
             Request::Fetch(limit, keys) => self.catch_up.cancel_fetches(limit, &keys),
             Request::Store(records) => self.handover.requeue(to, &records),
             Request::Recalls(recalls) => self.owner.record_recalled(now, to, &recalls, None),
-            Request::Notices(..) => {}
         }
     }
 
     /// Packs the queued usage messages into datagram payloads, each with its next hop. Messages
     /// that this node created, rather than relays, first get their remaining header fields.
-    fn pack_messages(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
+    fn pack_messages(&mut self, now: Instant, routes: &Routes) -> Vec<(Actor, Vec<u8>)> {
         let mut by_hop: BTreeMap<Actor, Vec<Vec<u8>>> = BTreeMap::new();
-        for (hop, mut message) in self.transport.links.take_output(now) {
+        for (hop, mut message) in self.transport.links.take_output(now, routes) {
             if message.relay.is_none_or(|relay| relay.from == self.tables.local()) {
                 message.owners_digest = self.tables.owners().digest();
                 let peer = message.relay.map_or(hop, |relay| relay.to);
                 message.extension =
-                    Some(self.resets.extension_for(&self.tables, now, peer, &message.body));
+                    self.resets.extension_for(&self.tables, now, peer, &message.body);
                 message.pack_rows();
                 message.has_backlog = self.handover.has_queued(peer);
             }

@@ -1,8 +1,7 @@
 //! Copies usage to the nodes that have become owners of keys.
 //!
 //! When the owners change, every node scans its tables and queues each key for its new owners. A
-//! key leaves a queue only when the recipient has acknowledged it. Legacy nodes do not acknowledge,
-//! so they receive each key twice.
+//! key leaves a queue only when the recipient has acknowledged it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,23 +11,15 @@ use tidegate_limits::LevelSink;
 
 use super::former_owners::FormerOwners;
 use super::tables::{MIN_REFILL_TIME, OwnerTables, SCAN_STEP};
-use super::transport::Transport;
 use crate::limits::LimitedKey;
-use crate::limits::links::ProtocolSupport;
+use crate::limits::links::Links;
 use crate::limits::owners::Owners;
 use crate::wire::MAX_DATAGRAM;
 use crate::wire::usage::{Request, UsageRecords};
 
-/// Delay before a legacy node receives its keys again.
-const LEGACY_RESEND_DELAY: Duration = Duration::from_millis(500);
-/// The same delay on a node that is leaving.
-const LEGACY_RESEND_DELAY_LEAVING: Duration = Duration::from_millis(50);
-
 /// Maximum unacknowledged requests to one peer. Several senders together must not overflow that
 /// peer's socket buffer.
 const MAX_IN_FLIGHT: usize = 16;
-/// Keys in one batch for a legacy node, which is about one datagram.
-const LEGACY_BATCH_SIZE: usize = 40;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {
@@ -45,9 +36,6 @@ pub(super) struct Handover {
 struct HandoverQueue {
     keys: KeySet,
     in_flight: usize,
-    /// Keys that a legacy node has received once, and when to send them again.
-    resend: KeySet,
-    resend_at: Option<Instant>,
 }
 
 /// Keys grouped by limit. The map contains no empty sets.
@@ -75,7 +63,7 @@ impl KeySet {
 
 impl HandoverQueue {
     fn is_empty(&self) -> bool {
-        self.keys.0.is_empty() && self.resend.0.is_empty() && self.in_flight == 0
+        self.keys.0.is_empty() && self.in_flight == 0
     }
 }
 
@@ -157,19 +145,16 @@ impl Handover {
             self.queues.entry(owner).or_default().keys.insert((limit, key));
         }
     }
-}
 
-impl Handover {
     /// Copies usage to the new owners of keys. Continues the scan for moved keys, and sends about
-    /// `budget_bytes` of queued keys, taking the peers in turn. `is_active` is whether this node takes
-    /// part in the usage protocol.
+    /// `budget_bytes` of queued keys, taking the peers in turn.
     pub(super) fn hand_over(
         &mut self,
         tables: &OwnerTables,
-        transport: &mut Transport,
+        links: &mut Links,
         now: Instant,
         levels: &dyn LevelSink,
-        (budget_bytes, is_active): (usize, bool),
+        budget_bytes: usize,
     ) {
         self.scan_for_moved_keys(tables, now, levels);
         self.queues.retain(|_, queue| !queue.is_empty());
@@ -178,19 +163,7 @@ impl Handover {
         while datagrams > 0
             && let Some(peer) = peers.pop_front()
         {
-            let sent = match transport.links.support(peer) {
-                ProtocolSupport::Legacy => {
-                    self.send_legacy_batch(tables, transport, now, peer, levels)
-                }
-                ProtocolSupport::Unknown if !is_active => {
-                    self.send_legacy_batch(tables, transport, now, peer, levels)
-                }
-                _ => {
-                    transport.links.is_responsive(peer)
-                        && self.send_batch(tables, transport, now, peer, levels)
-                }
-            };
-            if sent {
+            if links.is_responsive(peer) && self.send_batch(tables, links, now, peer, levels) {
                 datagrams -= 1;
                 peers.push_back(peer);
             }
@@ -234,16 +207,12 @@ impl Handover {
     fn send_batch(
         &mut self,
         tables: &OwnerTables,
-        transport: &mut Transport,
+        links: &mut Links,
         now: Instant,
         peer: Actor,
         levels: &dyn LevelSink,
     ) -> bool {
-        let Some(mut queue) = self.queues.remove(&peer) else { return false };
-        // The peer may have been classified as legacy by mistake.
-        for (limit, keys) in std::mem::take(&mut queue.resend.0) {
-            queue.keys.0.entry(limit).or_default().extend(keys);
-        }
+        let Some(queue) = self.queues.get_mut(&peer) else { return false };
         let limit = if queue.in_flight < MAX_IN_FLIGHT { queue.keys.first_limit() } else { None };
         if let Some(limit) = limit {
             let mut keys = std::iter::from_fn(|| queue.keys.pop(limit));
@@ -255,49 +224,9 @@ impl Handover {
             left_over.into_iter().for_each(|key| queue.keys.insert((limit, key)));
             for records in batches {
                 queue.in_flight += 1;
-                transport.links.send(now, peer, Request::Store(records));
+                links.send(now, peer, Request::Store(records));
             }
         }
-        self.queues.insert(peer, queue);
         limit.is_some()
-    }
-
-    /// Hands one batch of keys over to a peer that runs an older version. Such a peer does not
-    /// acknowledge, so each key is sent again after a delay. Returns `false` if no keys are due.
-    fn send_legacy_batch(
-        &mut self,
-        tables: &OwnerTables,
-        transport: &mut Transport,
-        now: Instant,
-        peer: Actor,
-        levels: &dyn LevelSink,
-    ) -> bool {
-        let is_leaving = !tables.owners().members().contains(&tables.local());
-        let Some(queue) = self.queues.get_mut(&peer) else { return false };
-        let (limit, keys): (_, Vec<KeyHash>) = if let Some(limit) = queue.keys.first_limit() {
-            let keys: Vec<_> =
-                std::iter::from_fn(|| queue.keys.pop(limit)).take(LEGACY_BATCH_SIZE).collect();
-            for key in &keys {
-                queue.resend.insert((limit, *key));
-            }
-            let delay = if is_leaving { LEGACY_RESEND_DELAY_LEAVING } else { LEGACY_RESEND_DELAY };
-            queue.resend_at = Some(now + delay);
-            (limit, keys)
-        } else if queue.resend_at <= Some(now)
-            && let Some(limit) = queue.resend.first_limit()
-        {
-            let keys = std::iter::from_fn(|| queue.resend.pop(limit)).take(LEGACY_BATCH_SIZE);
-            (limit, keys.collect())
-        } else {
-            return false;
-        };
-        self.last_progress = Some(now);
-        if let Some((table, meter)) = tables.get(limit).zip(tables.meter(limit, levels)) {
-            let table_time = tables.table_time(now);
-            let copies =
-                keys.into_iter().filter_map(|key| table.keys.copy_of(table_time, &meter, key));
-            transport.outbox.copies.entry((peer, limit)).or_default().extend(copies);
-        }
-        true
     }
 }

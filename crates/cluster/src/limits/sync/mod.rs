@@ -76,8 +76,6 @@ pub struct LimitSync {
     resets: Resets,
     transport: Transport,
     schedule: Schedule,
-    /// Whether a legacy peer was running when the placement of keys was last chosen.
-    placed_for_legacy: Option<bool>,
     /// The largest send budget seen, in bytes. Handover uses only the upper half of it.
     full_budget: usize,
 }
@@ -102,19 +100,13 @@ impl LimitSync {
             resets: Resets::default(),
             transport: Transport::new(local, now),
             schedule: Schedule::new(now, interval),
-            placed_for_legacy: None,
             full_budget: 0,
         }
     }
 
     /// Returns when to poll next.
     pub fn next_deadline(&self) -> Instant {
-        let deadlines = [
-            self.transport.next_record_deadline(),
-            self.holder.next_legacy_deadline(),
-            self.next_exchange_deadline(),
-        ];
-        deadlines.into_iter().flatten().fold(self.schedule.next_poll(), Instant::min)
+        self.next_exchange_deadline().into_iter().fold(self.schedule.next_poll(), Instant::min)
     }
 
     /// Sets how much the background requests are slowed down.
@@ -161,12 +153,6 @@ impl LimitSync {
     ) -> (&'a mut Holder, &'a mut Owner, Context<'a>) {
         let LimitSync { holder, owner, tables, catch_up, resets, transport, schedule, .. } = self;
         (holder, owner, Context { tables, transport, catch_up, resets, schedule, levels })
-    }
-
-    /// Switches to another placement of the keys, after which any peer may have the usage of any key.
-    fn change_owners(&mut self, now: Instant, owners: Owners) {
-        self.hand_over_to(now, owners);
-        self.catch_up.mark_all_out_of_sync(now);
     }
 
     /// Starts handing keys over to new owners, and reports all local usage immediately.
@@ -227,8 +213,13 @@ impl LimitSync {
         let spare_bytes = budget_bytes.saturating_sub(self.full_budget / 2) / 2;
         self.advance_term(now, levels, spare_bytes);
         if budget_bytes > 0 && !has_more {
-            let terms = (spare_bytes, self.is_active());
-            self.handover.hand_over(&self.tables, &mut self.transport, now, levels, terms);
+            self.handover.hand_over(
+                &self.tables,
+                &mut self.transport.links,
+                now,
+                levels,
+                spare_bytes,
+            );
         }
         let (holder, owner, cx) = &mut self.roles(levels);
         holder.check_link_timeouts(cx, owner, now, usage);
@@ -259,7 +250,7 @@ impl LimitSync {
 
     /// Whether this node takes part in the usage protocol. A node without limits only responds.
     fn is_active(&self) -> bool {
-        self.tables.catalog().is_some_and(|catalog| !catalog.positional.is_empty())
+        self.tables.catalog().is_some_and(|catalog| !catalog.configured.is_empty())
             || self.tables.has_exact_table()
             || self.tables.resets().last_position() > 0
             || self.resets.has_unread_resets(&self.transport.links)
@@ -274,10 +265,8 @@ impl LimitSync {
     /// has finished, and this node has no tokens reserved for those keys. The peer must also have the
     /// recalls that it has missed.
     fn is_synced_to(&self, peer: Actor) -> bool {
-        let lacks_recalls = self.transport.links.supports_recalls(peer) == Some(true)
-            && self.owner.recall_log().has_missed_recalls(peer);
         self.handover.is_done_for(peer)
-            && !lacks_recalls
+            && !self.owner.recall_log().has_missed_recalls(peer)
             && !self.resets.has_resets_for(&self.tables, &self.transport.links, peer)
             && !self.owner.has_reservations_owned_by(&self.tables, peer)
     }

@@ -16,10 +16,8 @@ impl Context<'_> {
     }
 
     /// Returns the tokens to add to a peer's levels to make them comparable with local levels.
-    /// `withheld` is the number of tokens by which a partition has reduced the peer's burst. An
-    /// older peer does not report it, and is assumed to withhold as many as this node.
-    pub(super) fn level_offset(&self, limit: LimitId, withheld: Option<u32>) -> f32 {
-        let Some(withheld) = withheld else { return 0.0 };
+    /// `withheld` is the number of tokens by which a partition has reduced the peer's burst.
+    pub(super) fn level_offset(&self, limit: LimitId, withheld: u32) -> f32 {
         withheld as f32 - self.withheld_tokens(limit) as f32
     }
 

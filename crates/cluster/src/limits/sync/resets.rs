@@ -10,7 +10,7 @@ use std::time::Instant;
 use tidegate_base::common::{Actor, KeyHash};
 
 use super::tables::OwnerTables;
-use crate::limits::links::{Links, ProtocolSupport};
+use crate::limits::links::Links;
 use crate::wire::usage::{Body, Extension, MAX_RESET_ROWS, ResetRow, Response, UsageRecords};
 
 /// How long a reset is remembered, but no longer applied, after the old usage has refilled. A node
@@ -19,7 +19,6 @@ pub(super) const GRACE_SECS: u32 = 600;
 
 #[derive(Debug, Default)]
 pub(super) struct Resets {
-    /// Older nodes have no entry.
     peers: BTreeMap<Actor, Positions>,
     /// The peers whose log this node has not read to its end.
     unread: BTreeSet<Actor>,
@@ -105,7 +104,7 @@ impl Resets {
             _ => None,
         };
         Extension {
-            separates_tiers: tables.owners().separates_tiers(),
+            separates_tiers: false,
             resets_logged: log.last_position(),
             resets_applied: positions.map_or(0, |positions| positions.applied),
             resets,
@@ -113,33 +112,22 @@ impl Resets {
     }
 
     /// Whether the usage of `key` on `peer` may predate a reset, because the peer has not
-    /// acknowledged that reset. This is false for a peer that is known to run an older version,
-    /// which never acknowledges resets.
-    pub(super) fn is_outdated(
-        &self,
-        tables: &OwnerTables,
-        links: &Links,
-        peer: Actor,
-        key: KeyHash,
-    ) -> bool {
-        let acknowledged = self.peers.get(&peer).map(|peer| peer.acknowledged);
-        let is_unknown =
-            || peer != tables.local() && links.support(peer) == ProtocolSupport::Unknown;
-        tables.resets().has_reset_after(acknowledged.unwrap_or(0), key)
-            && (acknowledged.is_some() || is_unknown())
+    /// acknowledged that reset.
+    pub(super) fn is_outdated(&self, tables: &OwnerTables, peer: Actor, key: KeyHash) -> bool {
+        let acknowledged = self.peers.get(&peer).map_or(0, |peer| peer.acknowledged);
+        peer != tables.local() && tables.resets().has_reset_after(acknowledged, key)
     }
 
     pub(super) fn has_outdated_row(
         &self,
         tables: &OwnerTables,
-        links: &Links,
         peer: Actor,
         records: &UsageRecords,
     ) -> bool {
         records
             .rows
             .iter()
-            .any(|row| self.is_outdated(tables, links, peer, KeyHash::from_be_bytes(row.key)))
+            .any(|row| self.is_outdated(tables, peer, KeyHash::from_be_bytes(row.key)))
     }
 
     /// Whether `peer` is responsive, and has yet to read some of this node's log.

@@ -21,8 +21,7 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         let period = self.clear_family(now, (limit, key), levels);
-        // An older node keeps no log, so it would apply the reset again after its upgrade.
-        if self.transport.links.has_older_peer() != Some(true) && !period.is_zero() {
+        if !period.is_zero() {
             let ttl_secs = (period.as_secs() as u32).saturating_add(1 + GRACE_SECS);
             self.tables.log_reset(
                 now,

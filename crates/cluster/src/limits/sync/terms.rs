@@ -33,8 +33,8 @@ impl LimitSync {
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) {
-        let (holder, owner, cx) = &mut self.roles(levels);
-        holder.suspend_leases(cx, owner, now, now + SUSPENSION_TIME, usage);
+        let (holder, _, cx) = &mut self.roles(levels);
+        holder.suspend_leases(cx, now, now + SUSPENSION_TIME, usage);
     }
 
     /// Reports the tokens of `key` that this node has spent from its leases, without a delay.
@@ -45,8 +45,8 @@ impl LimitSync {
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
     ) {
-        let (holder, owner, cx) = &mut self.roles(levels);
-        holder.collect_token_outcomes(cx, owner, now, usage);
+        let (holder, _, cx) = &mut self.roles(levels);
+        holder.collect_token_outcomes(cx, now, usage);
         holder.report_leases(cx.tables, key);
     }
 
@@ -61,7 +61,6 @@ impl LimitSync {
         let may_grant = !owner.offers_leases()
             && cx.tables.has_slow_leases()
             && holder.members_agree(cx.tables)
-            && !cx.tables.owners().separates_tiers()
             && !cx.tables.has_pending_moves()
             && cx.all_members_respond()
             && cx.has_caught_up()
@@ -81,24 +80,13 @@ impl LimitSync {
             // A recall has to wait for the announcement that is in flight.
             links.hasten(now, |peer| log.is_urgent_for(now, peer));
         }
-        if log.is_term_urgent() {
-            // Only a status message shows whether a peer understands recalls.
-            let is_unknown = |peer: &Actor| {
-                links.supports_recalls(*peer).is_none() && links.is_responsive(*peer)
-            };
-            for peer in
-                links.peers().filter(is_unknown).filter(|peer| log.is_urgent_for(now, *peer))
-            {
-                self.catch_up.ping(now, peer);
-            }
-        }
         let (_, owner, cx) = &mut self.roles(levels);
         for (to, mut recalls) in owner.take_recalls(cx, now) {
             recalls.basis = self.tables.lease_basis();
             recalls.knows_recipient = self.holder.knows_term(to);
             if to == self.tables.local() {
-                let (holder, owner, cx) = &mut self.roles(levels);
-                let progress = holder.receive_recalls(cx, owner, now, (to, &recalls), usage);
+                let (holder, _, cx) = &mut self.roles(levels);
+                let progress = holder.receive_recalls(cx, now, (to, &recalls), usage);
                 self.handle_recalled(now, to, &recalls, progress);
             } else if self.owner.recall_log().is_urgent_for(now, to) {
                 self.transport.links.send(now, to, Request::Recalls(recalls));
@@ -121,7 +109,7 @@ impl LimitSync {
             return RecallProgress::default();
         }
         let (holder, owner, cx) = &mut self.roles(levels);
-        let progress = holder.receive_recalls(cx, owner, now, (from, recalls), usage);
+        let progress = holder.receive_recalls(cx, now, (from, recalls), usage);
         if progress.received.is_none() {
             return progress;
         }

@@ -10,10 +10,10 @@ use super::tables::limit_tables::{
 };
 use super::*;
 use crate::limits::owners::{KeyOwners, Owners};
+use crate::routes::Routes;
 use crate::wire::key_records::{KeyRecordRow, KeyRecords};
 use crate::wire::limits::{
-    LevelRow, Levels as LevelRows, LowKeyRow, LowKeys, ReportRow, Reports, TokenReply,
-    WireAlgorithm,
+    LevelRow, Levels as LevelRows, LowKeyRow, LowKeys, ReportRow, Reports, WireAlgorithm,
 };
 use crate::wire::records::{Record, decode_records};
 use crate::wire::usage::Request;
@@ -200,11 +200,11 @@ fn ignores_levels_from_nodes_other_than_responder() {
     let mut node1 = Node::new(1, now);
     let key = key_owned_by(2, 3);
     let row = LevelRow { key: key.to_be_bytes(), level: -1e9, acked: 0, remote: 0.0 };
-    let levels = LevelRows { seq: 0, limit: LIMIT.0, rows: vec![row], withheld: None };
+    let levels = LevelRows { seq: 0, limit: LIMIT.0, rows: vec![row], withheld: 0 };
     let low_keys = LowKeys {
         limit: LIMIT.0,
         rows: vec![LowKeyRow { key: key.to_be_bytes(), level: -1e9 }],
-        withheld: None,
+        withheld: 0,
     };
     for from in [3, 1, 77] {
         node1.sync.receive_levels(now, actor(from), &levels, &node1.limiter);
@@ -334,7 +334,7 @@ fn first_spec_of_foreign_limit_applies_while_reported() {
             recent: total,
             level: None,
         };
-        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row], withheld: None };
+        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row], withheld: 0 };
         node2.sync.receive_reports(at, actor(from), &reports, &node2.limiter);
         let table = node2.sync.tables.get(LimitId(5)).unwrap();
         node2.sync.tables.level(at, LimitId(5), key, &table.meter).unwrap().round()
@@ -361,12 +361,12 @@ fn foreign_limit_count_is_bounded() {
     let algorithm = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
     let row = ReportRow { key: [1; 8], total: 1, tenure: 1, recent: 1, level: None };
     for limit in (100..).take(MAX_FOREIGN_LIMITS + 10) {
-        let reports = Reports { seq: 1, limit, algorithm, rows: vec![row], withheld: None };
+        let reports = Reports { seq: 1, limit, algorithm, rows: vec![row], withheld: 0 };
         node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
     assert_eq!(node2.sync.tables.limits().count(), MAX_FOREIGN_LIMITS);
     // The limits with the oldest reports make room.
-    let reports = Reports { seq: 2, limit: 100, algorithm, rows: vec![row], withheld: None };
+    let reports = Reports { seq: 2, limit: 100, algorithm, rows: vec![row], withheld: 0 };
     node2.sync.receive_reports(now + MS, actor(1), &reports, &node2.limiter);
     let now = now + 2 * FOREIGN_TABLE_RETENTION;
     node2.sync.tables.sweep(now, &node2.limiter);
@@ -380,7 +380,7 @@ fn foreign_limit_count_is_bounded() {
         WireAlgorithm::Bucket { rate: 1.0, burst: -1.0 },
         WireAlgorithm::Window { limit: 0, window_ms: 1 },
     ] {
-        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row], withheld: None };
+        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row], withheld: 0 };
         node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
     assert_eq!(node2.sync.tables.limits().count(), table_count);
@@ -392,7 +392,7 @@ fn urgent_usage_is_reported_immediately_within_poll_rate() {
     let mut node1 = Node::new(1, start);
     let idle_at = start + 2 * IDLE_AFTER;
     node1.poll(idle_at);
-    node1.sync.run_exchange(idle_at, &node1.limiter, &node1.limiter);
+    node1.sync.run_exchange(idle_at, &mut Routes::default(), &node1.limiter, &node1.limiter);
     assert_eq!(node1.sync.next_deadline(), idle_at + REPORT_INTERVAL);
     let later = idle_at + 50 * MS;
     node1.limiter.spend(key_owned_by(1, 2), 5);
@@ -418,26 +418,31 @@ fn reports_over_budget_are_sent_at_next_poll() {
     assert_eq!(node1.limiter.reports.lock().len(), 1);
 }
 
+/// Version 0.7.0 changes its placement, or disables concurrent claims and leases, unless the status
+/// messages of each peer end in these fields.
 #[test]
-fn queued_records_are_sent_immediately_and_batched_under_load() {
-    let now = time::now();
-    let mut node1 = Node::new(1, now);
-    node1.poll(now);
-    let mut sent = 0;
-    for n in 0..1000u32 {
-        let now = now + n * Duration::from_micros(100);
-        let reply = TokenReply { request_id: n.into(), granted: true, level: 1.0 };
-        node1.sync.transport.enqueue(now, actor(2), Record::TokenReply(reply));
-        let payloads = node1.sync.take_payloads(now);
-        assert!(n > 0 || payloads.len() == 1, "the first record is sent immediately");
-        sent += payloads.len();
-    }
-    assert!((49..=52).contains(&sent), "{sent} datagrams in 100 ms");
-    assert!(node1.sync.next_deadline() <= now + 102 * MS);
+fn status_messages_have_the_fields_that_the_previous_release_checks() {
+    let (extension, empty_lists, holdings, renewals) = ([1, 0, 0, 0, 0], [0, 0], [1, 0, 0], [1, 0]);
+    let fields = [&extension[..], &empty_lists, &holdings, &renewals].concat();
+    // Other messages follow in the same payload.
+    let has_fields = |payload: &[u8]| payload.windows(fields.len()).any(|bytes| bytes == fields);
+    let (now, routes) = (time::now(), &mut Routes::default());
+    let [mut node1, mut node2] = [1, 2].map(|node| Node::new(node, now));
+    node1.sync.set_peers(now, &[actor(2)].into(), &node1.limiter);
+    node1.sync.transport.links.send(now, actor(2), Request::Status);
+    let (_, request) =
+        node1.sync.run_exchange(now, routes, &node1.limiter, &node1.limiter).remove(0);
+    assert!(has_fields(&request), "{request:?}");
+
+    let Record::Usage(message) = decode_records(&request).unwrap().remove(0) else { panic!() };
+    node2.sync.receive_usage(now, actor(1), message, routes, &node2.limiter, &node2.limiter);
+    let (_, response) =
+        node2.sync.run_exchange(now, routes, &node2.limiter, &node2.limiter).remove(0);
+    assert!(has_fields(&response), "{response:?}");
 }
 
 #[test]
-fn legacy_handover_keeps_usage_if_quotas_differ() {
+fn key_records_keep_usage_if_quotas_differ() {
     let (now, key) = (time::now(), KeyHash(7));
     for burst in [100.0_f32, 200.0, 400.0] {
         let mut node = Node::new(1, now);
@@ -493,7 +498,7 @@ impl Succession {
             sync.set_members(now, &[1, 2, 3, 4].map(|id| (actor(id), 0)), &zones, &limiter);
             sync.poll(now, &limiter, &limiter, 100_000);
             // The other nodes never respond, so they are left out.
-            sync.set_peers(now, &[(actor(5 - id), true)].into(), &limiter);
+            sync.set_peers(now, &[actor(5 - id)].into(), &limiter);
             sync
         });
         let mut nodes = Succession { now, key, zones, limiter, successor, backup };
@@ -512,7 +517,7 @@ impl Succession {
     fn report(&self, seq: u32, total: u32) -> Reports {
         let key = self.key.0.to_be_bytes();
         let rows = vec![ReportRow { key, total, tenure: total, recent: total, level: None }];
-        Reports { seq, limit: LIMIT.0, algorithm: ALGORITHM.into(), rows, withheld: None }
+        Reports { seq, limit: LIMIT.0, algorithm: ALGORITHM.into(), rows, withheld: 0 }
     }
 
     /// Sends the successor a report from node 4, and returns whether the successor holds it.
@@ -581,7 +586,12 @@ fn successor_still_holds_reports_after_a_timeout_of_the_backup() {
     for _ in 0..2000 {
         nodes.now += MS;
         nodes.request_status();
-        nodes.successor.run_exchange(nodes.now, &nodes.limiter, &nodes.limiter);
+        nodes.successor.run_exchange(
+            nodes.now,
+            &mut Routes::default(),
+            &nodes.limiter,
+            &nodes.limiter,
+        );
         nodes.poll_successor();
     }
     assert!(!nodes.successor.transport.links.is_responsive(actor(3)));
@@ -621,10 +631,11 @@ fn deliver_usage(
     (from, to): (&mut LimitSync, &mut LimitSync),
     limiter: &MockLimiter,
 ) {
-    for (_, payload) in from.run_exchange(now, limiter, limiter) {
+    let routes = &mut Routes::default();
+    for (_, payload) in from.run_exchange(now, routes, limiter, limiter) {
         for record in decode_records(&payload).unwrap() {
             if let Record::Usage(message) = record {
-                to.receive_usage(now, from.tables.local(), message, limiter, limiter);
+                to.receive_usage(now, from.tables.local(), message, routes, limiter, limiter);
             }
         }
     }

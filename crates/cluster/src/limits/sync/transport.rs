@@ -1,5 +1,5 @@
-//! Tracks which peers respond, and packs the queued reports, levels, warnings, copies, requests and
-//! replies into as few datagrams per peer as possible.
+//! Tracks which peers respond, and packs the queued reports, levels and warnings into as few
+//! datagrams per peer as possible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,21 +7,16 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, KeyHash, LimitId};
 
 use super::tables::OwnerTables;
-use crate::limits::links::{Links, ProtocolSupport};
+use crate::limits::links::Links;
 use crate::limits::newcomers::Newcomers;
 use crate::limits::owner_link::OwnerLink;
-use crate::limits::owner_table::KeyCopy;
 use crate::limits::owners::KeyOwners;
-use crate::wire::key_records::{KeyRecordRow, KeyRecords, MAX_ACTORS, MAX_ROWS_BYTES};
 use crate::wire::limits::{
     LevelRow, Levels, LowKeyRow, LowKeys, MAX_LEVEL_ROWS, MAX_LOW_KEY_ROWS, MAX_REPORT_ROWS,
     ReportRow, Reports, WireAlgorithm,
 };
 use crate::wire::pack;
 use crate::wire::records::Record;
-
-/// Minimum interval between datagrams of requests and replies to one peer.
-const BATCH_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Counters since start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,8 +46,6 @@ pub(super) struct Transport {
     /// The sequence number of the last report.
     seq: u32,
     newcomers: Newcomers,
-    /// Queued requests and replies by peer, which are batched under load.
-    queued: BTreeMap<Actor, PeerQueue>,
 }
 
 /// Records to send, by peer. The maps are ordered to keep seeded simulations deterministic.
@@ -61,7 +54,6 @@ pub(super) struct Outbox {
     pub(super) reports: BTreeMap<(Actor, LimitId, bool), Vec<ReportRow>>,
     pub(super) levels: BTreeMap<(Actor, LimitId, u32), Vec<LevelRow>>,
     pub(super) low_keys: BTreeMap<(Actor, LimitId), Vec<LowKeyRow>>,
-    pub(super) copies: BTreeMap<(Actor, LimitId), Vec<KeyCopy>>,
     pub(super) algorithms: BTreeMap<LimitId, WireAlgorithm>,
     /// The withheld tokens that the queued levels of each limit exclude.
     withheld: BTreeMap<LimitId, u32>,
@@ -77,13 +69,6 @@ impl Outbox {
     }
 }
 
-/// Queued requests and replies for one peer.
-#[derive(Debug)]
-struct PeerQueue {
-    records: Vec<Record>,
-    next_send: Instant,
-}
-
 impl Transport {
     pub(super) fn new(local: Actor, now: Instant) -> Self {
         Transport {
@@ -93,7 +78,6 @@ impl Transport {
             owner_links: BTreeMap::new(),
             seq: 0,
             newcomers: Newcomers::new(local),
-            queued: BTreeMap::new(),
         }
     }
 
@@ -102,13 +86,6 @@ impl Transport {
         self.newcomers.set_members(now, members);
         let members: BTreeSet<Actor> = members.iter().map(|(actor, _)| *actor).collect();
         self.owner_links.retain(|peer, _| members.contains(peer));
-        self.queued.retain(|peer, _| members.contains(peer));
-    }
-
-    /// When the next queued request or reply is due.
-    pub(super) fn next_record_deadline(&self) -> Option<Instant> {
-        let queued = self.queued.values().filter(|queued| !queued.records.is_empty());
-        queued.map(|queued| queued.next_send).min()
     }
 
     /// Whether a report is waiting for its owner's response.
@@ -130,27 +107,12 @@ impl Transport {
         self.owner_links.values_mut().filter(|link| link.is_waiting())
     }
 
-    /// Queues a request or reply for `to`. It is sent immediately, or batched under load.
-    pub(super) fn enqueue(&mut self, now: Instant, to: Actor, record: Record) {
-        let new_queue = || PeerQueue { records: Vec::new(), next_send: now };
-        self.queued.entry(to).or_insert_with(new_queue).records.push(record);
-    }
-
-    /// Packs the queued reports, levels, warnings, copies and due requests into datagram payloads,
+    /// Packs the queued reports, levels and warnings into datagram payloads,
     /// and returns each with its recipient.
-    pub(super) fn take_payloads(
-        &mut self,
-        tables: &OwnerTables,
-        now: Instant,
-    ) -> Vec<(Actor, Vec<u8>)> {
+    pub(super) fn take_payloads(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
         let outbox = std::mem::take(&mut self.outbox);
+        let withheld = |limit| outbox.withheld.get(&limit).copied().unwrap_or(0);
         let mut records: BTreeMap<Actor, Vec<Record>> = BTreeMap::new();
-        for (to, queued) in &mut self.queued {
-            if queued.next_send <= now && !queued.records.is_empty() {
-                records.insert(*to, std::mem::take(&mut queued.records));
-                queued.next_send = now + BATCH_INTERVAL;
-            }
-        }
         for ((to, limit, wants_response), rows) in outbox.reports {
             let Some(algorithm) = outbox.algorithms.get(&limit).copied() else { continue };
             for rows in rows.chunks(MAX_REPORT_ROWS) {
@@ -158,11 +120,10 @@ impl Transport {
                 self.totals.reported += rows.len() as u64;
                 let reports = Reports {
                     seq,
-                    limit: self.limit_id_for_peer(tables, to, limit).0,
+                    limit: limit.0,
                     algorithm,
                     rows: rows.to_vec(),
-                    // The field is sent even if no row has a level, so that others can follow it.
-                    withheld: Some(outbox.withheld.get(&limit).copied().unwrap_or(0)),
+                    withheld: withheld(limit),
                 };
                 records.entry(to).or_default().push(Record::Reports(reports));
             }
@@ -170,31 +131,18 @@ impl Transport {
         for ((to, limit, seq), rows) in outbox.levels {
             self.totals.levels += rows.len() as u64;
             for rows in rows.chunks(MAX_LEVEL_ROWS) {
-                let message = Levels {
-                    seq,
-                    limit: self.limit_id_for_peer(tables, to, limit).0,
-                    rows: rows.to_vec(),
-                    withheld: outbox.withheld.get(&limit).copied(),
-                };
+                let message =
+                    Levels { seq, limit: limit.0, rows: rows.to_vec(), withheld: withheld(limit) };
                 records.entry(to).or_default().push(Record::Levels(message));
             }
         }
         for ((to, limit), rows) in outbox.low_keys {
             self.totals.low_keys += rows.len() as u64;
             for rows in rows.chunks(MAX_LOW_KEY_ROWS) {
-                let low_keys = LowKeys {
-                    limit: self.limit_id_for_peer(tables, to, limit).0,
-                    rows: rows.to_vec(),
-                    withheld: outbox.withheld.get(&limit).copied(),
-                };
+                let low_keys =
+                    LowKeys { limit: limit.0, rows: rows.to_vec(), withheld: withheld(limit) };
                 records.entry(to).or_default().push(Record::LowKeys(low_keys));
             }
-        }
-        for ((to, limit), copies) in outbox.copies {
-            records
-                .entry(to)
-                .or_default()
-                .extend(self.pack_legacy_records(tables, to, limit, &copies));
         }
         let pack_for_peer = |(to, records): (Actor, Vec<Record>)| {
             pack(records.iter().map(Record::to_bytes)).into_iter().map(move |payload| (to, payload))
@@ -217,66 +165,6 @@ impl Transport {
         link.assume_rtt(self.links.rtt(to));
         link.record_sent(now, self.seq, limit, keys);
         self.seq
-    }
-
-    /// Packs key usage for a peer that runs an older version, into records that each fit a
-    /// datagram. Each record lists its nodes once, and its rows refer to them by index.
-    fn pack_legacy_records(
-        &self,
-        tables: &OwnerTables,
-        to: Actor,
-        limit: LimitId,
-        copies: &[KeyCopy],
-    ) -> Vec<Record> {
-        let Some(table) = tables.get(limit) else { return Vec::new() };
-        let (limit, algorithm) = (self.limit_id_for_peer(tables, to, limit).0, table.algorithm);
-        let new_record = || KeyRecords { limit, algorithm, actors: Vec::new(), rows: Vec::new() };
-        let (mut records, mut record, mut bytes) = (Vec::new(), new_record(), 0);
-        let mut indexes: BTreeMap<Actor, u8> = BTreeMap::new();
-        for copy in copies {
-            let totals = tables.totals_by_actor(copy);
-            // A key without totals still needs one row for its level.
-            let empty_chunk = totals.is_empty().then_some(&[][..]);
-            for chunk in totals.chunks(MAX_ACTORS).chain(empty_chunk) {
-                let new_actors = chunk.iter().filter(|(actor, ..)| !indexes.contains_key(actor));
-                let size = KeyRecordRow::max_encoded_size(chunk.len());
-                if indexes.len() + new_actors.count() > MAX_ACTORS || bytes + size > MAX_ROWS_BYTES
-                {
-                    records.push(Record::KeyRecords(std::mem::replace(&mut record, new_record())));
-                    indexes.clear();
-                    bytes = 0;
-                }
-                bytes += size;
-                let totals = chunk.iter().map(|&(actor, total, _)| {
-                    let index = indexes.entry(actor).or_insert_with(|| {
-                        record.actors.push(actor);
-                        record.actors.len() as u8 - 1
-                    });
-                    (*index, total)
-                });
-                let (totals, level) = (totals.collect(), (table.meter.burst() - copy.used) as f32);
-                record.rows.push(KeyRecordRow { key: copy.key.0.to_be_bytes(), level, totals });
-            }
-        }
-        if !record.rows.is_empty() {
-            records.push(Record::KeyRecords(record));
-        }
-        records
-    }
-
-    /// Returns the ID by which `peer` knows `limit`. A peer that may run an older version gets the
-    /// ID derived from the limit's position in the configuration.
-    pub(super) fn limit_id_for_peer(
-        &self,
-        tables: &OwnerTables,
-        peer: Actor,
-        limit: LimitId,
-    ) -> LimitId {
-        let Some(catalog) = tables.catalog() else { return limit };
-        if self.links.support(peer) == ProtocolSupport::Current {
-            return limit;
-        }
-        catalog.positional.get(&limit).copied().unwrap_or(limit)
     }
 
     /// The highest smoothed round-trip time to a peer, or zero if none is known.
@@ -307,7 +195,7 @@ impl Transport {
         self.is_failed_over(now, primary) || (primary_is_new && !self.is_failed_over(now, backup))
     }
 
-    pub(super) fn is_failed_over(&self, now: Instant, peer: Actor) -> bool {
+    fn is_failed_over(&self, now: Instant, peer: Actor) -> bool {
         self.owner_links.get(&peer).is_some_and(|link| link.is_failed_over(now))
     }
 }

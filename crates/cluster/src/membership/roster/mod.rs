@@ -443,10 +443,11 @@ impl Roster {
         }
     }
 
-    /// Records that `actor` sent something to this node. Returns whether it is a member's first
-    /// datagram.
-    pub fn record_contact(&mut self, now: Instant, actor: Actor) -> bool {
-        self.rows.get_mut(&actor).is_some_and(|row| row.last_contact.replace(now).is_none())
+    /// Records that `actor` sent something to this node.
+    pub fn record_contact(&mut self, now: Instant, actor: Actor) {
+        if let Some(row) = self.rows.get_mut(&actor) {
+            row.last_contact = Some(now);
+        }
     }
 
     /// Records that a node is leaving, and returns whether that changed a known member.
@@ -566,7 +567,7 @@ fn member_view(row: &MemberRecord) -> MemberView {
         version: meta_field(|meta| &meta.version),
         keys: row.meta.as_ref().map(|meta| meta.keys.clone()).unwrap_or_default(),
         zone: row.zone.name.clone(),
-        ignores_zones: row.ignores_zones(),
+        ignores_zones: false,
         since: row.since,
     }
 }

@@ -184,23 +184,3 @@ fn restart_after_a_move_leaves_no_row_at_the_former_address() {
     }
     assert!(roster.take_moves().is_empty());
 }
-
-#[test]
-fn version_in_forwarded_metadata_shows_lack_of_zones() {
-    let mut fixture = Fixture::new("peer");
-    fixture.apply_view(Duration::ZERO, &[(1, State::Alive)]);
-    let known = fixture.roster.rows().next().unwrap().meta.clone().unwrap();
-    for (seq, version, ignores_zones) in [
-        (2, "0.6.0+2ea8b70d", true),
-        (3, "0.7.0-dev", false),
-        // Outdated metadata has no effect.
-        (2, "0.6.0", false),
-        (4, "0.10.0", false),
-        (5, "1.0.0", false),
-        (6, "", false),
-    ] {
-        fixture.roster.receive_meta(Meta { seq, version: version.to_owned(), ..known.clone() });
-        let row = fixture.roster.rows().next().unwrap();
-        assert_eq!(row.ignores_zones(), ignores_zones, "{version}");
-    }
-}

@@ -1,8 +1,7 @@
 //! The peers' availability zones.
 //!
-//! A [`Zone`] record follows each `Meta` record. An older node drops it when it forwards the
-//! metadata, so a missing record shows that a peer lacks zones only if the peer itself sent the
-//! metadata. Forwarded metadata shows it by its version.
+//! A [`Zone`] record follows each `Meta` record. A node forwards metadata without it if the node
+//! has not received that version's zone.
 
 use std::sync::Arc;
 
@@ -11,9 +10,6 @@ use tidegate_base::common::{Actor, NodeId};
 use super::{MemberRecord, Roster};
 use crate::wire::records::{Record, Zone};
 
-/// The major and minor number of the first version that places keys by zone.
-const FIRST_VERSION_WITH_ZONES: (u32, u32) = (0, 7);
-
 /// What is known about a peer's zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerZone {
@@ -21,21 +17,13 @@ pub struct PeerZone {
     pub name: Option<Arc<str>>,
     /// The version of this boot's metadata that came with `name`.
     seq: Option<u64>,
-    /// Whether this boot has sent its metadata without a zone record.
-    pub is_unsupported: bool,
 }
 
 impl MemberRecord {
-    /// Whether the peer is known to run a version that does not place keys by zone.
-    pub fn ignores_zones(&self) -> bool {
-        self.zone.is_unsupported
-            || self.meta.as_ref().is_some_and(|meta| predates_zones(&meta.version))
-    }
-
     /// Whether the metadata or the zone that belongs to it has yet to arrive.
     pub fn lacks_metadata(&self) -> bool {
         let Some(meta) = &self.meta else { return true };
-        !self.zone.is_unsupported && self.zone.seq < Some(meta.seq)
+        self.zone.seq < Some(meta.seq)
     }
 
     /// Encodes the metadata for another node, with the zone if that is equally recent.
@@ -52,7 +40,7 @@ impl Roster {
     /// that changed the zone of a known member.
     pub fn receive_zone(&mut self, actor: Actor, seq: u64, zone: &Zone) -> bool {
         let name = zone.name.as_deref().map(Arc::from);
-        let received = PeerZone { name, seq: Some(seq), is_unsupported: false };
+        let received = PeerZone { name, seq: Some(seq) };
         let is_member = self.rows.contains_key(&actor);
         let known = match self.rows.get_mut(&actor) {
             Some(row) => &mut row.zone,
@@ -61,17 +49,9 @@ impl Roster {
         if known.seq >= received.seq {
             return false;
         }
-        let has_changed = known.name != received.name || known.is_unsupported;
+        let has_changed = known.name != received.name;
         *known = received;
         is_member && has_changed
-    }
-
-    /// Records that the member `actor` has sent its metadata without a zone record. Returns whether
-    /// that is new.
-    pub fn record_lack_of_zones(&mut self, actor: Actor) -> bool {
-        let Some(row) = self.rows.get_mut(&actor) else { return false };
-        let unsupported = PeerZone { is_unsupported: true, ..PeerZone::default() };
-        !std::mem::replace(&mut row.zone, unsupported).is_unsupported
     }
 
     /// The zone of a new boot of `node`. Until the boot has `reported` one, the node keeps its last
@@ -84,11 +64,4 @@ impl Roster {
         let latest = boots.max_by_key(|row| row.identity.generation);
         PeerZone { name: latest.and_then(|row| row.zone.name.clone()), ..PeerZone::default() }
     }
-}
-
-/// Whether `version` is valid and older than the first version with zones.
-fn predates_zones(version: &str) -> bool {
-    let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
-    let (major, minor) = (numbers.next(), numbers.next());
-    major.zip(minor).is_some_and(|version| version < FIRST_VERSION_WITH_ZONES)
 }

@@ -2,7 +2,7 @@
 //!
 //! An operator's write has a version of at least the Unix time in milliseconds. An automatic ban
 //! has the Unix time in seconds, or the next version after the entry that it replaces. It therefore
-//! loses against every operator's write that its node has not seen yet, also on older nodes.
+//! loses against every operator's write that its node has not seen yet.
 
 use std::time::{Duration, Instant};
 

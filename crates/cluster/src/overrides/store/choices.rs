@@ -1,9 +1,9 @@
 //! Stores the active backend of each `active_standby` pool.
 //!
-//! Like a split, a choice is the removal of a backend that cannot exist, so released versions store
-//! and forward it without applying it. The row's writer consists of the hashes of the backend's address
+//! Like a split, a choice is the removal of a backend that cannot exist, which is the form that
+//! 0.7.0 reads. The row's writer consists of the hashes of the backend's address
 //! and name. Nodes that reach the same decision thus write the same row, and rows have the same order
-//! as choices. Version 0.6.0 reads only the address, and forwards the name.
+//! as choices.
 //!
 //! An ended choice is a tombstone. The next choice of its pool continues from its version.
 
@@ -144,7 +144,7 @@ mod tests {
         assert!(local.end_choice(now, &pool, old));
         local.merge(now, &outdated_rows);
         assert!(local.with_store(OverrideStore::choices).is_empty());
-        // After a rollback, version 0.6.0 follows the tombstone's backend.
+        // The tombstone keeps its backend.
         assert_eq!(local.rows(now)[0].stamp().writer.node, NodeId(7));
 
         peer.merge(now, &local.rows(now));

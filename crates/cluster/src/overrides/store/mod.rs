@@ -192,8 +192,8 @@ impl OverrideStore {
         Insertion::New
     }
 
-    /// Upgrades a stored drain to one that closes connections. Such a drain is sent as two rows,
-    /// and version 0.1.0 forwards only the plain row, so the closing row may arrive second.
+    /// Upgrades a stored drain to one that closes connections. Such a drain is stored and sent as
+    /// two rows, and the closing row may arrive second.
     fn upgrade_to_closing_drain(
         &mut self,
         key: &OverrideKey,

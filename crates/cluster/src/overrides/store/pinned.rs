@@ -4,8 +4,8 @@
 //! while its backend serves, so an upgrade must not reactivate it. A drain is therefore pinned only
 //! when it is issued, or while it is in effect.
 //!
-//! A pinned drain has the highest boot ID. Older versions store and forward it unchanged, and it
-//! replaces the unpinned row without needing a new version.
+//! A pinned drain has the highest boot ID. It therefore replaces the unpinned row without needing
+//! a new version.
 
 use std::time::Instant;
 

@@ -84,8 +84,7 @@ impl OverrideStore {
                 keys.push(old.key());
             }
         }
-        // The key encodes the weights. The value removes a backend that cannot exist, so that older
-        // versions store the row without any effect.
+        // The key encodes the weights. The value removes a backend that cannot exist.
         self.issue(now, version, &keys[0], OverrideValue::Remove { fingerprint: 0 }, None)?;
         for key in &keys[1..] {
             // With a time of 0, the lift gets the version right after the row that it lifts.
@@ -158,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn largest_split_is_a_valid_row_for_released_versions() {
+    fn largest_split_is_a_valid_row() {
         let (mut issuer, weights) = (store(1), [u16::MAX; MAX_SPLIT_GROUPS]);
         issue(&mut issuer, 1, &weights);
         let rows = issuer.rows(time::now());

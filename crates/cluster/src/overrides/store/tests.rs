@@ -172,7 +172,7 @@ fn stores_converge_by_pulling_differing_buckets() {
     println!("{pulls} pulls");
 }
 
-/// Version 0.1.0 forwards only the plain drain row, which may arrive before the closing row.
+/// The plain row of a closing drain may arrive before the closing row.
 #[test]
 fn closing_drain_wins_over_its_plain_row_in_any_order() {
     let (start, key) = (now(), OverrideKey::Drain(target(1)));

@@ -50,7 +50,7 @@ impl Recall {
         Some(self.pending.get_or_insert(PendingRecall { number, tick, started_at: now }).number)
     }
 
-    /// Records a report. If the holder does not repeat numbers, any report counts as the response.
+    /// Records a report. A holder without a claim sends no number, and its report ends any recall.
     pub(super) fn receive_report(&mut self, now: Instant, number: Option<u8>) {
         self.reported_number = number.unwrap_or(0);
         let Some(pending) = &self.pending else { return };

@@ -116,7 +116,7 @@ fn every_full_reply_needs_a_report_that_is_newer_than_the_request() {
 }
 
 #[test]
-fn any_report_of_an_older_version_counts_as_the_response_to_a_recall() {
+fn report_without_a_number_counts_as_the_response_to_a_recall() {
     let (mut lender, now) = (Lender::default(), time::now());
     report_and_lend(&mut lender, now, 1, report(1, 1, 1, 1, 1));
     report_and_lend(&mut lender, now, 2, report(1, 0, 0, 1, 1));

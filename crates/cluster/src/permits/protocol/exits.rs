@@ -52,7 +52,7 @@ impl ExitChecks {
         for (&actor, check) in &mut self.0 {
             check.next_ping = now + PING_INTERVAL;
             cx.ownership.ping(now, actor);
-            let deadline = now + EXIT_SILENCE + 4 * cx.ownership.paths.rtt(actor);
+            let deadline = now + EXIT_SILENCE + 4 * cx.ownership.routes.rtt(actor);
             cx.ownership.unresponsive.suspect_exit(actor, deadline);
             if check.next_notice.is_some_and(|at| now >= at) {
                 check.next_notice = Some(now + NOTICE_INTERVAL);

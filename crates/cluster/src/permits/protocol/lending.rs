@@ -157,7 +157,7 @@ impl PermitProtocol {
             self.loopback.push_back(LoopbackMessage::Grant(key, grant));
         } else {
             if grant.recall.is_some() {
-                cx.ownership.paths.expect_response(cx.now, to);
+                cx.ownership.routes.expect_response(cx.now, to);
             }
             cx.ownership.batch(to).push_grant(key, &grant);
         }

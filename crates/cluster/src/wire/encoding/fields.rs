@@ -112,7 +112,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for OptionalTail<'_, A> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        // An older sender omits trailing fields. Ending the sequence makes serde use their
+        // The sender has omitted the trailing fields. Ending the sequence makes serde use their
         // defaults.
         if self.rest.get().is_empty() {
             return Ok(None);

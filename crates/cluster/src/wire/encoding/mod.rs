@@ -5,6 +5,7 @@
 //! fields to a record's struct. Earlier versions ignore them, and the later version marks them
 //! `#[serde(default)]` because older peers omit them.
 
+pub(super) mod always_some;
 mod fields;
 
 use serde::Serialize;

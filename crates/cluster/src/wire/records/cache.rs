@@ -47,7 +47,7 @@ pub struct PurgeBatch {
     pub first: u64,
     /// The purges.
     pub rows: Vec<PurgeRow>,
-    /// Whether the purges are soft. Older versions ignore this field and remove the responses.
+    /// Whether the purges are soft.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_soft: bool,
 }

@@ -43,7 +43,7 @@ pub use tickets::{TicketRow, TicketsDigest};
 
 use super::encoding::{Undecodable, decode, encode};
 use super::key_records::KeyRecords;
-use super::limits::{Levels, LowKeys, Reports, TokenReply, TokenRequest};
+use super::limits::{Levels, LowKeys, Reports};
 use super::overrides::{BackendRow, BanRow, DrainRow, OverridesDigest, PullOverrides};
 use super::permits::{
     BandwidthReport, BandwidthShares, PermitGrants, PermitPing, PermitRecords, PermitReport,
@@ -137,14 +137,10 @@ table! {
         21 = Levels(Levels);
         /// Keys of one limit that have few tokens left.
         22 = LowKeys(LowKeys);
-        /// Request for a token of a strict limit.
-        23 = TokenRequest(TokenRequest);
-        /// Reply to a token request.
-        24 = TokenReply(TokenReply);
-        /// Records of keys, for their new owner.
+        /// Records of keys, from a 0.7.0 node. That version also uses the numbers 23 and 24.
         25 = KeyRecords(KeyRecords);
         /// A request or response about the usage of rate limits.
-        26 = Usage(UsageMessage, checked);
+        26 = Usage(UsageMessage);
         /// Request to prove that a boot is running.
         30 = SessionChallenge(SessionChallenge);
         /// Notice that two running boots have the same node ID.

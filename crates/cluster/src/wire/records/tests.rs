@@ -19,7 +19,7 @@ fn identity() -> Identity {
 }
 
 fn meta() -> Meta {
-    let (name, digest, version) = ("n1".to_owned(), "d".to_owned(), "0.1.0".to_owned());
+    let (name, digest, version) = ("n1".to_owned(), "d".to_owned(), "1.2.3".to_owned());
     let sync = Some(([10, 0, 0, 1], 9091).into());
     Meta { actor: actor(), seq: 1, name, digest, version, keys: vec![2, 1], sync }
 }
@@ -74,23 +74,21 @@ fn sample_records() -> Vec<Record> {
             limit: 1,
             algorithm: WireAlgorithm::Bucket { rate: 1000.0, burst: 200.0 },
             rows: vec![row],
-            withheld: Some(u32::MAX),
+            withheld: u32::MAX,
         }),
         Record::Reports(Reports {
             seq: 0,
             limit: 1,
             algorithm: window,
             rows: Vec::new(),
-            withheld: Some(u32::MAX),
+            withheld: u32::MAX,
         }),
-        Record::Levels(Levels { seq: 4, limit: 1, rows: vec![level], withheld: Some(u32::MAX) }),
+        Record::Levels(Levels { seq: 4, limit: 1, rows: vec![level], withheld: u32::MAX }),
         Record::LowKeys(LowKeys {
             limit: 1,
             rows: vec![LowKeyRow { key, level: 1.5 }],
-            withheld: Some(u32::MAX),
+            withheld: u32::MAX,
         }),
-        Record::TokenRequest(TokenRequest { request_id: 8, limit: 1, algorithm: window, row }),
-        Record::TokenReply(TokenReply { request_id: 8, granted: true, level: 0.5 }),
         Record::SessionChallenge(SessionChallenge { nonce: 9, boot: actor().boot }),
         Record::DuplicateId(DuplicateId { first: actor(), second: actor() }),
         Record::TicketsDigest(TicketsDigest {
@@ -143,18 +141,18 @@ fn full_datagrams_fit_decode_limit() {
         (max, u64::MAX, WireAlgorithm::Window { limit: max, window_ms: u64::MAX });
     let rows = vec![row; MAX_REPORT_ROWS];
     let reports =
-        Record::Reports(Reports { seq, limit, algorithm: window, rows, withheld: Some(u32::MAX) });
+        Record::Reports(Reports { seq, limit, algorithm: window, rows, withheld: u32::MAX });
     let level = LevelRow { key, level: 1.0, acked: max, remote: 1.0 };
     let levels = Record::Levels(Levels {
         seq,
         limit,
         rows: vec![level; MAX_LEVEL_ROWS],
-        withheld: Some(u32::MAX),
+        withheld: u32::MAX,
     });
     let low_keys = Record::LowKeys(LowKeys {
         limit,
         rows: vec![LowKeyRow { key, level: 1.0 }; MAX_LOW_KEY_ROWS],
-        withheld: Some(u32::MAX),
+        withheld: u32::MAX,
     });
     let member = Member::new(identity(), 1, State::Alive);
     let view = Record::ViewPart(ViewPart { members: vec![member; MAX_PAYLOAD / 36] });

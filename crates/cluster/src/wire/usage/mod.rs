@@ -1,22 +1,21 @@
 //! The request/response protocol for exact limits and for copying usage between owners.
 //!
-//! Nodes that predate this protocol skip its record. See `docs/internals/limits.md`.
+//! See `docs/internals/limits.md`.
 
-mod batches;
+mod holdings;
 mod recalls;
 mod row;
 
 use std::time::Duration;
 
-use serde::de::Error as _;
 use serde::ser::SerializeStruct as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use tidegate_base::common::Actor;
 
-pub use self::batches::{BatchFields, BatchGrant, Holdings, MAX_CLAIMS_WITH_HOLDINGS, Notice};
+pub use self::holdings::{Holdings, HoldingsList, MAX_CLAIMS_WITH_HOLDINGS};
 pub use self::recalls::{MAX_RECALLS, RecallProgress, RecallRow, Recalls};
 pub use self::row::UsageRow;
-use super::encoding::Undecodable;
+use super::encoding::always_some;
 use super::limits::WireAlgorithm;
 
 /// Maximum rows in one [`Request::Claims`]. A row takes at most 39 bytes, including its entry in
@@ -52,24 +51,22 @@ pub struct UsageMessage {
     pub bypassed: bool,
     /// The content.
     pub body: Body,
-    /// Older nodes omit this field, and drop it when they relay a message.
-    #[serde(default, deserialize_with = "require_some")]
-    pub extension: Option<Extension>,
+    /// The sender's progress through the logs of resets.
+    #[serde(with = "always_some")]
+    pub extension: Extension,
     /// [`ClaimRow::recent`] of each row in a [`Request::Claims`]. Empty if no row has admissions.
-    /// A message with entries here must have an `extension`, because fields are encoded by position.
     #[serde(default)]
     pub recent: Vec<u32>,
     /// [`ClaimRow::terms`] of each row in a [`Request::Claims`]. Empty if all rows have the default.
-    /// A message with entries here must have entries in `recent`.
+    /// Version 0.7.0 rejects a message that has entries here, but none in `recent`.
     #[serde(default)]
     pub terms: Vec<ClaimTerms>,
-    /// [`ClaimRow::holdings`] of each row. A message with this field must have
-    /// an `extension`. Nodes before 0.6.0 omit it, and drop it when they relay a message.
+    /// [`ClaimRow::holdings`] of each row. Version 0.7.0 sends concurrent claims only if each peer
+    /// includes this field in its status messages.
     #[serde(default)]
-    pub batches: Option<BatchFields>,
-    /// [`GrantRow::renews_lease`] of each row, starting at the lowest bit. In a status message, the
-    /// field advertises support for [`Request::Recalls`]. Nodes before 0.7.0 omit it, and drop it when
-    /// they relay a message.
+    pub holdings: Option<HoldingsList>,
+    /// [`GrantRow::renews_lease`] of each row, starting at the lowest bit. Version 0.7.0 grants
+    /// leases only if each peer includes this field in its status messages.
     #[serde(default)]
     pub renewals: Option<u32>,
 }
@@ -77,8 +74,8 @@ pub struct UsageMessage {
 impl Serialize for UsageMessage {
     /// Fields are encoded by position, so an empty field is omitted only if no other follows it.
     fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
-        let writes_batches = self.renewals.is_some() || self.batches.is_some();
-        let writes_terms = writes_batches || !self.terms.is_empty();
+        let writes_holdings = self.renewals.is_some() || self.holdings.is_some();
+        let writes_terms = writes_holdings || !self.terms.is_empty();
         let mut fields = output.serialize_struct("UsageMessage", 14)?;
         fields.serialize_field("relay", &self.relay)?;
         fields.serialize_field("seq", &self.seq)?;
@@ -89,17 +86,15 @@ impl Serialize for UsageMessage {
         fields.serialize_field("has_backlog", &self.has_backlog)?;
         fields.serialize_field("bypassed", &self.bypassed)?;
         fields.serialize_field("body", &self.body)?;
-        if self.extension.is_some() {
-            fields.serialize_field("extension", &self.extension)?;
-        }
+        fields.serialize_field("extension", &Some(&self.extension))?;
         if writes_terms || !self.recent.is_empty() {
             fields.serialize_field("recent", &self.recent)?;
         }
         if writes_terms {
             fields.serialize_field("terms", &self.terms)?;
         }
-        if writes_batches {
-            fields.serialize_field("batches", &self.batches)?;
+        if writes_holdings {
+            fields.serialize_field("holdings", &self.holdings)?;
         }
         if self.renewals.is_some() {
             fields.serialize_field("renewals", &self.renewals)?;
@@ -109,13 +104,8 @@ impl Serialize for UsageMessage {
 }
 
 impl UsageMessage {
-    /// Rejects `terms` without `recent`, which an older relay could not encode again.
-    pub(super) fn checked(self) -> Result<Self, Undecodable> {
-        if self.recent.is_empty() && !self.terms.is_empty() { Err(Undecodable) } else { Ok(self) }
-    }
-
-    /// Copies the fields that were added to rows to the end of the message, where older nodes
-    /// ignore them. Call this before encoding. Fields that no row needs are omitted.
+    /// Copies the optional fields of rows to the lists at the end of the message, where 0.7.0 reads
+    /// them. Call this before encoding. Fields that no row needs are omitted.
     pub fn pack_rows(&mut self) {
         match &self.body {
             Body::Request(Request::Claims(_, rows)) => {
@@ -126,8 +116,8 @@ impl UsageMessage {
                     self.recent = rows.iter().map(|row| row.recent).collect();
                 }
                 if rows.iter().any(ClaimRow::has_holdings) {
-                    let claims = rows.iter().map(|row| row.holdings).collect();
-                    self.batches = Some(BatchFields { claims, grants: Vec::new() });
+                    let rows = rows.iter().map(|row| row.holdings).collect();
+                    self.holdings = Some(HoldingsList { rows, padding: 0 });
                 }
             }
             Body::Response(Response::Grants { rows, .. }) => {
@@ -135,9 +125,9 @@ impl UsageMessage {
                     rows.iter().rev().fold(0, |bits, row| bits << 1 | u32::from(row.renews_lease));
                 self.renewals = (bits != 0).then_some(bits);
             }
-            // All nodes exchange these messages after a membership change.
+            // Version 0.7.0 checks that both fields are present.
             Body::Request(Request::Status) | Body::Response(Response::Status { .. }) => {
-                self.batches = Some(BatchFields::default());
+                self.holdings = Some(HoldingsList::default());
                 self.renewals = Some(0);
             }
             _ => {}
@@ -150,7 +140,7 @@ impl UsageMessage {
             Body::Request(Request::Claims(_, rows)) => {
                 rows.iter_mut().zip(&self.recent).for_each(|(row, recent)| row.recent = *recent);
                 rows.iter_mut().zip(&self.terms).for_each(|(row, terms)| row.terms = *terms);
-                let holdings = self.batches.iter().flat_map(|fields| &fields.claims);
+                let holdings = self.holdings.iter().flat_map(|list| &list.rows);
                 rows.iter_mut().zip(holdings).for_each(|(row, holdings)| row.holdings = *holdings);
             }
             Body::Response(Response::Grants { rows, .. }) => {
@@ -163,10 +153,11 @@ impl UsageMessage {
     }
 }
 
-/// The sender's state in the parts of the protocol that older nodes lack.
+/// The sender's progress through its own log of resets and the recipient's log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Extension {
-    /// Override tiers have their own owners, because the sender knows an older node.
+    /// The sender gives override tiers their own owners, which its digest does not show. Only 0.7.0
+    /// does that, after a new peer has been slow to respond.
     pub separates_tiers: bool,
     /// The position of the last reset in the sender's log.
     pub resets_logged: u32,
@@ -229,8 +220,8 @@ pub enum Request {
     Fetch(u64, Vec<[u8; 8]>),
     /// Delivers usage to an owner.
     Store(UsageRecords),
-    /// Concerns the batches that only nodes of 0.6.0 hold. Later nodes merely relay it.
-    Notices(u64, Vec<([u8; 8], Notice)>),
+    /// Keeps the next variant at the position at which 0.7.0 reads it.
+    Reserved(Never),
     /// Recalls the leases of slow limits, or grants them.
     Recalls(Recalls),
 }
@@ -238,16 +229,13 @@ pub enum Request {
 impl Request {
     /// Whether the response is only an acknowledgment, which no client waits for.
     pub fn is_report(&self) -> bool {
-        match self {
-            Request::Claims(_, rows) => rows.iter().all(ClaimRow::is_report),
-            Request::Status
-            | Request::Fetch(..)
-            | Request::Store(_)
-            | Request::Notices(..)
-            | Request::Recalls(_) => false,
-        }
+        matches!(self, Request::Claims(_, rows) if rows.iter().all(ClaimRow::is_report))
     }
 }
+
+/// The content of a variant that can be neither sent nor received.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Never {}
 
 /// A response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -270,9 +258,8 @@ pub enum Response {
     Fetched(Vec<FetchedRow>, Option<UsageRecords>),
     /// The response to [`Request::Store`].
     Stored,
-    /// The response to [`Request::Notices`]. For each row: whether the responder still sends its
-    /// claims on the key to the requester.
-    Noticed(Vec<bool>),
+    /// Keeps the next variant at the position at which 0.7.0 reads it.
+    Reserved(Never),
     /// The response to [`Request::Recalls`].
     Recalled(RecallProgress),
 }
@@ -300,8 +287,7 @@ pub struct ClaimRow {
     /// The admissions in `total` that the recipient has not acknowledged.
     pub unacked: u32,
     /// The last admissions in `total` that have not been refilled, whichever node has acknowledged
-    /// them. The value is sent in [`UsageMessage::recent`], and is 0 if an older node sent or
-    /// relayed the claim.
+    /// them. The value is sent in [`UsageMessage::recent`].
     #[serde(skip)]
     pub recent: u32,
     /// The cluster's usage as the sender last saw it. It is used if no owner has a record.
@@ -314,10 +300,10 @@ pub struct ClaimRow {
     pub force: bool,
     /// The sender cannot reach an owner, so the recipient must copy the key to it.
     pub forward: bool,
-    /// The value is sent in [`UsageMessage::terms`], which nodes before 0.5.0 ignore and do not relay.
+    /// The value is sent in [`UsageMessage::terms`].
     #[serde(skip)]
     pub terms: ClaimTerms,
-    /// The value is sent in [`UsageMessage::batches`].
+    /// The value is sent in [`UsageMessage::holdings`].
     #[serde(skip)]
     pub holdings: Holdings,
 }
@@ -334,10 +320,9 @@ impl ClaimRow {
         }
     }
 
-    /// Whether the row only reports admissions or a batch, so that no request waits for the response.
+    /// Whether the row only reports admissions, so that no request waits for the response.
     pub fn is_report(&self) -> bool {
-        let wants_tokens = self.wanted > 0 || self.holdings.batch_wanted > 0;
-        !wants_tokens && (self.unacked > 0 || self.holdings.batch > 0)
+        self.wanted == 0 && self.unacked > 0
     }
 
     fn has_holdings(&self) -> bool {
@@ -456,18 +441,12 @@ impl RecordsBuilder {
     }
 }
 
-/// Rejects an encoded `None`. Encoding it again would omit it, and shift the fields that follow.
-fn require_some<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Extension>, D::Error> {
-    Option::deserialize(input)?.map(Some).ok_or_else(|| D::Error::custom("empty extension"))
-}
-
 #[cfg(test)]
 mod tests {
     use tidegate_base::common::{BootId, NodeId};
 
     use super::*;
     use crate::wire::MAX_PAYLOAD;
-    use crate::wire::encoding::decode;
     use crate::wire::records::{Record, decode_records};
 
     const MAX: u32 = u32::MAX;
@@ -503,14 +482,8 @@ mod tests {
         };
         let with_terms =
             ClaimRow { terms: ClaimTerms { max_delay_ms: MAX, refunded: MAX }, ..plain };
-        let holdings = Holdings {
-            in_flight: MAX,
-            in_flight_since: MAX,
-            batch: u16::MAX,
-            batch_wanted: u16::MAX,
-            follows_grants: true,
-            is_certain: true,
-        };
+        let holdings =
+            Holdings { in_flight: MAX, in_flight_since: MAX, padding: [0; 3], is_certain: true };
         let claims = [plain, with_terms, ClaimRow { holdings, ..with_terms }]
             .map(|row| Request::Claims(LIMIT, vec![row; ClaimRow::max_per_message(&[row])]));
         let stores = [0, 1, RecordsBuilder::MAX_TOTALS as u64].into_iter().flat_map(|actors| {
@@ -545,15 +518,15 @@ mod tests {
                 has_backlog: true,
                 bypassed: true,
                 body,
-                extension: Some(Extension {
+                extension: Extension {
                     resets_logged: MAX,
                     resets_applied: MAX,
                     resets,
                     ..Extension::default()
-                }),
+                },
                 recent: Vec::new(),
                 terms: Vec::new(),
-                batches: None,
+                holdings: None,
                 renewals: None,
             };
             message.pack_rows();
@@ -564,24 +537,5 @@ mod tests {
             decoded.unpack_rows();
             assert_eq!(*decoded, message);
         }
-    }
-
-    #[test]
-    fn recent_usage_without_an_extension_is_rejected() {
-        // A status request with zeros in its header. `tail` follows its body.
-        let decodes = |tail: &[u8]| decode::<UsageMessage>(&[&[0; 10], tail].concat()).is_ok();
-        assert!(decodes(&[]));
-        assert!(decodes(&[1, 0, 0, 0, 0, 1, 7]));
-        assert!(!decodes(&[0, 1, 7]));
-    }
-
-    #[test]
-    fn later_version_can_append_a_field_after_empty_lists() {
-        let decodes = |lists: &[u8]| {
-            let bytes = [&[0; 10][..], &[1, 0, 0, 0, 0], lists].concat();
-            decode::<UsageMessage>(&bytes).is_ok_and(|message| message.checked().is_ok())
-        };
-        assert!(decodes(&[0, 0, 0, 0, 99]));
-        assert!(!decodes(&[0, 1, 5, 5]));
     }
 }

@@ -1,5 +1,4 @@
-//! The messages with which an owner grants and recalls the leases of slow limits. Nodes before 0.7.0
-//! lack them.
+//! The messages with which an owner grants and recalls the leases of slow limits.
 
 use serde::{Deserialize, Serialize};
 

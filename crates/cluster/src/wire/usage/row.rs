@@ -1,8 +1,7 @@
 //! The usage of one key, in a message or in the usage file.
 //!
 //! A 32-bit float cannot represent every count above 16,777,216. A row therefore also carries the
-//! remainder of each rounded value, as an entry of `totals` whose index refers to no actor. Older
-//! nodes skip such entries, and preserve them when they relay a message.
+//! remainder of each rounded value, as an entry of `totals` whose index refers to no actor.
 
 use serde::{Deserialize, Serialize};
 

@@ -14,7 +14,7 @@ use tidegate_limits::{CapKey, OwnerReply, SharedCap};
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::size::cases;
-use crate::versions::{ALL_VERSIONS, NodeVersion, keep_first_release, without_first_release};
+use crate::versions::ALL_VERSIONS;
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(5);
@@ -69,9 +69,7 @@ impl Simulation {
             regular_requests: 0,
         };
         for node in 0..nodes {
-            // The first release has no circuits, so such a node only acts as an owner of permits.
-            let serves = sim.fabric.hosts[node].version != NodeVersion::Released;
-            sim.nodes.push(serves.then(|| sim.new_node_state(node)));
+            sim.nodes.push(Some(sim.new_node_state(node)));
         }
         sim.run(4 * SECOND);
         sim
@@ -231,12 +229,11 @@ impl Simulation {
 }
 
 fn simulation(seed: u64, links: Links, nodes: usize) -> Simulation {
-    Simulation::new(without_first_release(|| Fabric::new(seed, links)), nodes)
+    Simulation::new(Fabric::new(seed, links), nodes)
 }
 
 #[test]
 fn cluster_sends_one_probe_at_a_time_and_closes_on_recovery() {
-    keep_first_release();
     for (nodes, links) in cases([(3, LAN), (3, LOSSY), (10, LOSSY)]) {
         let mut sim = simulation(210, links, nodes);
         assert!(sim.open_states().iter().all(|open| !open) && sim.regular_requests > 0);
@@ -324,7 +321,6 @@ fn broken_route_on_one_node_opens_only_its_circuit() {
 #[test]
 #[ignore = "slow without optimization"]
 fn partitions_probe_independently_until_healed() {
-    keep_first_release();
     let mut sim = simulation(214, LOSSY, 4);
     sim.backend_healthy = false;
     sim.run_until_all(true, 3 * SECOND);
@@ -356,7 +352,6 @@ fn circuits_work_in_mixed_version_cluster() {
 
 #[test]
 fn closed_circuits_cause_no_gossip() {
-    keep_first_release();
     let mut sim = simulation(216, LAN, 3);
     assert_eq!(sim.health_bytes(), 0);
     sim.run(10 * SECOND);

@@ -17,7 +17,6 @@ use tidegate_base::health::{
 use tidegate_cluster::machine::Input;
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
-use crate::versions::without_first_release;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The interval at which pools read the votes.
@@ -420,7 +419,7 @@ fn one_broken_route_impairs_no_node() {
 
 #[test]
 fn each_zone_has_one_checker() {
-    let mut fabric = without_first_release(|| Fabric::cluster(66, LAN, 9));
+    let mut fabric = Fabric::cluster(66, LAN, 9);
     (0..9).for_each(|node| fabric.set_zone(node, Some(["a", "b", "c"][node % 3])));
     let mut sim = Simulation::on(fabric, 6, ALL_BELOW);
     let is_spread = |sim: &Simulation| {

@@ -18,7 +18,6 @@ use crate::fabric::{LAN, LOSSY, Links};
 use crate::limits::many_keys;
 use crate::scenarios::{Pattern, Topology};
 use crate::size::cases;
-use crate::versions::{NodeVersion, default_versions, without_first_release};
 use crate::world::{BURST, RATE, World, even_demand, plan};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -75,8 +74,7 @@ fn steady_overload_admits_the_limit() {
 fn overshoot_is_bounded_for_every_demand_pattern() {
     for topology in [lan(3), lan(10)] {
         for pattern in Pattern::ALL {
-            let ((worst_1s, worst_10s), counts) =
-                without_first_release(|| topology.overload(pattern));
+            let ((worst_1s, worst_10s), counts) = topology.overload(pattern);
             let label = format!("{} nodes, {}", topology.nodes, pattern.name());
             let max = if pattern == Pattern::Skew { 0.15 } else { 0.08 };
             assert_at_most(&format!("{label}, worst second"), worst_1s, max);
@@ -241,7 +239,7 @@ pub(crate) fn fixed_window_is_shared_by_all_nodes() {
 fn leased_limit_stays_accurate_through_failures() {
     for topology in [lan(3), lan(10)].map(Topology::with_defaults) {
         for scenario in [Topology::owner_killed, Topology::owner_left] {
-            let ((worst_1s, worst_10s), _) = without_first_release(|| scenario(&topology, 2.0));
+            let ((worst_1s, worst_10s), _) = scenario(&topology, 2.0);
             assert_at_most("worst second", worst_1s, 0.10);
             assert_at_most("worst ten seconds", worst_10s, 0.02);
         }
@@ -260,19 +258,17 @@ fn leased_limit_stays_accurate_through_failures() {
 #[ignore = "slow without optimization"]
 fn each_partition_enforces_full_or_proportional_leased_limit() {
     for topology in [lan(4), lan(10)].map(Topology::with_defaults) {
-        without_first_release(|| {
-            let (partitioned, ..) = topology.partition(3.0, Sharing::default());
-            let error = partitioned.admitted as f64 / (20.0 * RATE) - 1.0;
-            assert_at_most("each side", error.abs(), 0.02);
-            assert_at_most("both sides in proportion", topology.proportional_partition(), 0.02);
-        });
+        let (partitioned, ..) = topology.partition(3.0, Sharing::default());
+        let error = partitioned.admitted as f64 / (20.0 * RATE) - 1.0;
+        assert_at_most("each side", error.abs(), 0.02);
+        assert_at_most("both sides in proportion", topology.proportional_partition(), 0.02);
     }
 }
 
 /// Starts a cluster with the default `consistency`, in which one key has been busy for 2 s.
 fn busy_quota(nodes: usize, sharing: Sharing) -> World {
     let plan = LimitPlan { sharing, ..plan(QUOTA / (30.0 * 86_400.0), QUOTA) };
-    let mut world = without_first_release(|| lan(nodes).with_defaults().world(&plan));
+    let mut world = lan(nodes).with_defaults().world(&plan);
     world.run(2 * SECOND, &even_demand(nodes, BUSY_DEMAND));
     world
 }
@@ -357,10 +353,6 @@ fn strict_limit_is_never_exceeded_and_costs_one_round_trip() {
                 difference <= 2 + counts.arrived / 200,
                 "{label}: {difference} decisions differ from one bucket's"
             );
-            // A large cluster identifies a legacy owner only when its first query times out.
-            if topology.nodes > 10 && default_versions().contains(&NodeVersion::Released) {
-                continue;
-            }
             assert!(mean_wait <= Duration::from_micros(1400 + 1000), "{label}: held {mean_wait:?}");
         }
         let (_, counts, _) = topology.small_limit(20.0, 10.0, 0.7);
@@ -420,9 +412,7 @@ fn thousand_saturated_keys_of_a_slow_limit_stay_exact_under_traffic_cap() {
 /// Overloads a limit of 20 per second with the default `consistency`, and checks the gossip traffic.
 fn saturate_thousand_keys(burst: f64) -> many_keys::LoadResult {
     let traffic_cap = 3 << 20;
-    let result = without_first_release(|| {
-        many_keys::run_saturated_keys_with_defaults(1000, 10, burst, traffic_cap)
-    });
+    let result = many_keys::run_saturated_keys_with_defaults(1000, 10, burst, traffic_cap);
     println!("{result:?}");
     assert!(result.bytes_per_second < traffic_cap as f64 * 1.05, "{result:?}");
     result

@@ -8,7 +8,6 @@ use tidegate_limits::{Consistency, LimitPlan, Sharing};
 
 use crate::fabric::{Fabric, LAN, Links};
 use crate::size::cases;
-use crate::versions::{keep_first_release, without_first_release};
 use crate::world::{World, plan};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -50,15 +49,14 @@ impl World {
 
 /// A simulated cluster on a LAN that shares the limit `plan`.
 fn world(seed: u64, nodes: usize, plan: &LimitPlan) -> World {
-    // Nodes keep their IDs across restarts. The first release does not hand over usage.
-    without_first_release(|| World::new(seed, LAN, nodes, plan, |fabric| fabric.with_disks = true))
+    // Nodes keep their IDs across restarts.
+    World::new(seed, LAN, nodes, plan, |fabric| fabric.with_disks = true)
 }
 
 /// A client uses its limit of 10 per day on three nodes in turn, with three idle minutes between.
 #[test]
 #[ignore = "slow without optimization"]
 fn usage_before_idle_period_is_counted_once() {
-    keep_first_release();
     for consistency in [Consistency::Auto, Consistency::Optimistic] {
         let sharing = Sharing { consistency, ..Sharing::default() };
         let mut world = world(61, 3, &LimitPlan { sharing, ..daily_limit(10) });
@@ -137,7 +135,6 @@ fn backup_preserves_usage_when_owner_fails() {
 
 #[test]
 fn concurrent_burst_admits_exactly_the_available_tokens() {
-    keep_first_release();
     // Jitter reorders responses and the owner's unsolicited levels.
     let links = Links { jitter: Duration::from_millis(4), ..LAN };
     for nodes in cases([2, 3, 5]) {

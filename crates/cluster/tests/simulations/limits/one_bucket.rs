@@ -10,7 +10,6 @@ use tidegate_limits::{Algorithm, LimitPlan};
 
 use crate::fabric::{LAN, Links};
 use crate::size::cases;
-use crate::versions::without_first_release;
 use crate::world::{Counts, World, even_demand, plan, skewed_demand};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -127,7 +126,7 @@ impl Case {
 }
 
 fn world(seed: u64, nodes: usize, plan: &LimitPlan) -> World {
-    without_first_release(|| World::new(seed, LAN, nodes, plan, |_| {}))
+    World::new(seed, LAN, nodes, plan, |_| {})
 }
 
 /// Waits until all requests are decided, and takes the counts.
@@ -173,8 +172,7 @@ fn steady_traffic_well_within_a_fast_limit_does_not_wait() {
 fn batch_within_the_burst_waits_for_two_round_trips() {
     let links = Links { latency: Duration::from_micros(100), jitter: Duration::ZERO, ..LAN };
     for node in 0..3 {
-        let mut world =
-            without_first_release(|| World::new(1, links, 3, &plan(20.0, 100.0), |_| {}));
+        let mut world = World::new(1, links, 3, &plan(20.0, 100.0), |_| {});
         world.run(SECOND, &[]);
         for _ in 0..95 {
             world.connect(node);

@@ -11,7 +11,6 @@ use tidegate_limits::{CapKey, PermitControl, PermitQueue, Rank, SharedCap, Waite
 
 use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::size::cases;
-use crate::versions::without_first_release;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -58,7 +57,7 @@ struct Simulation {
 impl Simulation {
     /// Node 0 has three clients per slot, and every other node has one client.
     fn new(links: Links, nodes: usize, backends: u32, slots_per_backend: u32) -> Self {
-        let mut fabric = without_first_release(|| Fabric::cluster(74, links, nodes));
+        let mut fabric = Fabric::cluster(74, links, nodes);
         fabric.run(4000 * MS);
         let mut queues = Vec::new();
         for host in 0..nodes {

@@ -14,7 +14,6 @@ use tidegate_cluster::machine::Input;
 
 use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::size::{cases, scaled};
-use crate::versions::{NodeVersion, without_first_release};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -160,8 +159,6 @@ fn restart(fabric: &mut Fabric, node: usize) {
 fn failed_state_survives_restart_of_all_other_nodes() {
     for (nodes, with_disks) in [(3, false), (3, true), (5, false), (2, true)] {
         let mut fabric = Fabric::new(31, LAN);
-        // Released versions do not propagate this state.
-        fabric.versions = &[NodeVersion::Current];
         fabric.with_disks = with_disks;
         let mut fabric = fabric.with_nodes(nodes);
         let dead = nodes - 1;
@@ -190,8 +187,7 @@ fn failed_state_survives_restart_of_all_other_nodes() {
 #[test]
 #[ignore = "slow without optimization"]
 fn stale_failed_state_is_dropped_after_node_rejoins_and_leaves() {
-    // The first release does not list failed members in a push/pull, so it cannot correct them.
-    let mut fabric = without_first_release(|| Fabric::new(32, LAN));
+    let mut fabric = Fabric::new(32, LAN);
     fabric.with_disks = true;
     let mut fabric = fabric.with_nodes(4);
     fabric.kill(3);

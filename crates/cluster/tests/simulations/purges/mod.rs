@@ -234,25 +234,6 @@ fn origins_of_dead_processes_are_retired_without_flushing_the_other_nodes() {
     assert!(is_stored(&stores[0], "/kept") && is_stored(&stores[1], "/kept"));
 }
 
-#[test]
-fn released_nodes_skip_purges_and_are_soon_left_alone() {
-    let mut fabric = Fabric::new(13, LAN);
-    fabric.versions = &[NodeVersion::Current, NodeVersion::Released];
-    let mut fabric = fabric.with_nodes(6);
-    fabric.run(5 * SECOND);
-    let idle = send_rate(&mut fabric, 0, "acts");
-    let dropped = |fabric: &Fabric| [1, 3, 5].map(|host| fabric.machine(host).metrics().dropped);
-    let dropped_before = dropped(&fabric);
-    fabric.cut(0, 4);
-    issue(&mut fabric, 0, articles(10));
-    fabric.run_until("the current nodes apply them", SECOND, |fabric| applied(fabric, 4) == 10);
-    fabric.heal();
-    fabric.run(5 * SECOND);
-    assert_eq!([0, 1, 2, 3, 4, 5].map(|host| applied(&fabric, host)), [10, 0, 10, 0, 10, 0]);
-    assert_eq!((flushes(&fabric), dropped(&fabric)), (vec![0; 6], dropped_before));
-    assert!(send_rate(&mut fabric, 0, "acts") <= idle + 15, "idle: {idle} B/s");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn real_agents_advertise_their_addresses_and_confirm_purges() {
     let mut nodes: Vec<(Cluster, _, _)> = Vec::new();

@@ -87,15 +87,8 @@ fn leaving_node_and_node_restarted_without_an_address_are_dropped() {
 
 #[test]
 fn idle_cost_is_small_with_addresses_and_zero_without() {
-    for (sharing, has_released_peer, max_rate) in
-        cases([(0, false, 0), (3, false, 40), (2, true, 40)])
-    {
+    for (sharing, max_rate) in cases([(0, 0), (3, 40), (2, 40)]) {
         let mut fabric = cluster(4, LAN, 3, sharing);
-        if has_released_peer {
-            fabric.kill(2);
-            fabric.hosts[2].version = NodeVersion::Released;
-            fabric.start(2);
-        }
         fabric.run(10 * SECOND);
         assert_eq!(owners(&fabric, 0), Vec::from_iter(0..sharing));
         let rate = send_rate(&mut fabric, 0, "meta");

@@ -1,4 +1,4 @@
-//! Compatibility with released versions, whose output is stored in `released/`. It must always
+//! Compatibility with the previous release, whose output is stored in `released/`. It must
 //! remain readable, and current code must write the same bytes, apart from fields appended to a
 //! record. See `docs/internals/wire.md` for the reasons.
 
@@ -187,6 +187,7 @@ fn shared_hashes() -> Vec<(String, Vec<u8>)> {
         ("client-ipv6", client(LimitKey::Client, "2001:db8::1")),
         ("client-rule", client(LimitKey::Rule, "192.0.2.1")),
         ("acts-digest", digest.hash),
+        ("owners-digest", owners.digest().into()),
     ];
     let numbers = numbers.map(|(name, number)| (name, number.to_be_bytes().to_vec()));
     let lists = [
@@ -259,6 +260,14 @@ fn released_records_round_trip() {
         let is_compatible = current[0] == stored[0] && current[3..].starts_with(&stored[3..]);
         assert!(is_compatible, "{name} was {} and is {}", hex(stored), hex(&current));
     }
+}
+
+/// A 0.7.0 node sends a token request to a new peer that has been slow to respond.
+#[test]
+fn token_request_does_not_hide_the_other_records_of_its_datagram() {
+    let released = released_samples();
+    let payload = [&released["token-ask"][..], &released["levels"]].concat();
+    assert_eq!(decode_records(&payload), decode_records(&released["levels"]));
 }
 
 #[test]

@@ -10,8 +10,7 @@ use tidegate_cluster::permits::{QueueReport, RelativeRank};
 use tidegate_cluster::state::{self, SavedState};
 use tidegate_cluster::wire::key_records::{KeyRecordRow, KeyRecords};
 use tidegate_cluster::wire::limits::{
-    LevelRow, Levels, LowKeyRow, LowKeys, ReportRow, Reports, TokenReply, TokenRequest,
-    WireAlgorithm,
+    LevelRow, Levels, LowKeyRow, LowKeys, ReportRow, Reports, WireAlgorithm,
 };
 use tidegate_cluster::wire::permits::{
     BandwidthReport, BandwidthShares, PermitGrantRow, PermitGrants, PermitPing, PermitRecords,
@@ -27,9 +26,9 @@ use tidegate_cluster::wire::records::{
     TicketRow, TicketsDigest, ViewDigest, ViewPart, Zone,
 };
 use tidegate_cluster::wire::usage::{
-    BatchFields, BatchGrant, Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, Holdings, LimitInfo,
-    Notice, RecallProgress, RecallRow, Recalls, Relay, Request, Response, UsageMessage,
-    UsageRecords, UsageRow,
+    Body, ClaimRow, ClaimTerms, FetchedRow, GrantRow, Holdings, HoldingsList, LimitInfo,
+    RecallProgress, RecallRow, Recalls, Relay, Request, Response, UsageMessage, UsageRecords,
+    UsageRow,
 };
 
 /// The year 2096.
@@ -54,7 +53,7 @@ pub(super) fn peer_identity() -> Identity {
 
 /// Sample node metadata with these gossip key IDs and this push/pull address.
 fn meta(keys: Vec<u8>, sync: Option<&str>) -> Meta {
-    let (name, digest, version) = ("n1".to_owned(), "d1".to_owned(), "0.1.0".to_owned());
+    let (name, digest, version) = ("n1".to_owned(), "d1".to_owned(), "0.7.0".to_owned());
     let sync = sync.map(|sync| sync.parse().unwrap());
     Meta { actor: LOCAL, seq: 1, name, digest, version, keys, sync }
 }
@@ -162,7 +161,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 limit: 1,
                 algorithm: bucket,
                 rows: vec![report(None), report(Some(-1.5))],
-                withheld: None,
+                withheld: 0,
             }),
         ),
         (
@@ -172,33 +171,17 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 limit: 1,
                 algorithm: window,
                 rows: Vec::new(),
-                withheld: None,
+                withheld: 0,
             }),
         ),
-        (
-            "levels",
-            Record::Levels(Levels { seq: 4, limit: 1, rows: vec![level; 2], withheld: None }),
-        ),
+        ("levels", Record::Levels(Levels { seq: 4, limit: 1, rows: vec![level; 2], withheld: 0 })),
         (
             "hot",
             Record::LowKeys(LowKeys {
                 limit: 1,
                 rows: vec![LowKeyRow { key: KEY, level: 1.5 }; 2],
-                withheld: None,
+                withheld: 0,
             }),
-        ),
-        (
-            "token-ask",
-            Record::TokenRequest(TokenRequest {
-                request_id: 8,
-                limit: 1,
-                algorithm: window,
-                row: report(Some(0.5)),
-            }),
-        ),
-        (
-            "token-answer",
-            Record::TokenReply(TokenReply { request_id: 8, granted: true, level: 0.5 }),
         ),
         ("hello", Record::SessionChallenge(SessionChallenge { nonce: 9, boot: LOCAL.boot })),
         ("cloned", Record::DuplicateId(DuplicateId { first: LOCAL, second: PEER })),
@@ -397,16 +380,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             usage(Body::Response(Response::Fetched(vec![FETCHED], Some(usage_records())))),
         ),
         ("usage-stored", usage(Body::Response(Response::Stored))),
-        ("usage-batch-claims", with_batches(Body::Request(Request::Claims(LIMIT, vec![CLAIM])))),
-        (
-            "usage-batch-grants",
-            with_batches(Body::Response(Response::Grants {
-                window_left_ms: 500,
-                rows: vec![GRANT],
-            })),
-        ),
-        ("usage-notices", usage(Body::Request(Request::Notices(9, NOTICES.into())))),
-        ("usage-noticed", usage(Body::Response(Response::Noticed(vec![true, false])))),
+        ("usage-holdings", with_holdings(Body::Request(Request::Claims(LIMIT, vec![CLAIM])))),
         (
             "usage-renewals",
             with_renewals(Body::Response(Response::Grants {
@@ -436,18 +410,9 @@ const CLAIM: ClaimRow = ClaimRow {
     force: true,
     forward: false,
     terms: ClaimTerms { max_delay_ms: 0, refunded: 0 },
-    holdings: Holdings {
-        in_flight: 0,
-        in_flight_since: 0,
-        batch: 0,
-        batch_wanted: 0,
-        follows_grants: false,
-        is_certain: false,
-    },
+    holdings: Holdings { in_flight: 0, in_flight_since: 0, padding: [0; 3], is_certain: false },
 };
 const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true, renews_lease: false };
-const NOTICES: [([u8; 8], Notice); 2] =
-    [(KEY, Notice::Recall { seq: 300 }), (KEY, Notice::Granted(7))];
 const RECALL_PROGRESS: RecallProgress =
     RecallProgress { received: Some(301), confirmed: Some(300) };
 const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
@@ -484,7 +449,7 @@ fn purge_summary() -> PurgeSummary {
 /// Wraps `body` in a sample usage message that is relayed from `LOCAL` to `PEER`.
 fn usage(body: Body) -> Record {
     let relay = Some(Relay { from: LOCAL, to: PEER });
-    Record::Usage(UsageMessage {
+    let mut message = UsageMessage {
         relay,
         seq: 1,
         sent_at: 2,
@@ -494,38 +459,29 @@ fn usage(body: Body) -> Record {
         has_backlog: true,
         bypassed: false,
         body,
-        extension: None,
+        extension: Default::default(),
         recent: Vec::new(),
         terms: Vec::new(),
-        batches: None,
+        holdings: None,
         renewals: None,
-    })
+    };
+    message.pack_rows();
+    Record::Usage(message)
 }
 
-/// Like [`usage`], with the fields for batches.
-fn with_batches(body: Body) -> Record {
+/// Like [`usage`], with the holdings of the first row.
+fn with_holdings(body: Body) -> Record {
     let Record::Usage(message) = usage(body) else { unreachable!() };
-    let holdings = Holdings {
-        in_flight: 1,
-        in_flight_since: 300,
-        batch: 1,
-        batch_wanted: 9,
-        follows_grants: true,
-        is_certain: false,
-    };
-    let grant = BatchGrant { granted: Some(9), used: 1.5, reserved_elsewhere: 4 };
-    let batches = Some(BatchFields { claims: vec![holdings], grants: vec![Some(grant)] });
-    Record::Usage(UsageMessage { extension: Some(Default::default()), batches, ..message })
+    let holdings =
+        Holdings { in_flight: 1, in_flight_since: 300, padding: [0; 3], is_certain: true };
+    let holdings = Some(HoldingsList { rows: vec![holdings], padding: 0 });
+    Record::Usage(UsageMessage { holdings, ..message })
 }
 
 /// Like [`usage`], with the field that renews the lease of the first row.
 fn with_renewals(body: Body) -> Record {
     let Record::Usage(message) = usage(body) else { unreachable!() };
-    Record::Usage(UsageMessage {
-        extension: Some(Default::default()),
-        renewals: Some(1),
-        ..message
-    })
+    Record::Usage(UsageMessage { renewals: Some(1), ..message })
 }
 
 fn recalls() -> Recalls {

@@ -162,7 +162,7 @@ impl LockedKey<'_> {
                 .reports
                 .record_reply(LastReply::Rejection, now);
         } else {
-            // An older owner books nothing, so the request may still sleep and try again.
+            // A token can soon be booked, so the next request must query the owner again.
             self.cache_level(meter.at_level(level, now));
         }
         meter.time_to_refill(f64::from(cost) - level, window_left).max(min_wait)

@@ -12,8 +12,9 @@ use crate::limiter::reload::renames::Renames;
 use crate::limiter::tiers::tier_name;
 use crate::plan::LimitScope;
 
-/// Builds the ID mappings for peers that know a limit by another ID: its position in the list, as
-/// older nodes do, or its ID before a reload or restart. An alias never shadows a current ID.
+/// Builds the ID mappings for peers that know a limit by another ID: its ID before a reload or
+/// restart, or its position in the list, which a 0.7.0 node sends to a new peer. An alias never
+/// shadows a current ID.
 pub(super) fn build_catalog(
     shared: &HashMap<LimitId, Arc<Limiter>>,
     all: &[Arc<Limiter>],
@@ -40,11 +41,8 @@ pub(super) fn build_catalog(
         {
             catalog.plans.insert(*id, Arc::clone(&index.plans));
         }
-        let Some(alternate) = limiter.alternate_ids() else {
-            catalog.positional.insert(*id, *id);
-            continue;
-        };
-        catalog.positional.insert(*id, alternate.positional);
+        catalog.configured.insert(*id);
+        let Some(alternate) = limiter.alternate_ids() else { continue };
         if !shared.contains_key(&alternate.positional) {
             catalog.aliases.insert(alternate.positional, *id);
         }

@@ -3,12 +3,11 @@
 //! An edit can move many keys that have never sent a request, and each key can have a bucket in
 //! every plan. Keys therefore move in groups, and only the buckets that are in use are copied.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::former_usage::{FormerUsage, covers};
-use crate::cluster_api::{MovePath, MovedKey};
+use crate::cluster_api::MovePath;
 use crate::limiter::Limiter;
 use crate::limiter::table::TableKey;
 use crate::plan::LimitScope;
@@ -122,7 +121,7 @@ impl Limiter {
     pub(in crate::limiter) fn take_over_keys(
         &self,
         (limit, former): (&Limiter, &FormerUsage),
-        moved: &mut Vec<((KeyHash, LimitId), MovedKey)>,
+        moved: &mut Vec<((KeyHash, LimitId), Arc<MovePath>)>,
     ) {
         let IncomingKeys { keys, local_keys, all_keys, larger_plans, at, .. } =
             std::mem::take(&mut *self.incoming.lock());
@@ -146,21 +145,13 @@ impl Limiter {
             }
         }
         for (keys, sources) in &keys {
-            let mut cached = HashMap::new();
             for (key, used) in sources.iter().flat_map(|source| usage_in(source, Some(keys))) {
-                // If the key returns to this limit, its owners would add the cached usage to their own.
-                if self.tokens_used(key, now) <= 0.0 {
-                    cached.insert(key, used);
-                }
                 self.raise_usage(now, key, used);
             }
             if self.plan.scope == LimitScope::Cluster {
                 let from = sources.iter().map(|source| source.plan.id).collect();
                 let path = Arc::new(MovePath { from, to: self.plan.id });
-                moved.extend(keys.iter().map(|key| {
-                    let used = cached.get(key).copied().unwrap_or(0.0);
-                    ((*key, path.to), MovedKey { path: Arc::clone(&path), used })
-                }));
+                moved.extend(keys.iter().map(|key| ((*key, path.to), Arc::clone(&path))));
             }
         }
         // The group `None` stands for all keys.

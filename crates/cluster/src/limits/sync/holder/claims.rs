@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use tidegate_base::common::{Actor, LimitId};
 use tidegate_limits::cluster_api::{TokenOutcome, TokenUse};
 use tidegate_limits::limiter::meter::Meter;
-use tidegate_limits::{Algorithm, LeaseAck, OwnerReply, TokenTerms, UsageReport, UsageSource};
+use tidegate_limits::{LeaseAck, OwnerReply, TokenTerms, UsageReport, UsageSource};
 
 use super::Holder;
 use super::open_claims::key_of;
 use crate::limits::LimitedKey;
-use crate::limits::claim::RowContext;
+use crate::limits::claim::{RowContext, Targets};
 use crate::limits::message_queue::Urgency;
+use crate::limits::owners::KeyOwners;
 use crate::limits::requests::RequestId;
 use crate::limits::sync::context::Context;
 use crate::limits::sync::owner::Owner;
@@ -31,11 +32,10 @@ const MAX_UNREPORTED_SHARE: f64 = 0.02;
 /// The facts that all claims on one limit share.
 struct ClaimedLimit {
     meter: Meter,
-    /// `None` if a reload has removed the limit.
-    algorithm: Option<Algorithm>,
+    /// A reload has removed the limit.
+    is_removed: bool,
     is_leased: bool,
     has_plans: bool,
-    allows_concurrent_rows: bool,
 }
 
 /// The rows of each message, and the highest urgency among them.
@@ -101,7 +101,7 @@ impl Holder {
             usage.drain(now, true, usize::MAX, &mut reports);
             reports.into_iter().for_each(|report| self.route_report(cx, owner, now, report));
         }
-        self.collect_token_outcomes(cx, owner, now, usage);
+        self.collect_token_outcomes(cx, now, usage);
         let open = self.claims.open.iter().filter(|(key, (claim, _))| {
             (cx.tables.is_metered(key.0) && claim.unreplicated() > 0)
                 || claim.owes_leased_tokens(None)
@@ -126,14 +126,11 @@ impl Holder {
     pub(in crate::limits::sync) fn collect_token_outcomes(
         &mut self,
         cx: &mut Context<'_>,
-        owner: &mut Owner,
         now: Instant,
         usage: &dyn UsageSource,
     ) {
         let mut outcomes = Vec::new();
         usage.take_outcomes(&mut outcomes);
-        let may_have_legacy_peer =
-            !outcomes.is_empty() && !cx.transport.links.all_support_concurrent_claims();
         for mut outcome in outcomes {
             outcome.report.limit = cx.tables.resolve_limit_id(outcome.report.limit.0);
             if matches!(outcome.token, TokenUse::Leased { .. })
@@ -143,11 +140,6 @@ impl Holder {
                 cx.tables.ensure_table(now, outcome.report.limit, None, cx.levels);
             }
             self.claims.record_outcome(now, outcome);
-            if outcome.token.adds_usage() && may_have_legacy_peer {
-                let grantor =
-                    self.token_grantor(cx, now, (outcome.report.limit, outcome.report.key));
-                self.report_to_legacy_owners(cx, owner, now, &outcome.report, grantor);
-            }
             cx.transport.totals.reported += u64::from(outcome.token.adds_usage());
             cx.transport.totals.claimed += u64::from(outcome.token.adds_usage());
         }
@@ -161,7 +153,6 @@ impl Holder {
         owner: &mut Owner,
         now: Instant,
     ) {
-        self.expire_legacy_requests(now);
         self.claims.fire_timers(now);
         for key in owner.take_freed_keys() {
             self.claims.retry_now(now, key);
@@ -236,7 +227,7 @@ impl Holder {
             if corrects_level
                 && same_window
                 && !(is_metered || is_leased || is_booking || cx.is_outdated(request.0, key.1))
-                && self.token_grantor(cx, now, key) == Some(request.0)
+                && token_grantor(cx, key) == Some(request.0)
             {
                 cx.levels.correct_level(now, key, level, row.total);
             }
@@ -282,15 +273,13 @@ impl Holder {
         let spec = cx.levels.limit_spec(limit, cx.tables.started_at());
         Some(ClaimedLimit {
             meter: spec.map(|spec| spec.meter).or_else(|| cx.tables.meter(limit, cx.levels))?,
-            algorithm: spec.map(|spec| spec.algorithm),
+            is_removed: spec.is_none(),
             is_leased: cx.levels.lease_sizes(limit).is_some(),
             has_plans: cx.tables.plan_tiers(limit).is_some(),
-            allows_concurrent_rows: cx.transport.links.all_support_concurrent_claims(),
         })
     }
 
-    /// Fails the timed-out token requests for `key`, and adds its rows to `outgoing`. If the
-    /// granting node runs an older version, the waiting requests are sent to it individually instead.
+    /// Fails the timed-out token requests for `key`, and adds its rows to `outgoing`.
     fn advance_claim(
         &mut self,
         cx: &mut Context<'_>,
@@ -300,16 +289,12 @@ impl Holder {
         outgoing: &mut Outgoing,
     ) {
         let owners = cx.tables.owners().for_key(key.0, key.1);
-        let grantor = match owners {
-            Some(owners) if self.is_usable_grantor(cx, now, owners.primary, key) => {
-                Some(owners.primary)
-            }
-            _ => self.token_grantor(cx, now, key),
-        };
-        let targets = owners.map(|owners| self.targets(cx, owners, grantor));
+        let targets = owners.map(|owners| targets_of(cx, key, owners));
+        let grantor = targets.and_then(|targets| targets.grantor);
         let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return };
-        let is_removed = targets.is_none() || limit.is_none_or(|limit| limit.algorithm.is_none());
-        if is_removed {
+        let is_removed = targets.is_none() || limit.is_none_or(|limit| limit.is_removed);
+        // Without a grantor, the workers decide from their local tables.
+        if is_removed || grantor.is_none() {
             let waiting = claim.waiting.drain(..);
             self.claims.replies.extend(waiting.map(|waiter| (waiter.id, OwnerReply::Nobody)));
         }
@@ -320,20 +305,18 @@ impl Holder {
             self.claims.open.remove(&key);
             return;
         };
-        let ClaimedLimit { meter, algorithm, is_leased, has_plans, allows_concurrent_rows } = limit;
+        let ClaimedLimit { meter, is_leased, has_plans, .. } = limit;
         let round_trip = grantor.map_or(Duration::ZERO, |grantor| cx.transport.links.rtt(grantor));
         let max_wait = if *is_leased { MAX_LEASED_WAIT + 4 * round_trip } else { MAX_WAIT };
         self.claims.replies.extend(claim.expire(now, max_wait).map(|id| (id, OwnerReply::Nobody)));
         let context = RowContext {
             targets,
             cached: claim.report.level.map_or(0.0, |level| meter.burst() as f32 - level),
-            allows_concurrent_rows: *allows_concurrent_rows,
             round_trip,
             max_unreported: (grantor == Some(cx.tables.local()))
                 .then(|| (meter.burst() * MAX_UNREPORTED_SHARE) as u16),
         };
-        let is_responsive =
-            |node| node == cx.tables.local() || cx.transport.links.is_responsive(node);
+        let is_responsive = |node| cx.is_responsive(node);
         claim.send_rows(now, &context, is_responsive, |to, row, urgency| {
             let (rows, highest) = outgoing
                 .entry(Destination { is_last: *has_plans && row.wanted > 0, to, limit: key.0 })
@@ -341,25 +324,6 @@ impl Holder {
             rows.push(row);
             *highest = urgency.max(*highest);
         });
-        if targets.grantor.is_none()
-            && let Some(algorithm) = *algorithm
-        {
-            let (report, waiting) = (claim.report, std::mem::take(&mut claim.waiting));
-            for waiter in waiting {
-                // A legacy owner cannot take back a token that proves unnecessary.
-                if waiter.terms.is_tentative {
-                    self.claims.replies.push((waiter.id, OwnerReply::CONTESTED));
-                    continue;
-                }
-                self.request_legacy_token(
-                    cx,
-                    now,
-                    (waiter.id, grantor),
-                    (report, waiter.terms.cost),
-                    algorithm.into(),
-                );
-            }
-        }
     }
 
     /// Sends token requests and admission counts to the owner `to`. If that is this node, they are
@@ -389,6 +353,24 @@ impl Holder {
         {
             self.apply_grants(cx, now, (to, seq), (info, window_left), rows.iter().zip(grants));
         }
+    }
+}
+
+/// The node that grants the tokens of `key`: its owner, its backup, or else the next member in rank,
+/// whichever is the first that is responsive.
+fn token_grantor(cx: &Context<'_>, (limit, key): LimitedKey) -> Option<Actor> {
+    cx.tables.owners().first_usable(limit, key, |member| cx.is_responsive(member))
+}
+
+/// Returns the nodes to contact about `key`: its grantor and its responsive `owners`.
+fn targets_of(cx: &Context<'_>, key: LimitedKey, owners: KeyOwners) -> Targets {
+    let [primary, backup] = [Some(owners.primary), owners.backup]
+        .map(|owner| owner.filter(|owner| cx.is_responsive(*owner)));
+    Targets {
+        grantor: primary.or_else(|| token_grantor(cx, key)),
+        failover: primary.is_none(),
+        owners: [primary, backup],
+        owner_missing: primary.is_none() || backup != owners.backup,
     }
 }
 

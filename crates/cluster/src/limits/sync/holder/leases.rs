@@ -11,7 +11,6 @@ use super::Holder;
 use super::open_claims::Claims;
 use crate::limits::LimitedKey;
 use crate::limits::sync::context::Context;
-use crate::limits::sync::owner::Owner;
 use crate::limits::sync::tables::OwnerTables;
 use crate::wire::usage::{MAX_RECALLS, RecallProgress, Recalls};
 
@@ -66,7 +65,6 @@ impl Holder {
     pub(in crate::limits::sync) fn receive_recalls(
         &mut self,
         cx: &mut Context<'_>,
-        owner: &mut Owner,
         now: Instant,
         (from, recalls): (Actor, &Recalls),
         usage: &dyn UsageSource,
@@ -82,7 +80,7 @@ impl Holder {
                 unreported: VecDeque::new(),
             };
             self.leases.terms.insert(from, term);
-            self.close_leases(cx, owner, now, usage);
+            self.close_leases(cx, now, usage);
         }
         let Some(mut term) = self.leases.terms.remove(&from) else {
             return RecallProgress::default();
@@ -99,7 +97,7 @@ impl Holder {
                 keys.push((term.received, key));
             }
             term.is_granted |= grants_leases;
-            self.collect_token_outcomes(cx, owner, now, usage);
+            self.collect_token_outcomes(cx, now, usage);
             term.unreported
                 .extend(keys.into_iter().filter(|(_, key)| self.claims.record_recall(*key)));
             progress = term.progress(&self.claims, from);
@@ -112,13 +110,12 @@ impl Holder {
     pub(in crate::limits::sync) fn update_leases(
         &mut self,
         cx: &mut Context<'_>,
-        owner: &mut Owner,
         now: Instant,
         until: Instant,
         usage: &dyn UsageSource,
     ) {
         if !self.may_use_leases(cx, now) {
-            return self.close_leases(cx, owner, now, usage);
+            return self.close_leases(cx, now, usage);
         }
         let digest = cx.tables.catalog().map_or(0, |catalog| catalog.lease_digest);
         let since = *self.leases.open_since.get_or_insert(now);
@@ -131,13 +128,12 @@ impl Holder {
     pub(in crate::limits::sync) fn suspend_leases(
         &mut self,
         cx: &mut Context<'_>,
-        owner: &mut Owner,
         now: Instant,
         until: Instant,
         usage: &dyn UsageSource,
     ) {
         self.leases.suspended_until = Some(until);
-        self.close_leases(cx, owner, now, usage);
+        self.close_leases(cx, now, usage);
     }
 
     /// Reports the tokens of `key` that this node has spent from the leases of a limit and its plans.
@@ -185,16 +181,10 @@ impl Holder {
         })
     }
 
-    fn close_leases(
-        &mut self,
-        cx: &mut Context<'_>,
-        owner: &mut Owner,
-        now: Instant,
-        usage: &dyn UsageSource,
-    ) {
+    fn close_leases(&mut self, cx: &mut Context<'_>, now: Instant, usage: &dyn UsageSource) {
         if self.leases.open_since.take().is_some() {
             cx.levels.close_leases();
-            self.collect_token_outcomes(cx, owner, now, usage);
+            self.collect_token_outcomes(cx, now, usage);
             self.claims.hasten_all_reports();
         }
     }

@@ -1,13 +1,10 @@
 //! The holder's role: obtains tokens for this node's workers, and reports their usage to the owners.
 
 mod claims;
-mod grantors;
 mod leases;
-mod legacy;
 mod open_claims;
 pub(super) mod reports;
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::{Actor, LimitId};
@@ -15,17 +12,14 @@ use tidegate_limits::UsageReport;
 use tidegate_limits::cluster_api::LimitCatalog;
 
 use self::leases::HeldLeases;
-use self::legacy::LegacyRequest;
 use self::open_claims::Claims;
 use crate::limits::release_spare_capacity;
-use crate::limits::requests::RequestId;
 use crate::wire::usage::{ClaimRow, LimitInfo};
 
 #[derive(Debug)]
 pub(super) struct Holder {
     claims: Claims,
     leases: HeldLeases,
-    legacy_requests: BTreeMap<RequestId, LegacyRequest>,
     /// The last poll could not report all usage.
     has_backlog: bool,
     drained: Vec<UsageReport>,
@@ -36,7 +30,6 @@ impl Holder {
         Holder {
             claims: Claims::new(hash_seed),
             leases: HeldLeases::default(),
-            legacy_requests: BTreeMap::new(),
             has_backlog: false,
             drained: Vec::new(),
         }
@@ -55,11 +48,6 @@ impl Holder {
     /// When the next claim or the next collection of outcomes is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.claims.next_deadline().into_iter().chain(self.collect_at()).min()
-    }
-
-    /// When the oldest request to a legacy owner times out.
-    pub(super) fn next_legacy_deadline(&self) -> Option<Instant> {
-        self.legacy_requests.values().next().map(|request| request.deadline)
     }
 
     /// Releases the memory that is no longer needed.

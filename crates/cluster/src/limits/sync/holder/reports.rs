@@ -138,7 +138,7 @@ impl Holder {
 
     /// Delivers a usage report to the owner `to`. The report is applied directly if that is this
     /// node, and queued for sending otherwise.
-    pub(super) fn deliver_report(
+    fn deliver_report(
         &mut self,
         cx: &mut Context<'_>,
         owner: &mut Owner,

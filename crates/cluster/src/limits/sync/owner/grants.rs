@@ -10,8 +10,6 @@ use super::levels::Audience;
 use crate::crdt::CounterReport;
 use crate::limits::LimitedKey;
 use crate::limits::sync::context::Context;
-use crate::wire::limits::{TokenReply, TokenRequest};
-use crate::wire::records::Record;
 use crate::wire::usage::{
     ClaimRow, FetchedRow, GrantRow, LimitInfo, MAX_FETCH_KEYS, MAX_RECORD_BYTES, RecordsBuilder,
     Response,
@@ -101,7 +99,7 @@ impl Owner {
             // A booking for the next window is renewed in the current one.
             Some(reservation) if reservation.is_booking && !meter.refills() => now,
             _ if cx.tables.is_metered(key.0) => now,
-            Some(reservation) if !reservation.has_batch => reservation.renewed_at,
+            Some(reservation) => reservation.renewed_at,
             // A node reports its lease in time for the refill, apart from the transit.
             _ if meter.refills() => {
                 now.checked_sub(cx.transport.links.rtt(node) / 2).unwrap_or(now)
@@ -194,37 +192,6 @@ impl Owner {
             table.keys.attribute_usage(table_time, meter, (key.1, reporter), recent);
         }
         added
-    }
-
-    /// Grants or denies a token request from a node that runs an older version. There is no reply
-    /// if the table has no room for the key.
-    pub(in crate::limits::sync) fn receive_token_request(
-        &mut self,
-        cx: &mut Context<'_>,
-        now: Instant,
-        from: Actor,
-        request: TokenRequest,
-    ) {
-        let TokenRequest { request_id, limit, algorithm, row } = request;
-        let (limit, key) = (cx.tables.resolve_limit_id(limit), KeyHash::from_be_bytes(row.key));
-        let Some(meter) = cx.tables.ensure_table(now, limit, Some(algorithm), cx.levels) else {
-            return;
-        };
-        let (table_time, reserved) =
-            (cx.tables.table_time(now), self.reservations.reserved((limit, key), None));
-        let Some(reporter) = cx.tables.reporter(now, from) else { return };
-        let Some(table) = cx.tables.get_mut(limit) else { return };
-        let counter = CounterReport { total: row.total, tenure: row.tenure, recent: row.recent };
-        if let Some((granted, level)) =
-            table.keys.grant(table_time, &meter, (key, reporter), counter, row.level, reserved)
-        {
-            cx.tables.record_change();
-            cx.transport.enqueue(
-                now,
-                from,
-                Record::TokenReply(TokenReply { request_id, granted, level }),
-            );
-        }
     }
 
     /// Responds to a peer's request for the usage of `keys`. The response covers as many keys as

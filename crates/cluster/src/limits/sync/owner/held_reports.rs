@@ -22,7 +22,7 @@ const MAX_HELD_REPORTS: usize = 16_384;
 const MAX_FETCHED_KEYS: usize = 65_536;
 /// The handover counts as complete after this time without a change or a copy. Some nodes never learn
 /// that they have caught up: a node without limits and an idle node of a large cluster do not query
-/// their peers, and a legacy peer does not respond.
+/// their peers.
 const HANDOVER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which failed fetches are started again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);

@@ -69,13 +69,8 @@ impl Owner {
 
     /// Whether this node has reserved tokens of a key that `peer` owns.
     pub(super) fn has_reservations_owned_by(&self, tables: &OwnerTables, peer: Actor) -> bool {
-        self.reservations.iter().any(|(key, _, reservation)| {
-            // The owner of a batch has the same reservation.
-            !reservation.has_batch
-                && tables
-                    .owners()
-                    .for_key(key.0, key.1)
-                    .is_some_and(|owners| owners.primary == peer)
+        self.reservations.iter().any(|((limit, key), ..)| {
+            tables.owners().for_key(limit, key).is_some_and(|owners| owners.primary == peer)
         })
     }
 

@@ -245,16 +245,14 @@ impl Owner {
         let (local, links) = (cx.tables.local(), &cx.transport.links);
         let SlowLeases { log, announce_at, allowance, .. } = &mut self.slow_leases;
         if !links.unresponsive_peers().is_empty() {
-            log.record_silence(|node| node != local && !links.is_responsive(node));
+            log.record_silence(|node| !cx.is_responsive(node));
         }
         let mut announcements = announcement_allowance(log, cx.tables, links);
         let mut messages = Vec::new();
         if announcements == 0 && !log.may_be_urgent() {
             return messages;
         }
-        for node in
-            log.due(now, *announce_at, *allowance > 0, |node| is_reachable(local, links, node))
-        {
+        for node in log.due(now, *announce_at, *allowance > 0, |node| cx.is_responsive(node)) {
             if !log.is_urgent_for(now, node) {
                 let Some(left) = announcements.checked_sub(1) else { continue };
                 announcements = left;
@@ -285,7 +283,7 @@ impl Owner {
         }
         log.next_deadline(*announce_at, *allowance > 0, |node| {
             (may_announce || log.is_urgent_for(now, node))
-                && is_reachable(tables.local(), links, node)
+                && (node == tables.local() || links.is_responsive(node))
         })
     }
 
@@ -321,13 +319,12 @@ impl Owner {
         {
             return verdict;
         }
-        let (local, links) = (cx.tables.local(), &cx.transport.links);
+        let local = cx.tables.local();
         // A stand-in does not wait for the owners that the requester has found unresponsive.
         let is_awaited = |node| {
             let mut bypassed =
                 cx.tables.owners().ranked(key.0, key.1).take_while(|member| *member != local);
-            (node == local || links.is_responsive(node))
-                && links.supports_recalls(node) != Some(false)
+            cx.is_responsive(node)
                 && (cx.tables.is_leaving() || !bypassed.any(|member| member == node))
         };
         let leases = &mut self.slow_leases;
@@ -384,11 +381,6 @@ impl Owner {
 fn announcement_allowance(log: &RecallLog, tables: &OwnerTables, links: &Links) -> usize {
     let is_needed = !log.is_term_confirmed() || (!log.is_announced() && tables.has_slow_leases());
     if !is_needed { 0 } else { links.background.allowance() }
-}
-
-/// Whether `node` can be expected to respond to a message of the recall log.
-fn is_reachable(local: Actor, links: &Links, node: Actor) -> bool {
-    node == local || links.can_send_recalls(node)
 }
 
 /// Whether requests wait for recalls that this node cannot deliver in time.

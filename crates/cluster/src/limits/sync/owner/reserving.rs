@@ -19,8 +19,6 @@ use crate::wire::usage::{ClaimRow, GrantRow};
 
 /// The holds of a metered limit end if their node has not renewed them for this long.
 const METERED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node of 0.6.0 may spend its batch for this long after its last claim.
-const BATCH_TTL: Duration = Duration::from_millis(1500);
 /// The keys with reservations for which one poll interval passes between searches for overdue ones.
 const KEYS_PER_POLL: usize = 200;
 
@@ -99,7 +97,6 @@ impl Owner {
             tokens: held.saturating_add(granted),
             granted,
             in_flight,
-            has_batch: claim.holdings.batch > 0,
             renewed_at: now,
             is_booking,
             is_certain: claim.holdings.is_certain,
@@ -130,8 +127,7 @@ impl Owner {
                 overdue.push((key, holder, reservation.clone()));
             }
         }
-        for (key, holder, Reservation { total, tokens, renewed_at, has_batch, .. }) in overdue {
-            let usable_until = if has_batch { renewed_at + BATCH_TTL } else { renewed_at };
+        for (key, holder, Reservation { total, tokens, renewed_at, .. }) in overdue {
             if !cx.tables.is_metered(key.0)
                 && holder != cx.tables.local()
                 && !cx.transport.links.is_responsive(holder)
@@ -141,7 +137,7 @@ impl Owner {
                     self.count_admissions(cx, now, &meter, (key, holder), counts);
                     cx.tables.forward_to_owners(key, None);
                 }
-            } else if now < usable_until + 6 * cx.transport.links.timeout(holder) {
+            } else if now < renewed_at + 6 * cx.transport.links.timeout(holder) {
                 // The holder may only be slow, so check that it responds and keep waiting.
                 cx.catch_up.ping(now, holder);
                 continue;

@@ -27,7 +27,7 @@ impl OwnerTables {
 
     /// Whether `limit` is one of this node's limits with cluster scope.
     pub(in crate::limits::sync) fn is_configured(&self, limit: LimitId) -> bool {
-        self.catalog.as_ref().is_some_and(|catalog| catalog.positional.contains_key(&limit))
+        self.catalog.as_ref().is_some_and(|catalog| catalog.configured.contains(&limit))
     }
 
     /// A digest of the members and the slow limits. Nodes use leases only while all have the same.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::common::{KeyHash, LimitId};
 use tidegate_limits::LevelSink;
-use tidegate_limits::cluster_api::{MovePath, MovedKey, MovedKeys};
+use tidegate_limits::cluster_api::{MovePath, MovedKeys};
 
 use super::OwnerTables;
 use crate::limits::LimitedKey;
@@ -70,11 +70,11 @@ impl Moves {
     }
 
     /// Removes and returns the pending moves of `key`, oldest first.
-    fn take_pending(&mut self, key: KeyHash) -> Vec<MovedKey> {
+    fn take_pending(&mut self, key: KeyHash) -> Vec<Arc<MovePath>> {
         let range = (key, LimitId(0))..=(key, LimitId(u64::MAX));
         let reloads = self.pending.iter_mut();
         let moves = reloads.flat_map(|keys| keys.extract_if(range.clone(), |_, _| true));
-        let moves = moves.map(|(_, moved)| moved).collect();
+        let moves = moves.map(|(_, path)| path).collect();
         self.pending.retain(|keys| !keys.is_empty());
         moves
     }
@@ -130,7 +130,7 @@ impl OwnerTables {
         for (limit, old, copy) in self.moves.capped.remove(&key).unwrap_or_default() {
             self.merge_into_tier(now, (limit, &copy), (limit, old), levels);
         }
-        for MovedKey { path, used } in self.moves.take_pending(key) {
+        for path in self.moves.take_pending(key) {
             self.moves.complete(key, &path);
             let to = path.to;
             let has_key = |tier: &LimitId| self.usage_in_table(now, (*tier, key)).is_some();
@@ -143,11 +143,6 @@ impl OwnerTables {
                 if tiers.contains(&from) || self.owners.family(from) == from {
                     self.follow_move(now, (from, key), levels);
                 }
-            }
-            // The key's previous owners may not have reloaded yet. The cached usage is needed only if
-            // they differ, and it is too high if it comes from an owner with a smaller quota.
-            if used > 0.0 && self.owners.separates_tiers() {
-                self.merge_moved(now, to, &KeyCopy { key, used, totals: Vec::new() }, levels);
             }
         }
     }
@@ -204,8 +199,7 @@ mod tests {
     #[test]
     fn pause_starts_after_a_slow_step_has_ended() {
         let mut moves = Moves::default();
-        let moved = MovedKey { path: path(&[1], 2), used: 0.0 };
-        moves.pending.push_back(MovedKeys::from([((KEY, LimitId(2)), moved)]));
+        moves.pending.push_back(MovedKeys::from([((KEY, LimitId(2)), path(&[1], 2))]));
         let step_end = time::now();
         assert!(!moves.is_step_due(step_end));
         assert!(!moves.is_step_due(step_end + MOVE_PAUSE / 2));

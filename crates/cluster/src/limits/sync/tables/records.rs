@@ -262,7 +262,7 @@ impl OwnerTables {
         copy.totals.iter().filter_map(with_actor).collect()
     }
 
-    /// Merges the usage that a node running an older version hands over to this node.
+    /// Merges the usage that a 0.7.0 node hands over in [`KeyRecords`].
     pub fn receive_key_records(
         &mut self,
         now: Instant,
@@ -282,7 +282,7 @@ impl OwnerTables {
         let reporters: Vec<_> =
             actors.map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
         for row in records.rows.iter().filter(|row| row.level.is_finite()) {
-            // Legacy records have no per-node shares of the usage, so each share is 0.
+            // These records have no per-node shares of the usage, so each share is 0.
             let totals = row.totals.iter().filter_map(|&(index, total)| {
                 Some(((*reporters.get(usize::from(index))?)?, total, 0.0))
             });

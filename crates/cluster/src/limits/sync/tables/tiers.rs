@@ -141,8 +141,7 @@ impl OwnerTables {
         let Some(catalog) = &self.catalog else { return };
         let family = self.owners.family(from);
         let Some(&parent) = catalog.renames.get(&family) else { return };
-        // With separate tiers, reporters would get other names than in the copy at startup.
-        if family == from || self.owners.separates_tiers() {
+        if family == from {
             return;
         }
         let Some(table) = self.tables.get(&from) else { return };
@@ -175,12 +174,9 @@ impl OwnerTables {
     /// of `from` to the table of `to`. A node has a separate total in each tier, so the IDs must
     /// differ. XOR with both limit IDs restores the original ID if the usage is copied back.
     pub(super) fn rename_for_tier(&self, actor: Actor, from: LimitId, to: LimitId) -> Actor {
-        let mut mask = from.0 ^ to.0;
-        if !self.owners.separates_tiers() {
-            // A parent keeps its reporters' names if its ID changes, so its tiers must cancel the
-            // change out. Older nodes do not, and all nodes must use the same names.
-            mask ^= self.owners.family(from).0 ^ self.owners.family(to).0;
-        }
+        // A parent keeps its reporters' names if its ID changes, so its tiers must cancel the change
+        // out.
+        let mask = from.0 ^ to.0 ^ self.owners.family(from).0 ^ self.owners.family(to).0;
         Actor { node: NodeId(actor.node.0 ^ mask), ..actor }
     }
 
@@ -218,7 +214,7 @@ impl OwnerTables {
         let Some(catalog) = &self.catalog else { return Vec::new() };
         let mut by_name: BTreeMap<String, BTreeSet<LimitId>> = BTreeMap::new();
         for limit in limits.filter(|limit| {
-            !catalog.positional.contains_key(limit) && self.owners.family(*limit) == *limit
+            !catalog.configured.contains(limit) && self.owners.family(*limit) == *limit
         }) {
             if let Some(algorithm) =
                 self.tables.get(&limit).and_then(|table| table.algorithm.to_algorithm())

@@ -7,10 +7,9 @@ use tidegate_limits::{CapKey, OwnerReply};
 
 use super::{MS, SECOND, Simulation};
 use crate::fabric::{Fabric, LAN, LOSSY};
-use crate::versions::without_first_release;
 
 fn simulation(nodes: usize) -> Simulation {
-    without_first_release(|| Simulation::new(74, LAN, nodes, 10))
+    Simulation::new(74, LAN, nodes, 10)
 }
 
 /// Asserts that `host` can use exactly the whole cap without a long wait, and leaves it idle.
@@ -59,7 +58,7 @@ fn another_relay_replaces_a_dead_relay() {
 
 #[test]
 fn full_datagrams_are_relayed() {
-    let mut fabric = without_first_release(|| Fabric::cluster(75, LAN, 3));
+    let mut fabric = Fabric::cluster(75, LAN, 3);
     fabric.partition(&[0], &[1]);
     fabric.run(4 * SECOND);
     for client in 0..600 {
@@ -76,7 +75,7 @@ fn full_datagrams_are_relayed() {
 
 #[test]
 fn every_idle_node_lists_a_broken_link_until_it_heals() {
-    let mut fabric = without_first_release(|| Fabric::cluster(76, LAN, 3));
+    let mut fabric = Fabric::cluster(76, LAN, 3);
     let link = [0, 1].map(|host| fabric.machine(host).members().remove(0).name);
     fabric.cut(0, 1);
     fabric.run_until("all nodes list the link", 5 * SECOND, |fabric| {

@@ -5,7 +5,6 @@ use tidegate_cluster::MemberState;
 use super::{MS, SECOND, Simulation};
 use crate::fabric::LAN;
 use crate::size::cases;
-use crate::versions::without_first_release;
 
 impl Simulation {
     /// Makes `witness` detect over TCP that the process of `subject` has exited.
@@ -27,7 +26,7 @@ fn permits_of_an_exited_process_are_reused_without_rejections() {
     for nodes in [2, 3] {
         let pairs = (0..nodes).flat_map(|dead| (0..nodes).map(move |successor| (dead, successor)));
         for (dead, successor) in pairs.filter(|(dead, successor)| dead != successor) {
-            let mut sim = without_first_release(|| Simulation::new(78, LAN, nodes, 10));
+            let mut sim = Simulation::new(78, LAN, nodes, 10);
             assert_eq!(sim.connect_in_turn(&[dead], 7), 7);
             sim.report_exit(successor, dead);
             sim.kill(dead);
@@ -43,7 +42,7 @@ fn permits_of_an_exited_process_are_reused_without_rejections() {
 #[test]
 fn process_that_responds_on_any_route_keeps_its_permits() {
     for is_link_broken in [false, true] {
-        let mut sim = without_first_release(|| Simulation::new(79, LAN, 3, 10));
+        let mut sim = Simulation::new(79, LAN, 3, 10);
         let [owner, _, holder] = sim.roles();
         sim.connect_in_turn(&[holder], 7);
         if is_link_broken {

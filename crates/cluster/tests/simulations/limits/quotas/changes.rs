@@ -6,7 +6,6 @@ use super::metered::meter;
 use super::plans::configure_plans;
 use super::*;
 use crate::size::{cases, scaled};
-use crate::versions::keep_first_release;
 
 /// Sends `count` requests for each of six clients to the nodes in turn, and checks that each client
 /// had `expected` admissions on average.
@@ -31,7 +30,6 @@ fn window(quota: u32, seconds: u32) -> LimitPlan {
 
 #[test]
 fn setting_that_is_changed_back_keeps_its_usage() {
-    keep_first_release();
     for (original, changed) in cases([
         (daily_window(50), daily_window(2)),
         (daily_window(50), window(50, 1)),
@@ -123,7 +121,6 @@ fn reload_to_cluster_scope_keeps_token_bucket_usage() {
 
 #[test]
 fn new_override_or_plan_keeps_the_usage_from_before_a_window_was_shortened() {
-    keep_first_release();
     let edits: [fn(&mut Harness); 2] = [
         |harness| harness.set_overrides(6, daily_window(50).algorithm),
         |harness| configure_plans(harness, &[("pro", daily_window(50))]),

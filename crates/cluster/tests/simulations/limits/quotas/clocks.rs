@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::size::cases;
-use crate::versions::keep_first_release;
 
 const HOUR_MS: i64 = 3_600_000;
 const CLIENTS: u32 = 30;
@@ -58,7 +57,6 @@ fn correction_does_not_undo_a_reset() {
 
 #[test]
 fn node_that_agrees_with_its_peers_ignores_a_clock_step() {
-    keep_first_release();
     let mut harness = exhausted_cluster();
     harness.fabric.set_clock(2, 16 * HOUR_MS - 30_000);
     wait(&mut harness, 32);

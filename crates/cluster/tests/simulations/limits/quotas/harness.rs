@@ -24,7 +24,6 @@ use tidegate_limits::{
 
 use super::plans::OnPlan;
 use crate::fabric::{EPOCH_MS, Fabric, Links};
-use crate::versions::without_first_release;
 
 pub(super) const STEP: Duration = Duration::from_millis(1);
 
@@ -120,8 +119,7 @@ struct PendingRequest {
 
 impl Harness {
     pub(super) fn new(seed: u64, links: Links, nodes: usize, routes: Vec<Vec<LimitPlan>>) -> Self {
-        // Quotas are exact only if every node acknowledges usage and hands it over.
-        let mut fabric = without_first_release(|| Fabric::new(seed, links));
+        let mut fabric = Fabric::new(seed, links);
         fabric.with_disks = true;
         let (waiting, reference, totals) = Default::default();
         let mut harness = Harness {

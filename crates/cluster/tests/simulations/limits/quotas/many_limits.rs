@@ -7,7 +7,6 @@ use tidegate_cluster::limits::sync::Snapshot;
 use super::changes::start;
 use super::plans::set_plans;
 use super::*;
-use crate::versions::keep_first_release;
 
 /// Five limits with large override files can have this many tiers.
 const LIMITS: usize = 4200;
@@ -55,7 +54,6 @@ fn cluster_after_edit(clients: u32, [old, new]: [fn(u32) -> u32; 2]) -> Harness 
 #[test]
 #[ignore = "slow without optimization"]
 fn full_restart_keeps_the_usage_of_every_limit() {
-    keep_first_release();
     let mut harness = exhausted_cluster();
     stop(&mut harness, &NODES);
     start(&mut harness, &NODES);
@@ -66,7 +64,6 @@ fn full_restart_keeps_the_usage_of_every_limit() {
 #[test]
 #[ignore = "slow without optimization"]
 fn small_tables_share_a_step_of_the_save() {
-    keep_first_release();
     let harness = exhausted_cluster();
     let (now, mut snapshot) = (harness.fabric.now, Snapshot::default());
     let machine = harness.fabric.machine(NODES[0]);
@@ -77,7 +74,6 @@ fn small_tables_share_a_step_of_the_save() {
 #[test]
 #[ignore = "slow without optimization"]
 fn memory_after_an_edit_is_proportional_to_the_moved_keys() {
-    keep_first_release();
     const CLIENTS: u32 = 1000;
     let harness = cluster_after_edit(CLIENTS, [|client| 10 + client, |client| 2000 + client]);
     let bytes = harness.fabric.machine(NODES[0]).limit_sync().tables().memory_usage();
@@ -169,7 +165,6 @@ fn time_to_add_overrides(plan_count: u32) -> Duration {
 #[test]
 #[ignore = "slow without optimization"]
 fn work_for_unused_keys_does_not_grow_with_the_plans() {
-    keep_first_release();
     let (one_plan, many_plans) = (time_to_add_overrides(1), time_to_add_overrides(32));
     assert!(many_plans < 2 * one_plan, "{many_plans:?} against {one_plan:?}");
 }

@@ -103,7 +103,6 @@ fn half_used_keys_cost_as_much_on_30_nodes_as_on_3() {
 #[test]
 #[ignore = "slow without optimization"]
 fn owner_fetches_keys_from_few_peers_after_a_stall() {
-    keep_first_release();
     let mut harness = settled(LAN, 30, vec![daily_window(5)]);
     (0..30).for_each(|node| harness.freeze(node, 140 * STEP));
     (0..140).for_each(|_| harness.step());

@@ -7,7 +7,6 @@ use tidegate_limits::{Consistency, LimitScope};
 
 use super::plans::set_plans;
 use super::*;
-use crate::versions::keep_first_release;
 
 /// Makes every limit reserve 100 tokens, and each request cost one of `costs` after `duration`.
 pub(super) fn meter(harness: &mut Harness, costs: &'static [u32], duration: Duration) {
@@ -99,7 +98,6 @@ fn a_crash_frees_its_holds_and_keeps_settled_costs() {
 
 #[test]
 fn debt_of_a_bucket_survives_a_full_restart_and_is_repaid() {
-    keep_first_release();
     let mut harness = Harness::new(3, LAN, 3, vec![vec![bucket(200.0, 2.0)]]);
     meter(&mut harness, &[2000], STEP);
     assert_eq!(admitted(&mut harness, 1, 1), 1);
@@ -115,7 +113,6 @@ fn debt_of_a_bucket_survives_a_full_restart_and_is_repaid() {
 
 #[test]
 fn cost_counts_in_the_window_in_which_the_request_ends() {
-    keep_first_release();
     let algorithm =
         Algorithm::FixedWindow { limit: NonZeroU32::new(100).unwrap(), window: 4 * SECOND };
     let mut harness =
@@ -128,7 +125,6 @@ fn cost_counts_in_the_window_in_which_the_request_ends() {
     assert_eq!(admitted(&mut harness, 3, 3), 1);
 }
 
-/// Such an owner also stands for an older release, which cannot load the limit.
 #[test]
 #[ignore = "slow without optimization"]
 fn an_owner_without_the_limit_sums_the_costs() {

@@ -34,7 +34,6 @@ use tidegate_limits::{Algorithm, LimitPlan, OnPartition};
 use self::harness::{Client, Harness, STEP};
 use crate::fabric::{LAN, LOSSY, Links};
 use crate::size::{cases, scaled};
-use crate::versions::keep_first_release;
 use crate::world::plan;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -337,7 +336,6 @@ fn burst_rejected_by_one_limit_consumes_nothing_from_another() {
 /// requests have used it all.
 #[test]
 fn queued_request_is_rejected_if_quota_runs_out() {
-    keep_first_release();
     let mut harness = Harness::new(10, LAN, 3, vec![vec![daily_window(3)]]);
     let delayed = harness.delayed_request(0, (0, 1));
     (0..3).for_each(|_| harness.request(0, (0, 1)));

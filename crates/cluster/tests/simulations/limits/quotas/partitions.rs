@@ -130,11 +130,9 @@ fn interrupt_node(harness: &mut Harness, is_crash: bool, is_busy: bool) {
 
 #[test]
 fn reduced_shares_do_not_change_strict_usage() {
-    keep_first_release();
     check_usage_after_reduced_shares(0..4, Consistency::Strict);
 }
 
-/// Optimistic limits exchange levels, which a node before 0.4.0 cannot convert between shares.
 #[test]
 fn reduced_shares_do_not_change_optimistic_usage() {
     check_usage_after_reduced_shares(4..8, Consistency::Optimistic);

@@ -8,7 +8,6 @@ use tidegate_limits::{Consistency, LimitScope};
 
 use super::*;
 use crate::size::cases;
-use crate::versions::keep_first_release;
 
 pub(super) struct OnPlan(pub(super) &'static str);
 
@@ -125,7 +124,6 @@ fn usage_follows_a_key_through_upgrades_downgrades_and_edited_plans() {
 
 #[test]
 fn reload_imports_no_usage_from_a_longer_window() {
-    keep_first_release();
     const WINDOW_SECONDS: u32 = 5;
     fn short_window(quota: u32) -> LimitPlan {
         let (limit, window) = (NonZeroU32::new(quota).unwrap(), WINDOW_SECONDS * SECOND);

@@ -53,7 +53,6 @@ fn node_that_misses_an_outage_does_not_count_its_requests() {
 
 #[test]
 fn optimistic_limit_refunds_too() {
-    keep_first_release();
     let mut limit = daily_window(100);
     limit.sharing.consistency = Consistency::Optimistic;
     let mut harness =

@@ -6,7 +6,6 @@ use super::changes::{assert_admits, reload_in_turn, start};
 use super::metered::meter;
 use super::plans::configure_plans;
 use super::*;
-use crate::versions::keep_first_release;
 
 const NODES: [usize; 3] = [0, 1, 2];
 
@@ -43,7 +42,6 @@ fn introduce_plans(harness: &mut Harness, base: u32, pro: u32) {
 
 #[test]
 fn new_plan_keeps_usage_above_the_reduced_base_quota() {
-    keep_first_release();
     assert_remaining(|_| {}, |harness| introduce_plans(harness, 5, 40), 10);
 }
 
@@ -58,7 +56,6 @@ fn new_metered_plan_keeps_usage_above_the_reduced_base_quota() {
 
 #[test]
 fn new_tier_with_node_scope_keeps_usage_above_the_reduced_base_quota() {
-    keep_first_release();
     let setup = |harness: &mut Harness| {
         harness.routes[0][0] = LimitPlan { scope: LimitScope::Node, ..monthly(12) };
     };

@@ -7,7 +7,6 @@ use super::metered::meter;
 use super::plans::set_plans;
 use super::*;
 use crate::size::cases;
-use crate::versions::keep_first_release;
 
 const NODES: [usize; 4] = [0, 1, 2, 3];
 
@@ -39,7 +38,6 @@ fn add_neighbor(harness: &mut Harness) {
 #[test]
 #[ignore = "slow without optimization"]
 fn adding_or_removing_a_neighbor_keeps_the_usage() {
-    keep_first_release();
     assert_keeps_usage(|_| {}, add_neighbor);
     assert_keeps_usage(add_neighbor, |harness| harness.routes[0].truncate(1));
 }

@@ -9,7 +9,6 @@ use super::changes::{reload_in_turn, start};
 use super::plans::configure_plans;
 use super::*;
 use crate::size::cases;
-use crate::versions::keep_first_release;
 
 const NODES: [usize; 3] = [0, 1, 2];
 /// The limit's own quota if a plan or an override applies. Each node admits more than this.
@@ -276,7 +275,6 @@ fn usage_above_a_lowered_quota_reaches_any_later_quota() {
 
 #[test]
 fn reset_clears_the_usage_above_a_lowered_quota() {
-    keep_first_release();
     for scope in cases([LimitScope::Cluster, LimitScope::Node]) {
         let quota = QUOTAS[1].1;
         let mut harness = new_harness(quota);
@@ -306,7 +304,6 @@ fn reload_that_changes_the_id_keeps_the_usage_of_a_plan() {
 
 #[test]
 fn faster_plan_keeps_the_usage_of_the_unchanged_limit() {
-    keep_first_release();
     let quota = QUOTAS[1].1;
     for rollout in ROLLOUTS {
         let mut harness = new_harness(quota);

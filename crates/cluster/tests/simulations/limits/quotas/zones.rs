@@ -2,10 +2,8 @@
 
 use tidegate_limits::Consistency;
 
-use super::changes::start;
 use super::*;
 use crate::fabric::Fabric;
-use crate::versions::NodeVersion;
 
 const QUOTA: u32 = 100;
 const CLIENTS: u32 = 60;
@@ -173,37 +171,6 @@ fn reload_that_changes_zones_moves_the_backups() {
     harness.kill(1);
     settle(&mut harness, false);
     assert_owners_have_usage(&mut harness);
-}
-
-#[test]
-fn zones_are_off_while_an_older_node_runs() {
-    let mut harness = cluster(6, LAN, "abcabc", daily_window(QUOTA));
-    use_quotas(&mut harness);
-    for (version, has_zones) in [(NodeVersion::WithoutZones, false), (NodeVersion::Current, true)] {
-        stop(&mut harness, &[0]);
-        harness.discard_usage_file(0);
-        // The older release knows neither its own zone nor those of its peers.
-        harness.fabric.hosts[0].version = version;
-        harness.fabric.hosts[0].zone = has_zones.then(|| "a".into());
-        start(&mut harness, &[0]);
-        send(&mut harness, &[0, 1, 2, 3, 4, 5], 5);
-        settle(&mut harness, has_zones);
-        assert_owners_have_usage(&mut harness);
-    }
-    kill_zone(&mut harness, "b");
-    settle(&mut harness, true);
-    assert_owners_have_usage(&mut harness);
-}
-
-#[test]
-fn older_node_that_dies_no_longer_turns_zones_off() {
-    let mut fabric = cluster(7, LAN, "aabb", daily_window(QUOTA)).fabric;
-    let older = fabric.add_host();
-    fabric.hosts[older].version = NodeVersion::WithoutZones;
-    fabric.start(older);
-    fabric.run_until("zones are off", 10 * SECOND, |fabric| agrees_on_placement(fabric, false));
-    fabric.kill(older);
-    fabric.run_until("zones are on", 10 * SECOND, |fabric| agrees_on_placement(fabric, true));
 }
 
 /// Neither a joiner that dies immediately nor a restart may change the zones of the other nodes.
