@@ -27,7 +27,7 @@ pub(crate) const MAX_PRINTED: usize = 200;
 
 /// All errors of a configuration, in file order. Displays up to 200 errors, one per line:
 /// `lb.yaml:12:5: rules[0].listen: …; write …`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfigErrors {
     file: String,
     errors: Vec<ConfigError>,
@@ -44,6 +44,12 @@ impl ConfigErrors {
     /// Attaches the fingerprints of the files that were read during loading.
     pub(crate) fn with_fingerprints(self, fingerprints: FileFingerprints) -> Self {
         ConfigErrors { fingerprints, ..self }
+    }
+
+    /// Returns the errors whose field `is_selected`.
+    pub fn with_fields(&self, is_selected: impl Fn(&str) -> bool) -> Self {
+        let errors = self.iter().filter(|error| is_selected(&error.field));
+        ConfigErrors::new(&self.file, errors.cloned().collect())
     }
 
     /// Applies `change` to each error.

@@ -47,7 +47,7 @@ pub const STANDARD_INPUT: &str = "-";
 /// Returns all errors together. A file produces a single error if it is unreadable, exceeds 16 MiB,
 /// or is neither UTF-8 nor UTF-16 with a byte order mark.
 pub fn load(path: &Path) -> Result<Loaded, ConfigErrors> {
-    load_with(path, open_argument)
+    load_with(path, open_argument)?.reject_unsafe()
 }
 
 /// Opens a path from the command line, which may be a pipe or `-`.
@@ -67,7 +67,8 @@ pub fn reload(path: &Path) -> Result<Loaded, ConfigErrors> {
     load_with(path, |path| match path == Path::new(STANDARD_INPUT) {
         true => Err(std::io::Error::other("it was already read at startup")),
         false => open(path),
-    })
+    })?
+    .reject_unsafe()
 }
 
 /// The name used in messages for the configuration at `path`.
@@ -78,8 +79,9 @@ pub fn display_name(path: &Path) -> String {
     }
 }
 
-/// Loads the configuration file or directory at `path`, opening its files with `open`.
-fn load_with(path: &Path, open: OpenFn) -> Result<Loaded, ConfigErrors> {
+/// Loads the configuration file or directory at `path`, opening its files with `open`. The plan may
+/// have unsafe settings.
+pub(crate) fn load_with(path: &Path, open: OpenFn) -> Result<Loaded, ConfigErrors> {
     let texts = read_texts(path, open)?;
     parse_texts(texts, &display_name(path), base_dir(path), &process_env, &FileCopies::new())
 }
@@ -133,12 +135,12 @@ pub(crate) fn parse_with_env(
     environment: Environment<'_>,
 ) -> Result<Loaded, ConfigErrors> {
     let texts = vec![(String::new(), text.to_owned())];
-    parse_texts(texts, name, dir, environment, &FileCopies::new())
+    parse_texts(texts, name, dir, environment, &FileCopies::new())?.reject_unsafe()
 }
 
 /// Parses and validates the file texts, and keeps their source in the result. Referenced files
-/// that are listed in `copies` are read from their copy.
-fn parse_texts(
+/// that are listed in `copies` are read from their copy. The plan may have unsafe settings.
+pub(crate) fn parse_texts(
     texts: FileTexts,
     name: &str,
     dir: &Path,
@@ -217,7 +219,8 @@ impl Draft {
     }
 
     /// Validates the draft and builds the runtime plan. Returns schema and validation errors
-    /// together. If the rules are `shared`, their paths resolve only inside the bundle.
+    /// together. If the rules are `shared`, their paths resolve only inside the bundle. Unsafe
+    /// settings alone cause no failure, and are recorded in the plan.
     pub(crate) fn into_loaded(
         self,
         name: &str,
@@ -227,15 +230,22 @@ impl Draft {
     ) -> Result<Loaded, ConfigErrors> {
         let field_count = self.positions.fields.len();
         release_after_step(field_count);
-        let validate::Validated { mut plan, errors, mut warnings, fingerprints } =
-            validate::plan(&self.file, &self.written, &self.positions, dir, copies, shared);
+        let validate::Validated {
+            mut plan,
+            errors,
+            mut unsafe_settings,
+            mut warnings,
+            fingerprints,
+        } = validate::plan(&self.file, &self.written, &self.positions, dir, copies, shared);
         let mut all_errors: Vec<ConfigError> = self.errors.into_iter().chain(errors).collect();
-        for error in all_errors.iter_mut().chain(&mut warnings) {
+        for error in all_errors.iter_mut().chain(&mut unsafe_settings).chain(&mut warnings) {
             self.positions.sites.restore_field(&mut error.field);
         }
         if !all_errors.is_empty() {
+            all_errors.extend(unsafe_settings);
             return Err(ConfigErrors::new(name, all_errors).with_fingerprints(fingerprints));
         }
+        plan.written.unsafe_settings = ConfigErrors::new(name, unsafe_settings);
         drop((self.written, self.positions));
         release_after_step(field_count);
         plan.settings_digest = digest::digest(self.file);
@@ -246,10 +256,20 @@ impl Draft {
     }
 }
 
+impl Loaded {
+    /// Fails if the plan has unsafe settings, which only a stored configuration may have.
+    pub(crate) fn reject_unsafe(self) -> Result<Loaded, ConfigErrors> {
+        match self.plan.written.unsafe_settings() {
+            errors if errors.is_empty() => Ok(self),
+            errors => Err(errors.clone().with_fingerprints(self.fingerprints)),
+        }
+    }
+}
+
 impl Source {
     /// Loads the configuration again with the recorded variables. `name` and `dir` are as for
     /// [`parse`]. Files listed in `copies` are read from their copy. Shared rules
-    /// are not included.
+    /// are not included, and unsafe settings are narrowed instead of rejected.
     ///
     /// # Errors
     ///

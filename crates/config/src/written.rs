@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::common::{PoolKey, RuleName};
 
 use crate::bundle::shared_rules::{SharedRules, is_shared_field};
+use crate::error::ConfigErrors;
 use crate::source::{FileCopies, Source};
 use crate::watch::fingerprints::FileFingerprints;
 
@@ -35,6 +36,7 @@ pub struct PlanSource {
     pub(crate) copies: Arc<FileCopies>,
     /// The file and line of each HTTP route, by its full name. Empty for a single file.
     route_locations: Arc<HashMap<RuleName, String>>,
+    pub(crate) unsafe_settings: ConfigErrors,
 }
 
 /// The source of a plan, in a form from which another process on this host can load it.
@@ -82,7 +84,18 @@ impl PlanSource {
             hashes,
             copies: Arc::default(),
             route_locations: Arc::clone(&self.route_locations),
+            unsafe_settings: self.unsafe_settings.clone(),
         }
+    }
+
+    /// The errors for which the plan has been narrowed. Only a stored configuration has any.
+    pub fn unsafe_settings(&self) -> &ConfigErrors {
+        &self.unsafe_settings
+    }
+
+    /// The [`PlanSource::unsafe_settings`] that `tidegate apply` can replace.
+    pub fn unsafe_rules(&self) -> ConfigErrors {
+        self.unsafe_settings.with_fields(is_shared_field)
     }
 
     /// The file and line of an HTTP route, such as `conf.d/shop.yaml:4`. Returns `None` if the

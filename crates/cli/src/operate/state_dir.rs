@@ -29,7 +29,7 @@ impl StateDirArgs {
         if self.state_dir.is_some() {
             return Ok(AcmePlan { state_dir: self.state_dir.clone(), ..AcmePlan::default() });
         }
-        Ok(tidegate_config::load(self.config_file()?).map_err(invalid_config)?.plan.acme)
+        Ok(tidegate_config::load_stored(self.config_file()?).map_err(invalid_config)?.plan.acme)
     }
 
     /// Locates the gossip keys. With `--state-dir`, the key file is unknown.

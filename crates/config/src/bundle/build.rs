@@ -73,6 +73,11 @@ impl Bundle {
             }
         });
         let mut loaded = draft.into_loaded(name, dir, copies, None)?;
+        // The other settings are only implied.
+        let unsafe_rules = loaded.plan.written.unsafe_rules();
+        if !unsafe_rules.is_empty() {
+            return Err(unsafe_rules);
+        }
         check_for_any_node(&loaded.plan).map_err(|error| ConfigErrors::new(name, vec![error]))?;
         loaded.warnings.retain(|warning| is_shared_field(&warning.field));
 

@@ -11,7 +11,8 @@ use crate::{ConfigError, ConfigErrors, ExportedSource, FileCopies, Plan, PlanSou
 
 impl Plan {
     /// Returns this plan with its shared settings replaced by `rules`, and the
-    /// warnings about them. All other settings stay as they are.
+    /// warnings about them. All other settings stay as they are. Unsafe settings are narrowed instead
+    /// of rejected, because the rules may be a committed revision.
     ///
     /// # Errors
     ///
@@ -41,6 +42,11 @@ impl Plan {
         rules.refer_to_originals(&mut loaded.warnings);
         let mut written = loaded.plan.written.with_source(source, name, dir, loaded.fingerprints);
         written.copies = Arc::clone(copies);
+        let mut unsafe_settings = Vec::from_iter(written.unsafe_rules().iter().cloned());
+        rules.refer_to_originals(&mut unsafe_settings);
+        let own = self.written.unsafe_settings.iter();
+        unsafe_settings.extend(own.filter(|error| !is_shared_field(&error.field)).cloned());
+        written.unsafe_settings = ConfigErrors::new(name, unsafe_settings);
         let plan = Plan { node: self.node.clone(), written, ..loaded.plan };
         Ok((plan, loaded.warnings))
     }

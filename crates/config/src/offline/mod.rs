@@ -33,6 +33,7 @@ pub struct OfflinePlan {
 
 impl OfflinePlan {
     /// Loads the configuration at `path`, which is a node's file or the rules for `tidegate apply`.
+    /// Unsafe settings are narrowed instead of rejected.
     ///
     /// # Errors
     /// The configuration has errors other than missing secrets.
@@ -65,7 +66,7 @@ impl OfflinePlan {
         let mut draft = Draft::record(texts, name, &process_env).1?;
         let mut files = SubstituteFiles::default();
         substitute_files(&mut draft, &mut files, name, dir)?;
-        draft.into_loaded(name, dir, &FileCopies::new(), None)?;
+        draft.into_loaded(name, dir, &FileCopies::new(), None)?.reject_unsafe()?;
         Ok(files.missing.iter().cloned().collect())
     }
 }

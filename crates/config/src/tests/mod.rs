@@ -52,6 +52,14 @@ fn load_valid(text: &str) -> Loaded {
     parse_text(text).unwrap_or_else(|errors| panic!("rejected:\n{errors}"))
 }
 
+/// Loads `text` as a stored configuration, whose unsafe settings are narrowed.
+#[track_caller]
+pub(crate) fn stored(text: &str) -> Loaded {
+    let (texts, dir) = (vec![(String::new(), text.to_owned())], Path::new("/nowhere"));
+    crate::load::parse_texts(texts, "lb.yaml", dir, &|_| None, &FileCopies::new())
+        .unwrap_or_else(|errors| panic!("rejected:\n{errors}"))
+}
+
 #[track_caller]
 fn load_invalid(text: &str) -> ConfigErrors {
     match parse_text(text) {

@@ -59,6 +59,7 @@ use crate::written::PlanSource;
 pub(crate) struct Diagnostics<'a> {
     positions: &'a Positions,
     errors: Vec<ConfigError>,
+    unsafe_settings: Vec<ConfigError>,
     warnings: Vec<ConfigError>,
     /// The directory that relative paths are relative to.
     dir: &'a Path,
@@ -91,6 +92,12 @@ pub(crate) struct Diagnostics<'a> {
 impl Diagnostics<'_> {
     fn error(&mut self, field: &str, message: impl Into<String>, hint: impl Into<String>) {
         self.errors.push(self.positions.error(field, Problem::new(message, hint)));
+    }
+
+    /// Reports an error that rejects a file, but not a [stored](crate::stored) configuration. The
+    /// caller must go on, and build a plan in which the setting does no harm.
+    fn unsafe_setting(&mut self, field: &str, message: impl Into<String>, hint: impl Into<String>) {
+        self.unsafe_settings.push(self.positions.error(field, Problem::new(message, hint)));
     }
 
     /// Resolves `path`, substituting its copy if there is one.
@@ -136,6 +143,8 @@ pub(crate) struct Validated {
     /// Valid only if there are no errors. The digests are not set yet.
     pub(crate) plan: Plan,
     pub(crate) errors: Vec<ConfigError>,
+    /// The errors for which `plan` has been narrowed, so that it is still valid.
+    pub(crate) unsafe_settings: Vec<ConfigError>,
     pub(crate) warnings: Vec<ConfigError>,
     /// Fingerprints of the referenced files, including unreadable ones.
     pub(crate) fingerprints: FileFingerprints,
@@ -155,6 +164,7 @@ pub(crate) fn plan(
     let mut diagnostics = Diagnostics {
         positions,
         errors: Vec::new(),
+        unsafe_settings: Vec::new(),
         warnings: Vec::new(),
         dir,
         copies,
@@ -193,7 +203,7 @@ pub(crate) fn plan(
     let (mut rules, routes) = rule::plans(file, tcp, &trusted, &mut diagnostics);
     let acme = tls::acme::plan(file, &mut rules, &routes, state_dir, &mut diagnostics);
     tls::coverage::check(file, &rules, &routes, &mut diagnostics);
-    pool::upstream_uses::check(file, &rules, &routes, &mut diagnostics);
+    pool::upstream_uses::check(&rules, &routes, &mut diagnostics);
     diagnostics.bundle = None;
     networks::report_unknown_names(written, &mut diagnostics);
     geoip::check_uses(written, &mut diagnostics);
@@ -261,6 +271,8 @@ pub(crate) fn plan(
     };
     udp::loops::check(&rules, &node, &mut diagnostics);
     udp::check(file, written, &rules, &mut diagnostics);
+    // This comes last, because the other checks would report the backends that it removes.
+    pool::plaintext_upstreams::check(file, &mut rules, &routes, &mut diagnostics);
     let route_locations = rule::route_locations(&rules, &routes, positions);
     let rules = rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect();
     let plan = Plan {
@@ -276,8 +288,8 @@ pub(crate) fn plan(
         settings_digest: String::new(),
         written: PlanSource::from_route_locations(route_locations),
     };
-    let Diagnostics { errors, warnings, cache, .. } = diagnostics;
-    Validated { plan, errors, warnings, fingerprints: cache.fingerprints }
+    let Diagnostics { errors, unsafe_settings, warnings, cache, .. } = diagnostics;
+    Validated { plan, errors, unsafe_settings, warnings, fingerprints: cache.fingerprints }
 }
 
 /// Checks the listeners of the rules against each other and against the node's own.

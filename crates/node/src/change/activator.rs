@@ -18,6 +18,7 @@ use super::carryover::carry_over;
 use super::moved_pools::MovedPools;
 use super::pool_map::PlanChange;
 use super::snapshots::SnapshotPublisher;
+use super::warnings::unsafe_settings;
 use crate::lifecycle::boot_error::BootError;
 use crate::lifecycle::upgrade::OldProcesses;
 use crate::listeners::{Listeners, PendingListeners};
@@ -112,6 +113,7 @@ impl PlanActivator {
         // A command may have arrived during the first health checks.
         self.moved_pools.copy_overrides_of_moved_backends(&change);
         self.moved_pools.copy_splits_at_reload(&change);
+        unsafe_settings::log(&plan);
         self.config.set_plan(Arc::clone(&plan));
         self.reloadables.reload(&self.config.plan(), Reload::Switch).await;
         self.snapshots.publish_snapshot(next, &previous, &change);

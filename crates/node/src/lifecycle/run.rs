@@ -60,7 +60,9 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
     let last_good = last_good.map(LastGoodStore::new);
     // An upgrade must fail instead of falling back, because the running process is still serving.
     let fallback_store = if takeover.is_none() { last_good.as_ref() } else { None };
-    let (loaded, fallback) = match (tidegate_config::load(path), fallback_store) {
+    let is_stored = takeover.is_none() && watcher.is_some() && tidegate_config::is_restored(path);
+    let load = if is_stored { tidegate_config::load_stored } else { tidegate_config::load };
+    let (loaded, fallback) = match (load(path), fallback_store) {
         (Ok(loaded), _) => (loaded, None),
         (Err(errors), None) => {
             return runtime.block_on(fail_startup(takeover, errors.to_string()));

@@ -87,7 +87,8 @@ impl<'a> Destination<'a> {
             host.settings.push((secret.field(), secret.file_name().to_owned()));
         }
         let (settings, warnings) = backup.settings.render(&host);
-        install(self.file, format!("{HEADER}{settings}").as_bytes(), config_access(self.owner))?;
+        let text = tidegate_config::mark_as_restored(&format!("{HEADER}{settings}"));
+        install(self.file, text.as_bytes(), config_access(self.owner))?;
         warnings.iter().for_each(|warning| print_note(format_args!("warning: {warning}")));
         Ok(())
     }

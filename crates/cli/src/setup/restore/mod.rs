@@ -115,11 +115,20 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), CliError> {
         find_mismatches(&plan).iter().for_each(|text| print_note(format_args!("warning: {text}")));
     }
     let has_floating_ips = backup.settings.has_floating_ips();
-    if let Err(errors) = tidegate_config::load(&args.config) {
-        launch(&args.config, has_floating_ips, None)?;
-        return Err(failed(format!(
-            "the backup is restored, but the node cannot start until you fix these errors:\n{errors}"
-        )));
+    match tidegate_config::load_stored(&args.config) {
+        Ok(loaded) => {
+            for error in loaded.plan.written.unsafe_settings().to_string().lines() {
+                print_note(format_args!(
+                    "warning: an unsafe setting may block traffic until you fix it: {error}"
+                ));
+            }
+        }
+        Err(errors) => {
+            launch(&args.config, has_floating_ips, None)?;
+            return Err(failed(format!(
+                "the backup is restored, but the node cannot start until you fix these errors:\n{errors}"
+            )));
+        }
     }
     launch(&args.config, has_floating_ips, (!args.no_start).then_some(Goal::Ready))
 }

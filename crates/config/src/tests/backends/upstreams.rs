@@ -64,23 +64,6 @@ fn assert_warning(text: &str, field: Option<&str>) {
 }
 
 #[test]
-fn warns_if_an_upstream_ignores_backend_tls() {
-    let plaintext = "{ name: app, backends: ['b:1'], backend_tls: { enabled: false } }";
-    let (on, off) = ("backend_tls: {},", "backend_tls: { enabled: false },");
-    for (upstream, rule, route, warns) in [
-        (APP, on, "", true),
-        (APP, "", on, true),
-        (APP, off, "", false),
-        (APP, "", off, false),
-        (plaintext, "", on, false),
-    ] {
-        let groups = "groups: [{ upstream: app }, { backends: ['c:1'] }]";
-        let keys = format!("protocol: http, {rule} routes: [{{ {route} {groups} }}]");
-        assert_warning(&config(upstream, &keys), warns.then_some("upstreams[0]"));
-    }
-}
-
-#[test]
 fn warns_about_rule_settings_that_no_pool_inherits() {
     for key in ["backend_connection_limit", "connect_attempts"] {
         let (own, field) = (format!("{key}: 2"), format!("rules[0].{key}"));

@@ -14,6 +14,7 @@ use crate::error::quote;
 use crate::file::{self, File, Protocol};
 use crate::validate::context::{FileContext, RuleContext};
 use crate::validate::pool::backends::{self, DefaultTls};
+use crate::validate::pool::plaintext_upstreams::{self, defaults_to_plaintext};
 use crate::validate::pool::upstreams;
 use crate::validate::route_context::{RouteRecord, families};
 use crate::validate::{Diagnostics, listeners};
@@ -214,7 +215,7 @@ fn plan(
 }
 
 /// Marks the upstream `name` as a mirror, and returns its pool. Reports an error and returns `None`
-/// if the upstream is unknown or also serves clients.
+/// if the upstream is unknown, also serves clients, or would get encrypted requests in plaintext.
 fn upstream_pool(
     name: &str,
     path: &str,
@@ -233,17 +234,14 @@ fn upstream_pool(
     }
     if let Some(upstream) = diagnostics.upstreams.get_mut(name) {
         upstream.plan.is_mirror = true;
-        // `upstream_uses` already warns if the rule has `backend_tls`.
-        if site.mirrors_tls()
-            && site.rule.backend_tls.is_none()
-            && !uses_tls(&upstream.plan)
-            && !diagnostics.positions.has(&format!("{}.backend_tls", upstream.path))
-        {
-            let hint = "add `backend_tls` to the upstream, with `enabled: false` to keep plaintext";
-            diagnostics.warn(&format!("{path}.upstream"), PLAINTEXT_COPIES, hint);
-        }
     }
-    upstreams::resolve(name, path, site.primary, false, diagnostics)
+    let pool = upstreams::resolve(name, path, site.primary, false, diagnostics);
+    if site.mirrors_tls() && defaults_to_plaintext(name, site.file.file, diagnostics) {
+        let field = format!("{path}.upstream");
+        diagnostics.unsafe_setting(&field, PLAINTEXT_COPIES, plaintext_upstreams::HINT);
+        return None;
+    }
+    pool
 }
 
 /// Builds the pool of a mirror that lists its own backends. It takes its connection settings from

@@ -3,6 +3,7 @@
 pub(super) mod backends;
 mod check;
 mod failover;
+pub(super) mod plaintext_upstreams;
 pub(super) mod settings;
 mod standby;
 pub(super) mod upstream_uses;

@@ -10,14 +10,13 @@ use tidegate_proxy::RuleSpec;
 use tidegate_proxy::upstream::{BackendProtocol, PoolPlan};
 
 use crate::error::quote;
-use crate::file::{self, File, Upstream};
+use crate::file::Upstream;
 use crate::validate::Diagnostics;
 use crate::validate::listeners::is_loop;
 use crate::validate::route_context::{RouteRecord, RoutesByRule, families};
 
 /// Checks `rules`, each of which is paired with its index in the file.
 pub(in crate::validate) fn check(
-    file: &File,
     rules: &[(usize, RuleSpec)],
     routes_by_rule: &RoutesByRule<'_>,
     diagnostics: &mut Diagnostics<'_>,
@@ -26,7 +25,6 @@ pub(in crate::validate) fn check(
     let keys: BTreeSet<_> = upstreams.values().map(|upstream| &upstream.plan.rule).collect();
     let mut uses: HashMap<_, Vec<_>> = HashMap::new();
     for (i, rule) in rules {
-        let Some(config) = &file.rules[*i] else { continue };
         let path = format!("rules[{i}]");
         if keys.contains(&rule.name) {
             let message = format!("{} identifies an upstream", quote(&rule.name.0));
@@ -43,24 +41,10 @@ pub(in crate::validate) fn check(
             }
             check_settings(pools.into_iter(), &parent.path, diagnostics);
         }
-        // The first route with `backend_tls` that uses each pool.
-        let mut tls_routes = HashMap::new();
-        for route in routes {
-            if is_enabled(route.config.backend_tls.as_ref()) {
-                for pool in route.pools() {
-                    tls_routes.entry(&pool.rule).or_insert(&route.path);
-                }
-            }
-        }
         for pool in rule.pools() {
             let Some(name) = &pool.upstream else { continue };
             let Some(upstream) = upstreams.get(name) else { continue };
             check_suitability(pool, &upstream.path, rule, diagnostics);
-            if is_enabled(config.backend_tls.as_ref()) {
-                check_plaintext(pool, &upstream.path, &path, diagnostics);
-            } else if let Some(route_path) = tls_routes.get(&pool.rule) {
-                check_plaintext(pool, &upstream.path, route_path, diagnostics);
-            }
         }
         for pool in rule.pool_uses().filter(|pool| pool.upstream.is_some()) {
             uses.entry(&pool.rule).or_default().push((rule, pool));
@@ -77,10 +61,7 @@ pub(in crate::validate) fn check(
         }
     }
     suggest_upstreams(rules, routes_by_rule, diagnostics);
-}
-
-fn is_enabled(tls: Option<&file::BackendTls>) -> bool {
-    tls.is_some_and(|tls| tls.enabled)
+    diagnostics.upstreams = upstreams;
 }
 
 fn has_inline_backends(pool: &PoolPlan) -> bool {
@@ -136,18 +117,6 @@ fn check_overridden_settings(
             let hint = format!("move it to `{name}` under `upstreams`, or remove it");
             diagnostics.warn(&format!("{path}.{key}"), message, hint);
         }
-    }
-}
-
-/// Warns if `pool`, the upstream at `path`, defaults to plaintext although the rule or route at
-/// `user` enables `backend_tls`.
-fn check_plaintext(pool: &PoolPlan, path: &str, user: &str, diagnostics: &mut Diagnostics<'_>) {
-    if pool.backends.iter().all(|backend| backend.tls.is_none())
-        && !diagnostics.positions.has(&format!("{path}.backend_tls"))
-    {
-        let message = format!("uses plaintext, and does not inherit `backend_tls` from {user}");
-        let hint = "add `backend_tls` to the upstream, with `enabled: false` to keep plaintext";
-        diagnostics.warn(path, message, hint);
     }
 }
 

@@ -27,6 +27,8 @@ pub(in crate::validate) type Upstreams = BTreeMap<Arc<str>, Box<Definition>>;
 pub(in crate::validate) struct Definition {
     /// The field path, such as `upstreams[0]`.
     pub(in crate::validate) path: String,
+    /// The position in `upstreams`.
+    pub(super) index: usize,
     pub(in crate::validate) plan: PoolPlan,
     /// One plan for each distinct way in which rules and routes use the upstream.
     pub(super) uses: Vec<Arc<PoolPlan>>,
@@ -59,9 +61,10 @@ pub(in crate::validate) fn define(
         };
         let plan =
             PoolPlan { upstream: Some(Arc::clone(&name)), ..plan(context, tcp, diagnostics) };
-        diagnostics
-            .upstreams
-            .insert(Arc::clone(&name), Box::new(Definition { path, plan, uses: Vec::new() }));
+        diagnostics.upstreams.insert(
+            Arc::clone(&name),
+            Box::new(Definition { path, index: i, plan, uses: Vec::new() }),
+        );
         names.push(name);
     }
     names

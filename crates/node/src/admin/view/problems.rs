@@ -17,6 +17,7 @@ use crate::admin::problems::ProblemTimes;
 use crate::change::dns_failures::dns_failure;
 use crate::change::reload::FileRefresher;
 use crate::change::reload_status::ReloadStatus;
+use crate::change::warnings::unsafe_settings;
 use crate::services::Services;
 use crate::services::attendance::Attendance;
 use crate::services::gossip_keys::GossipKeys;
@@ -73,6 +74,7 @@ impl ProblemList {
             (Other, "cannot save rate limit usage", usage, "TidegateStateNotWritten"),
             (Disk, "cannot save the last good configuration", last_good, "TidegateStateNotWritten"),
         ];
+        causes.push(unsafe_settings::problem(&self.node.config));
         causes.extend(self.services.problems());
         causes.extend(self.services.state_files().iter().map(|file| file.problem()));
         causes.sort_by_key(|(kind, ..)| *kind);

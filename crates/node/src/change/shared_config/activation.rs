@@ -87,6 +87,8 @@ impl Replicator {
                 return Ok(Staged::clone(&staged));
             }
             let (plan, warnings) = base.with_shared_rules(&rules).map_err(|e| e.to_string())?;
+            let unsafe_rules = plan.written.unsafe_rules();
+            let warnings = Vec::from_iter(unsafe_rules.iter().cloned().chain(warnings));
             let warnings = validation_warnings(&warnings, "");
             Ok(Staged { payload, rules, base, plan: Arc::new(plan), warnings })
         });

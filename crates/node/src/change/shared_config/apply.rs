@@ -90,6 +90,7 @@ impl Replicator {
         let _ = self.converge(&guard).await;
         let staged = self.stage(payload.clone(), Extraction::Write).await;
         drop(guard);
+        let staged = staged.and_then(|staged| staged.reject_unsafe(restores.is_some()));
         let staged = staged.map(Arc::new).map_err(|errors| {
             CommandError::Invalid(format!("the configuration is invalid:\n{errors}"))
         })?;

@@ -120,8 +120,13 @@ impl Replicator {
             self.shared.replica.lock().reserve(time::now(), proposal)?;
         }
         let _guard = self.lock().await?;
-        let staged =
-            self.stage(payload.clone(), Extraction::Write).await.map_err(Objection::Rejected)?;
+        let mut staged = self.stage(payload.clone(), Extraction::Write).await;
+        // A dry run does not say whether it is a rollback, so it reports unsafe rules as warnings.
+        if let Some(proposal) = &proposal {
+            let is_rollback = proposal.head().restores.is_some();
+            staged = staged.and_then(|staged| staged.reject_unsafe(is_rollback));
+        }
+        let staged = staged.map_err(Objection::Rejected)?;
         let checked = self.check.check_change(Change::Apply(&staged.plan)).await;
         let changes = checked.map_err(Objection::Rejected)?;
         self.activator.try_new_ports(&staged.plan).await.map_err(Objection::Rejected)?;

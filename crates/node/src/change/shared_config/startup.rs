@@ -14,6 +14,9 @@ use crate::state::Tasks;
 
 const LOG_TARGET: &str = "tidegate::node::shared_config::startup";
 
+const FIX_REVISION_HINT: &str =
+    "run `tidegate config export DIR`, fix the files in DIR, and run `tidegate apply DIR`";
+
 /// How long a starting node waits for a peer to confirm or replace its stored revision.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between attempts during that time.
@@ -82,6 +85,13 @@ impl Replicator {
         // A missing revision is no fault of the file. It can follow a deliberate move to another cluster.
         let requires_revision = requires_revision && has_revision;
         match loaded {
+            // The running process may still serve what this one would have to narrow.
+            Ok((plan, _))
+                if mode == Extraction::ReadOnly && !plan.written.unsafe_settings().is_empty() =>
+            {
+                let errors = plan.written.unsafe_settings();
+                Err(SharedConfigError::Stored(format!("{errors}\n{FIX_REVISION_HINT}")))
+            }
             Ok((plan, active)) => {
                 if plan.rules.is_empty() {
                     tracing::warn!(target: LOG_TARGET, "starting without rules, until a revision is applied or fetched");

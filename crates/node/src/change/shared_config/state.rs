@@ -344,6 +344,15 @@ fn ids(histories: [Option<History>; 2]) -> BTreeSet<RevisionId> {
 }
 
 impl Staged {
+    /// Rejects unsafe rules in a new bundle. A rollback restores a stored revision instead, which
+    /// runs with these rules narrowed.
+    pub(super) fn reject_unsafe(self, is_rollback: bool) -> Result<Staged, String> {
+        match self.plan.written.unsafe_rules() {
+            errors if is_rollback || errors.is_empty() => Ok(self),
+            errors => Err(errors.to_string()),
+        }
+    }
+
     /// Whether loading `payload` on top of `base` would give this result again.
     pub(super) fn is_current(&self, payload: &Bytes, base: &Arc<Plan>) -> bool {
         self.payload == *payload

@@ -2,6 +2,7 @@
 
 mod limit_edits;
 mod limit_summary;
+pub(crate) mod unsafe_settings;
 
 use tidegate_config::ConfigError;
 

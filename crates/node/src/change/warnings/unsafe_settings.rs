@@ -1,0 +1,31 @@
+//! Reports the unsafe settings of a stored configuration, which the node runs in a narrowed form.
+
+use tidegate_admin::api_types::ProblemKind;
+use tidegate_base::common::text::first_fault;
+use tidegate_config::Plan;
+
+use crate::admin::problems::ProblemCause;
+use crate::state::ActiveConfig;
+
+const LOG_TARGET: &str = "tidegate::node::unsafe_settings";
+const DESCRIPTION: &str = "the stored configuration has unsafe settings, which may block traffic";
+
+/// Logs each unsafe setting of a `plan` that is being activated.
+pub(crate) fn log(plan: &Plan) {
+    for error in plan.written.unsafe_settings().to_string().lines() {
+        tracing::error!(target: LOG_TARGET, error, "{DESCRIPTION}");
+    }
+}
+
+/// The problem that the node reports until the settings are fixed.
+pub(crate) fn problem(config: &ActiveConfig) -> ProblemCause {
+    let mut errors = config.plan().written.unsafe_settings().to_string();
+    // A reload does not change the running `cluster` settings.
+    let at_startup = config.boot_plan.written.unsafe_settings();
+    let of_cluster = at_startup.with_fields(|field| field.starts_with("cluster"));
+    if errors.is_empty() && !of_cluster.is_empty() {
+        errors = format!("{of_cluster}; the fix takes effect when the node restarts");
+    }
+    let error = (!errors.is_empty()).then(|| first_fault(&errors, "the node's log lists them"));
+    (ProblemKind::Other, DESCRIPTION, error, "Unsafe settings")
+}
