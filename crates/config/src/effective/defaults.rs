@@ -6,7 +6,8 @@ use tidegate_proxy::RuleSpec;
 use tidegate_proxy::upstream::plan::DEFAULT_CONNECT_ATTEMPTS;
 
 use crate::file::{
-    File, HealthCheck, Mapping, PATRONI_PORT, ROLE_INTERVAL, Retries, Rule, Upstream, Yaml,
+    Authorization, File, HealthCheck, Mapping, PATRONI_PORT, ROLE_INTERVAL, Retries, Rule,
+    Upstream, Yaml,
 };
 use crate::plan::Plan;
 use crate::scalars::ConfigScalar as _;
@@ -75,6 +76,7 @@ pub(super) fn shown_default(
             }
         }
         ("tls", "client_auth") if has("client_ca") => ShownDefault::Value("required".into()),
+        ("authorization", "default") if !has(key) => authorization_default(written),
         ("rate_limit", "type") if !has(key) => ShownDefault::Derived("token_bucket".into()),
         ("rate_limit", "scope") if !has(key) => ShownDefault::Derived(default_scope(plan)),
         ("rate_limit", "headers") => ShownDefault::Value(false.into()),
@@ -105,6 +107,12 @@ pub(super) fn shown_default(
         }
         _ => ShownDefault::Default,
     }
+}
+
+fn authorization_default(written: &Mapping) -> ShownDefault {
+    let section = serde_yaml::from_value::<Authorization>(written.clone().into());
+    let permission = section.and_then(|section| serde_yaml::to_value(section.default_permission()));
+    permission.map_or(ShownDefault::Nothing, ShownDefault::Derived)
 }
 
 /// The default to show for the `timeout` of the health check that is `written`.

@@ -8,7 +8,7 @@ use crate::schema::parsers::{identity, short_permission, sni_pattern};
 
 section! {
     struct Authorization {
-        default: Permission = Permission::Allow
+        default: Option<Permission>
             => guard(Permission::KIND, "clients that match no rule can use every backend");
         #[serde(deserialize_with = "short_or_long")]
         rules: Items<AuthorizationRule> => guard_unless(
@@ -16,6 +16,16 @@ section! {
             ("default", Some("deny")),
             "no client is denied",
         );
+    }
+}
+
+impl Authorization {
+    /// The permission of a client that matches no rule. Without `default`, a list of allow rules
+    /// denies all other clients.
+    pub(crate) fn default_permission(&self) -> Permission {
+        let allows = |rule: &AuthorizationRule| rule.action == Some(Permission::Allow);
+        let is_allow_list = !self.rules.is_empty() && self.rules.iter().flatten().all(allows);
+        self.default.unwrap_or(if is_allow_list { Permission::Deny } else { Permission::Allow })
     }
 }
 

@@ -172,3 +172,35 @@ fn only_on_demand_needs_no_certificate_for_a_host() {
         assert_eq!(uncovered(&(site(FILES, &["a.com"]) + keys)), ["a.com"], "{keys}");
     }
 }
+
+#[test]
+fn authorization_with_only_allow_rules_denies_all_other_clients() {
+    use tidegate_limits::Permission::{Allow, Deny};
+
+    let dir = tempfile::tempdir().unwrap();
+    certs::write(&dir.path().join("a"), &["a.example"]);
+    let load = |section: &str| {
+        let text = format!(
+            "rules: [{{ listen: '127.0.0.1:1', protocol: http, backends: ['b:1'], \
+             tls: {{ cert: a.crt, key: a.key, client_ca: a.crt }}, authorization: {section}, \
+             routes: [{{ match: {{ path: /a }}, respond: 200, authorization: {section} }}] }}]"
+        );
+        parse(&text, "lb.yaml", dir.path())
+    };
+    for (section, expected) in [
+        ("{ rules: [{ identity: a, action: allow }, 'b-allow-b:1'] }", Deny),
+        ("{ rules: [{ identity: a, action: allow }], default: allow }", Allow),
+        ("{ rules: [{ identity: a, action: deny }, { identity: b, action: allow }] }", Allow),
+        ("{ rules: [], default: allow }", Allow),
+    ] {
+        let loaded = load(section).unwrap();
+        effective::tests::assert_effective_config_round_trips(&loaded);
+        let rule = &loaded.plan.rules[0];
+        for plan in [&rule.authorization, &rule.http.as_ref().unwrap().routes[0].authorization] {
+            assert_eq!(plan.as_ref().unwrap().default, expected, "{section}");
+        }
+        assert!(!loaded.warnings.iter().any(|warning| warning.field.ends_with("authorization")));
+    }
+    let errors = load("{ rules: [] }").unwrap_err().to_string();
+    assert!(errors.contains("has no rules and no `default`"), "{errors}");
+}

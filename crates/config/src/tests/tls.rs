@@ -767,14 +767,6 @@ fn warns_once_about_each_likely_mistake() {
             format!("tls: {{ {TLS}, client_ca: ca.crt, client_auth: optional }}\n{authorization}"),
         ),
         (
-            "authorization",
-            "denies no client, because there is no deny rule",
-            format!(
-                "tls: {{ {TLS}, client_ca: ca.crt }}\n\
-                 authorization: {{ rules: [a-allow-127.0.0.1:8081] }}"
-            ),
-        ),
-        (
             "authorization.rules[0]",
             "the rule has no backend 127.0.0.1:8000",
             format!(

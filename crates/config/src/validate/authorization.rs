@@ -80,7 +80,7 @@ pub(super) fn plan(
         }
         rules.push(rule);
     }
-    AuthorizationPlan { default: permission(authorization.default), rules }
+    AuthorizationPlan { default: permission(authorization.default_permission()), rules }
 }
 
 /// Checks that `route` exists and, if `backend` is given, leads to that backend.
@@ -137,26 +137,30 @@ pub(super) fn require_identity(
     diagnostics.error(&context.field(key), message, hint);
 }
 
-/// Warns if `default` allows clients that the rules appear to deny. Deny rules do not match a
-/// client without a certificate, and allow rules alone deny nothing.
+/// Reports a `default` that allows clients which the section appears to deny.
 pub(super) fn check_default(
     authorization: &file::Authorization,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let (Some(tls), path) = (&context.rule.tls, context.path) else { return };
-    let denies = |rule: &file::AuthorizationRule| rule.action == Some(file::Permission::Deny);
-    let mut rules = authorization.rules.iter().flatten();
-    if authorization.default == file::Permission::Deny || authorization.rules.is_empty() {
-        return;
+    let field = context.field("authorization");
+    // An allow list would otherwise admit everyone once its last rule is removed.
+    if authorization.rules.is_empty()
+        && !diagnostics.positions.has(&format!("{field}.default"))
+        && !diagnostics.positions.is_rejected(&format!("{field}.rules"))
+    {
+        let message = "has no rules and no `default`, so it denies no client";
+        diagnostics.unsafe_setting(&field, message, "write `default: deny` or `default: allow`");
     }
-    if !rules.any(denies) {
-        let message = "denies no client, because there is no deny rule and `default` is `allow`";
-        diagnostics.warn(&format!("{path}.authorization"), message, "write `default: deny`");
-    } else if tls.client_auth == Some(ClientAuth::Optional) {
+    let Some(tls) = &context.rule.tls else { return };
+    let denies = |rule: &file::AuthorizationRule| rule.action == Some(file::Permission::Deny);
+    if tls.client_auth == Some(ClientAuth::Optional)
+        && authorization.default_permission() == file::Permission::Allow
+        && authorization.rules.iter().flatten().any(denies)
+    {
         let message = "clients without a certificate match only `default`, which allows everything";
         let hint = "write `default: deny` with allow rules, or `client_auth: required`";
-        diagnostics.warn(&format!("{path}.authorization"), message, hint);
+        diagnostics.warn(&field, message, hint);
     }
 }
 
