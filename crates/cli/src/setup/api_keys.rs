@@ -166,6 +166,11 @@ fn add(path: &Path, user: &str, settings: &[(String, String)]) -> Result<(), Cli
     let key = generate_secret(KEY_PREFIX);
     let hash = KeyHash::of(key.as_bytes());
     // Invalid arguments must not leave a new file behind.
+    if let Some((name, _)) = settings.iter().find(|(name, _)| is_misleading_claim(name)) {
+        return Err(CliError::Usage(format!(
+            "`{name}` would only be a claim, and disable no key; set `expires` instead"
+        )));
+    }
     edit::add("", user, hash, settings)
         .map_err(|error| CliError::Usage(format!("{}; {}", error.cause, error.cause.hint())))?;
     if let Err(error) = File::create_new(path)
@@ -178,13 +183,6 @@ fn add(path: &Path, user: &str, settings: &[(String, String)]) -> Result<(), Cli
     print(&format!("{key}\n"))?;
     let (id, path) = (hash.id(), path.display());
     print_note(format_args!("added the key with ID {id} to {path}; it cannot be shown again"));
-    for (name, _) in settings {
-        if is_misleading_claim(name) {
-            print_note(format_args!(
-                "warning: `{name}` is only a claim; to make a key expire, set `expires`"
-            ));
-        }
-    }
     Ok(())
 }
 

@@ -4,11 +4,11 @@ use std::io::{self, BufReader, ErrorKind, Seek as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use tidegate_base::auth::api_keys::{ApiKeys, InvalidFile, InvalidLine};
+use tidegate_base::auth::api_keys::{ApiKeys, InvalidFile, InvalidLine, is_misleading_claim};
 use tidegate_base::common::file::open;
 use tidegate_proxy::plan::jwt_plan::ApiKeyFile;
 
-use crate::error::Problem;
+use crate::error::{Problem, quote};
 
 /// The result of reading a file that is unreadable or invalid.
 #[derive(Clone)]
@@ -33,18 +33,42 @@ pub(super) fn read(
         let problem = Problem::new(format!("{} cannot be read: {error}", path.display()), hint);
         RejectedKeys { problems: vec![problem], remaining: None }
     })?;
-    result.map_err(|invalid| {
-        let mut problems: Vec<_> =
-            invalid.errors.iter().map(|&error| describe(path, error)).collect();
-        if current.is_some()
-            && invalid.can_revoke()
-            && let Some(first) = problems.first_mut()
-        {
-            first.hint.push_str("; keys on invalid or removed lines are rejected");
+    let (mut problems, invalid) = match result {
+        Ok(file) => {
+            let problems = misleading_columns(&file);
+            // When a configuration is loaded, validation reports these columns.
+            if problems.is_empty() || current.is_none_or(|current| Arc::ptr_eq(current, &file)) {
+                return Ok(file);
+            }
+            (problems, file.keys.to_invalid())
         }
-        let remaining = current.and_then(|current| current.keys.without_revoked(invalid));
-        RejectedKeys { problems, remaining: remaining.map(|keys| with_path(keys, path)) }
-    })
+        Err(invalid) => {
+            (invalid.errors.iter().map(|&error| describe(path, error)).collect(), invalid)
+        }
+    };
+    if current.is_some()
+        && invalid.can_revoke()
+        && let Some(first) = problems.first_mut()
+    {
+        first.hint.push_str("; keys on invalid or removed lines are rejected");
+    }
+    let remaining = current.and_then(|current| current.keys.without_revoked(invalid));
+    Err(RejectedKeys { problems, remaining: remaining.map(|keys| with_path(keys, path)) })
+}
+
+/// Describes each column whose name suggests that it disables keys.
+pub(crate) fn misleading_columns(file: &ApiKeyFile) -> Vec<Problem> {
+    let names = file.keys.claim_names().filter(|name| is_misleading_claim(name));
+    let describe = |name| {
+        let (path, line, name) = (file.path.display(), file.keys.header_line(), quote(name));
+        Problem::new(
+            format!(
+                "{path}:{line}: only `expires` can disable a key, so the column {name} is not allowed"
+            ),
+            "rename the column to `expires`, or omit it and the rows of revoked keys",
+        )
+    };
+    names.map(describe).collect()
 }
 
 fn read_unless_unchanged(

@@ -3,7 +3,7 @@
 //! `FileCache` records the files that are read, for bundles. Watching, reloading and expiry checks
 //! all use the visitors in `material`.
 
-mod api_keys;
+pub(crate) mod api_keys;
 pub mod credential_files;
 pub mod descriptions;
 pub mod discovery_token;

@@ -153,12 +153,12 @@ fn revoke_reports_an_invalid_row_that_may_hide_a_key() {
 }
 
 #[test]
-fn add_warns_about_a_misnamed_expiry_column() {
+fn add_rejects_a_misnamed_expiry_column() {
     let keys = KeysFile::new();
     for (column, expected) in [("expires", false), ("expires_at", true), ("Expiry", true)] {
         let output = keys.output(&format!("add acme --set {column}=2030-01-31"));
-        assert!(output.status.success(), "{output:?}");
-        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("only a claim"), expected);
+        assert_eq!(output.status.success(), !expected, "{output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("only be a claim"), expected);
     }
 }
 

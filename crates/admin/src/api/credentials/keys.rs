@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tidegate_base::auth::api_keys::{
     KEY_PREFIX, KeyHash, KeyId, Mark, Revocations, TableKey, expiry, generate_secret,
-    is_reserved_column,
+    is_misleading_claim, is_reserved_column,
 };
 use tidegate_base::common::text::steers;
 use tidegate_credentials::{ClaimValues, Command, KeyCommand, NewKey, State};
@@ -293,6 +293,12 @@ fn parse_claims(written: BTreeMap<String, String>) -> Result<ClaimValues, Comman
         if is_reserved_column(&name) {
             return Err(invalid(format!(
                 "`{name}` is reserved, and cannot be the name of a claim"
+            )));
+        }
+        // An empty value removes such a claim from a key that has it already.
+        if is_misleading_claim(&name) && !value.is_empty() {
+            return Err(invalid(format!(
+                "`{name}` would only be a claim, and disable no key; set `expires`, or revoke the key"
             )));
         }
         if value.contains('\0') {

@@ -11,12 +11,17 @@ use crate::common::text::table::Row;
 /// Such a column would become a claim, which commands print.
 const PLAINTEXT_NAMES: [&str; 6] = ["key", "api_key", "api-key", "api key", "apikey", "secret"];
 
-/// Parts of column names with which a database marks keys that must no longer work.
-const VALIDITY_WORDS: [&str; 5] = ["expir", "valid_until", "revoked", "disabled", "deleted"];
+/// Parts of the column names with which a database gives keys an expiry time.
+const EXPIRY_WORDS: [&str; 2] = ["expir", "valid_until"];
+/// Parts of the column names with which a database marks keys that must no longer work.
+const REVOCATION_WORDS: [&str; 3] = ["revoked", "disabled", "deleted"];
+/// The values of such a column that do not mark a key.
+const FALSE_VALUES: [&str; 6] = ["", "false", "f", "0", "no", "n"];
 
-/// Whether the column with this lowercase `name` appears to disable keys, but is only a claim.
+/// Whether the column with this lowercase `name` appears to disable keys, as only `expires` does.
 pub fn is_misleading_claim(name: &str) -> bool {
-    name != "expires" && VALIDITY_WORDS.iter().any(|word| name.contains(word))
+    name != "expires"
+        && EXPIRY_WORDS.iter().chain(&REVOCATION_WORDS).any(|word| name.contains(word))
 }
 
 /// Whether the column with this lowercase `name` cannot be a claim.
@@ -32,6 +37,8 @@ pub(super) struct Columns {
     pub(super) hash: usize,
     pub(super) claims: Vec<usize>,
     expires: Option<usize>,
+    /// The claims for which [`is_misleading_claim`] is true.
+    misleading: Vec<usize>,
 }
 
 impl Columns {
@@ -63,7 +70,10 @@ impl Columns {
         }
         let hash = KeyHash::parse(cell(cells, self.hash)).ok_or(LineError::Hash)?;
         let expires = self.expires.map_or("", |index| cell(cells, index));
-        Ok((hash, expiry::parse(expires).ok_or(LineError::Expiry)?))
+        let expires_ms = expiry::parse(expires).ok_or(LineError::Expiry)?;
+        // Only a stored configuration can use a file with such columns.
+        let marked = |&index: &usize| marked_expiry(&self.names[index], cell(cells, index));
+        Ok((hash, self.misleading.iter().map(marked).fold(expires_ms, u64::min)))
     }
 
     /// Locates the columns by their lowercase `names`. `user` and `sha256` are required, `expires`
@@ -88,8 +98,25 @@ impl Columns {
                 claims.push(index);
             }
         }
-        Ok(Columns { names, user, hash, claims, expires })
+        let mut misleading = claims.clone();
+        misleading.retain(|&index| is_misleading_claim(&names[index]));
+        Ok(Columns { names, user, hash, claims, expires, misleading })
     }
+}
+
+/// When a key stops working that has `value` in the misleading column `name`. A key with a value
+/// that is not understood never works.
+fn marked_expiry(name: &str, value: &str) -> u64 {
+    if FALSE_VALUES.iter().any(|word| word.eq_ignore_ascii_case(value)) {
+        return expiry::NEVER;
+    }
+    if !EXPIRY_WORDS.iter().any(|word| name.contains(word)) {
+        return 0;
+    }
+    // Unix times in seconds have 10 digits.
+    let unix_ms =
+        value.parse::<u64>().ok().map(|time| if value.len() > 10 { time } else { time * 1000 });
+    unix_ms.or_else(|| expiry::parse(value)).unwrap_or(0)
 }
 
 /// The cell at `index`. A row may omit empty cells at its end.

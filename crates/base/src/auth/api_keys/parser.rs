@@ -38,6 +38,7 @@ pub(super) struct ValidFile {
     pub(super) entries: Vec<Entry>,
     pub(super) values: String,
     pub(super) claim_names: String,
+    pub(super) header_line: usize,
     pub(super) marks: MarkSet,
     pub(super) version: Version,
 }
@@ -45,6 +46,7 @@ pub(super) struct ValidFile {
 pub(super) struct Parser {
     /// `None` before the first row.
     header: Option<Result<Columns, InvalidLine>>,
+    header_line: usize,
     entries: Vec<Entry>,
     values: String,
     errors: Vec<InvalidLine>,
@@ -57,6 +59,7 @@ impl Parser {
         let len = len.min(MAX_BYTES) as usize;
         Parser {
             header: None,
+            header_line: 0,
             entries: Vec::with_capacity(len / HASH_DIGITS),
             values: String::with_capacity(len),
             errors: Vec::new(),
@@ -65,6 +68,9 @@ impl Parser {
 
     /// Adds the next row, whose span refers to `text`.
     pub(super) fn add_row(&mut self, row: &Row<'_>, text: &str) {
+        if self.header.is_none() {
+            self.header_line = row.line;
+        }
         let Ok(columns) = self.header.get_or_insert_with(|| Columns::parse(row)) else {
             self.add_hashes(&text[row.span.clone()]);
             return;
@@ -95,7 +101,7 @@ impl Parser {
     }
 
     pub(super) fn finish(self, version: Version, marks: MarkSet) -> Result<ValidFile, InvalidFile> {
-        let Parser { header, mut entries, values, mut errors } = self;
+        let Parser { header, header_line, mut entries, values, mut errors } = self;
         let claim_names: String = match header {
             Some(Ok(Columns { claims, names, .. })) => {
                 claims.iter().flat_map(|&index| [names[index].as_str(), "\0"]).collect()
@@ -116,7 +122,7 @@ impl Parser {
             errors.push(InvalidLine { line: pair[1].line as usize, cause });
         }
         if errors.is_empty() {
-            return Ok(ValidFile { entries, values, claim_names, marks, version });
+            return Ok(ValidFile { entries, values, claim_names, header_line, marks, version });
         }
         errors.sort_by_key(|error| error.line);
         Err(InvalidFile { errors, listed: Some(entries), marks, version })

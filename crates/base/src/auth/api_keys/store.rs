@@ -24,6 +24,7 @@ pub struct ApiKeys {
     /// In lowercase. A NUL ends each name.
     claim_names: String,
     claim_count: usize,
+    header_line: usize,
     marks: MarkSet,
     /// Identifies the content, so that a comparison of two plans need not read every key.
     version: Version,
@@ -138,9 +139,21 @@ impl ApiKeys {
             values: Arc::clone(&self.values),
             claim_names: self.claim_names.clone(),
             claim_count: self.claim_count,
+            header_line: self.header_line,
             marks,
             version: Version::of(history.as_bytes()),
         })
+    }
+
+    /// Treats this version of a file as invalid, so that it can only revoke keys.
+    pub fn to_invalid(&self) -> InvalidFile {
+        let listed = Some(self.index.entries().to_vec());
+        InvalidFile { errors: Vec::new(), listed, marks: self.marks.clone(), version: self.version }
+    }
+
+    /// The line number of the header row.
+    pub fn header_line(&self) -> usize {
+        self.header_line
     }
 
     /// The number of keys, including expired keys.
@@ -186,6 +199,7 @@ impl ApiKeys {
             index: KeyIndex::new(file.entries),
             claim_count: file.claim_names.matches('\0').count(),
             claim_names: file.claim_names,
+            header_line: file.header_line,
             marks: file.marks,
             version: file.version,
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use tidegate_base::auth::api_keys::is_misleading_claim;
 use tidegate_config::Plan;
 use tidegate_credentials::{Command, KeyCommand};
 use tidegate_limits::request_limits::{PlanSource, RequestLimit};
@@ -57,10 +56,6 @@ pub(super) fn warnings(command: &Command, snapshot: &Snapshot) -> Vec<String> {
     }
     let limits = limits_of_store(snapshot, store);
     for (name, value) in claims.into_iter().filter(|(_, value)| !value.is_empty()) {
-        if is_misleading_claim(name) {
-            warnings
-                .insert(format!("`{name}` is only a claim; to make a key expire, set `expires`"));
-        }
         let plans = plans_selected_by(name, &limits);
         if !plans.is_empty() && !plans.contains(&value.as_str()) {
             warnings.insert(format!(
