@@ -9,6 +9,7 @@
 mod closed;
 mod differences;
 mod directive;
+mod exceptions;
 pub mod haproxy;
 mod inherit;
 mod masking;

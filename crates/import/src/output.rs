@@ -22,6 +22,10 @@ pub struct Translation {
     pub notes: Vec<String>,
     /// The configuration for nginx, if it is kept as a backend.
     pub nginx: Option<String>,
+    /// The comments at the top of `yaml`.
+    pub(crate) header: String,
+    /// The settings in `yaml`.
+    pub(crate) document: Value,
 }
 
 /// Findings, each with whether it blocks traffic.
@@ -242,7 +246,8 @@ impl Output {
         let mut text = format!("# Imported from {file}.\n");
         text.extend(notes.iter().map(|note| format!("# Note: {note}\n")));
         text.extend(findings.iter().map(|finding| format!("# Not translated: {finding}\n")));
-        Ok(Translation { yaml: text + &yaml::render(&self.node), findings, notes, nginx: None })
+        let yaml = text.clone() + &yaml::render(&self.node);
+        Ok(Translation { yaml, findings, notes, nginx: None, header: text, document: self.node })
     }
 }
 

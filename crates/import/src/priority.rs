@@ -21,10 +21,9 @@ pub(crate) fn arrange(routes: &[Route]) -> Option<Vec<Value>> {
     let reversed = outrank_later_routes(routes)?;
     let mut arranged: Vec<Value> = Vec::new();
     let mut later_regexes: Vec<&Pattern> = Vec::new();
-    for (index, route) in reversed.iter().enumerate() {
+    for route in &reversed {
         let path = &route.matcher.path;
         let mut value = route.settings.clone();
-        declare_exception(&mut value, path, &reversed[..index]);
         // A regular expression outranks every `path_prefix`, wherever it is in the file.
         if let Some(prefix) = segment_prefix(route, &reversed)
             && later_regexes.iter().all(|later| later.excludes(path))
@@ -41,23 +40,6 @@ pub(crate) fn arrange(routes: &[Route]) -> Option<Vec<Value>> {
     arranged.reverse();
     arranged.dedup_by(join_paths);
     (later_regexes.len() <= MAX_REGEXES).then_some(arranged)
-}
-
-/// States that a route is public if it lies below one of the `later` routes that is protected.
-/// `tidegate check` would otherwise warn that the protection may have been forgotten.
-fn declare_exception(settings: &mut Value, path: &Pattern, later: &[Route]) {
-    for (key, public) in [
-        ("auth", json!({ "enabled": false })),
-        ("access", json!({ "allow": ["0.0.0.0/0", "::/0"] })),
-    ] {
-        if settings[key].is_null()
-            && later
-                .iter()
-                .any(|other| !other.settings[key].is_null() && other.matcher.path.covers(path))
-        {
-            settings[key] = public;
-        }
-    }
 }
 
 /// Makes each route win over the routes after it. Where tidegate would rank a later route higher, a

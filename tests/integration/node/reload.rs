@@ -222,15 +222,13 @@ async fn standalone_node_reports_its_name() {
 async fn reload_reports_validation_warnings() {
     let host = unique_host();
     let config = |more: &str| {
-        let admin =
-            "{ match: { path_prefix: /admin }, access: { allow: [10.0.0.0/8] }, respond: 200 }";
+        let admin = "{ match: { path_prefix: /admin }, respond: 404 }";
         web_rule(host, &format!("protocol: http, routes: [{admin}{more}]"))
     };
     let server = TestNode::start(host, &config("")).await;
-    for (more, is_warned) in [(", { match: { path: /admin/up }, respond: 200 }", true), ("", false)]
-    {
+    for (more, is_warned) in [(", { match: { host: a.test }, respond: 200 }", true), ("", false)] {
         assert_eq!(server.reload(&config(more)).await, ReloadOutcome::Applied);
         let warnings = server.get_json::<Status>("/api/v1/status").await.config.warnings.concat();
-        assert_eq!(warnings.contains("does not inherit the `access`"), is_warned, "{warnings}");
+        assert_eq!(warnings.contains("is shadowed by routes[1]"), is_warned, "{warnings}");
     }
 }

@@ -1,6 +1,7 @@
 //! A node as a process: system resources, startup and shutdown.
 
 mod saved_copies;
+mod unsafe_settings;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

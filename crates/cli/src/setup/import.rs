@@ -1,15 +1,19 @@
 //! `tidegate import`: translates the configuration of another proxy.
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use tidegate_config::{ConfigError, OfflinePlan};
-use tidegate_import::{Source, haproxy, nginx};
+use tidegate_config::{ConfigError, ConfigErrors, OfflinePlan};
+use tidegate_import::{Source, Translation, haproxy, nginx};
 
 use crate::console::{self, CliError};
+
+/// The name of the translation in error messages.
+const NAME: &str = "output";
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
@@ -37,7 +41,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), CliError> {
     if matches!(args.format, Format::Haproxy) && args.keep_nginx.is_some() {
         return Err(CliError::Usage("--keep-nginx applies only to `import nginx`".to_owned()));
     }
-    let translation = Source::open(&args.file)
+    let mut translation = Source::open(&args.file)
         .and_then(|source| match (args.format, &args.keep_nginx) {
             (Format::Nginx, Some(_)) => nginx::import_keeping_nginx(&source, args.nginx_port),
             (Format::Nginx, None) => nginx::import(&source),
@@ -49,12 +53,13 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), CliError> {
             CliError::Usage(format!("cannot write {}: {error}", path.display()))
         })?;
     }
+    let validated = validate(&mut translation);
     console::print(&translation.yaml)?;
     for note in &translation.notes {
         console::print_note(format_args!("note: {note}"));
     }
     let mut findings = translation.findings;
-    findings.extend(validation_errors(&translation.yaml));
+    findings.extend(validation_errors(validated));
     if findings.is_empty() {
         return Ok(());
     }
@@ -64,10 +69,23 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), CliError> {
     )))
 }
 
+/// Validates the translation, after stating the exceptions that validation requires. Returns the
+/// referenced files that this host lacks.
+fn validate(translation: &mut Translation) -> Result<BTreeSet<String>, ConfigErrors> {
+    loop {
+        let errors = match OfflinePlan::validate(&translation.yaml, NAME) {
+            Ok(missing) => return Ok(missing),
+            Err(errors) => errors,
+        };
+        if !translation.state_exceptions(errors.iter().map(|error| error.field.as_str())) {
+            return Err(errors);
+        }
+    }
+}
+
 /// Returns the errors that `tidegate check` would report on a host that has the referenced files.
-fn validation_errors(yaml: &str) -> Vec<String> {
-    const NAME: &str = "output";
-    match OfflinePlan::validate(yaml, NAME) {
+fn validation_errors(validated: Result<BTreeSet<String>, ConfigErrors>) -> Vec<String> {
+    match validated {
         Ok(missing) => {
             for path in missing {
                 console::print_note(format_args!(

@@ -44,9 +44,7 @@ use name_map::NameMap;
 pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};
 use rank::HostRank;
 use table::{Conditions, PathTable};
-pub use unreachable::{
-    Bypass, Exceptions, Unreachable, bypasses, exceptions, takeovers, unreachable,
-};
+pub use unreachable::{Bypass, Exceptions, Unreachable, bypasses, takeovers, unreachable};
 
 use crate::message::RequestHead;
 use crate::uri::path::{PathMatching, to_comparable};

@@ -45,6 +45,11 @@ fn warnings(files: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[track_caller]
+fn errors(files: &[(&str, &str)]) -> Vec<String> {
+    Dir::with_files(files).load().unwrap_err().lines().map(str::to_owned).collect()
+}
+
+#[track_caller]
 fn assert_starts(lines: &[String], expected: &[&str]) {
     let agree = lines.iter().zip(expected).all(|(line, start)| line.starts_with(start));
     assert!(agree && lines.len() == expected.len(), "{lines:#?}\nexpected {expected:#?}");
@@ -157,20 +162,25 @@ fn errors_name_the_file_line_and_field_of_the_site() {
 }
 
 #[test]
-fn each_site_that_bypasses_a_protected_route_gets_a_warning() {
+fn each_site_that_bypasses_a_protected_route_is_reported() {
     let nested = "match: { host: a.test }, routes: [{ match: { path: /up }, respond: 200 }]";
     let (first, second) = (site(&[nested]), site(&["match: { host: b.test }"]));
     for (protected, key) in [
         (&*format!("match: {{ path_prefix: /admin }}, {OFFICE}"), "access"),
         (&format!("name: rest, {OFFICE}"), "access"),
         ("match: { path_prefix: /.git }, respond: 403", "respond"),
+        ("match: { path_prefix: /old }, respond: 410", "respond"),
         ("match: { path: /login }, rate_limit: { limit: 5, window: 1m }", "rate_limit"),
     ] {
         let rule = web(&[protected]);
-        let found = warnings(&[("web.yaml", &rule), ("a.yaml", &first), ("b.yaml", &second)]);
+        let files = [("web.yaml", &*rule), ("a.yaml", &first), ("b.yaml", &second)];
+        let (found, place) = match key == "access" || protected.ends_with("403") {
+            true => (errors(&files), "9: rules[0].routes[0].access"),
+            false => (warnings(&files), "11: rules[0].routes[0].match"),
+        };
         let expected = ["a", "b"].map(|name| {
             format!(
-                "{name}.yaml:4:11: rules[0].routes[0].match: `{name}.test/` bypasses the `{key}` \
+                "{name}.yaml:4:{place}: `{name}.test/` bypasses the `{key}` \
                  of the route at web.yaml:6"
             )
         });
@@ -179,7 +189,7 @@ fn each_site_that_bypasses_a_protected_route_gets_a_warning() {
 }
 
 #[test]
-fn site_gets_one_warning_for_each_protected_route() {
+fn site_gets_one_error_for_each_barrier() {
     let nested = "routes: [{ match: { path: /admin/a } }, { match: { path: /admin/b } }]";
     let rule = web(&[
         &format!("match: {{ path_prefix: /admin }}, {OFFICE}, {nested}"),
@@ -187,7 +197,7 @@ fn site_gets_one_warning_for_each_protected_route() {
     ]);
     let [first, second] =
         ["a", "b"].map(|name| site(&[&format!("match: {{ host: {name}.test }}")]));
-    let found = warnings(&[("web.yaml", &rule), ("a.yaml", &first), ("b.yaml", &second)]);
+    let found = errors(&[("web.yaml", &rule), ("a.yaml", &first), ("b.yaml", &second)]);
     assert_eq!(found.len(), 4, "{found:#?}");
     for file in ["a.yaml", "b.yaml"] {
         for key in ["`access`", "`respond`"] {
@@ -206,20 +216,18 @@ fn waiver_covers_the_nested_routes_that_inherit_the_protection() {
 }
 
 #[test]
-fn deny_list_waives_nothing_and_site_wide_setting_waives_no_path() {
+fn deny_list_of_a_site_waives_nothing() {
     let admin = format!("match: {{ path_prefix: /admin }}, {OFFICE}");
     let first = site(&["match: { host: a.test }"]);
     for (protected, access) in [
         (&*admin, "deny: [198.51.100.7]"),
-        (&admin, "allow: [198.51.100.0/24]"),
         (&format!("name: rest, {OFFICE}"), "deny: [198.51.100.7]"),
     ] {
         let rule = web(&[protected]);
         let second = site(&[&format!("match: {{ host: b.test }}, access: {{ {access} }}")]);
-        let found = warnings(&[("web.yaml", &rule), ("a.yaml", &first), ("b.yaml", &second)]);
-        let expected =
-            "b.yaml:4:11: rules[0].routes[0].match: `b.test/` bypasses the `access` of the route";
-        assert_starts(&found, &["a.yaml:4:11: ", expected]);
+        let found = errors(&[("web.yaml", &rule), ("a.yaml", &first), ("b.yaml", &second)]);
+        assert_starts(&found, &["a.yaml:4:", "b.yaml:4:"]);
+        assert!(found[1].contains("`b.test/` bypasses the `access` of the route"), "{found:?}");
     }
 }
 
@@ -230,6 +238,7 @@ fn sites_that_keep_or_waive_the_protection_get_no_warning() {
     for (own, added) in [
         (&*admin, &*format!("match: {{ host: a.test }}, routes: [{{ {admin} }}]")),
         (&admin, "match: { host: a.test, path_prefix: /api }"),
+        (&admin, "match: { host: a.test }, access: { allow: [198.51.100.0/24] }"),
         (
             &admin,
             "match: { host: a.test }, routes: [{ match: { path_prefix: /admin }, access: { allow: [198.51.100.0/24] } }]",

@@ -7,10 +7,10 @@ mod cache;
 mod cdn;
 mod client_cert;
 mod cors;
-mod exceptions;
 mod fair_queue;
 mod hash_by;
 mod header_rewrites;
+mod lost_barriers;
 mod rewrites;
 mod shadowing;
 mod site_overlaps;
@@ -198,7 +198,7 @@ impl FilterPlanner {
     /// Runs the checks that need all routes of the rule. `pool` has its default backends.
     pub(super) fn check(
         &self,
-        http: &HttpPlan,
+        http: &mut HttpPlan,
         pool: &PoolPlan,
         routes: &[RouteRecord<'_>],
         context: RuleContext<'_>,
@@ -208,7 +208,7 @@ impl FilterPlanner {
             hash_by::check_rule_key(&http.options, pool, routes, context, diagnostics);
         }
         fair_queue::check(&http.options, pool, routes, context, diagnostics);
-        shadowing::check(http, routes, diagnostics);
+        http.closed_overlaps = shadowing::check(http, routes, diagnostics);
         auth_loops::check(http, routes, context, diagnostics);
         ambiguity::check(http, pool, routes, context, diagnostics);
     }

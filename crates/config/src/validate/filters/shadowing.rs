@@ -1,22 +1,23 @@
-//! Warnings for routes whose requests are taken by a broader route with a higher precedence.
+//! Finds the routes whose requests are taken by a route with a higher precedence.
 
 use std::collections::HashSet;
 
 use tidegate_http::route::{Bypass, MatchPlan, PathPattern, bypasses};
 use tidegate_proxy::http::{Protections, match_plans};
-use tidegate_proxy::plan::http_plan::{HttpPlan, PathMatch, RoutePlan};
+use tidegate_proxy::plan::http_plan::{ClosedOverlaps, HttpPlan, PathMatch, RoutePlan};
 
+use super::lost_barriers::{self, Barriers, is_barrier, only_adds_slash};
 use super::site_overlaps::{SiteRoutes, describe_paths};
-use super::{Diagnostics, RouteRecord, exceptions};
+use super::{Diagnostics, RouteRecord};
 use crate::error::quote;
 
 /// Warns, at most once per route, if another route with a specific host or less protection takes its
-/// requests.
+/// requests. A lost barrier is an error instead, for which the overlap to close is returned.
 pub(super) fn check(
     http: &HttpPlan,
     routes: &[RouteRecord<'_>],
     diagnostics: &mut Diagnostics<'_>,
-) {
+) -> ClosedOverlaps {
     let (mut route_indexes, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
     for (index, route) in http.routes.iter().enumerate() {
         let matching = http.options.path_matching;
@@ -24,13 +25,24 @@ pub(super) fn check(
         // A route can have several plans, and each of them gets the route's index.
         route_indexes.resize(plans.len(), index);
     }
-    exceptions::check(http, routes, &plans, &route_indexes, diagnostics);
+    let sites = SiteRoutes::new(http, routes, &plans, &route_indexes, diagnostics.positions);
+    let barriers = Barriers {
+        http,
+        records: routes,
+        plans: &plans,
+        route_indexes: &route_indexes,
+        sites: sites.as_ref(),
+        positions: diagnostics.positions,
+        by_route: lost_barriers::of_routes(http),
+    };
+    let closed = barriers.check(diagnostics);
     let mut found = shadowed_by_host(&plans);
-    found.retain(|found| !is_other_spelling(&http.routes[route_indexes[found.shadowed]]));
+    found.retain(|found| {
+        let (route, winner) = (route_indexes[found.shadowed], route_indexes[found.winner]);
+        !is_other_spelling(&http.routes[route]) && !barriers.lacks_any(winner, route)
+    });
     found.extend(bypassed_protections(http, &plans, &route_indexes));
-    if let Some(sites) =
-        SiteRoutes::new(http, routes, &plans, &route_indexes, diagnostics.positions)
-    {
+    if let Some(sites) = &sites {
         sites.check_hosts(diagnostics);
         let bypassed = sites.check_protections(diagnostics);
         // The sites that bypass a route have their own warnings.
@@ -48,6 +60,7 @@ pub(super) fn check(
             diagnostics.warn(&format!("{}.match", routes[route].path), message, hint);
         }
     }
+    closed
 }
 
 /// The indexes of two match plans, of which `winner` takes requests from `shadowed`.
@@ -81,7 +94,7 @@ fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<Shadowing> {
 /// `tidegate import` adds the first kind, and added the second up to 0.6.0. Other hosts have no use for
 /// such a route.
 fn is_other_spelling(route: &RoutePlan) -> bool {
-    exceptions::only_adds_slash(route)
+    only_adds_slash(route)
         || matches!(&route.matches.paths[..], [PathMatch::Regex(text)] if text.contains("(?:/|%2F|$)"))
 }
 
@@ -93,7 +106,8 @@ fn is_shorter_prefix(path: &PathPattern, len: usize) -> bool {
     }
 }
 
-/// Finds the requests that reach a less protected route. `route_indexes` has the route of each plan.
+/// Finds the requests that bypass a protection other than a barrier. `route_indexes` has the route of
+/// each plan.
 fn bypassed_protections(
     http: &HttpPlan,
     plans: &[MatchPlan],
@@ -102,12 +116,14 @@ fn bypassed_protections(
     let by_route = Protections::of_routes(http);
     let by_plan: Vec<_> = route_indexes.iter().map(|index| &by_route[*index]).collect();
     let is_protected = |plan: usize| !by_plan[plan].is_empty();
-    let is_weaker = |winner: usize, protected: usize| {
-        by_plan[protected].missing_from(by_plan[winner]).is_some()
+    let missing_key = |winner: usize, protected: usize| {
+        let route = &http.routes[route_indexes[protected]];
+        by_plan[protected].all_missing_from(by_plan[winner]).find(|key| !is_barrier(key, route))
     };
+    let is_weaker = |winner, protected| missing_key(winner, protected).is_some();
     let mut found = Vec::new();
     for Bypass { protected, winner, example } in bypasses(plans, is_protected, is_weaker) {
-        let Some(key) = by_plan[protected].missing_from(by_plan[winner]) else { continue };
+        let Some(key) = missing_key(winner, protected) else { continue };
         let paths = describe_paths(example.as_deref());
         let reason = format!("for {paths}, which bypasses this route's {key}");
         let hint = "protect that route too, narrow its `match`, or add a route with a higher priority for \

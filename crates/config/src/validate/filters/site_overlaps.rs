@@ -7,7 +7,7 @@ use tidegate_http::route::{Bypass, Exceptions, MatchPlan, takeovers};
 use tidegate_proxy::http::Protections;
 use tidegate_proxy::plan::http_plan::HttpPlan;
 
-use super::exceptions::{BARRIERS, Barrier, only_adds_slash};
+use super::lost_barriers::{is_barrier, only_adds_slash};
 use super::{Diagnostics, RouteRecord};
 use crate::error::quote;
 use crate::syntax::positions::Positions;
@@ -52,9 +52,9 @@ impl<'a> SiteRoutes<'a> {
         self.origins[route].is_site && self.origins[route] != self.origins[other]
     }
 
-    /// Warns about the sites that bypass a protected route. Returns the bypassed routes.
+    /// Warns about the sites that bypass a protection other than a barrier. Returns the bypassed routes.
     pub(super) fn check_protections(&self, diagnostics: &mut Diagnostics<'_>) -> HashSet<usize> {
-        let (protections, positions) = (Protections::of_routes(self.http), diagnostics.positions);
+        let protections = Protections::of_routes(self.http);
         let bypassed_key = |winner: usize, protected: usize| {
             let (winner, protected) = (self.route_indexes[winner], self.route_indexes[protected]);
             if !self.is_site_apart_from(winner, protected)
@@ -64,12 +64,10 @@ impl<'a> SiteRoutes<'a> {
             }
             protections[protected].all_missing_from(&protections[winner]).find_map(|key| {
                 let owner = self.owner_of(key, protected, &protections);
-                let is_intended = match barrier(key) {
-                    Some(barrier) => self.waives(winner, owner, barrier, positions),
-                    // An error response or a limit for all remaining hosts is not meant for sites.
-                    None => self.http.routes[owner].is_catch_all(),
-                };
-                (!is_intended).then_some((key, owner))
+                // An error response or a limit for all remaining hosts is not meant for sites.
+                let is_skipped = self.http.routes[owner].is_catch_all()
+                    || is_barrier(key, &self.http.routes[protected]);
+                (!is_skipped).then_some((key, owner))
             })
         };
         let is_protected = |plan: usize| !protections[self.route_indexes[plan]].is_empty();
@@ -90,13 +88,7 @@ impl<'a> SiteRoutes<'a> {
                 self.records[protected].label(),
                 describe_paths(bypass.example.as_deref())
             );
-            let hint = match barrier(key) {
-                Some(barrier) if self.http.routes[protected].is_catch_all() => format!(
-                    "copy that setting here, or write `{}` for a public site",
-                    barrier.opt_out
-                ),
-                _ => "nest a copy of that route here, or move the setting to the rule".to_owned(),
-            };
+            let hint = "nest a copy of that route here, or move the setting to the rule";
             diagnostics.warn(&self.match_field(bypass.winner), message, hint);
         }
         bypassed
@@ -143,26 +135,6 @@ impl<'a> SiteRoutes<'a> {
         if added.any(|added| added == key) { route } else { parent.index }
     }
 
-    /// Whether `route` or its parent makes its own decision about the `barrier` of `protected`.
-    fn waives(
-        &self,
-        route: usize,
-        protected: usize,
-        barrier: &Barrier,
-        positions: &Positions,
-    ) -> bool {
-        let routes = &self.http.routes;
-        let parent = routes[route].parent.map(|parent| parent.index);
-        parent.into_iter().chain([route]).any(|level| {
-            // A setting for the whole site is no decision about a path such as `/admin`.
-            if routes[level].is_catch_all() && !routes[protected].is_catch_all() {
-                return false;
-            }
-            let path = &self.records[level].path;
-            barrier.stated_in_site_by.iter().any(|key| positions.has(&format!("{path}.{key}")))
-        })
-    }
-
     fn origin_of(&self, plan: usize) -> Origin {
         self.origins[self.route_indexes[plan]]
     }
@@ -178,8 +150,4 @@ pub(super) fn describe_paths(example: Option<&str>) -> String {
         Some(path) => format!("paths such as {}", quote(path)),
         None => "any path that both match".to_owned(),
     }
-}
-
-fn barrier(key: &str) -> Option<&'static Barrier> {
-    BARRIERS.iter().find(|barrier| barrier.name == key)
 }

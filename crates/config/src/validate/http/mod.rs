@@ -92,7 +92,7 @@ pub(super) fn plan<'f>(
     let auth = http.all_options().filter_map(|options| options.auth.as_ref());
     auth::check_headers(&rule.request_headers, auth, context, diagnostics);
     user_limits::check(&records, context, diagnostics);
-    planner.filters.check(&http, backends.pool, &records, context, diagnostics);
+    planner.filters.check(&mut http, backends.pool, &records, context, diagnostics);
     (http, records)
 }
 

@@ -1,7 +1,7 @@
 //! Protected routes that lose requests to a route without that protection, for `tidegate check`.
 //!
 //! A route that matches only a part of the protected route's requests, such as `/admin/health` below
-//! `/admin`, is an exception. Exceptions are often deliberate, so they are listed separately. A condition
+//! `/admin`, is an exception. Exceptions are often deliberate, so a caller can skip them. A condition
 //! on a header or the query does not make an exception, because any client can meet it.
 
 use std::cmp::Reverse;
@@ -49,7 +49,7 @@ pub struct Bypass {
     pub example: Option<String>,
 }
 
-/// Whether [`takeovers`] also returns the pairs that [`exceptions`] finds.
+/// Whether [`takeovers`] also returns exceptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exceptions {
     /// An exception counts like any other route.
@@ -100,44 +100,6 @@ pub fn bypasses(
         // A reported route leaves the index, so that it gets no second report.
         for &Bypass { protected, .. } in &found[reported..] {
             unreported.remove(&plans[protected].host, &stems[protected], protected);
-        }
-    }
-    found
-}
-
-/// Finds the `plans` that are exceptions to a protected route. Returns the index of each exception
-/// with the index of one such route. The arguments are as for [`bypasses`].
-pub fn exceptions(
-    plans: &[MatchPlan],
-    is_protected: impl Fn(usize) -> bool,
-    is_weaker: impl Fn(usize, usize) -> bool,
-) -> Vec<(usize, usize)> {
-    let mut found = Vec::new();
-    if !(0..plans.len()).any(&is_protected) {
-        return found;
-    }
-    let mut search = PathSearch::new(plans[0].matching);
-    let stems = Vec::from_iter(plans.iter().map(|plan| search.stem(&plan.path)));
-    let all = StemIndex::new(plans, &stems, |_| true);
-    let candidates = StemIndex::new(plans, &stems, is_protected);
-    let mut analysis = Analysis { plans, stems: &stems, all, search, comparisons: 0 };
-    let ports = WildcardPorts::new(plans);
-    for (winner, plan) in plans.iter().enumerate() {
-        let broader = plan.host.as_ref().map(|host| ports.broader_hosts(host)).unwrap_or_default();
-        let hosts = [&plan.host].into_iter().chain(&broader);
-        for protected in hosts.flat_map(|host| candidates.above(host, &stems[winner])) {
-            if analysis.work() > BASE_BUDGET + winner * BUDGET_PER_ROUTE {
-                break;
-            }
-            analysis.comparisons += 1;
-            if !is_other_site(plan, &plans[protected])
-                && precedes(plans, winner, protected)
-                && is_weaker(winner, protected)
-                && matches!(analysis.is_exception(winner, protected), Ok(true))
-            {
-                found.push((winner, protected));
-                break;
-            }
         }
     }
     found

@@ -6,7 +6,7 @@ mod shadowed;
 
 use std::collections::HashMap;
 
-pub use bypass::{Bypass, Exceptions, bypasses, exceptions, takeovers};
+pub use bypass::{Bypass, Exceptions, bypasses, takeovers};
 use path_search::PathSearch;
 
 use super::{Condition, MatchPlan, PathPattern};

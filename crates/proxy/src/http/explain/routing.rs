@@ -61,6 +61,9 @@ fn describe_denial(
             header.name()
         );
     }
+    if reader.http.closed_overlap(request.route_index).is_some() {
+        return "denied, because the route bypasses a protected route".to_owned();
+    }
     let owner = if reader.rule.access.allows(request.client.ip()) { "route" } else { "rule" };
     format!("denied by the {owner}'s access list")
 }

@@ -83,7 +83,7 @@ pub(super) struct Request {
     pub(super) grpc: Option<GrpcCall>,
     pub(super) route: Option<Arc<Route>>,
     /// The router's result, which is `None` for the rule's default backends.
-    route_index: Option<usize>,
+    pub(super) route_index: Option<usize>,
     /// The groups of the route's `path_regex`, if its templates use them.
     pub(super) captures: Option<Box<Captures>>,
     /// Set if the request was rejected while it was read.

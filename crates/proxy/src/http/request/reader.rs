@@ -246,6 +246,9 @@ impl RequestReader<'_> {
             http: self.http,
             route,
         };
+        if self.http.closed_overlap(index).is_some_and(|overlap| overlap.contains(&cx)) {
+            return Err(ProxyError::client(403, Reason::AccessDenied));
+        }
         if let Some(resolved) = ambiguity::resolve(&cx, index).transpose() {
             combined = switch_route(&cx, resolved, request)?;
             cx.route = &combined;

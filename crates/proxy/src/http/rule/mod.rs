@@ -1,15 +1,17 @@
 //! An HTTP rule at run time: its routes and its router.
 
+mod closed_overlap;
 mod combined;
 pub(super) mod identity_headers;
 pub(super) mod matches;
 pub(super) mod plan_error;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use closed_overlap::ClosedOverlap;
 use combined::CombinedRoutes;
 use tidegate_base::common::redact::SecretNames;
 use tidegate_http::cache::Store;
@@ -41,6 +43,8 @@ pub struct HttpRule {
     pub(super) router: Router,
     pub(super) alternatives: Alternatives,
     combined: CombinedRoutes,
+    /// By the index of the route that rejects the requests.
+    closed_overlaps: BTreeMap<usize, ClosedOverlap>,
     /// The host and target of each auth service, joined.
     pub(super) auth_urls: HashSet<String>,
     pub(super) identity_headers: IdentityHeaders,
@@ -81,6 +85,10 @@ impl HttpRule {
             matches.extend(plans.into_iter().map(|plan| (index, plan)));
         }
         let router = Router::from_indexed(matches.iter().cloned())?;
+        let mut closed_overlaps = BTreeMap::new();
+        for (route, protected) in &plan.closed_overlaps {
+            closed_overlaps.insert(*route, ClosedOverlap::new(&matches, protected)?);
+        }
         let mut identity_headers = IdentityHeaders::from_plan(plan);
         if plan.options.forwards_client_cert {
             identity_headers.reserve_client_cert();
@@ -114,6 +122,7 @@ impl HttpRule {
             router,
             alternatives: Alternatives::new(&matches, is_protected),
             combined: CombinedRoutes::default(),
+            closed_overlaps,
             auth_urls: plan.all_options().filter_map(auth_url).collect(),
             identity_headers,
             matches_trusted_header,
@@ -153,6 +162,12 @@ impl HttpRule {
     #[inline]
     pub(super) fn route_at(&self, index: Option<usize>) -> Option<&Arc<Route>> {
         index.map(|index| &self.routes[index]).or(self.fallback.as_ref())
+    }
+
+    /// The requests that the route at `index` must reject.
+    #[inline]
+    pub(super) fn closed_overlap(&self, index: Option<usize>) -> Option<&ClosedOverlap> {
+        self.closed_overlaps.get(&index?)
     }
 
     /// Validates `route`.

@@ -85,7 +85,13 @@ pub struct HttpPlan {
     pub cache_size: Option<u64>,
     /// The mirror of each route that has one, by route name. The rule's own backends have the empty name.
     pub mirrors: BTreeMap<String, MirrorPlan>,
+    /// The requests that get 403. Only a stored configuration has any.
+    pub closed_overlaps: ClosedOverlaps,
 }
+
+/// The index of each route that drops the protection of other routes, with the indexes of those
+/// routes. It rejects the requests that they also match.
+pub type ClosedOverlaps = BTreeMap<usize, BTreeSet<usize>>;
 
 impl HttpPlan {
     /// The pools of all routes, excluding the rule's own pool.

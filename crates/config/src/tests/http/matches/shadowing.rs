@@ -2,13 +2,17 @@
 
 use super::*;
 
-/// The warnings for two routes: the first blocks requests and the second serves them.
+/// The warnings for two routes: the first returns 404 and the second serves requests. If the first
+/// returns 403, each warning must be an error instead.
 fn warnings(blocked: &str, served: &str, extra_routes: &str) -> Vec<String> {
-    let routes = format!(
+    let text = http_rule(&format!(
         "routes: [{{ match: {{ {blocked} }}, respond: 403 }}, \
          {{ match: {{ {served} }}, backends: [\"b:1\"] }}, {extra_routes}]"
-    );
-    let warnings = load_valid(&http_rule(&routes)).warnings;
+    ));
+    let warnings = load_valid(&text.replace("respond: 403", "respond: 404")).warnings;
+    let denying = stored(&text);
+    let counts = (denying.plan.written.unsafe_settings().len(), denying.warnings.len());
+    assert_eq!(counts, (warnings.len(), 0), "{text}");
     warnings.iter().map(|warning| format!("{}: {}", warning.field, warning.message)).collect()
 }
 
@@ -60,22 +64,6 @@ fn disjoint_routes_and_deliberate_overrides_are_not_reported() {
 fn suggested_route_copy_removes_warning() {
     let copy = "{ match: { host: \"a.example\", path_prefix: /admin }, respond: 403 }";
     assert_eq!(warnings("path_prefix: /admin", "host: a.example", copy), [""; 0]);
-}
-
-#[test]
-fn route_authorization_that_denies_nobody_is_reported() {
-    let dir = tempfile::tempdir().unwrap();
-    certs::write(&dir.path().join("a"), &["a.example"]);
-    let text = http_rule(
-        "tls: { cert: a.crt, key: a.key, client_ca: a.crt }\n\
-         routes: [{ respond: 200, authorization: { rules: [{ identity: alice, action: allow }] } }]",
-    );
-    let warnings = parse_http(&text, dir.path()).unwrap().warnings;
-    let found = warnings.iter().find(|warning| warning.field == "rules[0].routes[0].authorization");
-    assert!(
-        found.is_some_and(|warning| warning.message.contains("denies no client")),
-        "{warnings:?}"
-    );
 }
 
 /// A route for one host and prefix takes requests that a blocking route would match by regex or
@@ -144,7 +132,11 @@ fn regex_is_reported_only_if_it_lacks_the_protection() {
             "routes: [{earlier} {{ match: {{ path_prefix: /admin }}, backends: [b:1], {protected} }}, \
              {{ match: {{ path_regex: '\\.php$' }}, backends: [b:1], {winner} }}]"
         );
-        assert_eq!(load_valid(&http_rule(&routes)).warnings.len(), count, "{routes}");
+        let loaded = stored(&http_rule(&routes));
+        let (errors, warnings) =
+            (loaded.plan.written.unsafe_settings().len(), loaded.warnings.len());
+        let expected = if protected == limit { (0, count) } else { (count, 0) };
+        assert_eq!((errors, warnings), expected, "{routes}");
     }
 }
 
@@ -181,6 +173,75 @@ fn regex_below_protected_prefix_is_an_exception_only_if_it_names_its_pages() {
             "routes: [{{ match: {{ path_prefix: /admin }}, respond: 403 }}, \
              {{ name: pages, match: {{ path_regex: '^/admin/{rest}$' }}, backends: ['b:1'] }}]"
         );
-        assert_eq!(load_valid(&http_rule(&routes)).warnings.len(), count, "{rest}");
+        assert_eq!(
+            stored(&http_rule(&routes)).plan.written.unsafe_settings().len(),
+            count,
+            "{rest}"
+        );
+    }
+}
+
+/// The fields of the errors for a rule with these `routes`, which must have no warnings.
+#[track_caller]
+fn lost_barriers(routes: &str) -> Vec<String> {
+    let text = format!(
+        "upstreams: [{{ name: app, backends: ['b:1'] }}]
+rules: [{{ listen: '127.0.0.1:1', protocol: http, routes: [{routes}] }}]"
+    );
+    let loaded = stored(&text);
+    assert_eq!(loaded.warnings, [], "{routes}");
+    loaded
+        .plan
+        .written
+        .unsafe_settings()
+        .iter()
+        .map(|error| error.field.replace("rules[0].", ""))
+        .collect()
+}
+
+const LOGIN: &str = "auth: { forward: 'http://auth.test/check' }";
+const OFFICE_ONLY: &str = "access: { allow: [192.0.2.0/24] }";
+
+#[test]
+fn route_must_copy_or_waive_the_barrier_of_a_route_that_it_outranks() {
+    for (key, barrier, opt_out) in [
+        ("auth", LOGIN, "auth: { enabled: false }"),
+        ("access", OFFICE_ONLY, "access: { allow: [0.0.0.0/0, '::/0'] }"),
+    ] {
+        for winner in [
+            "match: { path_prefix: /admin/upload }",
+            "match: { host: a.test }",
+            "match: { host: a.test }, routes: [{ match: { path: /admin/a } }]",
+            "match: { path_regex: '\\.php$' }",
+            "match: { path_prefix: /admin, method: POST }",
+        ] {
+            let routes = |added: &str| {
+                format!(
+                    "{{ match: {{ path_prefix: /admin }}, upstream: app, {barrier} }}, \
+                     {{ {winner}, upstream: app, {added} }}"
+                )
+            };
+            assert_eq!(lost_barriers(&routes("")), [format!("routes[1].{key}")], "{winner}");
+            assert_eq!(lost_barriers(&routes(opt_out)), [""; 0], "{winner}");
+        }
+    }
+}
+
+#[test]
+fn every_route_and_barrier_is_reported_in_one_run() {
+    let routes = format!(
+        "{{ match: {{ path_prefix: /admin }}, upstream: app, {LOGIN}, {OFFICE_ONLY} }}, \
+         {{ match: {{ path_regex: 'php$' }}, upstream: app }}, \
+         {{ match: {{ path_regex: 'css$' }}, upstream: app, {LOGIN} }}"
+    );
+    assert_eq!(lost_barriers(&routes), ["routes[1].access", "routes[1].auth", "routes[2].access"]);
+}
+
+#[test]
+fn barrier_for_all_hosts_is_lost_only_to_a_host_with_the_same_backend() {
+    for (action, count) in [("upstream: app", 1), ("backends: ['other:1']", 0)] {
+        let routes =
+            format!("{{ upstream: app, {LOGIN} }}, {{ match: {{ host: a.test }}, {action} }}");
+        assert_eq!(lost_barriers(&routes).len(), count, "{action}");
     }
 }

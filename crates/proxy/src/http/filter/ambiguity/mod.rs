@@ -184,6 +184,9 @@ fn compare<'a>(
     if std::ptr::eq(&**route, cx.route) {
         return None;
     }
+    if cx.http.closed_overlap(index).is_some() {
+        return Some(Finding::Protection { key: "403 response", route, reading });
+    }
     if let Some(key) = route.barrier_missing_from(cx.route, cx.origin.client) {
         return Some(Finding::Protection { key, route, reading });
     }

@@ -1,0 +1,65 @@
+//! States the exceptions that tidegate requires where a route takes requests from a protected route.
+//! The original serves these requests without that protection too.
+
+use serde_json::{Value, json};
+
+use crate::output::Translation;
+use crate::yaml;
+
+impl Translation {
+    /// Writes each of the `fields` that is a route's missing `auth` or `access`, such as
+    /// `rules[0].routes[1].auth`, with a value that changes nothing. Returns whether there was any.
+    pub fn state_exceptions<'a>(&mut self, fields: impl Iterator<Item = &'a str>) -> bool {
+        let mut is_changed = false;
+        for field in fields {
+            is_changed |= state_exception(&mut self.document, field).is_some();
+        }
+        self.yaml = self.header.clone() + &yaml::render(&self.document);
+        is_changed
+    }
+}
+
+fn state_exception(document: &mut Value, field: &str) -> Option<()> {
+    let (path, key) = field.rsplit_once('.').filter(|(path, _)| path.contains(".routes["))?;
+    let (mut level, mut inherited_auth) = (document, json!({ "enabled": false }));
+    for step in path.split('.') {
+        if !level["auth"].is_null() {
+            inherited_auth = level["auth"].clone();
+        }
+        let (list, index) = step.strip_suffix(']')?.split_once('[')?;
+        level = level.get_mut(list)?.get_mut(index.parse::<usize>().ok()?)?;
+    }
+    if !level[key].is_null() {
+        return None;
+    }
+    level[key] = match key {
+        // A route's `auth` replaces the inherited one, whereas access lists add up.
+        "auth" => inherited_auth,
+        "access" => json!({ "allow": ["0.0.0.0/0", "::/0"] }),
+        _ => return None,
+    };
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exception_keeps_the_inherited_password() {
+        let site = json!({ "auth": { "basic": "users" }, "routes": [{}] });
+        let mut document = json!({ "rules": [{ "routes": [site, {}] }] });
+        for (field, is_written) in [
+            ("rules[0].routes[0].routes[0].auth", true),
+            ("rules[0].routes[1].auth", true),
+            ("rules[0].routes[0].auth", false),
+            ("rules[0].routes[1].match", false),
+            ("rules[0].access", false),
+        ] {
+            assert_eq!(state_exception(&mut document, field).is_some(), is_written, "{field}");
+        }
+        let routes = &document["rules"][0]["routes"];
+        assert_eq!(routes[0]["routes"][0]["auth"], json!({ "basic": "users" }));
+        assert_eq!(routes[1]["auth"], json!({ "enabled": false }));
+    }
+}

@@ -1,0 +1,49 @@
+//! The requests that a route of a stored configuration rejects, because it has taken them from a
+//! protected route without its protection.
+
+use std::collections::BTreeSet;
+
+use tidegate_http::route::{Alternative, Alternatives, MatchPlan, RoutedRequest, Router};
+use tidegate_http::uri::path::interpretations;
+
+use super::plan_error::HttpPlanError;
+use crate::http::filter::HeadersContext;
+
+/// Matches the requests of the protected routes, whichever route serves them.
+pub(in crate::http) struct ClosedOverlap {
+    router: Router,
+    alternatives: Alternatives,
+}
+
+impl ClosedOverlap {
+    /// `matches` has the conditions of all routes of the rule, each with the index of its route.
+    pub(super) fn new(
+        matches: &[(usize, MatchPlan)],
+        protected: &BTreeSet<usize>,
+    ) -> Result<Self, HttpPlanError> {
+        let matches = matches.iter().filter(|(route, _)| protected.contains(route));
+        let matches = Vec::from_iter(matches.cloned());
+        let alternatives = Alternatives::new(&matches, true);
+        Ok(ClosedOverlap { router: Router::from_indexed(matches)?, alternatives })
+    }
+
+    /// Whether a protected route matches the request, or any reading that a backend may give it.
+    #[cold]
+    pub(in crate::http) fn contains(&self, cx: &HeadersContext<'_>) -> bool {
+        let mut is_protected =
+            self.router.find_from(cx.routed_head, cx.normal_path, &cx.origin.client).is_some();
+        let Some(paths) = interpretations(cx.head.path, None) else { return true };
+        let request = RoutedRequest {
+            head: cx.routed_head,
+            origin: cx.origin,
+            normalized_path: cx.normal_path,
+            interpretations: &paths,
+            edits: &cx.route.request_edits.edits,
+            forwarded_headers: Some(&cx.route.options.disclosure),
+        };
+        let visited = self.alternatives.visit(&self.router, &request, &mut |reading| {
+            is_protected |= matches!(reading.alternative, Alternative::Route(_));
+        });
+        is_protected || visited.is_none()
+    }
+}
