@@ -737,14 +737,16 @@ fn check_applies_the_restrictions_of_shared_rules() {
 }
 
 #[test]
-fn check_warns_about_short_and_reused_tokens() {
+fn check_warns_about_short_tokens_and_rejects_reused_ones() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("t"), "a").unwrap();
     let file =
         "admin: { token_file: t, read_token_file: t }\nrules: [{ listen: 1, backends: [\"a:1\"] }]";
     let (code, printed, _) = run_in("check -", dir.path(), file);
-    assert_eq!(code, Some(0));
-    assert!(printed.contains("shorter than 16") && printed.contains("full access"), "{printed}");
+    assert!(code == Some(1) && printed.contains("full access"), "{printed}");
+    let (code, printed, _) =
+        run_in("check -", dir.path(), &file.replace(", read_token_file: t", ""));
+    assert!(code == Some(0) && printed.contains("shorter than 16"), "{printed}");
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn has_fewer_warnings_as_rules(path: &Path, warnings: &[ConfigError]) -> bool {
         && Bundle::build(path).is_ok_and(|(_, as_rules)| as_rules.len() < warnings.len())
 }
 
-/// Reports short tokens, and a read-only token that is also the admin token.
+/// Reports short tokens.
 fn token_warnings(plan: &Plan) -> Vec<ConfigError> {
     let (token, read_token) = (&plan.admin.token, &plan.admin.read_token);
     let mut problems = Vec::new();
@@ -119,10 +119,6 @@ fn token_warnings(plan: &Plan) -> Vec<ConfigError> {
             problems
                 .push((field, format!("the token is shorter than {MIN_TOKEN_LENGTH} characters")));
         }
-    }
-    if read_token.is_some() && read_token == token {
-        let message = "contains the admin token, so it grants full access";
-        problems.push(("admin.read_token_file", message.to_owned()));
     }
     let warnings = problems.into_iter().map(|(field, message)| ConfigError {
         file: None,

@@ -60,6 +60,8 @@ pub(crate) struct Diagnostics<'a> {
     positions: &'a Positions,
     errors: Vec<ConfigError>,
     unsafe_settings: Vec<ConfigError>,
+    /// Conditions that no real request meets. Their route decides how they are reported.
+    dead_conditions: Vec<ConfigError>,
     warnings: Vec<ConfigError>,
     /// The directory that relative paths are relative to.
     dir: &'a Path,
@@ -98,6 +100,11 @@ impl Diagnostics<'_> {
     /// caller must go on, and build a plan in which the setting does no harm.
     fn unsafe_setting(&mut self, field: &str, message: impl Into<String>, hint: impl Into<String>) {
         self.unsafe_settings.push(self.positions.error(field, Problem::new(message, hint)));
+    }
+
+    /// Reports a condition that no real request meets.
+    fn dead_condition(&mut self, field: &str, problem: Problem) {
+        self.dead_conditions.push(self.positions.error(field, problem));
     }
 
     /// Resolves `path`, substituting its copy if there is one.
@@ -165,6 +172,7 @@ pub(crate) fn plan(
         positions,
         errors: Vec::new(),
         unsafe_settings: Vec::new(),
+        dead_conditions: Vec::new(),
         warnings: Vec::new(),
         dir,
         copies,
@@ -271,6 +279,7 @@ pub(crate) fn plan(
     };
     udp::loops::check(&rules, &node, &mut diagnostics);
     udp::check(file, written, &rules, &mut diagnostics);
+    likely_mistakes::dead_conditions::report(&rules, &routes, &mut diagnostics);
     // This comes last, because the other checks would report the backends that it removes.
     pool::plaintext_upstreams::check(file, &mut rules, &routes, &mut diagnostics);
     let route_locations = rule::route_locations(&rules, &routes, positions);
@@ -354,6 +363,11 @@ fn admin(admin: &file::Admin, diagnostics: &mut Diagnostics<'_>) -> AdminPlan {
         load_token("admin.token_file", admin.token_file.as_deref(), diagnostics);
     let (read_token_file, read_token) =
         load_token("admin.read_token_file", admin.read_token_file.as_deref(), diagnostics);
+    if read_token.is_some() && read_token == token {
+        let message = "contains the admin token, so it grants full access";
+        let hint = "replace it with the output of `openssl rand -hex 32`";
+        diagnostics.unsafe_setting("admin.read_token_file", message, hint);
+    }
     // A rejected value already has its own error.
     let has_token_file =
         admin.token_file.is_some() || diagnostics.positions.has("admin.token_file");

@@ -10,13 +10,14 @@ use crate::schema::walk::for_each_text;
 pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
     for_each_text(file, |value| {
         let is_secret = matches!(value.kind, Kind::Secret(_));
-        // A lowercase password may start with `$`, but under `require` it would be easy to guess.
+        // A lowercase password may start with `$`. `require` rejects variables in any case.
         let may_be_variable = is_secret
-            && (value.keys.contains(&"require") || !value.text.contains(char::is_lowercase));
+            && !value.keys.contains(&"require")
+            && !value.text.contains(char::is_lowercase);
         if is_redacted(value.text) || is_secret && is_redacted_base64(value.text) {
             let message = "contains a placeholder from `config show` instead of the secret";
             diagnostics.warn(value.field, message, "copy the value from the original file");
-        } else if may_be_variable && value.text.split(' ').any(is_variable) {
+        } else if may_be_variable && has_variable(value.text) {
             let message = "looks like a variable, but is used literally as the secret";
             diagnostics.warn(value.field, message, "write an environment variable as `${NAME}`");
         }
@@ -27,6 +28,11 @@ pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
 pub(super) fn is_redacted(text: &str) -> bool {
     let mut rests = text.split("(hidden ").skip(1);
     rests.any(|rest| rest.split_once(')').is_some_and(|(number, _)| number.parse::<u32>().is_ok()))
+}
+
+/// Whether a word of `text` is a variable in a syntax that tidegate does not substitute.
+pub(super) fn has_variable(text: &str) -> bool {
+    text.split(' ').any(is_variable)
 }
 
 fn is_redacted_base64(text: &str) -> bool {

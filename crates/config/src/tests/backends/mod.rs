@@ -161,3 +161,16 @@ fn node_zone_reaches_routes_and_upstreams_but_not_the_digest() {
     assert_eq!(zones, [Some("east"), None, Some("east")]);
     assert_eq!(east.digest, west.digest);
 }
+
+#[test]
+fn server_name_without_tls_never_results_in_plaintext() {
+    for (keys, count, has_tls) in
+        [("", 1, true), ("tls: {}", 0, true), ("tls: { enabled: false }", 0, false)]
+    {
+        let backend = format!("{{ address: 'b:1', server_name: b.test, {keys} }}");
+        let plan =
+            stored(&format!("rules: [{{ listen: '127.0.0.1:1', backends: [{backend}] }}]")).plan;
+        assert_eq!(plan.written.unsafe_settings().len(), count, "{keys}");
+        assert_eq!(plan.rules[0].pool.backends[0].tls.is_some(), has_tls, "{keys}");
+    }
+}

@@ -113,12 +113,25 @@ fn required_values_are_hidden_in_other_headers() {
 }
 
 #[test]
-fn warns_about_placeholders_and_variables_as_secrets() {
-    for (secret, count) in
-        [("(hidden 1)", 1), ("$CDN_TOKEN", 1), ("Bearer $(T)", 1), ("$xK3p", 0), ("pa$s", 0)]
-    {
+fn required_secret_must_not_be_a_placeholder_or_a_variable() {
+    use tidegate_http::message::Field;
+
+    for (secret, errors, warnings) in [
+        ("(hidden 1)", 0, 1),
+        ("$CDN_TOKEN", 1, 0),
+        ("Bearer $(T)", 1, 0),
+        ("*", 1, 0),
+        ("$xK3p", 0, 0),
+        ("pa$s", 0, 0),
+    ] {
         let keys = format!("backends: ['b:1']\nrequire: {{ headers: {{ a: '{secret}' }} }}");
-        assert_eq!(load_rule(&keys).warnings.len(), count, "{secret}");
+        let loaded = stored(&http_rule(&keys));
+        let counts = (loaded.plan.written.unsafe_settings().len(), loaded.warnings.len());
+        assert_eq!(counts, (errors, warnings), "{secret}");
+        let required = &loaded.plan.rules[0].http.as_ref().unwrap().options.required_headers[0];
+        let is_admitted =
+            required.is_satisfied_by(&[Field { name: "a", value: secret.as_bytes() }]);
+        assert_eq!(is_admitted, errors + warnings == 0, "{secret}");
     }
 }
 
@@ -140,7 +153,6 @@ fn warns_about_ineffective_log_options() {
 #[test]
 fn warns_about_patterns_that_are_used_literally() {
     for (keys, expected) in [
-        ("require: { headers: { a: '*' } }", "any value"),
         ("require: { headers: { a: true } }", "any value"),
         ("response_headers: { replace: [{ name: a, regex: '~^b', with: c }] }", "modifier"),
     ] {

@@ -10,7 +10,7 @@ use tidegate_http::required_headers::RequiredHeader;
 use crate::error::quote;
 use crate::validate::Diagnostics;
 use crate::validate::context::RuleContext;
-use crate::validate::secret_values::is_redacted;
+use crate::validate::secret_values::{has_variable, is_redacted};
 
 /// Builds the headers that the rule's `require.headers` demands, and reports unusable entries.
 pub(super) fn required_headers(
@@ -40,12 +40,20 @@ pub(super) fn required_headers(
         } else if role.is_connection_specific() {
             diagnostics.error(&field, "is a hop-by-hop or framing header", "use another header");
         }
-        if values.iter().flatten().any(|value| matches!(value.as_str(), "*" | "true")) {
+        if values.iter().flatten().any(|value| value == "true") {
             let message = "looks like a test for any value, but is used literally as the secret";
             diagnostics.warn(&field, message, "write the exact value that requests must have");
         }
+        let is_guessable = |value: &str| value == "*" || has_variable(value);
+        if values.iter().flatten().any(|value| is_guessable(value)) {
+            let message = "looks like a wildcard or a variable, but would be used literally, so \
+                           anyone could guess it";
+            let hint = "write the secret itself, or an environment variable as `${NAME}`";
+            diagnostics.unsafe_setting(&field, message, hint);
+        }
         // The output of `config show` must load, but anyone can guess its placeholders.
-        let secrets = values.iter().flatten().filter(|value| !is_redacted(value));
+        let secrets =
+            values.iter().flatten().filter(|value| !is_redacted(value) && !is_guessable(value));
         headers.push(RequiredHeader::new(name, secrets));
     }
     Arc::new(headers)

@@ -194,7 +194,7 @@ pub(super) fn of_routes(http: &HttpPlan) -> Vec<Protections> {
 }
 
 /// Whether [`Barriers::check`] covers the protection `name` of `route`.
-pub(super) fn is_barrier(name: &str, route: &RoutePlan) -> bool {
+pub(in crate::validate) fn is_barrier(name: &str, route: &RoutePlan) -> bool {
     find_barrier(name, route).is_some()
 }
 

@@ -27,6 +27,7 @@ use tidegate_proxy::upstream::PoolPlan;
 
 pub(super) use self::auto_ban::exemptions as ban_exemptions;
 use self::cache::{CacheContext, Restrictions};
+pub(super) use self::lost_barriers::is_barrier;
 pub(super) use self::rewrites::rewrite;
 use super::Diagnostics;
 use super::context::{FileContext, RuleContext};

@@ -29,6 +29,9 @@ pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
         }
         match is_rejected {
             true => diagnostics.error(value.field, problem.message, problem.hint),
+            false if value.keys.contains(&"match") => {
+                diagnostics.dead_condition(value.field, problem)
+            }
             false => diagnostics.warn(value.field, problem.message, problem.hint),
         }
     });

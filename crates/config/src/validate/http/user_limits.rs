@@ -191,7 +191,13 @@ fn check_key(
                      client's own header or IP address"
                 );
                 let hint = "write `key: user`, and name the header in `auth.user_header`; with `auth.jwt`, write `key: \"claim:NAME\"`";
-                diagnostics.warn(field, problem, hint);
+                // A client may send one of the `backend_headers` itself, for the service to confirm.
+                let mut auths = destinations.iter().filter_map(|destination| destination.auth);
+                if auths.any(|auth| is_identity_header(auth, name)) {
+                    diagnostics.unsafe_setting(field, problem, hint);
+                } else {
+                    diagnostics.warn(field, problem, hint);
+                }
             }
             _ => {
                 if let Some(written) =
@@ -350,6 +356,11 @@ fn sets_header(auth: &Auth, header: &str) -> bool {
     !matches!(header, "authorization" | "cookie") && names.any(|name| is_alias(name, header))
 }
 
+/// Whether `header` carries the authenticated user or one of its claims.
+fn is_identity_header(auth: &Auth, header: &str) -> bool {
+    auth.user_header.iter().chain(auth.claim_headers()).any(|name| is_alias(name, header))
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -410,14 +421,18 @@ mod tests {
     }
 
     #[test]
-    fn warns_about_limit_keyed_by_auth_service_header() {
-        for (header, warnings) in
-            [("remote-user", 1), ("X-Tenant", 1), ("Authorization", 0), ("X-Api-Key", 0)]
-        {
+    fn reports_limit_keyed_by_auth_service_header() {
+        // `None` stands for an error.
+        for (header, warnings) in [
+            ("remote-user", None),
+            ("X-Tenant", Some(1)),
+            ("Authorization", Some(0)),
+            ("X-Api-Key", Some(0)),
+        ] {
             let limit = LIMIT.replace("user", &format!("\"header:{header}\""));
             for keys in [format!("{AUTH}, {limit}"), format!("{limit}, {}", route(AUTH))] {
-                let loaded = load(&format!("protocol: http, {keys}")).unwrap();
-                assert_eq!(loaded.warnings.len(), warnings, "{keys}");
+                let loaded = load(&format!("protocol: http, {keys}")).ok();
+                assert_eq!(loaded.map(|loaded| loaded.warnings.len()), warnings, "{keys}");
             }
         }
     }

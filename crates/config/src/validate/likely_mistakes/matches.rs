@@ -49,16 +49,24 @@ pub(in crate::validate) fn check_match(
     field: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
+    if matches.methods.iter().any(|method| method == "TRACE")
+        && allowed_methods.is_some_and(<[String]>::is_empty)
+    {
+        // These requests reach no other route either.
+        let hint = "add `http: { allow_methods: TRACE }` to the rule";
+        let Problem { message, hint } = never_matches("TRACE", "such requests get 405", hint);
+        diagnostics.warn(&format!("{field}.method"), message, hint);
+    }
     let mut warn = |key: &str, problem: Option<Problem>| {
-        if let Some(Problem { message, hint }) = problem {
-            diagnostics.warn(&format!("{field}.{key}"), message, hint);
+        if let Some(problem) = problem {
+            diagnostics.dead_condition(&format!("{field}.{key}"), problem);
         }
     };
     for path in &matches.paths {
         warn("path_regex", check_path(path, matching));
     }
     for method in &matches.methods {
-        warn("method", check_method(method, allowed_methods));
+        warn("method", check_method(method));
     }
     for condition in all_conditions(matches, conditions) {
         match condition.subject {
@@ -140,13 +148,9 @@ fn check_path(path: &PathMatch, matching: PathMatching) -> Option<Problem> {
     ))
 }
 
-/// Returns a warning if a condition on `method` can never match. `allowed` is the rule's
-/// `allow_methods`, where that applies.
-fn check_method(method: &str, allowed: Option<&[String]>) -> Option<Problem> {
+/// Returns a warning if a condition on `method` can never match.
+fn check_method(method: &str) -> Option<Problem> {
     let (reason, hint) = match method {
-        "TRACE" if allowed.is_some_and(<[String]>::is_empty) => {
-            ("such requests get 405", "add `http: { allow_methods: TRACE }` to the rule")
-        }
         "*" | "ANY" | "ALL" => ("it is not a wildcard", "remove `method` to match every method"),
         _ if method.contains('|') => ("it is not a pattern", "write a list: `[GET, POST]`"),
         _ => return None,

@@ -2,6 +2,7 @@
 
 mod access;
 mod backends;
+pub(super) mod dead_conditions;
 mod https;
 mod inherited_limits;
 mod key_columns;

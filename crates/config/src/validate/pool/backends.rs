@@ -200,16 +200,19 @@ fn backend_tls_plan(
     field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<OriginatePlan>> {
-    let (has_tls, plan) = match &backend.tls {
+    let (has_tls, mut plan) = match &backend.tls {
         Some(BackendTls { enabled: false, .. }) => (false, None),
         Some(config) => (true, originate::plan(config, &format!("{field_path}.tls"), diagnostics)),
         None => (default.enabled, default.plan.clone()),
     };
     let Some(name) = &backend.server_name else { return plan };
     let field = format!("{field_path}.server_name");
-    if !has_tls {
-        let message = "has no effect, because this backend does not use TLS";
-        diagnostics.warn(&field, message, "add `backend_tls:` to the rule, or remove it");
+    if !has_tls && backend.tls.is_some() {
+        diagnostics.warn(&field, "has no effect, because TLS is disabled", "remove it");
+    } else if !has_tls {
+        let message = "does not enable TLS, so this backend would get plaintext";
+        diagnostics.unsafe_setting(&field, message, "add `tls: {}` to this backend, or remove it");
+        plan = originate::plan(&BackendTls::default(), &field, diagnostics);
     }
     if backend.tls.as_ref().is_some_and(|tls| tls.server_name.is_some()) {
         let message = "conflicts with `tls.server_name` of this backend";
