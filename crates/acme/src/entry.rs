@@ -196,8 +196,7 @@ impl Entry {
     }
 
     /// The rendezvous hash of `node` for this record, with the node ID as a tie-breaker. The
-    /// failure count is part of the hash, so each failure reshuffles the nodes. Older versions rank
-    /// nodes by this score alone.
+    /// failure count is part of the hash, so each failure reshuffles the nodes.
     fn score(&self, node: NodeId) -> (u64, u64) {
         let failures = self.record.backoff.as_ref().map_or(0, |backoff| backoff.count);
         let salt = self.record.key.id().0.wrapping_add(failures.into());

@@ -37,7 +37,7 @@ pub use order::{
     Account, Challenge, ChallengeKind, Failure, FailureKind, Issued, Journal, PendingOrder,
     RenewalWindow,
 };
-pub use peers::{Candidacy, Contact, PeerTable};
+pub use peers::{Candidacy, PeerTable};
 pub use plan::{
     AcmePlan, AskUrl, DEFAULT_CERTIFICATE_NAME, DnsPlan, DnsProvider, EabPlan, IssuerPlan,
     LETSENCRYPT, LETSENCRYPT_STAGING, MAX_NAMES, OnDemandPlan, OrderLimits, TsigAlgorithm,

@@ -18,9 +18,8 @@ pub enum Request {
     Compare {
         /// The digest of the sender's managed records.
         digest: u64,
-        /// The digest of its spare certificates. Older versions have none.
-        #[serde(default)]
-        spare_digest: Option<u64>,
+        /// The digest of its spare certificates.
+        spare_digest: u64,
         /// The digests of its on-demand records, if it has `on_demand`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         on_demand: Option<OnDemandDigest>,
@@ -33,7 +32,7 @@ pub enum Request {
     Claim(RecordId),
     /// Returns [`Response::Uses`].
     Uses,
-    /// Returns [`Response::IsDirect`]. Older versions do not know this request.
+    /// Returns [`Response::IsDirect`].
     Validation {
         /// An on-demand name.
         name: String,
@@ -62,10 +61,8 @@ pub enum Response {
         /// Their versions, or `None` if the digests are equal.
         index: Option<Vec<(RecordId, Version)>>,
         /// The versions of its spare certificates, unless their digests are equal.
-        #[serde(default)]
         spares: Vec<(RecordId, Version)>,
         /// The directories of the certificates in both lists.
-        #[serde(default)]
         directories: Vec<String>,
         /// The versions of its on-demand records in the buckets whose digests differ.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -82,13 +79,10 @@ pub enum Response {
         /// The peer's version of the record.
         record: Option<Box<Record>>,
         /// The peer's Unix time in milliseconds.
-        #[serde(default)]
-        now_ms: Option<u64>,
+        now_ms: u64,
         /// The rest of the record's backoff by the peer's clock.
-        #[serde(default)]
         backoff_ms: u64,
         /// The last use of an on-demand name in Unix milliseconds, or 0.
-        #[serde(default)]
         used_ms: u64,
     },
     /// The last uses of on-demand names that are later than those in their records.

@@ -33,7 +33,7 @@ pub struct PendingOrder {
     /// The number of failed attempts to finish the order.
     #[serde(default)]
     pub failures: u32,
-    /// False if an older version wrote the record, which then lacks the challenge's TXT value.
+    /// False if an earlier release has stored the record, which then lacks the challenge's TXT value.
     #[serde(default)]
     pub is_txt_listed: bool,
     /// Whether the CA has accepted the challenge.

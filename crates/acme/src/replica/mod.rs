@@ -97,7 +97,7 @@ impl Replica {
             }
             _ => None,
         };
-        // Older versions drop this field from the records that they pass on.
+        // A node that lists the name in `domains` creates the record without this field.
         if record.on_demand.is_none() {
             record.on_demand = known.and_then(|known| known.record.on_demand.clone());
         }

@@ -4,8 +4,8 @@
 //! service ── digest ──▶ gossip ── differing peers ──▶ Schedule ──▶ Exchange::exchange
 //! ```
 //!
-//! Gossip compares the digests, so a converged cluster makes no calls. A version without digests
-//! always differs, and is therefore polled.
+//! Gossip compares the digests, so a converged cluster makes no calls. A peer that publishes no
+//! digest for a topic always differs, and is therefore polled.
 
 mod round;
 mod schedule;
@@ -30,6 +30,8 @@ pub(crate) enum Topic {
     CredentialStore = 4,
     SharedConfig = 5,
     GossipKeys = 6,
+    Acme = 7,
+    Webhooks = 8,
 }
 
 /// A service that repairs its state, or that of a peer, with its own messages.

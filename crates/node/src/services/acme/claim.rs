@@ -123,7 +123,7 @@ impl Reservation {
                 candidates.push(peer);
             }
             is_taken |= is_running;
-            if now_ms.is_some_and(|now_ms| now_ms < behind_ms) {
+            if now_ms < behind_ms {
                 slower_backoff_ms = slower_backoff_ms.max(Some(backoff_ms));
             }
         }

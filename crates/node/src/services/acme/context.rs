@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidegate_acme::Contact;
 use tidegate_acme::message::{Request, Response};
 use tidegate_base::common::{Actor, NodeId, time};
 use tidegate_cluster::replication::channel;
@@ -68,7 +67,7 @@ pub(super) enum Role {
 /// The result of one request.
 pub(super) enum Reply {
     Response(Response),
-    /// The process has exited, or its version has no ACME support.
+    /// The process has exited, or has no gossip keys.
     Absent,
     /// The peer may respond later.
     Unresponsive,
@@ -159,25 +158,15 @@ impl Context {
                 tracing::warn!(target: LOG_TARGET, peer = %peer.name, %error, "ACME request reached the wrong node");
                 Reply::Absent
             }
-            // A failed handshake suggests a version without ACME, but only if the peer has never
-            // responded. A peer with too many concurrent handshakes closes connections too.
-            Err(channel::Error::Handshake(e))
-                if e.kind() != io::ErrorKind::TimedOut
-                    && !self.acme.state.lock().peers.has_support(actor(peer)) =>
-            {
-                Reply::Absent
-            }
+            // A peer with too many concurrent handshakes fails them too, but responds later.
+            Err(channel::Error::Handshake(_)) if peer.keys.is_empty() => Reply::Absent,
             Err(error) => {
                 tracing::debug!(target: LOG_TARGET, peer = %peer.name, %error, "ACME request to a peer failed");
                 Reply::Unresponsive
             }
         };
-        let contact = match reply {
-            Reply::Response(_) => Contact::Responded,
-            Reply::Absent => Contact::Absent,
-            Reply::Unresponsive => Contact::Unresponsive,
-        };
-        self.acme.state.lock().peers.record_contact(actor(peer), contact, time::now());
+        let is_unresponsive = matches!(reply, Reply::Unresponsive);
+        self.acme.state.lock().peers.record_contact(actor(peer), is_unresponsive, time::now());
         reply
     }
 

@@ -15,6 +15,7 @@ use super::scheduler;
 use super::state::Acme;
 use crate::lifecycle::boot_error::BootError;
 use crate::metrics::certificates::collect_acme;
+use crate::peers::exchange;
 use crate::services::{
     Drain, Hook, LoadedState, Prepare, Reload, Reloadable, Service, Startup, UpgradeCheck, done,
 };
@@ -39,6 +40,7 @@ impl Service for Arc<AcmeService> {
             }
             (Startup::Joined, _) => return Box::pin(context.fetch_certificates()),
             (Startup::Serving, _) => {
+                exchange::spawn(tasks, &self.node, self);
                 tasks.spawn("ACME on demand", context.clone().admit_names());
                 tasks.spawn("ACME takeovers", context.clone().take_over_names());
                 tasks.spawn("ACME", context.maintain(self.node.phase.is_successor));

@@ -40,7 +40,6 @@ impl Acme {
             }
             // A name must not be ordered before its stored certificate has been read.
             state.is_loaded = added.is_empty() && !has_new_directory;
-            state.peers.invalidate();
             (added, has_new_directory)
         };
         if !added.is_empty() {

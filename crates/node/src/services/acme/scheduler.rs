@@ -1,10 +1,10 @@
 //! Starts the due tasks that belong to this node, and keeps the disk and the peers up to date.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use tidegate_acme::{Entry, Queue, RecordId, RecordKey};
-use tidegate_base::common::{Actor, NodeId, time};
+use tidegate_base::common::{NodeId, time};
 use tidegate_cluster::MemberView;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -15,8 +15,6 @@ use super::state::State;
 
 /// Maximum number of concurrent tasks of each [`slot_group`] on one node.
 const MAX_JOBS: usize = 8;
-/// Maximum number of concurrent comparisons with peers.
-const MAX_COMPARISONS: usize = 8;
 /// Minimum interval between rounds. It bounds their cost while many records change.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between rounds while a task is due.
@@ -39,8 +37,6 @@ struct Scheduler {
     /// At most one flush, deletion or check.
     disk: JoinSet<()>,
     pushes: JoinSet<()>,
-    comparisons: JoinSet<Actor>,
-    comparing: HashSet<Actor>,
     prune_at: Instant,
     loss_check_at: Instant,
 }
@@ -53,8 +49,6 @@ pub(super) async fn run(context: Context) {
         jobs: JoinSet::new(),
         disk: JoinSet::new(),
         pushes: JoinSet::new(),
-        comparisons: JoinSet::new(),
-        comparing: HashSet::new(),
         prune_at: time::now() + FIRST_PRUNE_DELAY,
         loss_check_at: time::now() + LOSS_CHECK_INTERVAL,
     };
@@ -67,15 +61,12 @@ pub(super) async fn run(context: Context) {
             () = sleep(interval) => {}
             () = scheduler.context.acme.wake.notified() => {}
             Some(_) = scheduler.jobs.join_next() => {}
-            Some(Ok(peer)) = scheduler.comparisons.join_next() => {
-                scheduler.comparing.remove(&peer);
-            }
         }
     }
 }
 
 impl Scheduler {
-    /// Starts the disk writes, peer exchanges and tasks that are due. Returns the maximum time
+    /// Starts the disk writes, pushes and tasks that are due. Returns the maximum time
     /// until the next round.
     fn run_round(&mut self) -> Duration {
         self.reap();
@@ -84,10 +75,11 @@ impl Scheduler {
             let mut state = self.context.acme.state.lock();
             self.context.acme.expire(&mut state, now_ms);
             let leftovers = state.leftovers(now_ms);
-            let has_work = state.replica.managed().next().is_some() || !state.cleanups.is_empty();
+            let has_work = state.has_work();
             if state.is_loaded {
                 let mut agenda = state.replica.agenda(now_ms);
                 agenda.due.extend(leftovers.into_iter().map(|id| (id, Queue::Cleanup)));
+                state.has_due_tasks = !agenda.due.is_empty();
                 (Some(agenda), has_work)
             } else {
                 // No task may start before the stored records have been read.
@@ -108,7 +100,6 @@ impl Scheduler {
         let (local, peers) = self.context.members();
         self.start_disk_work();
         self.start_pushes();
-        self.start_comparisons(&peers, !agenda.due.is_empty());
         if role == Role::Active {
             self.start_jobs(&agenda.due, local, &peers);
         }
@@ -125,9 +116,6 @@ impl Scheduler {
     fn reap(&mut self) {
         for tasks in [&mut self.jobs, &mut self.disk, &mut self.pushes] {
             while tasks.try_join_next().is_some() {}
-        }
-        while let Some(Ok(peer)) = self.comparisons.try_join_next() {
-            self.comparing.remove(&peer);
         }
     }
 
@@ -155,20 +143,6 @@ impl Scheduler {
         for id in unsent {
             let context = self.context.clone();
             self.pushes.spawn(async move { context.push(id).await });
-        }
-    }
-
-    fn start_comparisons(&mut self, peers: &[MemberView], has_due_tasks: bool) {
-        let live: Vec<_> = peers.iter().map(actor).collect();
-        let due = self.context.acme.state.lock().peers.due(&live, has_due_tasks, time::now());
-        for peer in peers.iter().filter(|peer| due.contains(&actor(peer))) {
-            if self.comparisons.len() < MAX_COMPARISONS && self.comparing.insert(actor(peer)) {
-                let (context, peer) = (self.context.clone(), peer.clone());
-                self.comparisons.spawn(async move {
-                    context.compare(&peer).await;
-                    actor(&peer)
-                });
-            }
         }
     }
 

@@ -87,6 +87,8 @@ pub(super) struct State {
     /// Records for which this process is running a task.
     pub(super) running: HashMap<RecordId, Queue>,
     pub(super) turns: Turns,
+    /// Whether the last round of the scheduler has found a due task.
+    pub(super) has_due_tasks: bool,
     /// Records for which no task starts before the given time, unless they change.
     pub(super) paused: HashMap<RecordId, Instant>,
     /// The end of the pause of each account's queues.
@@ -135,6 +137,11 @@ pub(super) enum ServedChallenge {
 }
 
 impl State {
+    /// Whether the node has names, or TXT values to remove.
+    pub(super) fn has_work(&self) -> bool {
+        self.replica.managed().next().is_some() || !self.cleanups.is_empty()
+    }
+
     /// Whether this process is running a task that excludes a task for `id`.
     pub(super) fn is_busy(&self, id: RecordId) -> bool {
         let conflicting = self.replica.get(id).and_then(|entry| entry.conflicting_record());

@@ -1,17 +1,54 @@
 //! Exchanges records with peers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidegate_acme::message::{MAX_FETCH, Request, Response};
 use tidegate_acme::{Candidacy, RecordId, Version};
-use tidegate_base::common::time;
+use tidegate_base::common::{NodeName, time};
 use tidegate_cluster::MemberView;
 
-use super::context::{Context, Reply, Role, actor};
+use super::context::{AcmeService, Context, Reply, Role, actor};
+use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
 
 /// A disk that hangs must not keep a task, and with it the name, on this node forever.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Exchange for AcmeService {
+    const TOPIC: Topic = Topic::Acme;
+    const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn digest(&self) -> Option<u64> {
+        let state = self.acme.state.lock();
+        let replica = &state.replica;
+        (state.is_loaded && state.has_work()).then(|| {
+            digest_of(&(replica.digest(), replica.spare_digest(), replica.on_demand_digest()))
+        })
+    }
+
+    async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
+        let context = Context::of(&self);
+        // A long transfer must not keep the node alive.
+        drop(self);
+        context.compare(peer).await
+    }
+
+    fn retain_peers(&self, peers: &[MemberView]) {
+        self.acme.state.lock().peers.retain(&peers.iter().map(actor).collect());
+    }
+
+    /// A due task waits for the peers that rank higher, so it must learn when they stop or hang.
+    /// Broadcasts skip an unresponsive peer, so only a comparison can find that it has recovered.
+    fn unsettled_peers(&self) -> Vec<NodeName> {
+        let Some(cluster) = &self.node.cluster else { return Vec::new() };
+        let (members, state) = (cluster.members(), self.acme.state.lock());
+        let is_unsettled = |member: &&MemberView| {
+            state.has_due_tasks || state.peers.is_unresponsive(actor(member))
+        };
+        members.iter().filter(is_unsettled).map(|member| member.name.clone()).collect()
+    }
+}
 
 impl Context {
     /// Handles a peer's request, and returns the payload of the response.
@@ -42,12 +79,12 @@ impl Context {
     }
 
     /// Learns which records `peer` manages, and fetches those that are newer there.
-    pub(super) async fn compare(&self, peer: &MemberView) {
+    pub(super) async fn compare(&self, peer: &MemberView) -> Outcome {
         let request = {
             let replica = &self.acme.state.lock().replica;
             Request::Compare {
                 digest: replica.digest(),
-                spare_digest: Some(replica.spare_digest()),
+                spare_digest: replica.spare_digest(),
                 on_demand: replica.on_demand_digest(),
             }
         };
@@ -66,12 +103,13 @@ impl Context {
                 };
                 self.fetch(peer, &[index.unwrap_or_default(), spares].concat(), &directories).await;
                 self.fetch_on_demand(peer, on_demand).await;
-                Some(candidacy)
+                candidacy
             }
-            Reply::Absent => Some(Candidacy::None),
-            Reply::Response(_) | Reply::Unresponsive => None,
+            Reply::Absent => Candidacy::None,
+            Reply::Response(_) | Reply::Unresponsive => return Outcome::Failed,
         };
-        self.acme.state.lock().peers.record_comparison(actor(peer), candidacy, time::now());
+        self.acme.state.lock().peers.set_candidacy(actor(peer), candidacy);
+        Outcome::Done
     }
 
     /// Fetches the managed records and the spare certificates that are newer in a peer's `index`.
@@ -142,7 +180,7 @@ impl Context {
                 let replica = &state.replica;
                 let index = if digest == replica.digest() { None } else { Some(replica.index()) };
                 let mut spares = Vec::new();
-                if spare_digest.is_some_and(|digest| digest != replica.spare_digest()) {
+                if spare_digest != replica.spare_digest() {
                     spares.extend(replica.spares().map(|(id, entry)| (id, entry.record.version())));
                 }
                 let is_equal = index.is_none() && spares.is_empty();
@@ -174,7 +212,7 @@ impl Context {
                 Response::Claim {
                     is_candidate: is_candidate && entry.is_some_and(|e| e.managed.is_some()),
                     is_running: state.is_busy(id),
-                    now_ms: Some(now_ms),
+                    now_ms,
                     used_ms: entry.map_or(0, |entry| self.acme.last_use(&entry.record.key)),
                     backoff_ms: failure.map_or(0, |f| f.retry_at_ms.saturating_sub(now_ms)),
                     record: entry.map(|entry| Box::new(entry.record.clone())),

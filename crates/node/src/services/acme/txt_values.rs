@@ -33,8 +33,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const DELAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Job<'_> {
-    /// Returns the order to resume, if any. An older version does not list an order's TXT value in
-    /// the record, so the value is listed here first, which ensures its later removal.
+    /// Returns the order to resume, if any. An order that an earlier release has stored can lack its
+    /// TXT value in the record, so the value is listed here first, which ensures its removal.
     pub(super) async fn pending_order(&self) -> Result<Option<PendingOrder>, Failure> {
         let Some(order) = self.entry.record.order.clone() else { return Ok(None) };
         if !order.is_txt_listed

@@ -60,7 +60,54 @@ impl Channel {
         self.tracker.is_some()
     }
 
-    /// Merges the ledgers of the peers, and updates the role of this node, whose name is `local`.
+    /// Whether this node, whose name is `local`, needs the reports of all peers. That is so during an
+    /// election, and while the sender may have to pass its role on.
+    pub(super) fn needs_all_reports(&self, local: &str) -> bool {
+        match self.ledger.sender() {
+            None => true,
+            Some(sender) if sender == local => {
+                !self.is_sender()
+                    || self.ledger.queue().next().is_some()
+                    || self.guard.is_minority()
+            }
+            Some(sender) => !self.electorate.candidates.contains(sender),
+        }
+    }
+
+    /// Merges the report of one peer, which is `None` if the peer has not responded.
+    pub(super) fn merge_report(
+        &mut self,
+        local: &str,
+        peer: String,
+        report: Option<ChannelReport>,
+        now: Instant,
+    ) {
+        let ChannelReport { can_send, ledger } = report.unwrap_or_default();
+        if can_send {
+            self.electorate.candidates.insert(peer);
+        } else {
+            self.electorate.candidates.remove(&peer);
+        }
+        if let Some(ledger) = ledger {
+            self.ledger.merge(ledger);
+        }
+        let sender = self.ledger.sender();
+        if sender.is_some_and(|sender| self.electorate.candidates.contains(sender)) {
+            self.vacant_since = None;
+        }
+        if sender != Some(local) {
+            self.tracker = None;
+            // Only the sender observes the cluster, so an earlier observation must not linger.
+            self.guard.update(false, now);
+        }
+    }
+
+    /// Forgets the candidates that have failed or left.
+    pub(super) fn retain_candidates(&mut self, is_active: impl Fn(&str) -> bool) {
+        self.electorate.candidates.retain(|name| is_active(name));
+    }
+
+    /// Merges the reports of all peers, and updates the role of this node.
     pub(super) fn synchronize(
         &mut self,
         local: &str,
@@ -68,14 +115,10 @@ impl Channel {
         now: Instant,
         now_ms: u64,
     ) {
-        self.merge_reports(local, reports);
+        self.merge_reports(local, reports, now);
         let sender = self.ledger.sender();
-        if sender != Some(local) {
-            self.tracker = None;
-            // Only the sender observes the cluster, so an earlier observation must not linger.
-            self.guard.update(false, now);
-        } else if self.tracker.is_none() {
-            self.tracker = Some(Tracker::default());
+        if sender == Some(local) {
+            self.tracker.get_or_insert_default();
         }
         if sender.is_some_and(|sender| self.electorate.candidates.contains(sender)) {
             self.vacant_since = None;
@@ -192,23 +235,17 @@ impl Channel {
         }
     }
 
-    fn merge_reports(&mut self, local: &str, reports: PeerReports) {
+    fn merge_reports(&mut self, local: &str, reports: PeerReports, now: Instant) {
         self.electorate = Electorate::default();
-        self.electorate.candidates.insert(local.to_owned());
         let mut is_replicated = true;
         for (peer, report) in reports {
-            let Some(report) = report else {
-                self.electorate.unresponsive.insert(peer);
-                continue;
-            };
-            if report.can_send {
-                self.electorate.candidates.insert(peer);
-                is_replicated &= report.ledger.is_none();
+            match &report {
+                Some(report) => is_replicated &= !report.can_send || report.ledger.is_none(),
+                None => _ = self.electorate.unresponsive.insert(peer.clone()),
             }
-            if let Some(ledger) = report.ledger {
-                self.ledger.merge(ledger);
-            }
+            self.merge_report(local, peer, report, now);
         }
+        self.electorate.candidates.insert(local.to_owned());
         if is_replicated {
             self.unreplicated_since = None;
         }

@@ -9,17 +9,21 @@ use tidegate_base::common::metrics::Sink;
 
 use super::notifier::Notifier;
 use crate::admin::problems::ProblemCause;
+use crate::peers::exchange;
 use crate::services::{Drain, Hook, InheritedState, Service, Startup, Upgrade, done};
 use crate::state::Tasks;
 use crate::storage::registry::WEBHOOKS;
 use crate::storage::state_file::{StateFile, json};
 
 impl Service for Arc<Notifier> {
-    fn start<'a>(&'a self, _tasks: &'a Tasks, step: Startup) -> Hook<'a> {
+    fn start<'a>(&'a self, tasks: &'a Tasks, step: Startup) -> Hook<'a> {
         if step == Startup::Created
             && let Some(dir) = self.file.dir()
         {
             self.file.source().restore(json::load(dir, &WEBHOOKS));
+        }
+        if step == Startup::Complete {
+            exchange::spawn(tasks, &self.node, self);
         }
         done()
     }

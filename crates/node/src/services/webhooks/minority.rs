@@ -41,6 +41,10 @@ impl MinorityGuard {
         self.is_minority = is_minority;
     }
 
+    pub(super) fn is_minority(&self) -> bool {
+        self.is_minority
+    }
+
     /// Whether the majority has just returned, so that problems may be left over from the partition.
     pub(super) fn is_recovering(&self, now: Instant) -> bool {
         !self.is_minority && self.recovered_at.is_some_and(|time| now < time)

@@ -19,6 +19,7 @@ mod minority;
 mod notifier;
 mod observation;
 mod store;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod tracker;

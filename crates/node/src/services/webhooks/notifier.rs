@@ -1,4 +1,4 @@
-//! Drives the channels: queries the peers, observes the cluster, and starts deliveries.
+//! Drives the channels: elects their senders, observes the cluster, and starts deliveries.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,12 +12,11 @@ use tidegate_config::plan::webhook::WebhookPlan;
 use tidegate_net::Resolver;
 use tokio::task::JoinSet;
 
-use super::channel::{AttemptOutcome, Channel, ChannelReport, PeerReports};
+use super::channel::{AttemptOutcome, Channel};
 use super::delivery::{probe, send};
 use super::message::{EventType, Message, message_id};
 use super::observation::Observation;
 use super::store::{Channels, POLICY};
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
 use crate::state::{NodeHandles, Ticks};
 use crate::storage::state_file::StateFile;
 
@@ -27,8 +26,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the notifications of `notify:`.
 pub(crate) struct Notifier {
-    node: Arc<NodeHandles>,
-    name: String,
+    pub(super) node: Arc<NodeHandles>,
+    pub(super) name: String,
     resolver: Resolver,
     pub(super) file: Arc<StateFile<Channels>>,
     pub(super) delivered: AtomicU64,
@@ -94,19 +93,6 @@ impl Notifier {
             delivered: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
-        }
-    }
-
-    /// Responds to a peer whose ledger of the webhook `id` has `checksum`.
-    pub(crate) fn report(&self, id: &str, checksum: &str) -> ChannelReport {
-        let is_configured = self.node.config.plan().webhooks().any(|webhook| webhook.id() == id);
-        let channels = self.file.source().lock();
-        let ledger = channels.get(id).map(|channel| &channel.ledger);
-        ChannelReport {
-            can_send: is_configured
-                && self.node.phase.is_serving()
-                && !self.node.phase.is_draining(),
-            ledger: ledger.filter(|ledger| ledger.checksum() != checksum).cloned(),
         }
     }
 
@@ -176,7 +162,7 @@ impl Notifier {
     }
 
     /// Runs `action` on a channel, and saves the ledger if it has changed.
-    fn with_channel<T>(&self, id: &str, action: impl FnOnce(&mut Channel) -> T) -> T {
+    pub(super) fn with_channel<T>(&self, id: &str, action: impl FnOnce(&mut Channel) -> T) -> T {
         let mut channels = self.file.source().lock();
         let channel = channels.entry(id.to_owned()).or_default();
         let previous = channel.ledger.clone();
@@ -185,49 +171,6 @@ impl Notifier {
             self.file.mark_changed();
         }
         result
-    }
-
-    /// Updates a channel from the peers, and returns whether this node is its sender.
-    async fn synchronize(&self, id: &str) -> bool {
-        let (sender, checksum) = self.with_channel(id, |channel| {
-            (channel.ledger.sender().map(str::to_owned), channel.ledger.checksum())
-        });
-        let query = PeerQuery::Webhook { id: id.to_owned(), checksum };
-        let mut reports = None;
-        if let Some(sender) = sender
-            && sender != self.name
-        {
-            reports = self.query_sender(&sender, &query).await;
-        }
-        let reports = match reports {
-            Some(reports) => reports,
-            None => self.query_peers(None, &query).await,
-        };
-        self.with_channel(id, |channel| {
-            channel.synchronize(&self.name, reports, time::now(), time::unix_ms());
-            channel.is_sender()
-        })
-    }
-
-    /// Queries only the sender, which keeps the traffic linear in the number of nodes. Returns
-    /// `None` unless the sender confirms its role.
-    async fn query_sender(&self, sender: &str, query: &PeerQuery) -> Option<PeerReports> {
-        let reports = self.query_peers(Some(&NodeName::from(sender)), query).await;
-        let report = reports.first()?.1.as_ref()?;
-        let is_confirmed = report.can_send
-            && report.ledger.as_ref().is_none_or(|ledger| ledger.sender() == Some(sender));
-        is_confirmed.then_some(reports)
-    }
-
-    async fn query_peers(&self, to: Option<&NodeName>, query: &PeerQuery) -> PeerReports {
-        let mut reports = PeerReports::new();
-        for response in self.node.peers.call_peers(to, query).await {
-            if !is_unsupported(&response) {
-                let report = response.result.ok().and_then(|body| parse_envelope(&body).ok());
-                reports.push((response.node.to_string(), report));
-            }
-        }
-        reports
     }
 
     /// Queues the messages that `observation` causes, and returns the message to send now.

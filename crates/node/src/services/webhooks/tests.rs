@@ -27,6 +27,8 @@ struct Simulation {
     receiver: fn(usize) -> Result<(), DeliveryError>,
     /// The message ID of each attempt.
     attempts: Vec<String>,
+    /// How often a node has queried all peers.
+    surveys: usize,
     start: Instant,
     now_ms: u64,
 }
@@ -39,6 +41,7 @@ impl Simulation {
             node_rows: Vec::new(),
             receiver: |_| Ok(()),
             attempts: Vec::new(),
+            surveys: 0,
             start: time::now(),
             now_ms: 0,
         };
@@ -64,7 +67,18 @@ impl Simulation {
         let (now, now_ms) = (self.start + Duration::from_millis(self.now_ms), self.now_ms);
         let reports = self.reports_for(node);
         let channel = &mut self.channels[node];
-        channel.synchronize(NAMES[node], reports, now, now_ms);
+        if channel.needs_all_reports(NAMES[node]) {
+            self.surveys += 1;
+            channel.synchronize(NAMES[node], reports, now, now_ms);
+        } else {
+            // The exchanges reach the sender, and the peers whose ledger differs.
+            for (peer, report) in reports {
+                let differs = report.as_ref().is_some_and(|report| report.ledger.is_some());
+                if differs || channel.ledger.sender() == Some(&peer) {
+                    channel.merge_report(NAMES[node], peer, report, now);
+                }
+            }
+        }
         channel.observe(observation, AFTER, now, now_ms, node as u64);
         if channel.guard.start_probe() {
             channel.finish_probe(NAMES[node], &(self.receiver)(node), now, now_ms);
@@ -119,6 +133,21 @@ fn problem(text: &str) -> Problem {
 
 fn rejection(status: StatusCode, retry_after_s: u64) -> Result<(), DeliveryError> {
     Err(DeliveryError::Status { status, retry_after: Duration::from_secs(retry_after_s) })
+}
+
+#[test]
+fn all_peers_are_queried_only_for_a_message_or_an_election() {
+    let mut simulation = Simulation::new();
+    simulation.surveys = 0;
+    simulation.run(60, "");
+    assert_eq!(simulation.surveys, 0);
+    assert_eq!(simulation.run(60, "a"), ["Started a"]);
+    assert_eq!(simulation.surveys, 1);
+    simulation.running = vec![1, 2];
+    assert_eq!(simulation.run(60, ""), ["Resolved a"]);
+    simulation.surveys = 0;
+    simulation.run(60, "");
+    assert_eq!(simulation.surveys, 0);
 }
 
 #[test]
