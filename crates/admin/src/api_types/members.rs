@@ -25,13 +25,12 @@ pub struct Members {
 }
 
 impl Members {
-    /// Active peers whose configuration digest differs from this node's. Peers whose digest has not
-    /// arrived yet do not count.
+    /// Active peers whose configuration differs from this node's.
     pub fn drifting_peers(&self) -> impl Iterator<Item = &Member> {
         let local = self.members.iter().find(|member| member.own);
-        self.members.iter().filter(move |member| {
-            local.is_some_and(|local| member.drifts_from(Some(local.config_digest.as_str())))
-        })
+        self.members
+            .iter()
+            .filter(move |member| local.is_some_and(|local| member.drifts_from(local)))
     }
 }
 
@@ -118,10 +117,14 @@ pub struct Member {
 }
 
 impl Member {
-    /// Whether this member is active and has reported a configuration digest other than `digest`.
-    pub(crate) fn drifts_from(&self, digest: Option<&str>) -> bool {
+    /// Whether this member is active, and has reported another configuration digest than `other`.
+    /// Digests include the defaults, so they are comparable only within one version.
+    pub(crate) fn drifts_from(&self, other: &Member) -> bool {
         let is_gone = ["failed", "left"].contains(&&*self.state);
-        !is_gone && !self.config_digest.is_empty() && digest != Some(self.config_digest.as_str())
+        !is_gone
+            && !self.config_digest.is_empty()
+            && self.version == other.version
+            && self.config_digest != other.config_digest
     }
 }
 
@@ -141,7 +144,8 @@ mod tests {
         ] {
             let member =
                 Member { state: state.into(), config_digest: digest.into(), ..Member::default() };
-            assert_eq!(member.drifts_from(Some("a")), expected, "{state} {digest}");
+            let local = Member { config_digest: "a".into(), ..Member::default() };
+            assert_eq!(member.drifts_from(&local), expected, "{state} {digest}");
         }
     }
 }

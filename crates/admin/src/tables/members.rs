@@ -12,7 +12,6 @@ pub fn render_members(view: &Members, width: Width) -> String {
         return "standalone node: no cluster is configured\n".to_owned();
     }
     let local = view.members.iter().find(|member| member.own);
-    let local_digest = local.map(|local| local.config_digest.as_str());
     let mut header = vec!["", "NAME", "ADDRESS", "STATE", ">FOR", ">RTT ms", "VERSION", "CONFIG"];
     let show_zones = view.members.iter().any(|member| member.zone.is_some());
     if show_zones {
@@ -33,7 +32,7 @@ pub fn render_members(view: &Members, width: Width) -> String {
     members
         .sort_by(|a, b| b.own.cmp(&a.own).then_with(|| humanize::natural_order(&a.name, &b.name)));
     for member in members {
-        let differs = member.drifts_from(local_digest);
+        let differs = local.is_some_and(|local| member.drifts_from(local));
         let config = short_digest(&member.config_digest);
         let mut row = vec![
             if member.own { "*" } else { "" }.into(),

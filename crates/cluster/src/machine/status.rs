@@ -139,10 +139,12 @@ impl GossipMachine {
         let [sent, received] = self.datagrams.traffic.labelled();
         let active = self.roster.rows().filter(|row| row.state.is_active());
         let round_trips = active.filter_map(|row| row.round_trips.median());
+        // Digests include the defaults, so they are comparable only within one version.
         let drifted = self.roster.rows().filter(|row| {
-            let digest = row.meta.as_ref().map(|meta| &meta.digest);
             row.state.is_active()
-                && digest.is_some_and(|digest| *digest != self.setup.config_digest)
+                && row.meta.as_ref().is_some_and(|meta| {
+                    meta.version == self.setup.version && meta.digest != self.setup.config_digest
+                })
         });
         let (owned_keys, owned_rows) = self.limit_sync.tables().key_and_row_counts();
         ClusterMetrics {

@@ -27,6 +27,23 @@ pub(super) enum ShownDefault {
     Nothing,
 }
 
+/// Switches and special-purpose settings that are shown only if the file sets them.
+const OPT_IN_KEYS: &[&str] = &[
+    "drill",
+    "forward_client_cert",
+    "from_routes",
+    "hash_ignore_port",
+    "jwks_allow_http",
+    "keep_port",
+    "max_background_orders",
+    "not_tls",
+    "order",
+    "prefer_zone",
+    "ready_when_locked_out",
+    "shared_config",
+    "strict_sni",
+];
+
 /// The value to show for `key` in the section `field`, whose explicit settings are `written`.
 pub(super) fn shown_default(
     key: &str,
@@ -54,6 +71,7 @@ pub(super) fn shown_default(
         return if has(key) { ShownDefault::Nothing } else { shown };
     }
     match (section, key) {
+        _ if OPT_IN_KEYS.contains(&key) => ShownDefault::Nothing,
         // For an explicitly set key, the plan holds the configured value rather than a default.
         ("", "workers") | ("cluster", "node_name") | ("rules", "name" | "slow_start")
             if has(key) =>
@@ -98,7 +116,7 @@ pub(super) fn shown_default(
         ),
         // These keys apply only to forward authentication.
         ("auth", "timeout" | "backend_headers" | "client_headers") => only_if(has("forward")),
-        ("jwt", "jwks_refresh" | "jwks_max_stale" | "jwks_allow_http") => {
+        ("jwt", "jwks_refresh" | "jwks_max_stale") => {
             only_if(!has("jwks_file") && !has("secret_file"))
         }
         ("circuit_breaker", "min_requests") => only_if(has("error_rate")),
@@ -175,7 +193,6 @@ fn commented_default(section: &str, key: &str, field: &str, plan: &Plan) -> Opti
             ShownDefault::Auto(DEFAULT_CONNECT_ATTEMPTS.into())
         }
         ("rules" | "upstreams", "panic_threshold") => ShownDefault::Auto("0%".into()),
-        // These are comments so that the output also loads in versions that lack the keys.
         ("rules" | "upstreams", "connect_retry_for") => {
             ShownDefault::Derived(Rule::default().connect_retry_for.0.canonical().into())
         }
@@ -215,9 +232,7 @@ fn rule_default(key: &str, written: &Mapping, rule: &RuleSpec) -> ShownDefault {
         "slow_start" => {
             ShownDefault::Derived(format!("{}ns", rule.pool.slow_start.as_nanos()).into())
         }
-        "backup_policy" if rule.pool.backends.iter().any(|backend| backend.backup) => {
-            ShownDefault::Value("all".into())
-        }
+        "backup_policy" => only_if(rule.pool.backends.iter().any(|backend| backend.backup)),
         // Hash-based sticky sessions determine the balancing algorithm.
         "balance" => match written.get("sticky").and_then(|sticky| sticky.get("by")) {
             Some(by) if by.as_str() != Some("cookie") => ShownDefault::Nothing,

@@ -19,7 +19,7 @@ pub(super) const DNS_HOOKS: Kind = Kind::Map(hook_name, &PATH);
 section! {
     struct Acme {
         domains: Items<Domain> => required_unless(OneOrMore(&Text(domain)), &["from_routes"]);
-        from_routes: bool => optional(Bool), omit_if "is_false";
+        from_routes: bool => optional(Bool);
         directory: String = "letsencrypt".to_owned()
             => guard(Text(directory), "certificates are ordered from Let's Encrypt");
         ca: Option<PathBuf> => guard(PATH, "every system CA is trusted");
@@ -28,7 +28,7 @@ section! {
         challenges: Option<Items<ChallengeType>> => optional(Kind::NonEmptyList(&ChallengeType::KIND));
         eab: Option<Eab> => optional(Section(Eab::KEYS));
         dns: Option<AcmeDns> => optional(Section(AcmeDns::KEYS));
-        on_demand: Option<OnDemand> => optional(Section(OnDemand::KEYS)), omit_if "Option::is_none";
+        on_demand: Option<OnDemand> => optional(Section(OnDemand::KEYS));
     }
 }
 
@@ -36,18 +36,11 @@ section! {
     struct OnDemand {
         ask: Option<Scalar<Url>> => required(Text(any::<Url>));
         max_orders_per_hour: u32 = 60 => optional(Int(1, 1_000_000));
-        max_background_orders: u32 = DEFAULT_BACKGROUND_ORDERS
-            => optional(Int(0, 1_000_000)), omit_if "is_default_background_orders";
+        /// Three hours of the default `max_orders_per_hour` leave 120 of Let's Encrypt's 300 orders.
+        max_background_orders: u32 = 120 => optional(Int(0, 1_000_000));
         max_names: u32 = 50_000 => optional(Int(1, 200_000));
         max_asks_per_second: u32 = 200 => optional(Int(1, 1_000_000));
     }
-}
-
-/// Three hours of the default `max_orders_per_hour` leave this many of Let's Encrypt's 300 orders.
-const DEFAULT_BACKGROUND_ORDERS: u32 = 120;
-
-fn is_default_background_orders(orders: &u32) -> bool {
-    *orders == DEFAULT_BACKGROUND_ORDERS
 }
 
 section! {
@@ -63,7 +56,7 @@ section! {
         key_name: Option<String> => required_unless(Text(key_name), &["hook"]);
         key: Option<String> => required_unless(Kind::Secret(base64_key), &["hook"]);
         algorithm: KeyAlgorithm = KeyAlgorithm::Sha256 => optional(KeyAlgorithm::KIND);
-        hook: Option<String> => optional(Text(hook_name)), omit_if "Option::is_none";
+        hook: Option<String> => optional(Text(hook_name));
         propagation_delay: Scalar<Duration> = seconds(10) => optional(Text(propagation_delay));
     }
 }

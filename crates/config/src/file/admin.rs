@@ -10,12 +10,10 @@ section! {
             => optional(Text(listen_address::<9900>));
         token_file: Option<PathBuf>
             => guard(PATH, "anyone who can reach the admin listener has full access");
-        read_token_file: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
+        read_token_file: Option<PathBuf> => optional(PATH);
         health_endpoint: Option<Scalar<SocketAddr>> => optional(Text(listen_address::<9901>));
-        tls: Option<AdminTls> => guard(Section(AdminTls::KEYS), "the token is sent in plaintext"),
-            omit_if "Option::is_none";
-        trusted_origins: Items<Scalar<Url>> => optional(List(&Text(origin))),
-            omit_if "Vec::is_empty";
+        tls: Option<AdminTls> => guard(Section(AdminTls::KEYS), "the token is sent in plaintext");
+        trusted_origins: Items<Scalar<Url>> => optional(List(&Text(origin)));
     }
 }
 

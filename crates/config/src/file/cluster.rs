@@ -14,19 +14,19 @@ section! {
             => optional(Text(listen_address::<9090>)).node_specific();
         sync_addr: Option<Scalar<SocketAddr>> => optional(Text(listen_address::<9090>)).node_specific();
         cache_addr: Option<Scalar<SocketAddr>>
-            => optional(Text(listen_address::<9091>)).node_specific(), omit_if "Option::is_none";
+            => optional(Text(listen_address::<9091>)).node_specific();
         peers: Items<Scalar<Endpoint>> => optional(List(&Text(server_address::<9090>))).node_specific();
         node_name: Option<String> => optional(NAME).node_specific();
-        zone: Option<String> => optional(NAME).node_specific(), omit_if "Option::is_none";
+        zone: Option<String> => optional(NAME).node_specific();
         advertise_addr: Option<Scalar<SocketAddr>> => optional(Text(reachable)).node_specific();
         label: String = "default".to_owned() => optional(NAME);
         state_dir: Option<PathBuf>
             => guard(PATH, "bans are lost when all nodes restart").node_specific();
-        shared_config: bool => optional(Bool), omit_if "is_false";
+        shared_config: bool => optional(Bool);
         probe_all_below: u64 = ALL_BELOW as u64 => optional(Int(1, 4096));
         forget_after: Option<Scalar<Duration>>
-            => optional(Text(forget_after)).node_specific(), omit_if "Option::is_none";
-        ready_when_locked_out: bool => optional(Bool).node_specific(), omit_if "is_false";
+            => optional(Text(forget_after)).node_specific();
+        ready_when_locked_out: bool => optional(Bool).node_specific();
         traffic_cap: Scalar<Size> = Scalar(Size(3 << 20)) => optional(BYTES);
         keys_file: Option<PathBuf>
             => guard(PATH, "gossip is plaintext, and anyone who can reach the port can join")

@@ -19,8 +19,8 @@ section! {
         server: Option<Scalar<Url>> => optional(Text(kubernetes_url));
         ca: Option<PathBuf> => guard(PATH, "the default CAs are trusted");
         token_file: Option<PathBuf> => optional(PATH);
-        cert: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
-        key: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
+        cert: Option<PathBuf> => optional(PATH);
+        key: Option<PathBuf> => optional(PATH);
     }
 }
 
@@ -29,9 +29,9 @@ section! {
         address: Option<Scalar<Url>> => optional(Text(consul_url));
         ca: Option<PathBuf> => guard(PATH, "the default CAs are trusted");
         token_file: Option<PathBuf> => optional(PATH);
-        cert: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
-        key: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
-        datacenter: Option<String> => optional(Text(non_empty)), omit_if "Option::is_none";
+        cert: Option<PathBuf> => optional(PATH);
+        key: Option<PathBuf> => optional(PATH);
+        datacenter: Option<String> => optional(Text(non_empty));
     }
 }
 

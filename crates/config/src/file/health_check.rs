@@ -19,41 +19,50 @@ section! {
         role: Option<CheckRole> => guard(
             CheckRole::KIND,
             "primaries and replicas receive the same traffic",
-        ), omit_if "Option::is_none";
-        allow_multiple_primaries: Option<bool> => optional(Bool), omit_if "Option::is_none";
+        );
+        allow_multiple_primaries: Option<bool> => optional(Bool);
         interval: Scalar<Duration> = Scalar(CheckPlan::default().interval)
             => optional(Text(interval));
         fast_interval: Option<Scalar<Duration>>
-            => optional(Text(interval)), omit_if "Option::is_none";
+            => optional(Text(interval));
         timeout: OrAuto<Scalar<Duration>> => optional(Kind::OrAuto(&TIMEOUT));
         rise: u32 = CheckPlan::default().rise => optional(Int(1, 1000));
         fall: u32 = CheckPlan::default().fall => optional(Int(1, 1000));
         port: Option<u16> => optional(PORT);
         path: Option<String> => optional(Text(request_path));
         host: Option<String> => optional(Text(host));
-        method: Option<String> => optional(Text(method)), omit_if "Option::is_none";
+        method: Option<String> => optional(Text(method));
         headers: BTreeMap<String, String>
-            => optional(Kind::Pairs(header_name, header_value)), omit_if "BTreeMap::is_empty";
+            => optional(Kind::Pairs(header_name, header_value));
         expect_status: Option<Items<Scalar<Statuses>>>
             => optional(OneOrMore(&Text(any::<Statuses>)));
         expect_body: Option<String> => optional(NON_EMPTY);
-        on_down: OnDown = OnDown::Keep => optional(OnDown::KIND), omit_if "OnDown::is_keep";
-        switch_timeout: Option<Scalar<Duration>> => optional(DURATION), omit_if "Option::is_none";
-        send: Option<String> => optional(Verbatim(escaped)), omit_if "Option::is_none";
-        expect: Option<String> => optional(Verbatim(escaped)), omit_if "Option::is_none";
-        user: Option<String> => optional(Verbatim(account_name)), omit_if "Option::is_none";
-        password: Option<String> => optional(Kind::Secret(non_empty)), omit_if "Option::is_none";
-        database: Option<String> => optional(Verbatim(account_name)), omit_if "Option::is_none";
-        service: Option<String> => optional(Text(grpc_service)), omit_if "Option::is_none";
-        name: Option<String> => optional(Text(query_name)), omit_if "Option::is_none";
+        /// `None` is the default of a pool with standbys, which neither keyword describes.
+        on_down: Option<OnDown> = Some(OnDown::Keep) => optional(OnDown::KIND);
+        switch_timeout: Option<Scalar<Duration>> => optional(DURATION);
+        send: Option<String> => optional(Verbatim(escaped));
+        expect: Option<String> => optional(Verbatim(escaped));
+        user: Option<String> => optional(Verbatim(account_name));
+        password: Option<String> => optional(Kind::Secret(non_empty));
+        database: Option<String> => optional(Verbatim(account_name));
+        service: Option<String> => optional(Text(grpc_service));
+        name: Option<String> => optional(Text(query_name));
         tls: Option<BackendTls> => guard(
             Shorthand(BackendTls::KEYS),
             "checks use TLS only if client traffic to the same port does",
-        ), omit_if "Option::is_none";
+        );
     }
 }
 
 impl HealthCheck {
+    /// Replaces `timeout: auto` with its value, so that both spellings compare equal.
+    pub(crate) fn resolve_timeout(&mut self) {
+        if self.timeout.is_auto() {
+            let timeout = self.derived_timeout().unwrap_or(CheckPlan::default().timeout);
+            self.timeout = OrAuto::Value(Scalar(timeout));
+        }
+    }
+
     /// The timeout that `auto` selects, for the types that do not use the general default. An HTTP or
     /// gRPC endpoint often queries a database, and a slow database must not empty the pool, so these
     /// checks may take their interval within bounds.
@@ -99,9 +108,3 @@ keywords! {
 }
 
 keywords! { enum OnDown { Keep = "keep", Reset = "reset" } }
-
-impl OnDown {
-    fn is_keep(&self) -> bool {
-        *self == OnDown::Keep
-    }
-}

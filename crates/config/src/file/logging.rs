@@ -24,14 +24,13 @@ section! {
         output: Option<String> => optional(PATH);
         format: AccessLogFormat = AccessLogFormat::Json => optional(AccessLogFormat::KIND);
         only: Option<LogOnly>
-            => guard(AnyOf(&["status", "slower_than"], LogOnly::KEYS), "every line is logged"),
-            omit_if "Option::is_none";
+            => guard(AnyOf(&["status", "slower_than"], LogOnly::KEYS), "every line is logged");
         add_fields: BTreeMap<String, String> => optional(Kind::Pairs(field_name, field_template));
         redact_query: Items<String>
             => guard(OneOrMore(&Text(exact_name)), "the parameters are logged in full");
         redact_headers: Items<String>
-            => guard(OneOrMore(&Text(exact_name)), "the headers are not masked"), omit_if "Vec::is_empty";
-        unmask: Items<String> => optional(OneOrMore(&Text(exact_name))), omit_if "Vec::is_empty";
+            => guard(OneOrMore(&Text(exact_name)), "the headers are not masked");
+        unmask: Items<String> => optional(OneOrMore(&Text(exact_name)));
         skip: Items<Match> => optional(List(&Section(Match::REQUEST_KEYS)));
     }
 }

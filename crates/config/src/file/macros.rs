@@ -7,7 +7,7 @@
 ///     struct Example {
 ///         attempts: u32 = 3 => optional(Int(1, 10));
 ///         kind as "type": Mode = Mode::Terminate => optional(Mode::KIND);
-///         ca: Option<PathBuf> => guard(PATH, "every CA is trusted"), omit_if "Option::is_none";
+///         ca: Option<PathBuf> => guard(PATH, "every CA is trusted");
 ///     }
 /// }
 /// ```
@@ -16,8 +16,6 @@
 /// - `=` gives the default. Without it, the default is that of the type.
 /// - `=>` gives the schema entry. The schema check removes a value that it rejects, so the field of
 ///   a required key must be an `Option` or a list.
-/// - `omit_if` leaves the key out of the digest if the function returns true. A key that is added
-///   to a released section needs it, so that existing files keep their digest.
 /// - `.node_specific()` on the schema entry always leaves the key out of the digest. For a path or a
 ///   secret, the digest records only whether it is set.
 ///
@@ -28,7 +26,7 @@ macro_rules! section {
         struct $section:ident {$(
             $(#[$attribute:meta])*
             $field:ident $(as $name:literal)?: $type:ty $(= $default:expr)?
-                => $key:expr $(, omit_if $omit:literal)?;
+                => $key:expr;
         )*}
     ) => {
         $(#[$section_attribute])*
@@ -37,7 +35,6 @@ macro_rules! section {
         pub(crate) struct $section {$(
             $(#[$attribute])*
             $(#[serde(rename = $name)])?
-            $(#[serde(skip_serializing_if = $omit)])?
             pub(crate) $field: $type,
         )*}
 
@@ -91,25 +88,23 @@ macro_rules! keywords {
 /// - `shared`: both have the key, and validation decides how the two values combine.
 /// - `inherited`: a backend setting that a route takes from its rule unless it sets the key. The
 ///   route's field is an `Option`.
-///
-/// `omit_if` applies only to the rule, because the digest omits every default of a route.
 macro_rules! rule_and_route {
     // The `@split` arms take one entry at a time, and append it to three lists: the keys of a rule,
     // the keys of a route, and the inherited keys.
     (@split [$($rule:tt)*] $route:tt $inherited:tt
-        rule $parts:tt [$($entry:tt)*] [$($omit:tt)*] $($rest:tt)*
+        rule $parts:tt [$($entry:tt)*] $($rest:tt)*
     ) => {
-        rule_and_route!(@split [$($rule)* $($entry)* $($omit)*;] $route $inherited $($rest)*);
+        rule_and_route!(@split [$($rule)* $($entry)*;] $route $inherited $($rest)*);
     };
     (@split $rule:tt [$($route:tt)*] $inherited:tt
-        route $parts:tt [$($entry:tt)*] [] $($rest:tt)*
+        route $parts:tt [$($entry:tt)*] $($rest:tt)*
     ) => {
         rule_and_route!(@split $rule [$($route)* $($entry)*;] $inherited $($rest)*);
     };
     (@split [$($rule:tt)*] [$($route:tt)*] $inherited:tt
-        shared $parts:tt [$($entry:tt)*] [$($omit:tt)*] $($rest:tt)*
+        shared $parts:tt [$($entry:tt)*] $($rest:tt)*
     ) => {
-        rule_and_route!(@split [$($rule)* $($entry)* $($omit)*;] [$($route)* $($entry)*;]
+        rule_and_route!(@split [$($rule)* $($entry)*;] [$($route)* $($entry)*;]
             $inherited $($rest)*);
     };
     // A type that is already an `Option` is not wrapped again.
@@ -119,9 +114,9 @@ macro_rules! rule_and_route {
         rule_and_route!(@split $rule $route $inherited inherited [$field, $type, $key] $($rest)*);
     };
     (@split [$($rule:tt)*] [$($route:tt)*] [$($inherited:tt)*]
-        inherited [$field:ident, $type:ty, $key:expr] [$($entry:tt)*] [$($omit:tt)*] $($rest:tt)*
+        inherited [$field:ident, $type:ty, $key:expr] [$($entry:tt)*] $($rest:tt)*
     ) => {
-        rule_and_route!(@split [$($rule)* $($entry)* $($omit)*;]
+        rule_and_route!(@split [$($rule)* $($entry)*;]
             [$($route)* $field: Option<$type> => $key;] [$($inherited)* $field: $type,] $($rest)*);
     };
     (@split [$($rule:tt)*] [$($route:tt)*] [$($field:ident: $type:ty,)*]) => {
@@ -159,12 +154,11 @@ macro_rules! rule_and_route {
     ($(
         $(#[$attribute:meta])*
         $scope:ident $field:ident $(as $name:literal)?: $type:ident $(<$item:ty>)?
-            $(= $default:expr)? => $key:expr $(, omit_if $omit:literal)?;
+            $(= $default:expr)? => $key:expr;
     )*) => {
         rule_and_route!(@split [] [] [] $(
             $scope [$field, $type $(<$item>)?, $key]
             [$(#[$attribute])* $field $(as $name)?: $type $(<$item>)? $(= $default)? => $key]
-            [$(, omit_if $omit)?]
         )*);
     };
 }

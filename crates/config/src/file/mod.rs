@@ -153,10 +153,6 @@ const fn seconds(seconds: u64) -> Scalar<Duration> {
     Scalar(Duration::from_secs(seconds))
 }
 
-fn is_false(value: &bool) -> bool {
-    !value
-}
-
 section! {
     /// The whole file.
     struct File {
@@ -167,32 +163,31 @@ section! {
         max_memory: Scalar<MaxMemory> = Scalar(MaxMemory::Auto)
             => optional(Text(any::<MaxMemory>)).node_specific();
         state_dir: Option<PathBuf>
-            => guard(PATH, "no state persists across restarts").node_specific(),
-            omit_if "Option::is_none";
-        drill: bool => optional(Bool).node_specific(), omit_if "is_false";
+            => guard(PATH, "no state persists across restarts").node_specific();
+        drill: bool => optional(Bool).node_specific();
         log: Log => optional(Section(Log::KEYS)).node_specific();
         access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS)).node_specific();
         admin: Admin => optional(Section(Admin::KEYS)).node_specific();
         geoip: Option<GeoIpPaths>
-            => optional(Section(GeoIpPaths::KEYS)).node_specific(), omit_if "Option::is_none";
+            => optional(Section(GeoIpPaths::KEYS)).node_specific();
         networks: NetworkDefinitions
-            => optional(NETWORK_DEFINITIONS), omit_if "NetworkDefinitions::is_empty";
+            => optional(NETWORK_DEFINITIONS);
         trusted_proxies: NetworkEntries => optional(NETWORKS);
         tcp: Tcp => optional(Section(Tcp::KEYS));
         #[serde(deserialize_with = "long_list::deserialize")]
         upstreams: Items<Upstream>
-            => optional(List(&Section(Upstream::KEYS))), omit_if "Vec::is_empty";
+            => optional(List(&Section(Upstream::KEYS)));
         #[serde(deserialize_with = "long_list::deserialize")]
         rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
         cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
-        floating_ips: Items<FloatingIp> => optional(List(&Shorthand(FloatingIp::KEYS))), omit_if "Vec::is_empty";
+        floating_ips: Items<FloatingIp> => optional(List(&Shorthand(FloatingIp::KEYS)));
         discovery: Option<Discovery>
-            => optional(Section(Discovery::KEYS)).node_specific(), omit_if "Option::is_none";
-        dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific(), omit_if "DnsHooks::is_empty";
+            => optional(Section(Discovery::KEYS)).node_specific();
+        dns_hooks: DnsHooks => optional(DNS_HOOKS).node_specific();
         tracing: Option<Tracing>
-            => optional(Section(Tracing::KEYS)).node_specific(), omit_if "Option::is_none";
+            => optional(Section(Tracing::KEYS)).node_specific();
         notify: Items<Webhook>
-            => optional(List(&Shorthand(Webhook::KEYS))).node_specific(), omit_if "Vec::is_empty";
+            => optional(List(&Shorthand(Webhook::KEYS))).node_specific();
     }
 }
 

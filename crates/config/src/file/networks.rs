@@ -29,11 +29,9 @@ section! {
     struct NetworkItem {
         file: Option<PathBuf> => required_unless(PATH, &["asn", "country"]);
         asn: Items<Scalar<Asn>>
-            => guard(OneOrMore(&Text(any::<Asn>)), "no autonomous system is listed"),
-            omit_if "Vec::is_empty";
+            => guard(OneOrMore(&Text(any::<Asn>)), "no autonomous system is listed");
         country: Items<Scalar<Country>>
-            => guard(OneOrMore(&Text(any::<Country>)), "no country is listed"),
-            omit_if "Vec::is_empty";
+            => guard(OneOrMore(&Text(any::<Country>)), "no country is listed");
     }
 }
 

@@ -10,7 +10,7 @@ section! {
         url: Option<String> => required(Kind::Secret(secret_url));
         format: WebhookFormat = WebhookFormat::Json => optional(WebhookFormat::KIND);
         after: Scalar<Duration> = seconds(10) => optional(DURATION);
-        cluster_name: Option<String> => optional(NAME), omit_if "Option::is_none";
+        cluster_name: Option<String> => optional(NAME);
         secret_file: Option<PathBuf> => guard(PATH, "messages are not signed");
         tls: Option<BackendTls> => guard(Section(BackendTls::KEYS), ANY_CA);
     }

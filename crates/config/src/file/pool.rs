@@ -58,35 +58,29 @@ keywords! {
 
 keywords! { enum BackupPolicy { All = "all", First = "first" } }
 
-impl BackupPolicy {
-    pub(super) fn is_all(&self) -> bool {
-        *self == BackupPolicy::All
-    }
-}
-
 pub(super) const BACKENDS: Kind = List(&Shorthand(Backend::KEYS));
 
 section! {
     struct Backend {
         address: Option<Scalar<BackendAddress>>
             => required_unless(Text(any::<BackendAddress>), &["srv", "kubernetes", "consul"]);
-        srv: Option<Scalar<SrvName>> => optional(Text(any::<SrvName>)), omit_if "Option::is_none";
-        kubernetes: Option<String> => optional(NAME), omit_if "Option::is_none";
-        port: Option<String> => optional(NAME), omit_if "Option::is_none";
-        consul: Option<String> => optional(NAME), omit_if "Option::is_none";
+        srv: Option<Scalar<SrvName>> => optional(Text(any::<SrvName>));
+        kubernetes: Option<String> => optional(NAME);
+        port: Option<String> => optional(NAME);
+        consul: Option<String> => optional(NAME);
         tag: Option<String>
-            => guard(NAME, "all instances receive traffic"), omit_if "Option::is_none";
-        name: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
+            => guard(NAME, "all instances receive traffic");
+        name: Option<String> => optional(IDENTIFIER);
         weight: u32 = 1 => optional(Int(0, 65_535));
         backup: bool => optional(Bool);
         max_connections: Option<u32> => guard(COUNT, "this backend has no limit of its own");
-        check_port: Option<u16> => optional(PORT), omit_if "Option::is_none";
+        check_port: Option<u16> => optional(PORT);
         server_name: Option<ServerName> => optional(Text(tls_name));
         tls: Option<BackendTls> => guard(
             Section(BackendTls::KEYS),
             "this backend uses the rule's `backend_tls` setting",
         );
-        zone: Option<String> => optional(NAME), omit_if "Option::is_none";
+        zone: Option<String> => optional(NAME);
     }
 }
 
@@ -151,7 +145,7 @@ section! {
     struct BackendConnectionLimit {
         limit: Option<OrAuto<u32>> => required(Kind::OrAuto(&COUNT));
         scope: Option<Scope> => SCOPE;
-        adaptive: bool => guard(Bool, "the limit is fixed"), omit_if "is_false";
+        adaptive: bool => guard(Bool, "the limit is fixed");
     }
 }
 
@@ -170,17 +164,11 @@ section! {
     struct BackendQueue {
         size: u32 => optional(COUNT_OR_NONE);
         timeout: Scalar<Duration> = seconds(1) => optional(TIMEOUT);
-        order: QueueOrder = QueueOrder::Fifo => optional(QueueOrder::KIND), omit_if "QueueOrder::is_fifo";
+        order: QueueOrder = QueueOrder::Fifo => optional(QueueOrder::KIND);
     }
 }
 
 keywords! { enum QueueOrder { Fifo = "fifo", Fair = "fair" } }
-
-impl QueueOrder {
-    fn is_fifo(&self) -> bool {
-        *self == QueueOrder::Fifo
-    }
-}
 
 keywords! { enum QueuePriority { High = "high", Normal = "normal", Low = "low" } }
 

@@ -24,18 +24,18 @@ rule_and_route! {
     rule name: Option<String> => optional(NAME);
     rule listen: Items<Scalar<ListenRange>> => required(OneOrMore(&Text(any::<ListenRange>)));
     rule protocol: Protocol = Protocol::Tcp => optional(Protocol::KIND);
-    rule udp: Option<Udp> => optional(Section(Udp::KEYS)), omit_if "Option::is_none";
+    rule udp: Option<Udp> => optional(Section(Udp::KEYS));
 
     inherited balance: Balance = Balance::WeightedRoundRobin => optional(Balance::KIND);
     inherited hash_balance_factor: Option<HashFactor>
-        => optional(Text(any::<HashBalanceFactor>)), omit_if "Option::is_none";
-    inherited hash_ignore_port: bool => optional(Bool), omit_if "is_false";
+        => optional(Text(any::<HashBalanceFactor>));
+    inherited hash_ignore_port: bool => optional(Bool);
     rule backends: Option<Items<Backend>> => required_unless(BACKENDS, &["routes", "upstream"]);
-    rule upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
-    rule keep_port: bool => optional(Bool), omit_if "is_false";
+    rule upstream: Option<String> => optional(IDENTIFIER);
+    rule keep_port: bool => optional(Bool);
     inherited backup_policy: BackupPolicy = BackupPolicy::All
-        => optional(BackupPolicy::KIND), omit_if "BackupPolicy::is_all";
-    inherited prefer_zone: bool => optional(Bool), omit_if "is_false";
+        => optional(BackupPolicy::KIND);
+    inherited prefer_zone: bool => optional(Bool);
     inherited health_check: Box<HealthCheck> => optional(Section(HealthCheck::KEYS));
     inherited outlier: Outlier => optional(Section(Outlier::KEYS));
     inherited panic_threshold: OrAuto<Scalar<Ratio>> => optional(Kind::OrAuto(&Kind::Ratio));
@@ -45,30 +45,29 @@ rule_and_route! {
         => optional(TIMEOUT);
     inherited connect_attempts: OrAuto<u32> => optional(Kind::OrAuto(&Int(1, 100)));
     inherited connect_retry_for: Scalar<Duration> = Scalar(FailoverPlan::NODE.retry_for)
-        => optional(DURATION), omit_if "is_default_retry_for";
+        => optional(DURATION);
     inherited dns_refresh: OrAuto<Scalar<Duration>>
-        => optional(Kind::OrAuto(&Text(interval))), omit_if "OrAuto::is_auto";
+        => optional(Kind::OrAuto(&Text(interval)));
     inherited dns_expire_after: Scalar<Duration> = Scalar(default_pool().dns_expire_after)
-        => optional(DURATION), omit_if "is_default_dns_expiry";
+        => optional(DURATION);
     rule idle_timeout: Scalar<Duration> = seconds(600) => optional(DURATION);
     inherited backend_connection_limit: Option<BackendConnectionLimit>
         => guard(Shorthand(BackendConnectionLimit::KEYS), "backends have no connection limit");
     inherited backend_queue: BackendQueue => optional(Section(BackendQueue::KEYS));
     inherited hold_abandoned_for: Option<Scalar<Duration>>
-        => optional(DURATION).http_only(), omit_if "Option::is_none";
+        => optional(DURATION).http_only();
     inherited signal_abandoned: Option<bool>
-        => optional(Bool).http_only(), omit_if "Option::is_none";
-    shared fair_by: Items<String> => optional(FAIR_BY).http_only(), omit_if "Vec::is_empty";
+        => optional(Bool).http_only();
+    shared fair_by: Items<String> => optional(FAIR_BY).http_only();
     shared queue_priority: Option<QueuePriority>
-        => optional(QueuePriority::KIND).http_only(), omit_if "Option::is_none";
+        => optional(QueuePriority::KIND).http_only();
 
     /// An HTTP rule or route may have multiple limits.
     #[serde(serialize_with = "single_or_list")]
     shared rate_limit: Items<RateLimit>
         => guard(OneOrMore(&Section(RateLimit::KEYS)), "there is no rate limit");
     rule shared_limits: SharedLimits
-        => guard(SHARED_LIMITS, "there are no shared limits").http_only(),
-        omit_if "SharedLimits::is_empty";
+        => guard(SHARED_LIMITS, "there are no shared limits").http_only();
     route use_limits: Items<String>
         => guard(OneOrMore(&Text(shared_limit_name)), "no shared limit applies to the route");
     route skip_user_limits: Option<bool> => optional(Bool);
@@ -80,11 +79,9 @@ rule_and_route! {
     shared access: Access
         => guard(AnyOf(&["allow", "deny"], Access::KEYS), "every client can connect");
     rule require: Option<Require>
-        => guard(Section(Require::KEYS), "no header is required").http_only(),
-        omit_if "Option::is_none";
+        => guard(Section(Require::KEYS), "no header is required").http_only();
     rule client_ip_header: Option<ClientIpHeader>
-        => guard(Section(ClientIpHeader::KEYS), "a CDN counts as one client").http_only(),
-        omit_if "Option::is_none";
+        => guard(Section(ClientIpHeader::KEYS), "a CDN counts as one client").http_only();
 
     rule proxy_protocol: ProxyProtocol => guard(
         AnyOf(&["accept", "send"], ProxyProtocol::KEYS),
@@ -98,58 +95,55 @@ rule_and_route! {
         "every client can use every backend",
     );
 
-    shared hash_by: Option<String> => optional(HASH_BY).http_only(), omit_if "Option::is_none";
+    shared hash_by: Option<String> => optional(HASH_BY).http_only();
     inherited sticky: Option<Sticky>
-        => optional(Shorthand(Sticky::KEYS)).http_only(), omit_if "Option::is_none";
+        => optional(Shorthand(Sticky::KEYS)).http_only();
     shared strip_prefix: Option<String>
-        => optional(Text(route_path)).http_only(), omit_if "Option::is_none";
+        => optional(Text(route_path)).http_only();
     shared rewrite_prefix: Option<String>
-        => optional(Text(route_path)).http_only(), omit_if "Option::is_none";
+        => optional(Text(route_path)).http_only();
     route rewrite: Option<String> => optional(Text(non_empty_header_value));
     shared rewrite_responses: Option<bool>
-        => optional(Bool).http_only(), omit_if "Option::is_none";
+        => optional(Bool).http_only();
     shared request_headers: Headers
-        => optional(Section(Headers::REQUEST_KEYS)).http_only(), omit_if "Headers::is_empty";
+        => optional(Section(Headers::REQUEST_KEYS)).http_only();
     shared response_headers: Headers
-        => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
+        => optional(Section(Headers::KEYS)).http_only();
     #[serde(deserialize_with = "long_list::deserialize")]
     rule routes: Items<Route> => optional(List(&Section(ROUTE_KEYS))).http_only();
     rule http: Http => optional(Section(Http::KEYS)).http_only();
     route http: Http => optional(Section(Http::ROUTE_KEYS));
     rule http3: Option<Http3>
-        => optional(Shorthand(Http3::KEYS)).http_only(), omit_if "Option::is_none";
+        => optional(Shorthand(Http3::KEYS)).http_only();
     #[serde(serialize_with = "names")]
     shared error_pages: ErrorPages
-        => optional(ERROR_PAGES).http_only(), omit_if "ErrorPages::is_empty";
+        => optional(ERROR_PAGES).http_only();
     inherited retries: Option<Retries>
-        => optional(Section(Retries::KEYS)).http_only(), omit_if "Option::is_none";
+        => optional(Section(Retries::KEYS)).http_only();
     inherited circuit_breaker: Option<CircuitBreaker> => guard(
         Section(CircuitBreaker::KEYS),
         "a backend that returns errors keeps receiving requests",
-    ).http_only(), omit_if "Option::is_none";
+    ).http_only();
     /// A route's section replaces the rule's. If it is disabled, the route has no authentication.
     shared auth: Option<Box<Auth>>
-        => guard(AnyOf(&["basic", "forward", "jwt", "api_keys"], Auth::KEYS), NO_AUTHENTICATION).http_only(),
-        omit_if "Option::is_none";
+        => guard(AnyOf(&["basic", "forward", "jwt", "api_keys"], Auth::KEYS), NO_AUTHENTICATION).http_only();
     /// A route's claims are required in addition to the rule's.
     shared require_claims: RequiredClaims
-        => guard(REQUIRED_CLAIMS, "every valid token is admitted").http_only(),
-        omit_if "RequiredClaims::is_empty";
+        => guard(REQUIRED_CLAIMS, "every valid token is admitted").http_only();
     /// A route's entries apply in addition to the rule's.
     shared auto_ban: Items<AutoBan>
-        => guard(OneOrMore(&Section(AutoBan::KEYS)), "no client is banned automatically").http_only(),
-        omit_if "Vec::is_empty";
+        => guard(OneOrMore(&Section(AutoBan::KEYS)), "no client is banned automatically").http_only();
     /// A route's section replaces the rule's, except for `max_size`.
     shared cache: Option<Cache>
-        => optional(Shorthand(Cache::KEYS)).http_only(), omit_if "Option::is_none";
+        => optional(Shorthand(Cache::KEYS)).http_only();
     inherited compression: Option<Compression>
-        => optional(Shorthand(Compression::KEYS)).http_only(), omit_if "Option::is_none";
+        => optional(Shorthand(Compression::KEYS)).http_only();
     /// A route's section replaces the rule's. If it is disabled, the route has no CORS policy.
     shared cors: Option<Cors>
-        => optional(Shorthand(Cors::KEYS)).http_only(), omit_if "Option::is_none";
+        => optional(Shorthand(Cors::KEYS)).http_only();
     /// A route's section replaces the rule's. If it is disabled, the route has no mirror.
     shared mirror: Option<Box<Mirror>>
-        => optional(Shorthand(Mirror::KEYS)).http_only(), omit_if "Option::is_none";
+        => optional(Shorthand(Mirror::KEYS)).http_only();
     route access_log: Option<RouteAccessLog> => optional(Shorthand(RouteAccessLog::KEYS));
     /// This key must be the last. `ROUTE_KEYS` supplies its schema, which cannot refer to itself.
     route routes: Items<Route> => optional(List(&Section(&[])));
@@ -220,14 +214,6 @@ keywords! {
         "http3" | "h3" | "quic" => "write `http`, and add `tls:` and `http3: true`",
         "ws" | "websocket" => "write `http`, which also forwards WebSockets",
     }
-}
-
-pub(super) fn is_default_retry_for(time: &Scalar<Duration>) -> bool {
-    time.0 == FailoverPlan::NODE.retry_for
-}
-
-pub(super) fn is_default_dns_expiry(time: &Scalar<Duration>) -> bool {
-    time.0 == default_pool().dns_expire_after
 }
 
 fn default_pool() -> PoolPlan {

@@ -1,8 +1,5 @@
 //! The health check defaults of pools with a `role` or with `balance: active_standby`. They are part
 //! of the file, so that the digest distinguishes them from other explicit values.
-//!
-//! `on_down` is the exception. Its default has the digest of an explicit `reset`, as in 0.6.0,
-//! although the two now behave differently.
 
 use super::*;
 
@@ -45,8 +42,7 @@ fn apply(check: &mut HealthCheck, balance: Option<Balance>, written: &Yaml) {
         check.interval = Scalar(ROLE_INTERVAL);
     }
     let has_standbys = check.role.is_some() || balance == Some(Balance::ActiveStandby);
-    // Version 0.6.0 had this default, and another value would show as drift during an upgrade.
     if has_standbys && check.kind != CheckType::None && is_unset("on_down") {
-        check.on_down = OnDown::Reset;
+        check.on_down = None;
     }
 }

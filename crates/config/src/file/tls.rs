@@ -17,17 +17,17 @@ section! {
         key: Option<PathBuf> => optional(PATH);
         ocsp: Option<PathBuf> => optional(PATH);
         certificates: Items<Certificate> => optional(List(&Section(Certificate::KEYS)));
-        acme: Option<Acme> => optional(Section(Acme::KEYS)), omit_if "Option::is_none";
-        plaintext: Option<Plaintext> => optional(Section(Plaintext::KEYS)), omit_if "Option::is_none";
-        strict_sni: bool => guard(Bool, "unknown server names get the default certificate"), omit_if "is_false";
+        acme: Option<Acme> => optional(Section(Acme::KEYS));
+        plaintext: Option<Plaintext> => optional(Section(Plaintext::KEYS));
+        strict_sni: bool => guard(Bool, "unknown server names get the default certificate");
         client_ca: Option<PathBuf> => guard(PATH, NO_CLIENT_AUTH);
         client_auth: Option<ClientAuth>
             => guard_unless(ClientAuth::KIND, ("client_ca", None), NO_CLIENT_AUTH);
         client_crl: Option<PathBuf> => guard(PATH, "revoked certificates are accepted");
-        forward_client_cert: bool => optional(Bool), omit_if "is_false";
+        forward_client_cert: bool => optional(Bool);
         min_version: Option<MinVersion> => guard(Text(tls_version), "TLS 1.2 is allowed");
         cipher_suites: Option<Items<String>>
-            => guard(Kind::NonEmptyList(&Text(cipher_suite)), "all cipher suites are allowed"), omit_if "Option::is_none";
+            => guard(Kind::NonEmptyList(&Text(cipher_suite)), "all cipher suites are allowed");
         alpn: Items<String> => optional(List(&Text(application_protocol)));
         handshake_timeout: Scalar<Duration> = seconds(5) => optional(TIMEOUT);
         routes: Items<TlsRoute> => optional(List(&Section(TlsRoute::KEYS)));
@@ -78,10 +78,10 @@ section! {
             => guard(Text(sni_pattern), "the route matches any server name");
         alpn: Items<String>
             => guard(List(&Text(application_protocol)), "the route matches any protocol");
-        not_tls: bool => optional(Bool), omit_if "is_false";
+        not_tls: bool => optional(Bool);
         backends: Items<Scalar<BackendName>>
             => required_unless(Kind::NonEmptyList(&Text(any::<BackendName>)), &["upstream"]);
-        upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
+        upstream: Option<String> => optional(IDENTIFIER);
     }
 }
 

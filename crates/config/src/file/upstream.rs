@@ -2,7 +2,6 @@
 
 use tidegate_base::common::Ratio;
 
-use super::rule::{is_default_dns_expiry, is_default_retry_for};
 use super::*;
 
 section! {
@@ -12,10 +11,10 @@ section! {
         backends: Option<Items<Backend>> => required(BACKENDS);
         balance: Balance = Rule::default().balance => rule_key("balance");
         hash_balance_factor: Option<HashFactor>
-            => rule_key("hash_balance_factor"), omit_if "Option::is_none";
-        hash_ignore_port: bool => rule_key("hash_ignore_port"), omit_if "is_false";
+            => rule_key("hash_balance_factor");
+        hash_ignore_port: bool => rule_key("hash_ignore_port");
         backup_policy: BackupPolicy = Rule::default().backup_policy => rule_key("backup_policy");
-        prefer_zone: bool => rule_key("prefer_zone"), omit_if "is_false";
+        prefer_zone: bool => rule_key("prefer_zone");
         health_check: HealthCheck => rule_key("health_check");
         outlier: Outlier => rule_key("outlier");
         panic_threshold: OrAuto<Scalar<Ratio>> => rule_key("panic_threshold");
@@ -25,17 +24,17 @@ section! {
             => rule_key("connect_timeout");
         connect_attempts: OrAuto<u32> => rule_key("connect_attempts");
         connect_retry_for: Scalar<Duration> = Rule::default().connect_retry_for
-            => rule_key("connect_retry_for"), omit_if "is_default_retry_for";
+            => rule_key("connect_retry_for");
         dns_refresh: OrAuto<Scalar<Duration>>
-            => rule_key("dns_refresh"), omit_if "OrAuto::is_auto";
+            => rule_key("dns_refresh");
         dns_expire_after: Scalar<Duration> = Rule::default().dns_expire_after
-            => rule_key("dns_expire_after"), omit_if "is_default_dns_expiry";
+            => rule_key("dns_expire_after");
         backend_connection_limit: Option<BackendConnectionLimit>
             => rule_key("backend_connection_limit");
         backend_queue: BackendQueue => rule_key("backend_queue");
         hold_abandoned_for: Option<Scalar<Duration>>
-            => rule_key("hold_abandoned_for"), omit_if "Option::is_none";
-        signal_abandoned: Option<bool> => rule_key("signal_abandoned"), omit_if "Option::is_none";
+            => rule_key("hold_abandoned_for");
+        signal_abandoned: Option<bool> => rule_key("signal_abandoned");
         bandwidth_limit: Option<BandwidthLimit> => rule_key("bandwidth_limit");
         backend_tls: Option<BackendTls> => rule_key("backend_tls");
         circuit_breaker: Option<CircuitBreaker> => rule_key("circuit_breaker");

@@ -1,9 +1,9 @@
-//! The digest that nodes compare to detect configuration drift.
+//! The digest that nodes compare to detect configuration drift. It includes the defaults, so it is
+//! comparable only between nodes of one version.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest as sha256};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
@@ -13,9 +13,8 @@ use tidegate_limits::request_limits::OverridePlan;
 use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan};
 
 use super::Plan;
-use crate::file::{File, Http, INHERITED, Route, Rule, Upstream, replace_auto, to_json};
+use crate::file::{File, Http, INHERITED, Route, Rule, Upstream, to_json};
 use crate::referenced_files::overrides;
-use crate::scalars::ConfigScalar as _;
 use crate::schema::{Key, Kind};
 
 /// The cost of one guess at the `require` secrets. Unit tests load thousands of configurations.
@@ -124,30 +123,26 @@ fn count_keys(plan: &OverridePlan) -> Vec<(String, usize)> {
 /// all their defaults would take more memory than the running node.
 fn canonical(mut file: File) -> String {
     let rules = std::mem::take(&mut file.rules).into_iter().flatten().map(canonical_rule);
-    let mut lists = vec![("rules", encode_list(rules))];
-    let upstreams = std::mem::take(&mut file.upstreams);
-    if !upstreams.is_empty() {
-        lists.push(("upstreams", encode_list(upstreams.iter().flatten().map(canonical_upstream))));
-    }
+    let upstreams =
+        std::mem::take(&mut file.upstreams).into_iter().flatten().map(canonical_upstream);
+    let lists = vec![("rules", encode_list(rules)), ("upstreams", encode_list(upstreams))];
     let mut json = to_json(&file);
     hide_keys(&mut json, File::KEYS);
     encode(json, lists)
 }
 
-fn canonical_upstream(upstream: &Upstream) -> String {
-    let mut json = to_json(upstream);
-    replace_auto(&mut json);
+fn canonical_upstream(mut upstream: Upstream) -> String {
+    upstream.health_check.resolve_timeout();
+    let mut json = to_json(&upstream);
     hide_keys(&mut json, Upstream::KEYS);
     encode(json, Vec::new())
 }
 
-/// Encodes `rule` as the JSON that is hashed.
-///
-/// Omits default and inherited values from `http` and `routes`, and omits the keys themselves if
-/// nothing remains. Released versions have neither key and must compute the same digest. Keys added
-/// to these sections later are likewise omitted while they have their default.
+/// Encodes `rule` as the JSON that is hashed. Omits the default and inherited values of `http` and
+/// `routes`, so that writing such a value changes nothing.
 fn canonical_rule(mut rule: Rule) -> String {
     let routes = std::mem::take(&mut rule.routes);
+    rule.health_check.resolve_timeout();
     let mut json = to_json(&rule);
     // Nodes may listen on different addresses, so only the ports count.
     json["listen"] = rule.listen_addresses().iter().map(|address| address.port()).collect();
@@ -156,9 +151,6 @@ fn canonical_rule(mut rule: Rule) -> String {
         *listen = addresses.map(|address| address.port()).collect();
     }
     fill_tls_defaults(&mut json);
-    replace_auto(&mut json);
-    normalize_panic_threshold(&mut json);
-    fill_sticky_ttl(&mut json);
     hide_keys(&mut json, Rule::KEYS);
     let mut http = json["http"].take();
     remove_keys(&mut json, &["http", "routes"]);
@@ -181,12 +173,12 @@ fn canonical_rule(mut rule: Rule) -> String {
 /// `rule`, with the rule's HTTP `options` or with the `default` route.
 fn canonical_route(mut route: Route, rule: &Value, options: &Value, default: &Value) -> String {
     let nested = std::mem::take(&mut route.routes);
+    if let Some(check) = &mut route.health_check {
+        check.resolve_timeout();
+    }
     let mut json = to_json(&route);
     // Most keys are null, and removing them first speeds up the lookups below.
     remove_equal_keys(&mut json, &Value::Null);
-    replace_auto(&mut json);
-    normalize_panic_threshold(&mut json);
-    fill_sticky_ttl(&mut json);
     hide_keys(&mut json, Route::KEYS);
     remove_equal_keys(&mut json["http"], options);
     for key in INHERITED {
@@ -202,28 +194,6 @@ fn canonical_route(mut route: Route, rule: &Value, options: &Value, default: &Va
     let nested = nested.into_iter().flatten();
     let nested = nested.map(|route| canonical_route(route, &Value::Null, &Value::Null, default));
     encode(json, vec![("routes", encode_list(nested))])
-}
-
-/// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that
-/// omits the key keeps its digest, and the two values still produce different digests.
-fn normalize_panic_threshold(section: &mut Value) {
-    if let Some(threshold) = section.get_mut("panic_threshold") {
-        match threshold.as_str() {
-            Some("0") => *threshold = "0.5".into(),
-            Some("0.5") => *threshold = "0".into(),
-            _ => {}
-        }
-    }
-}
-
-/// Fills in the default that `sticky.ttl` had up to version 0.6.0, so that a file that omits the key
-/// keeps its digest.
-fn fill_sticky_ttl(section: &mut Value) {
-    if let Some(ttl) = section.pointer_mut("/sticky/ttl")
-        && ttl.is_null()
-    {
-        *ttl = Duration::from_secs(3600).canonical().into();
-    }
 }
 
 /// Removes keys that are null or have the same value in `other`.

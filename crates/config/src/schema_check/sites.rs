@@ -1,8 +1,8 @@
 //! Expands `extend` before the schema check, so that all later steps see ordinary rules.
 //!
 //! An item of `rules` that has `extend` is called a site. Its routes move to the end of the rule
-//! that it names, and keep their positions. The sites of a rule are sorted by their first host, so
-//! that the digest does not depend on the names of their files.
+//! that it names, and keep their positions. The sites of a rule are sorted by their first host. Sites
+//! with the same first host keep the order of their files, so renaming a file can change the digest.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! Configurations that version 0.1.0 accepts.
+//! Configurations that earlier releases have stored in revisions, last-good copies and backups.
 
 use super::*;
 

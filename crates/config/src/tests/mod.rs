@@ -316,7 +316,7 @@ fn digest_ignores_spelling_and_node_local_settings() {
         assert_ne!(baseline, digest(&changed), "{changed}");
     }
     assert_eq!(baseline, digest(&config("10.0.0.1:80", "10m", "cluster: {}")));
-    let extra = "10m\n    panic_threshold: 0\n    health_check: { on_down: keep }";
+    let extra = "10m\n    health_check: { on_down: keep, timeout: 1s }";
     assert_eq!(baseline, digest(&config("10.0.0.1:80", extra, "cluster: {}")));
 }
 

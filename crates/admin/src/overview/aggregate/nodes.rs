@@ -10,7 +10,7 @@ use crate::overview::NodeRow;
 use crate::overview::summary::DRAINING_REASON;
 
 /// Builds a dashboard row for each cluster member. A node drifts if its configuration differs from
-/// that of the majority. `now` is in Unix seconds.
+/// that of most nodes with its version. `now` is in Unix seconds.
 pub(super) fn node_rows(
     views: &LocalViews,
     responses: &[ReportResponse],
@@ -37,15 +37,14 @@ pub(super) fn node_rows(
     };
     let mut members: Vec<&Member> = members.iter().collect();
     members.sort_by(|left, right| natural_order(&left.name, &right.name));
-    let majority = majority_digest(&members);
+    let majorities = majorities(&members);
     let loaded_at =
         |member: &Member| responses.get(member.name.as_str())?.report.as_ref().ok()?.config_since;
     // Use the earliest load time, because other nodes may have restarted since.
-    let majority_since = members
-        .iter()
-        .filter(|member| Some(member.config_digest.as_str()) == majority)
-        .filter_map(|member| loaded_at(member))
-        .reduce(f64::min);
+    let earliest_load = |majority: &Member| {
+        let equal = members.iter().filter(|member| member.config_digest == majority.config_digest);
+        equal.filter_map(|member| loaded_at(member)).reduce(f64::min)
+    };
     let mut rows = Vec::with_capacity(members.len());
     for &member in &members {
         let is_gone = ["failed", "left"].contains(&member.state.as_str());
@@ -58,12 +57,11 @@ pub(super) fn node_rows(
         };
         let not_ready =
             report.map(|report| report.not_ready.join(", ")).filter(|reason| !reason.is_empty());
-        let drift = !is_gone
-            && !member.config_digest.is_empty()
-            && majority.is_some_and(|majority| majority != member.config_digest);
-        let drift_since = if drift && let Some(since) = loaded_at(member) {
+        let majority = majorities.get(member.version.as_str()).copied();
+        let drifts_from = majority.filter(|majority| member.drifts_from(majority));
+        let drift_since = if let (Some(majority), Some(since)) = (drifts_from, loaded_at(member)) {
             // The drift began when the later of the two configurations was loaded.
-            Some(majority_since.unwrap_or(since).max(since).round())
+            Some(earliest_load(majority).unwrap_or(since).max(since).round())
         } else {
             None
         };
@@ -84,7 +82,7 @@ pub(super) fn node_rows(
             connections: report.map(|report| report.connections),
             round_trip_ms: member.round_trip_ms,
             config: member.config_digest.clone(),
-            drift,
+            drift: drifts_from.is_some(),
             drift_since,
             shared_config: report.and_then(|report| report.shared_config.clone()),
             floating_ips: report.map(|report| report.floating_ips.clone()).unwrap_or_default(),
@@ -95,14 +93,19 @@ pub(super) fn node_rows(
     rows
 }
 
-/// The digest that most active members have. Ties go to the first member, so that all nodes flag
-/// the same members as drifting.
-fn majority_digest<'a>(members: &[&'a Member]) -> Option<&'a str> {
-    let mut counts: HashMap<&str, (usize, Reverse<usize>)> = HashMap::new();
-    let alive =
-        members.iter().filter(|member| ["alive", "suspect"].contains(&member.state.as_str()));
-    for (index, member) in alive.filter(|member| !member.config_digest.is_empty()).enumerate() {
-        counts.entry(&member.config_digest).or_insert((0, Reverse(index))).0 += 1;
+/// For each version, the first member with the digest that most of its active members have. Ties go
+/// to the first member, so that all nodes flag the same members as drifting.
+fn majorities<'a>(members: &[&'a Member]) -> HashMap<&'a str, &'a Member> {
+    let mut counts: HashMap<_, (usize, Reverse<usize>)> = HashMap::new();
+    for (index, member) in members.iter().enumerate() {
+        if ["alive", "suspect"].contains(&&*member.state) && !member.config_digest.is_empty() {
+            let key = (&member.version, &member.config_digest);
+            counts.entry(key).or_insert((0, Reverse(index))).0 += 1;
+        }
     }
-    counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(digest, _)| digest)
+    let mut ranks = Vec::from_iter(counts.into_values());
+    ranks.sort_unstable();
+    // The highest rank of each version is inserted last, and replaces the others.
+    let ranked = ranks.into_iter().map(|(_, Reverse(index))| members[index]);
+    ranked.map(|member| (member.version.as_str(), member)).collect()
 }

@@ -11,7 +11,7 @@ const NO_KEYS: &str = "its keys are not accepted";
 section! {
     struct ApiKeys {
         file: Option<PathBuf> => guard(PATH, NO_KEYS);
-        store: Option<String> => guard(Text(identifier), NO_KEYS), omit_if "Option::is_none";
+        store: Option<String> => guard(Text(identifier), NO_KEYS);
         header: Option<String> => optional(Text(header_name));
         claim_headers: BTreeMap<String, String>
             => optional(Kind::Map(header_name, &Text(claim_path)));

@@ -18,13 +18,12 @@ section! {
         backend_headers: Items<String> => optional(OneOrMore(&Text(header_name)));
         client_headers: Items<String> => optional(OneOrMore(&Text(header_name)));
         user_header: Option<String> => optional(Text(header_name));
-        sign_in: Option<Scalar<SignInUrl>> => optional(Text(any::<SignInUrl>)), omit_if "Option::is_none";
+        sign_in: Option<Scalar<SignInUrl>> => optional(Text(any::<SignInUrl>));
         api_keys: Option<ApiKeys>
-            => guard(AnyOf(&["file", "store"], ApiKeys::KEYS), NO_AUTHENTICATION),
-            omit_if "Option::is_none";
+            => guard(AnyOf(&["file", "store"], ApiKeys::KEYS), NO_AUTHENTICATION);
         jwt: Items<Jwt>
-            => guard(OneOrMore(&Section(Jwt::KEYS)), NO_AUTHENTICATION), omit_if "Vec::is_empty";
-        exempt: NetworkEntries => optional(NETWORKS), omit_if "Vec::is_empty";
+            => guard(OneOrMore(&Section(Jwt::KEYS)), NO_AUTHENTICATION);
+        exempt: NetworkEntries => optional(NETWORKS);
         allow_preflight: bool => optional(Bool);
         hide_credentials: bool => guard(Bool, "backends receive the clients' passwords");
     }

@@ -20,9 +20,9 @@ section! {
         stale_if_error: Scalar<Duration> = seconds(0) => optional(DURATION);
         client_directives: bool => optional(Bool);
         scope: CacheScope = CacheScope::Node => optional(CacheScope::KIND);
-        ignore_query: Items<String> => optional(List(&Text(ignored_name))), omit_if "Vec::is_empty";
-        ignore_cookies: Items<String> => optional(List(&Text(ignored_name))), omit_if "Vec::is_empty";
-        wait_timeout: Option<Scalar<Duration>> => optional(TIMEOUT), omit_if "Option::is_none";
+        ignore_query: Items<String> => optional(List(&Text(ignored_name)));
+        ignore_cookies: Items<String> => optional(List(&Text(ignored_name)));
+        wait_timeout: Option<Scalar<Duration>> => optional(TIMEOUT);
     }
 }
 

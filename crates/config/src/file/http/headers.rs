@@ -13,11 +13,11 @@ section! {
         add: BTreeMap<String, String> => optional(Kind::Pairs(header_name, header_value));
         remove: Items<String> => optional(OneOrMore(&Text(header_name)));
         by_status: Items<StatusHeaders>
-            => optional(List(&Section(StatusHeaders::KEYS))), omit_if "Vec::is_empty";
+            => optional(List(&Section(StatusHeaders::KEYS)));
         replace: Items<HeaderReplacement>
-            => optional(List(&Section(HeaderReplacement::KEYS))), omit_if "Vec::is_empty";
+            => optional(List(&Section(HeaderReplacement::KEYS)));
         cookie_flags: Items<String>
-            => guard(OneOrMore(&COOKIE_FLAG), "cookies get no flags"), omit_if "Vec::is_empty";
+            => guard(OneOrMore(&COOKIE_FLAG), "cookies get no flags");
     }
 }
 

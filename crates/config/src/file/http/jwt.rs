@@ -19,7 +19,7 @@ section! {
         jwks_file: Option<PathBuf> => optional(PATH);
         secret_file: Option<PathBuf> => optional(PATH);
         tls: Option<BackendTls> => guard(Section(BackendTls::KEYS), ANY_CA);
-        jwks_allow_http: bool => optional(Bool), omit_if "is_false";
+        jwks_allow_http: bool => optional(Bool);
         jwks_refresh: Scalar<Duration> = seconds(300) => optional(TIMEOUT);
         jwks_max_stale: Scalar<Duration> = seconds(86_400) => optional(TIMEOUT);
         leeway: Scalar<Duration> = seconds(5) => optional(DURATION);

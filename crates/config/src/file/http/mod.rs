@@ -30,7 +30,7 @@ section! {
     struct Http {
         path: Option<PathForm> => optional(PathForm::KIND);
         match_path: Option<MatchPath>
-            => guard(MatchPath::KIND, "routes match the normalized path"), omit_if "Option::is_none";
+            => guard(MatchPath::KIND, "routes match the normalized path");
         reject_ambiguous: Option<bool> => optional(Bool);
         backend_reuse: Option<BackendReuse> => optional(BackendReuse::KIND);
         backend_protocol: Option<BackendProtocol> => optional(BackendProtocol::KIND);
@@ -39,11 +39,11 @@ section! {
         /// 0 streams every body.
         request_buffer: Option<Scalar<Size>> => optional(Text(body_buffer_size));
         response_buffer: Option<Scalar<Size>>
-            => optional(Text(body_buffer_size)), omit_if "Option::is_none";
+            => optional(Text(body_buffer_size));
         header_timeout: Option<Scalar<Duration>> => optional(TIMEOUT);
         request_timeout: Option<Scalar<Duration>> => optional(DURATION);
         first_byte_timeout: Option<Scalar<Duration>> => optional(DURATION);
-        idle_timeout: Option<Scalar<Duration>> => optional(DURATION), omit_if "Option::is_none";
+        idle_timeout: Option<Scalar<Duration>> => optional(DURATION);
         keep_alive: Option<Scalar<Duration>> => optional(DURATION);
         max_streams: Option<u32> => optional(Int(1, 10_000));
         max_header: Option<Scalar<Size>> => optional(Text(header_size));

@@ -27,9 +27,9 @@ section! {
         query: BTreeMap<String, MatchValues> => guard(
             Kind::PairsOfMore(parameter_name, parameter_value, MatchTest::KEYS),
             "the route matches any query",
-        ), omit_if "BTreeMap::is_empty";
+        );
         client: NetworkEntries
-            => guard(OneOrMore(&NETWORK), "the route matches any client"), omit_if "Vec::is_empty";
+            => guard(OneOrMore(&NETWORK), "the route matches any client");
     }
 }
 
@@ -80,7 +80,7 @@ section! {
         weight: u32 = 1 => optional(Int(0, 65_535));
         backends: Option<Items<Backend>>
             => required_unless(Kind::NonEmptyList(&Shorthand(Backend::KEYS)), &["upstream"]);
-        upstream: Option<String> => optional(IDENTIFIER), omit_if "Option::is_none";
+        upstream: Option<String> => optional(IDENTIFIER);
     }
 }
 

@@ -11,7 +11,7 @@ section! {
         window: Option<Scalar<Duration>> => required(TIMEOUT);
         duration: Option<Scalar<Duration>> => required(TIMEOUT);
         exempt: NetworkEntries => optional(NETWORKS);
-        ipv4_prefix: Option<u8> => optional(Int(16, 32)), omit_if "Option::is_none";
+        ipv4_prefix: Option<u8> => optional(Int(16, 32));
         ipv6_prefix: u8 = tidegate_limits::IPV6_PREFIX => optional(Int(32, 128));
     }
 }

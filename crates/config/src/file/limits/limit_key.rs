@@ -33,7 +33,7 @@ pub(in crate::file) const FAIR_BY: Kind = OneOrMore(&Words(&{
     words
 }));
 
-/// A single key is serialized as a string, so that its digest matches that of released versions.
+/// A single key, or the list of the parts of a combination.
 #[derive(Deserialize, Serialize)]
 #[serde(untagged)]
 enum WrittenKey {

@@ -19,8 +19,7 @@ section! {
         per_client: Option<u32> => guard(COUNT, "one client can use every connection slot");
         total: Option<u32> => guard(COUNT, NO_CONNECTION_LIMIT);
         /// The request queue of a route.
-        queue: Option<RouteQueue> => optional(Section(RouteQueue::KEYS)),
-            omit_if "Option::is_none";
+        queue: Option<RouteQueue> => optional(Section(RouteQueue::KEYS));
         scope: Option<Scope> => SCOPE;
     }
 }

@@ -27,22 +27,20 @@ section! {
         on_partition: OnPartition = OnPartition::Full => guard(OnPartition::KIND, FULL_RATE);
         on_isolated: OnIsolated = OnIsolated::LocalFull => guard(OnIsolated::KIND, FULL_RATE);
         action: Action = Action::Reject => optional(Action::KIND);
-        status: Option<u16> => optional(Int(400, 599)), omit_if "Option::is_none";
+        status: Option<u16> => optional(Int(400, 599));
         delay_queue: Option<u32> => optional(COUNT);
         delay_max: Option<Scalar<Duration>> => optional(TIMEOUT);
-        ipv4_prefix: Option<u8> => optional(Int(1, 32)), omit_if "Option::is_none";
+        ipv4_prefix: Option<u8> => optional(Int(1, 32));
         ipv6_prefix: u8 = tidegate_limits::IPV6_PREFIX => optional(Int(1, 128));
         exempt: NetworkEntries => optional(NETWORKS);
         shadow: bool => optional(Bool);
         max_keys: u32 = tidegate_limits::MAX_KEYS => optional(Int(1, 1 << 26));
-        headers: bool => optional(Bool), omit_if "is_false";
-        charge: Option<Charge> => guard(Section(Charge::KEYS), "requests are counted instead of their cost"),
-            omit_if "Option::is_none";
-        overrides: Items<LimitOverride> => optional(List(&Section(LimitOverride::KEYS))),
-            omit_if "Vec::is_empty";
-        overrides_file: Option<PathBuf> => optional(PATH), omit_if "Option::is_none";
-        plan: Option<String> => optional(PLAN_SOURCE), omit_if "Option::is_none";
-        plans: WrittenPlans => optional(PLANS), omit_if "BTreeMap::is_empty";
+        headers: bool => optional(Bool);
+        charge: Option<Charge> => guard(Section(Charge::KEYS), "requests are counted instead of their cost");
+        overrides: Items<LimitOverride> => optional(List(&Section(LimitOverride::KEYS)));
+        overrides_file: Option<PathBuf> => optional(PATH);
+        plan: Option<String> => optional(PLAN_SOURCE);
+        plans: WrittenPlans => optional(PLANS);
     }
 }
 

@@ -78,7 +78,8 @@ fn explicit_settings_replace_the_defaults_and_change_the_digest() {
     assert_eq!((explicit.check.interval.as_secs(), explicit.resets), (3, ResetPolicy::Never));
     assert_eq!(explicit.mysql_password, Some(Password::new("p")));
     let digest = |keys: &str| load_valid(&rule(&check(keys))).plan.digest;
-    assert_eq!(digest(""), digest(", interval: 1s, on_down: reset"));
+    assert_eq!(digest(""), digest(", interval: 1s"));
+    assert_ne!(digest(""), digest(", on_down: reset"));
     assert_ne!(digest(""), digest(", interval: 3s"));
     assert_ne!(digest(""), digest(", on_down: keep"));
 }

@@ -403,15 +403,6 @@ fn summary_describes_request_rate_limits() {
 }
 
 #[test]
-fn tcp_rule_digest_matches_released_versions() {
-    let rules = include_str!("../../../../cluster/tests/simulations/released/node.yaml");
-    let recorded = include_str!("../../../../cluster/tests/simulations/released/wire.txt");
-    let expected =
-        recorded.lines().find_map(|line| line.strip_prefix("agreed-config-digest ")).unwrap();
-    assert_eq!(tidegate_base::common::hex(load_valid(rules).plan.digest.as_bytes()), expected);
-}
-
-#[test]
 fn http_rule_digest_depends_only_on_effective_settings() {
     let digest = |extra: &str| load_rule(extra).plan.digest;
     let route =

@@ -93,9 +93,8 @@ fn drain_timeout_applies_only_without_ttl() {
         let options = &plan.rules[0].http.as_ref().unwrap().routes[0].options;
         assert_eq!(options.has_sticky_drain_timeout, expected, "{sticky}");
     }
-    // Released versions have the default `ttl: 1h`.
     let digest = |sticky: &str| load_rule(&text(sticky)).plan.digest;
-    assert_eq!(digest("sticky: { name: a }"), digest("sticky: { name: a, ttl: 1h }"));
+    assert_ne!(digest("sticky: { name: a }"), digest("sticky: { name: a, ttl: 1h }"));
     assert_ne!(digest("sticky: { name: a }"), digest("sticky: { name: a, ttl: 0 }"));
 }
 

@@ -6,7 +6,7 @@ use tidegate_proxy::plan::http_plan::HttpOptions;
 
 use crate::file::{
     Auth, CheckType, ConnectionLimit, File, Http, InheritedSettings, Items, LimitKey, Protocol,
-    RateLimit, Rule, Scope, replace_auto, to_json,
+    RateLimit, Rule, Scope, to_json,
 };
 use crate::validate::Diagnostics;
 use crate::validate::route_context::{RouteRecord, RoutesByRule};
@@ -65,8 +65,10 @@ impl Level<'_, '_> {
         if rule.protocol == Protocol::Http && !has_backends && !awaits_sites {
             let reason = "neither the rule nor its routes have backends";
             // Thousands of redirects would be expensive to serialize.
-            let settings = Rule { routes: Vec::new(), ..rule.clone() };
-            self.warn("", &settings, BACKEND_KEYS, reason);
+            let mut rules = [Rule { routes: Vec::new(), ..rule.clone() }, Rule::default()];
+            // `config show` prints the default timeout as a number.
+            rules.iter_mut().for_each(|rule| rule.health_check.resolve_timeout());
+            self.warn_if_changed("", rules.each_ref(), BACKEND_KEYS, reason);
             self.warn_about_http(&rule.http, BACKEND_HTTP_KEYS, reason);
         }
     }
@@ -191,10 +193,7 @@ impl Level<'_, '_> {
     }
 }
 
-/// The value of `key` in `section`, with numbers in place of `auto`, because `config show` prints
-/// some of these numbers.
 fn value_of(section: &impl Serialize, key: &str) -> serde_json::Value {
     let mut json = to_json(section);
-    replace_auto(&mut json);
     json.get_mut(key).map(serde_json::Value::take).unwrap_or_default()
 }

@@ -92,7 +92,7 @@ fn warn_about_unused_keys(
     diagnostics: &mut Diagnostics<'_>,
 ) {
     use CheckType::{Grpc, Http, Mysql, Postgresql, Redis, Tcp, Udp};
-    if check.kind == CheckType::None && check.on_down == OnDown::Reset {
+    if check.kind == CheckType::None && check.on_down == Some(OnDown::Reset) {
         let message = "has no effect, because health checks are disabled";
         diagnostics.warn(
             &format!("{field_path}.on_down"),

@@ -99,8 +99,8 @@ pub(super) fn apply(
         pool.datagram_check = check::datagram_check(config).map(Arc::new);
         pool.check_request = check::http_request(config).map(Arc::new);
         pool.resets = match config.on_down {
-            file::OnDown::Keep => ResetPolicy::Never,
-            file::OnDown::Reset => ResetPolicy::WhenDown,
+            Some(file::OnDown::Keep) | None => ResetPolicy::Never,
+            Some(file::OnDown::Reset) => ResetPolicy::WhenDown,
         };
     }
     if let Some(config) = settings.circuit_breaker {

@@ -46,7 +46,7 @@ pub(super) fn apply(
     let check = checks.iter().find(|check| diagnostics.positions.has(check));
     let has_on_down =
         check.is_some_and(|check| diagnostics.positions.has(&format!("{check}.on_down")));
-    // The default of `on_down` in the file serves only the digest.
+    // The file's default of `on_down` misses the standbys that a route inherits.
     if !has_on_down {
         pool.resets =
             if pool.has_standbys() { ResetPolicy::WhenReplaced } else { ResetPolicy::Never };
