@@ -569,7 +569,7 @@ paths:
         - {name: dry_run, in: query, description: Only validate., schema: {type: boolean}}
         - {name: expect, in: query, description: 'The revision that must be current, or 0 for none.', schema: {type: integer}}
         - {name: allow_missing, in: query, description: Proceed without unreachable nodes if a majority takes part., schema: {type: boolean}}
-        - {name: force, in: query, description: Proceed without unreachable or older nodes., schema: {type: boolean}}
+        - {name: force, in: query, description: Proceed without nodes that cannot take part., schema: {type: boolean}}
       requestBody:
         required: true
         content:
@@ -602,7 +602,7 @@ paths:
         - {name: dry_run, in: query, description: Only validate., schema: {type: boolean}}
         - {name: expect, in: query, description: 'The revision that must be current, or 0 for none.', schema: {type: integer}}
         - {name: allow_missing, in: query, description: Proceed without unreachable nodes if a majority takes part., schema: {type: boolean}}
-        - {name: force, in: query, description: Proceed without unreachable or older nodes., schema: {type: boolean}}
+        - {name: force, in: query, description: Proceed without nodes that cannot take part., schema: {type: boolean}}
         - {name: revision, in: query, description: The revision to restore. Defaults to the previous one., schema: {type: integer}}
         - {name: keep_files, in: query, description: Keep the current contents of the referenced files., schema: {type: boolean}}
       responses:

@@ -68,8 +68,8 @@ pub fn rate(value: f64) -> String {
     }
 }
 
-/// Formats a rate limit, using `configured` ("10 per day") if the node sent it. Older nodes send
-/// only `per_second`, which is shown in the shortest unit that makes it an integer.
+/// Formats a rate limit, using `configured` ("10 per day") unless it is empty. Otherwise,
+/// `per_second` is shown in the shortest unit that makes it an integer.
 pub fn limit(configured: &str, per_second: f64) -> String {
     if !configured.is_empty() {
         return configured.to_owned();

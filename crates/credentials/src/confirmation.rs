@@ -17,10 +17,6 @@ pub struct Confirmation {
 }
 
 impl Confirmation {
-    /// Stands in for the report of 0.5.0, which sends none.
-    pub const OLDER_RELEASE: Confirmation =
-        Confirmation { confirmed: true, has_copy: true, cluster_size: 0 };
-
     /// Whether this replica is current, now that it has all entries of `peers`.
     pub fn is_confirmed_by(&self, peers: &[Confirmation]) -> bool {
         let replicas = || peers.iter().chain([self]);
@@ -56,7 +52,6 @@ mod tests {
     #[test]
     fn confirmed_peer_majority_of_copies_or_whole_cluster_confirms() {
         assert!(empty(5).is_confirmed_by(&[Confirmation { confirmed: true, ..empty(5) }]));
-        assert!(empty(5).is_confirmed_by(&[Confirmation::OLDER_RELEASE]));
         assert!(copy(1).is_confirmed_by(&[]));
         assert!(copy(3).is_confirmed_by(&[copy(3)]));
         assert!(empty(3).is_confirmed_by(&[empty(3), empty(2)]));

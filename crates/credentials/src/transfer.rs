@@ -24,10 +24,9 @@ pub struct Response {
     pub heads: Heads,
     /// Why some of those entries are not on its disk.
     pub disk_error: Option<String>,
-    /// How far the peer vouches for `heads`. Version 0.5.0 omits it.
-    pub confirmation: Option<Confirmation>,
-    /// Whether the peer is a new node that is still waiting for the cluster's entries. Versions up
-    /// to 0.6.0 omit and ignore it.
+    /// How far the peer vouches for `heads`.
+    pub confirmation: Confirmation,
+    /// Whether the peer is a new node that is still waiting for the cluster's entries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
     entries: Vec<Entry>,

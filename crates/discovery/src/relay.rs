@@ -12,7 +12,7 @@ use crate::watcher;
 /// Maximum time between two messages to an old process.
 pub const RELAY_INTERVAL: Duration = Duration::from_secs(2);
 /// After this time without a message, an old process watches the APIs again. The current process has
-/// then exited, or runs a version that does not relay.
+/// then exited.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Updates `feed` from the API, except while the current process relays its lists. Never returns.

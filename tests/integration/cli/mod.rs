@@ -89,16 +89,6 @@ fn members_prints_a_table_or_the_raw_json() {
     }
 }
 
-/// The mock responds like an old version, which reports only its local state.
-#[test]
-fn old_node_output_is_labeled_local_and_all_nodes_fails() {
-    let (address, _requests) = mock_admin_api("200 OK", r#"{"rules":[]}"#.to_owned());
-    assert!(text(&run("rules", address).stdout).starts_with("this node only; use --all-nodes"));
-    let all = run("rules --all-nodes", address);
-    assert_eq!(all.status.code(), Some(1));
-    assert!(text(&all.stderr).contains("runs an older version"), "{}", text(&all.stderr));
-}
-
 #[test]
 fn limits_options_become_query_parameters() {
     let clients = r#"{"clients":[{"limit":"web","counts":"requests","by":"address","client":"203.0.113.7","refused_10s":3,"refused_5m":9,"allowed":5.0,"nodes":{"n2":9}}]}"#;
@@ -177,47 +167,47 @@ fn override_commands_send_the_expected_request_and_print_the_result() {
         (
             "drain 10.0.0.7:80",
             "/api/v1/backends/drain",
-            r#"{"backend":"10.0.0.7:80","keep_last":true,"rule":null}"#,
+            r#"{"backend":"10.0.0.7:80","cut":false,"keep_last":true,"route":null,"rule":null,"upstream":null}"#,
         ),
         (
             "drain 10.0.0.7:80 --force",
             "/api/v1/backends/drain",
-            r#"{"backend":"10.0.0.7:80","rule":null}"#,
+            r#"{"backend":"10.0.0.7:80","cut":false,"route":null,"rule":null,"upstream":null}"#,
         ),
         (
             "undrain app.internal:80 --rule web",
             "/api/v1/backends/undrain",
-            r#"{"backend":"app.internal:80","rule":"web"}"#,
+            r#"{"backend":"app.internal:80","route":null,"rule":"web","upstream":null}"#,
         ),
         (
             "backend add --rule web 10.0.0.9:80 --weight 2",
             "/api/v1/backends/add",
-            r#"{"backend":"10.0.0.9:80","rule":"web","weight":2}"#,
+            r#"{"backend":"10.0.0.9:80","route":null,"rule":"web","upstream":null,"weight":2}"#,
         ),
         (
             "drain 10.0.0.7:80 --rule web --route api",
             "/api/v1/backends/drain",
-            r#"{"backend":"10.0.0.7:80","keep_last":true,"route":"api","rule":"web"}"#,
+            r#"{"backend":"10.0.0.7:80","cut":false,"keep_last":true,"route":"api","rule":"web","upstream":null}"#,
         ),
         (
             "backend add 10.0.0.9:80 --route api#2",
             "/api/v1/backends/add",
-            r#"{"backend":"10.0.0.9:80","route":"api#2","rule":null,"weight":null}"#,
+            r#"{"backend":"10.0.0.9:80","route":"api#2","rule":null,"upstream":null,"weight":null}"#,
         ),
         (
             "backend remove 10.0.0.9:80",
             "/api/v1/backends/remove",
-            r#"{"backend":"10.0.0.9:80","keep_last":true,"rule":null}"#,
+            r#"{"backend":"10.0.0.9:80","keep_last":true,"route":null,"rule":null,"upstream":null}"#,
         ),
         (
             "backend weight 10.0.0.9:80 0",
             "/api/v1/backends/weight",
-            r#"{"backend":"10.0.0.9:80","keep_last":true,"rule":null,"weight":0}"#,
+            r#"{"backend":"10.0.0.9:80","keep_last":true,"route":null,"rule":null,"upstream":null,"weight":0}"#,
         ),
         (
             "backend weight --rule web 10.0.0.9:80 3",
             "/api/v1/backends/weight",
-            r#"{"backend":"10.0.0.9:80","rule":"web","weight":3}"#,
+            r#"{"backend":"10.0.0.9:80","route":null,"rule":"web","upstream":null,"weight":3}"#,
         ),
     ] {
         let (address, requests) =
@@ -252,16 +242,6 @@ fn removing_the_last_backend_requires_force_without_a_terminal() {
              it, clients will be rejected; add `--force` to proceed\n";
         assert_eq!(text(&output.stderr), expected, "{args}");
     }
-}
-
-/// Older nodes reject the `keep_last` field, so the CLI repeats the request without it.
-#[test]
-fn keep_last_is_omitted_for_nodes_that_reject_it() {
-    let error_body = r#"{"error":"unknown field `keep_last`, expected one of `backend`, `rule`"}"#;
-    let (address, requests) = mock_admin_api("400 Bad Request", error_body.to_owned());
-    run("drain 10.0.0.7:80", address);
-    assert!(requests.recv().unwrap().contains("keep_last"));
-    assert!(requests.recv().unwrap().ends_with(r#"{"backend":"10.0.0.7:80","rule":null}"#));
 }
 
 #[test]

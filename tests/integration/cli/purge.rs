@@ -56,17 +56,12 @@ fn unconfirmed_nodes_are_listed_and_the_command_fails() {
 }
 
 #[test]
-fn node_without_a_cache_and_older_node_are_explained() {
+fn node_without_a_cache_is_explained() {
     let response = json!({ "nodes": [confirmation("n1", 0, false)], "missing": [] });
     let (address, _requests) = mock_admin_api("200 OK", response.to_string());
     let output = run("purge /a", address);
     assert_eq!(text(&output.stdout), "nothing to purge: no rule has a cache\n");
     assert!(output.status.success());
-
-    let (address, _requests) = mock_admin_api("404 Not Found", r#"{"error":"no path"}"#.to_owned());
-    let output = run("purge /a", address);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("older version without a cache"));
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub struct LimitedClient {
     pub asked: Option<f64>,
     /// The limit, in the unit given by `counts`.
     pub allowed: f64,
-    /// A rate limit as configured, such as "10 per day"; empty for other limits and older nodes.
+    /// A rate limit as configured, such as "10 per day"; empty for other limits.
     pub allowed_text: String,
     /// The scope of the limit: `cluster` or `node`.
     #[cfg_attr(test, schemars(with = "schema_types::LimitScope"))]

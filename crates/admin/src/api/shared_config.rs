@@ -32,7 +32,7 @@ pub struct ChangeOptions {
     pub expect: Option<u64>,
     /// Proceed without unreachable nodes, as long as a majority takes part.
     pub allow_missing: bool,
-    /// Proceed without a majority, and without unreachable or older nodes.
+    /// Proceed without a majority, and without nodes that cannot take part.
     pub force: bool,
     /// In a rollback, keep the current contents of the referenced files.
     pub keep_files: bool,
@@ -182,7 +182,7 @@ pub enum NodeResult {
     Conflict,
     /// The node has failed, did not respond, or is starting or stopping.
     Unreachable,
-    /// The node runs an older version, or has not enabled shared configuration.
+    /// The node has not enabled shared configuration.
     Unsupported,
 }
 

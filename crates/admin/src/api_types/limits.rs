@@ -9,7 +9,7 @@ use crate::schema_types;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Limits {
-    /// The node that the counters belong to; empty if it runs an older version.
+    /// The node that the counters belong to.
     #[serde(default)]
     pub node: String,
     /// Rate limits, by rule.
@@ -35,7 +35,7 @@ pub struct Limit {
     pub counts: String,
     /// Admissions per second.
     pub rate: f64,
-    /// The rate as configured, such as "10 per day"; empty if the node runs an older version.
+    /// The rate as configured, such as "10 per day".
     #[serde(default)]
     pub rate_text: String,
     /// Burst.

@@ -94,9 +94,6 @@ pub struct Member {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schemars(with = "String"))]
     pub zone: Option<String>,
-    /// Whether the node runs a version that does not place keys by zone; omitted if false.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub ignores_zones: bool,
     /// The IDs of the node's gossip keys, primary first; empty with plaintext gossip.
     #[serde(default)]
     pub keys: Vec<u8>,

@@ -12,7 +12,7 @@ use super::requests::Requests;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Rules {
-    /// The node that the counters belong to; empty if it runs an older version.
+    /// The node that the counters belong to.
     #[serde(default)]
     pub node: String,
     /// In configuration order.

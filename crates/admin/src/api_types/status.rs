@@ -330,7 +330,7 @@ pub struct GossipStatus {
     pub authenticated: bool,
     /// A description of gossip security, with a hint if it is incomplete.
     pub advice: String,
-    /// `cluster.label`; `None` from an older node.
+    /// `cluster.label`.
     #[serde(default)]
     pub label: Option<String>,
     /// Alive members, this node included.

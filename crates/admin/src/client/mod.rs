@@ -105,16 +105,8 @@ impl Client {
         let spec = O::ID.spec();
         let (path, body) = (format!("{}{query}", spec.path), spec.body.map(|_| json!(body)));
         let (status, text) = self.send(spec.method(), &path, body.as_ref()).await?;
-        // An older node returns 404 for an operation that it lacks. `unsupported` explains that
-        // case.
-        match (self.expect_status(spec.status, status, &text), spec.unsupported) {
-            (Err(ClientError::Rejected(target, _)), Some(why))
-                if status == StatusCode::NOT_FOUND =>
-            {
-                Err(ClientError::Rejected(target, why.to_owned()))
-            }
-            (result, _) => result.and_then(|()| self.parse(text)),
-        }
+        self.expect_status(spec.status, status, &text)?;
+        self.parse(text)
     }
 
     /// Sends `GET path` and returns the raw JSON and its parsed form.
@@ -218,13 +210,7 @@ impl Client {
         kind: CommandKind,
         body: &serde_json::Value,
     ) -> Result<String, ClientError> {
-        let (mut status, mut text) = self.send(Method::POST, kind.path(), Some(body)).await?;
-        if status == StatusCode::BAD_REQUEST && text.contains("unknown field `keep_last`") {
-            // Older nodes do not support `keep_last`, so retry without it.
-            let mut body = body.clone();
-            body.as_object_mut().map(|fields| fields.remove("keep_last"));
-            (status, text) = self.send(Method::POST, kind.path(), Some(&body)).await?;
-        }
+        let (status, text) = self.send(Method::POST, kind.path(), Some(body)).await?;
         self.expect_status(StatusCode::OK, status, &text)?;
         Ok(self.parse::<Done>(text)?.1.done)
     }

@@ -34,10 +34,6 @@ impl Client {
         // An empty apply is a 400 if the client is authorized. Checking that first avoids an upload
         // that the node would cut short, which could hide its error response.
         let (status, body) = self.send(Method::POST, ApplyConfig::PATH, None).await?;
-        if status == StatusCode::NOT_FOUND {
-            let reason = "it runs an older version without shared configuration";
-            return Err(ClientError::Rejected(self.target.clone(), reason.to_owned()));
-        }
         self.expect_status(StatusCode::BAD_REQUEST, status, &body)?;
 
         let client = self.clone().with_timeout(CHANGE_TIMEOUT);

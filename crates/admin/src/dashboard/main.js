@@ -74,12 +74,8 @@ function render() {
 
 /** Names the nodes whose traffic is missing from some metrics. */
 function coverage(nodes) {
-  const named = (metrics) => shortList(nodes.filter((node) => node.metrics === metrics).map((node) => node.name));
-  const [older, truncated] = [named("basic"), named("truncated")];
-  return [
-    older && `Backend traffic and status classes do not include ${older} (older version).`,
-    truncated && `Backend traffic from ${truncated} is incomplete (too many active backends).`,
-  ].filter(Boolean).join(" ");
+  const truncated = shortList(nodes.filter((node) => node.metrics === "truncated").map((node) => node.name));
+  return truncated && `Backend traffic from ${truncated} is incomplete (too many active backends).`;
 }
 
 /** Switches between the overview and a detail view. */

@@ -72,14 +72,12 @@ pub struct Spec {
     pub max_bytes: usize,
     /// The schema of the response. The default is the name of its type.
     pub schema: &'static str,
-    /// The client's explanation of a 404 from an older node.
-    pub unsupported: Option<&'static str>,
 }
 
 impl Spec {
     pub(super) fn new(effect: Effect, path: &'static str, schema: &'static str) -> Spec {
         let (status, max_bytes) = (StatusCode::OK, MAX_BODY_BYTES);
-        Spec { path, effect, status, body: None, max_bytes, schema, unsupported: None }
+        Spec { path, effect, status, body: None, max_bytes, schema }
     }
 
     /// The request method.

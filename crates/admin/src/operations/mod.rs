@@ -91,12 +91,12 @@ operations! {
         |input| KeyRequest::from_body(input.body);
 
     /// List the API keys of a store
-    GetApiKeys(ApiKeyQuery) -> ApiKeyList: Read "/api/v1/api-keys" { unsupported: NO_STORE }
+    GetApiKeys(ApiKeyQuery) -> ApiKeyList: Read "/api/v1/api-keys" {}
         |input| ApiKeyQuery::parse(input.query);
 
     /// Create an API key on all nodes
     AddApiKey(Issuance) -> NewApiKey: Change "/api/v1/api-keys"
-        { body: Some("ApiKeyRequest"), max_bytes: credentials::MAX_BODY_BYTES, unsupported: NO_STORE }
+        { body: Some("ApiKeyRequest"), max_bytes: credentials::MAX_BODY_BYTES }
         |input| ApiKeyRequest::parse_add(input.query, input.body);
 
     /// Change the claims of a user, or the expiry time of keys
@@ -116,17 +116,16 @@ operations! {
 
     /// Add existing API keys by their hashes
     ImportApiKeys(StoreChange) -> StoreReceipt: Change "/api/v1/api-keys/import"
-        { body: Some("ImportKeysRequest"), max_bytes: credentials::MAX_IMPORT_BYTES,
-          unsupported: NO_STORE }
+        { body: Some("ImportKeysRequest"), max_bytes: credentials::MAX_IMPORT_BYTES }
         |input| ImportKeysRequest::parse(input.query, input.body);
 
     /// List the admin tokens
-    GetTokens(Page) -> TokenList: Read "/api/v1/tokens" { unsupported: NO_STORE }
+    GetTokens(Page) -> TokenList: Read "/api/v1/tokens" {}
         |input| Page::parse(input.query, &["after", "limit"]);
 
     /// Create an admin token on all nodes
     CreateToken(Issuance) -> NewToken: Change "/api/v1/tokens"
-        { body: Some("TokenRequest"), unsupported: NO_STORE }
+        { body: Some("TokenRequest") }
         |input| TokenRequest::parse(input.query, input.body);
 
     /// Revoke an admin token on all nodes
@@ -136,8 +135,7 @@ operations! {
 
     /// Show how a request would be handled, without sending it
     Explain(ExplainRequest) -> RequestExplanation: Lookup "/api/v1/explain"
-        { body: Some("ExplainRequest"), max_bytes: explain::MAX_BODY_BYTES,
-          unsupported: Some("it runs a version without `tidegate explain`; use --config instead") }
+        { body: Some("ExplainRequest"), max_bytes: explain::MAX_BODY_BYTES }
         |input| ExplainRequest::from_body(input.body);
 
     /// Show whether a URL is cached and, if not, why
@@ -147,8 +145,7 @@ operations! {
 
     /// Remove responses from the HTTP cache on all nodes
     PurgeCache(Vec<Purge>) -> NodeResponses<PurgeResult>: Change "/api/v1/cache/purge"
-        { body: Some("PurgeRequest"), max_bytes: purge::MAX_BODY_BYTES, schema: "PurgedByNode",
-          unsupported: Some("it runs an older version without a cache; select another node with --admin") }
+        { body: Some("PurgeRequest"), max_bytes: purge::MAX_BODY_BYTES, schema: "PurgedByNode" }
         |input| purge::parse_purges(input.body);
 
     /// List live connections
@@ -163,8 +160,7 @@ operations! {
 
     /// Follow the completed requests and connections of all nodes
     Tail(TailRequest) -> TailBatch: Lookup "/api/v1/tail"
-        { body: Some("TailRequest"),
-          unsupported: Some("it runs a version without `tidegate tail`; select another node with --admin") }
+        { body: Some("TailRequest") }
         |input| TailRequest::from_body(input.body);
 
     /// Get the running configuration
@@ -189,8 +185,7 @@ operations! {
         |_| Ok(());
 
     /// Replace the running binary of this node
-    Upgrade(Duration) -> Upgraded: Replace "/api/v1/upgrade"
-        { unsupported: Some("it runs a version without `tidegate upgrade`; restart it instead") }
+    Upgrade(Duration) -> Upgraded: Replace "/api/v1/upgrade" {}
         |input| upgrade::timeout_from_query(input.query);
 
     /// Leave the cluster and shut down gracefully
@@ -202,13 +197,11 @@ operations! {
         |input| parse_body(input.body);
 
     /// Send a sample message to each webhook of this node
-    TestWebhooks(()) -> Done: Change "/api/v1/notify/test"
-        { unsupported: Some("it runs a version without webhooks; upgrade it") }
+    TestWebhooks(()) -> Done: Change "/api/v1/notify/test" {}
         |_| Ok(());
 
     /// Replace the gossip key on all nodes
-    RotateKeys(()) -> Done: Change "/api/v1/keys/rotate"
-        { unsupported: Some("it runs a version without `tidegate keys rotate`; upgrade it") }
+    RotateKeys(()) -> Done: Change "/api/v1/keys/rotate" {}
         |_| Ok(());
 
     /// Move a floating IP to another node
@@ -255,13 +248,11 @@ operations! {
         |input| SplitRequest::from_body(input.body);
 
     /// Create a token with which one new host can join the cluster
-    CreateInvitation(()) -> Invitation: Change "/api/v1/invitations"
-        { unsupported: Some("it runs a version without `tidegate invite`; upgrade it") }
+    CreateInvitation(()) -> Invitation: Change "/api/v1/invitations" {}
         |_| Ok(());
 
     /// Write a backup into the state directory of this node
-    CreateBackup(BackupQuery) -> BackupProgress: Change "/api/v1/backup"
-        { unsupported: Some("it runs a version without `tidegate backup`; upgrade it") }
+    CreateBackup(BackupQuery) -> BackupProgress: Change "/api/v1/backup" {}
         |input| input.query.reject_unknown(&["id", "stored"]).map(|()| BackupQuery {
             id: input.query.get("id").map(str::to_owned),
             is_stored: input.query.get("stored") == Some("true"),
@@ -273,14 +264,12 @@ operations! {
 
     /// Show whether a name has a valid certificate and, if not, why
     ShowCertificate(String) -> NameReport: Lookup "/api/v1/certificates/show"
-        { body: Some("RenewRequest"),
-          unsupported: Some("it runs a version without `tidegate certificates show`") }
+        { body: Some("RenewRequest") }
         |input| parse_certificate_name(input.body);
 
     /// Order on-demand certificates ahead of the first visitor
     OrderCertificates(OrderRequest) -> OrderedNames: Change "/api/v1/certificates/order"
-        { body: Some("OrderRequest"), max_bytes: MAX_ORDER_BYTES,
-          unsupported: Some("it runs a version without `tidegate certificates order`") }
+        { body: Some("OrderRequest"), max_bytes: MAX_ORDER_BYTES }
         |input| OrderRequest::from_body(input.body);
 
     /// Renew an ACME certificate now
@@ -293,8 +282,6 @@ operations! {
         { body: Some("RenewRequest") }
         |input| CommandKind::DeleteCertificate.parse_command(input.body);
 }
-
-const NO_STORE: Option<&str> = Some("it runs a version without a credential store; upgrade it");
 
 type Parser<T> = fn(&Input<'_>) -> Result<T, CommandError>;
 

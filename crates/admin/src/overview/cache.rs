@@ -107,12 +107,12 @@ mod tests {
     }
 
     #[test]
-    fn older_nodes_contribute_no_cache() {
+    fn nodes_without_a_cache_contribute_nothing() {
         let json = r#"{"traffic": [[{"rule": "web", "route": null, "limit": null},
             {"rate": 5.0, "errors": 0.0, "up": 0.0, "down": 0.0, "times": []}]]}"#;
-        let older: NodeReport = serde_json::from_str(json).unwrap();
-        assert_eq!(cache_row(vec![older.clone()]), None);
-        let idle = cache_row(vec![older, report(&[(3, 4, 0)])]).unwrap();
+        let uncached: NodeReport = serde_json::from_str(json).unwrap();
+        assert_eq!(cache_row(vec![uncached.clone()]), None);
+        let idle = cache_row(vec![uncached, report(&[(3, 4, 0)])]).unwrap();
         assert_eq!((idle.hit_ratio, idle.totals.hits, idle.totals.max_bytes), (None, 3, 100));
     }
 

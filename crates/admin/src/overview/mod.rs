@@ -290,8 +290,6 @@ pub enum MetricsCoverage {
     Full,
     /// The node has too many active backends to report all of them.
     Truncated,
-    /// The node runs an older version, which reports no backend traffic and no status classes.
-    Basic,
 }
 
 /// A certificate, CA, revocation list or OCSP response in use.
@@ -322,9 +320,9 @@ pub struct NodeReport {
     pub not_ready: Vec<String>,
     /// Problems that need an operator's attention.
     pub faults: Vec<NodeProblem>,
-    /// The overloaded pools, which are no failures of the node. Older nodes do not send this field.
+    /// The overloaded pools, which are no failures of the node.
     pub overloads: Vec<NodeProblem>,
-    /// The rules that shed only requests with low priority. Older nodes do not send this field.
+    /// The rules that shed only requests with low priority.
     pub shedding_low_priority: Vec<String>,
     /// Open client connections.
     pub connections: u64,
@@ -336,11 +334,11 @@ pub struct NodeReport {
     pub fullness: Vec<(SeriesKey, Occupancy)>,
     /// The backends that this node's own checks report as down.
     pub down: Vec<DownBackend>,
-    /// The backends that this node has ejected. Older nodes do not send this field.
+    /// The backends that this node has ejected.
     pub ejected: Vec<EjectedBackend>,
-    /// Recent traffic per backend. Older nodes do not send this field.
-    pub backends: Option<BackendReport>,
-    /// The caches by rule. Older nodes do not send this field.
+    /// Recent traffic per backend.
+    pub backends: BackendReport,
+    /// The caches by rule.
     pub caches: BTreeMap<String, CacheStats>,
     /// When its configuration was loaded.
     pub config_since: Option<f64>,
@@ -366,7 +364,7 @@ pub struct Occupancy {
     pub waiting: u64,
     /// Seconds for which the oldest queue entry has waited.
     pub longest_wait_s: f64,
-    /// Like `longest_wait_s`, without requests of low priority. Routes and older nodes lack it.
+    /// Like `longest_wait_s`, without requests of low priority. Routes lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_wait_s: Option<f64>,
 }
@@ -401,22 +399,16 @@ pub struct NodeProblem {
     /// When the problem began.
     #[serde(default)]
     pub since: Option<f64>,
-    /// Whether a webhook delivery has failed. Older nodes lack it.
-    #[serde(default)]
-    pub is_delivery: Option<bool>,
-    /// The configured names of all backends that the problem is about. Older nodes lack them.
+    /// Whether a webhook delivery has failed.
+    pub is_delivery: bool,
+    /// The configured names of all backends that the problem is about.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backends: Vec<String>,
 }
 
 impl NodeProblem {
     fn category(&self) -> summary::Category {
-        // Older nodes send only the runbook heading.
-        if self.is_delivery.unwrap_or(self.help == summary::DELIVERY_HELP) {
-            summary::Category::Delivery
-        } else {
-            summary::Category::Steady
-        }
+        if self.is_delivery { summary::Category::Delivery } else { summary::Category::Steady }
     }
 
     /// The fixed part of the text. The details after the colon can change.
@@ -428,7 +420,7 @@ impl NodeProblem {
 impl From<StatusProblem> for NodeProblem {
     fn from(StatusProblem { kind, text, help, since }: StatusProblem) -> Self {
         let since = since.as_deref().and_then(time::of_rfc3339).map(|ms| ms as f64 / 1000.0);
-        let is_delivery = Some(kind == ProblemKind::Webhook);
+        let is_delivery = kind == ProblemKind::Webhook;
         NodeProblem { text, help, since, is_delivery, backends: Vec::new() }
     }
 }

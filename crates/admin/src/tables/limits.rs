@@ -36,12 +36,7 @@ pub fn render_limits_all_nodes(responses: &NodeResponses<Limits>, width: Width) 
 fn cells(limit: &Limit) -> [String; 9] {
     let scope = &limit.scope;
     [
-        match limit.counts.as_str() {
-            _ if limit.charged.is_some() => "metered tokens".to_owned(),
-            // Older versions do not report it.
-            "" => "-".to_owned(),
-            counts => counts.to_owned(),
-        },
+        if limit.charged.is_some() { "metered tokens".to_owned() } else { limit.counts.clone() },
         if limit.shadow { format!("{scope}, shadow") } else { scope.clone() },
         limit.algorithm.clone(),
         humanize::limit(&limit.rate_text, limit.rate),
@@ -83,9 +78,7 @@ web   connections  cluster  token_bucket  300 per second    600      1100       
             |node: &str| NodeResponse { node: node.into(), answer: FakeNode::sample().limits };
         let missing = vec![MissingNode { node: "n3\x1b".into(), why: "has failed".into() }];
         let mut responses = NodeResponses { nodes: vec![node("n1"), node("n2")], missing };
-        // An older version sends no `rate_text`.
-        let older = &mut responses.nodes[1].answer.limits[0];
-        (older.rate, older.rate_text) = (10.0 / 86_400.0, String::new());
+        responses.nodes[1].answer.limits[0].rate_text = "10 per day".into();
         let expected = "\
 RULE  NODE     COUNTS       SCOPE    ALGORITHM     RATE            BURST  ADMITTED  REJECTED  ELSEWHERE  KEYS
 web   n1       connections  cluster  token_bucket  300 per second    600      1100       100       2200    12

@@ -63,13 +63,10 @@ fn build_row<const N: usize>(keys: &[&str], cells: [String; N]) -> Vec<String> {
     keys.iter().map(|key| (*key).to_owned()).chain(cells).collect()
 }
 
-/// The line above a table of one node's counters. `node` is empty for older versions.
+/// The line above a table of one node's counters.
 fn single_node_label(node: &str) -> String {
-    let name = match node {
-        "" => String::new(),
-        node => format!(" ({})", truncate(node, usize::MAX)),
-    };
-    format!("this node only{name}; use --all-nodes for the whole cluster\n")
+    let name = truncate(node, usize::MAX);
+    format!("this node only ({name}); use --all-nodes for the whole cluster\n")
 }
 
 /// One line for each node whose counters are not included.

@@ -27,7 +27,7 @@ pub fn render_reload_result(config: &ConfigStatus) -> String {
             }
         }
     } else if changes.is_empty() && config.waits_for_restart.is_empty() {
-        // Older versions do not name every change.
+        // Some changes have no line of their own.
         text += "the changed configuration was applied\n";
     } else {
         // `changes` starts with one line for each of these rules, in the same order.

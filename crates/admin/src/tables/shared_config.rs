@@ -124,7 +124,6 @@ fn describe(difference: &Difference) -> Vec<String> {
         // Hidden secrets and the paths of edited files look the same before and after.
         heading += " changed";
     } else if lines.is_empty() {
-        // An older node reports only the values.
         let [before, after] = [old, new].map(|value| value.as_deref().unwrap_or("(default)"));
         heading += &format!(": {before} → {after}");
     }

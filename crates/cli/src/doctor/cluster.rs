@@ -153,8 +153,8 @@ fn has_recent_datagrams(link: &AbsentPeerLink) -> bool {
     link.heard_s.is_some_and(|age_s| age_s < 15.0)
 }
 
-/// Diagnoses a peer that is not an active member. `link` has the probe results, which older nodes
-/// do not report.
+/// Diagnoses a peer that is not an active member. `link` has the probe results, if the test has
+/// produced any.
 fn diagnose_absent_peer(
     summary: &str,
     address: &str,
@@ -324,7 +324,7 @@ pub(super) fn check_peers(facts: &Facts) -> CheckResult {
                 ..Finding::default()
             });
         };
-        // Prefer the result of the active probe. Older nodes report only the last contact.
+        // Prefer the result of the active probe to the time of the last contact.
         let is_blocked = |arrived: Option<bool>, age_s: Option<f64>| match arrived {
             Some(arrived) => !arrived,
             None => is_established && age_s.is_none_or(|age_s| age_s > max_silence),
@@ -380,9 +380,7 @@ pub(super) fn check_peers(facts: &Facts) -> CheckResult {
 
 fn peer_links(node: &NodeViews) -> Result<&[PeerLink], String> {
     let links = node.peers.as_ref().map(|links| &*links.peers);
-    links.ok_or_else(|| {
-        "the node does not report peer connectivity and may run an older version".to_owned()
-    })
+    links.ok_or_else(|| "the node could not test the connections to its peers".to_owned())
 }
 
 /// Reports peers whose clock differs from this node's by more than `MAX_CLOCK_SKEW_MS`.

@@ -145,8 +145,8 @@ async fn fetch_views(client: &Client) -> Result<NodeViews, ClientError> {
         members: client.call::<GetMembers>().await?,
         backends: client.call::<GetBackends>().await?,
         peers: client.call::<TestPeers>().await.ok(),
-        floating_ips: client.call::<GetFloatingIps>().await.unwrap_or_default(),
-        has_rate_limits: client.call::<GetLimits>().await.is_ok_and(|view| !view.limits.is_empty()),
+        floating_ips: client.call::<GetFloatingIps>().await?,
+        has_rate_limits: !client.call::<GetLimits>().await?.limits.is_empty(),
     })
 }
 

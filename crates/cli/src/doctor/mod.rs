@@ -60,9 +60,9 @@ pub struct NodeViews {
     pub members: Members,
     /// `GET /api/v1/backends`.
     pub backends: Backends,
-    /// `GET /api/v1/peers`, or `None` for an older node without this endpoint.
+    /// `GET /api/v1/peers`, or `None` if that test has failed.
     pub peers: Option<PeerLinks>,
-    /// `GET /api/v1/ips`, which is empty for an older node.
+    /// `GET /api/v1/ips`.
     pub floating_ips: FloatingIps,
     /// Whether `GET /api/v1/limits` lists a limit.
     pub has_rate_limits: bool,

@@ -88,7 +88,6 @@ fn member(name: &str) -> Member {
         boot_id: String::new(),
         version: String::new(),
         zone: None,
-        ignores_zones: false,
         keys: Vec::new(),
         key_fingerprints: Vec::new(),
         since_s: 3600.0,
@@ -680,11 +679,11 @@ fn untrusted_names_are_quoted_and_masked() {
 #[test]
 fn peer_that_cannot_be_queried_is_skipped() {
     let mut facts = healthy_facts();
-    let reason = "runs an older version, which does not answer this".to_owned();
+    let reason = "is being upgraded".to_owned();
     let link = link_mut(&mut facts);
     (link.asked, link.hears_s, link.unasked) = (false, None, Some(reason));
     let report = run_checks(&facts);
-    assert!(report.ok && report.to_text().contains("skipped: peers (lb2 runs an older"));
+    assert!(report.ok && report.to_text().contains("skipped: peers (lb2 is being"));
     // A peer that has just joined is not expected to have sent anything.
     facts = healthy_facts();
     self::link_mut(&mut facts).heard_s = None;

@@ -16,24 +16,16 @@ pub(super) fn check(facts: &Facts) -> CheckResult {
 fn findings(members: &[Member]) -> Vec<Finding> {
     let is_running = |member: &&Member| member.state == "alive" || member.state == "suspect";
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
-    let (mut older, mut zoneless) = (Vec::new(), Vec::new());
+    let mut zoneless = Vec::new();
     for member in members.iter().filter(is_running) {
         match &member.zone {
             Some(zone) => *zones.entry(zone).or_default() += 1,
-            None if member.ignores_zones => older.push(member.name.as_str()),
             None => zoneless.push(member.name.as_str()),
         }
     }
     let Some((&largest, &size)) = zones.iter().max_by_key(|(_, size)| **size) else {
         return Vec::new();
     };
-    if !older.is_empty() {
-        return vec![finding(
-            format!("zones are not supported by {}", humanize::short_list(older)),
-            "a version that supports zones on every node",
-            "until then, both copies of a key's usage can be in one zone",
-        )];
-    }
     let sizes: Vec<usize> = zones.values().copied().chain(zoneless.iter().map(|_| 1)).collect();
     let nodes: usize = sizes.iter().sum();
     let mut findings = Vec::new();
@@ -82,14 +74,12 @@ fn finding(measured: String, needed: &str, why: &str) -> Finding {
 mod tests {
     use super::*;
 
-    /// Each character is the zone of one node. `-` stands for none, `!` for an older version, and
-    /// `x` for a failed node.
+    /// Each character is the zone of one node. `-` stands for none, and `x` for a failed node.
     fn measured(zones: &str) -> Vec<String> {
         let member = |(index, zone): (usize, char)| Member {
             name: format!("n{index}"),
             state: if zone == 'x' { "failed" } else { "alive" }.to_owned(),
             zone: zone.is_alphabetic().then(|| zone.to_string()),
-            ignores_zones: zone == '!',
             ..Member::default()
         };
         let members: Vec<Member> = zones.chars().enumerate().map(member).collect();
@@ -98,7 +88,7 @@ mod tests {
 
     #[test]
     fn accepts_even_zones_and_clusters_without_zones() {
-        for zones in ["---", "--!", "aaa", "abc", "aab", "aaab", "aabc", "aaabbc", "aabx"] {
+        for zones in ["---", "aaa", "abc", "aab", "aaab", "aabc", "aaabbc", "aabx"] {
             assert_eq!(measured(zones), [""; 0], "{zones}");
         }
     }
@@ -115,6 +105,5 @@ mod tests {
                         of 5 nodes";
         assert_eq!(measured("aaaab"), [expected]);
         assert_eq!(measured("ab-"), ["`cluster.zone` is not set on n2"]);
-        assert_eq!(measured("aab!"), ["zones are not supported by n3"]);
     }
 }

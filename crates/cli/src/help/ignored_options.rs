@@ -1,6 +1,6 @@
 //! Finds options that are valid but have no effect in combination with the other arguments.
 //!
-//! These are warnings instead of usage errors, because released versions accept the combinations.
+//! These are warnings instead of usage errors, so that existing scripts keep working.
 
 use std::path::Path;
 

@@ -35,13 +35,6 @@ pub(crate) fn print_scoped_view<T: DeserializeOwned>(
     let separator = if path.contains('?') { '&' } else { '?' };
     let (client, path) = (admin_client(&args.view.node)?, format!("{path}{separator}nodes=all"));
     let (_, mut response) = block_on(client.get_json::<Value>(&path))?.map_err(failed)?;
-    // Version 0.1.0 ignores the query and returns its own view.
-    if response.get("nodes").is_none() {
-        return Err(failed(
-            "this node runs an older version that cannot query its peers; select another node with \
-             --admin, or omit --all-nodes",
-        ));
-    }
     let mut views = NodeResponses::<T>::deserialize(&response).map_err(failed)?;
     let members = block_on(client.call::<GetMembers>())?.map_err(failed)?;
     add_failed_members(&mut views, members);

@@ -54,7 +54,7 @@ struct ChangeArgs {
     /// Proceed without unreachable nodes. A majority must still take part and pass the probation
     #[arg(long)]
     allow_missing: bool,
-    /// Proceed without unreachable or older nodes, without a majority, and if a rule loses its last
+    /// Proceed without nodes that cannot take part, without a majority, and if a rule loses its last
     /// available backend
     #[arg(long)]
     force: bool,

@@ -161,10 +161,7 @@ pub(crate) fn drain(args: &DrainCommandArgs) -> Result<(), CliError> {
     let DrainCommandArgs { cut, drain: DrainArgs { selector, force } } = args;
     let BackendSelectorArgs { backend, rule, route, upstream, node } = selector;
     let mut body = selector_body(backend, rule, route, upstream);
-    // Nodes of version 0.1.0 reject this field.
-    if *cut {
-        body["cut"] = json!(true);
-    }
+    body["cut"] = json!(cut);
     remove_from_service(node, CommandKind::Drain, body, *force)
 }
 
@@ -237,14 +234,7 @@ fn selector_body(
     route: &Option<String>,
     upstream: &Option<String>,
 ) -> serde_json::Value {
-    let mut body = json!({ "backend": backend, "rule": rule });
-    // Older nodes reject these fields, even if they are null.
-    for (field, value) in [("route", route), ("upstream", upstream)] {
-        if let Some(value) = value {
-            body[field] = json!(value);
-        }
-    }
-    body
+    json!({ "backend": backend, "rule": rule, "route": route, "upstream": upstream })
 }
 
 /// Sends a cluster-wide command to the node and prints the result.

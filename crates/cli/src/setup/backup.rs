@@ -128,16 +128,9 @@ async fn request_archive(client: &Client) -> Result<(String, PathBuf), CliError>
 /// Lets the node update its metric. The backup is valid even if this fails.
 async fn report_stored(client: &Client, id: &str) {
     let query = with_query("", &[("id", Some(id)), ("stored", Some("true"))]);
-    if let Err(error) = client.call_with::<CreateBackup>(&query, &()).await
-        && !lacks_stored_parameter(&error)
-    {
+    if let Err(error) = client.call_with::<CreateBackup>(&query, &()).await {
         print_note(format_args!("warning: the node's metrics do not show this backup: {error}"));
     }
-}
-
-/// Whether the node runs a release that does not expect the report, so that nothing is wrong.
-fn lacks_stored_parameter(error: &ClientError) -> bool {
-    matches!(error, ClientError::Rejected(_, reason) if reason.contains("unknown parameter `stored`"))
 }
 
 /// Opens, deletes and verifies the archive at `path`.
@@ -166,18 +159,4 @@ fn copy_archive(mut archive: &File, output: &mut impl Write) -> io::Result<()> {
     archive.rewind()?;
     io::copy(&mut archive, output)?;
     output.flush()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_rejection_by_an_older_node_is_expected() {
-        let rejected = |reason: &str| ClientError::Rejected("a:1".parse().unwrap(), reason.into());
-        assert!(lacks_stored_parameter(&rejected(
-            "unknown parameter `stored`; expected one of `id`"
-        )));
-        assert!(!lacks_stored_parameter(&rejected("unknown backup")));
-    }
 }

@@ -54,8 +54,7 @@ pub(crate) struct ConnectivityReport {
     ahead_ms: Option<i64>,
     /// Why the callback failed.
     fault: Option<String>,
-    /// Whether the peer sent its own ping. Older versions do not.
-    #[serde(default)]
+    /// Whether the peer sent its own ping, for which it must know the querying node.
     pinged: bool,
 }
 
@@ -283,7 +282,7 @@ mod tests {
             (Some(report(Some(0.4), true)), false, (Some(true), Some(false))),
             (Some(report(Some(5.0), true)), true, (Some(false), Some(true))),
             (Some(report(None, true)), false, (Some(false), Some(false))),
-            // Older versions reply to pings but do not send their own.
+            // A peer that does not know this node sends no ping of its own.
             (Some(report(Some(0.4), false)), false, (Some(true), Some(false))),
             (Some(report(Some(5.0), false)), false, (Some(false), None)),
             (None, false, (None, None)),
@@ -295,7 +294,5 @@ mod tests {
                 "{report:?}, {received_from_peer}"
             );
         }
-        let older = r#"{"heard_s":0.1,"ahead_ms":3,"fault":null}"#;
-        assert!(!serde_json::from_str::<ConnectivityReport>(older).unwrap().pinged);
     }
 }

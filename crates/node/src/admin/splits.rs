@@ -8,7 +8,6 @@ use tidegate_admin::api::splits::{SplitGroup, SplitRequest, Splits};
 use tidegate_admin::api_types::MissingNode;
 use tidegate_base::common::events::EventKind;
 use tidegate_base::common::{RuleName, time};
-use tidegate_cluster::CallError;
 use tidegate_cluster::overrides::{MAX_SPLIT_GROUPS, Overrides, Split};
 
 use super::commands::{OverrideDelivery, persistence_warning};
@@ -118,7 +117,9 @@ impl SplitCommands {
         }
         let (disk, missing) = tokio::join!(self.delivery.save(keys), self.unconfirmed_nodes(split));
         message.extend(disk);
-        message.extend(missing.iter().map(unconfirmed_warning));
+        message.extend(
+            missing.iter().map(|MissingNode { node, why }| format!("\nwarning: {node} {why}")),
+        );
         Ok(message + &self.delivery.absence_warnings())
     }
 
@@ -207,13 +208,4 @@ fn select_routes<'a>(
         )));
     }
     Ok(routes)
-}
-
-fn unconfirmed_warning(MissingNode { node, why }: &MissingNode) -> String {
-    match *why == CallError::Unsupported.to_string() {
-        true => {
-            format!("\nwarning: {node} runs an older version, which ignores splits; upgrade it")
-        }
-        false => format!("\nwarning: {node} {why}"),
-    }
 }

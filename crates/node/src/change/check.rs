@@ -26,11 +26,7 @@ pub(crate) enum Change<'a> {
     /// `tidegate apply` or a rollback proposes this plan.
     Apply(&'a Plan),
     /// This process has loaded its plan, and takes over from a previous process.
-    Upgrade {
-        map: &'a PoolMap,
-        /// False if the previous version ignores splits, so that none is in effect.
-        applies_splits: bool,
-    },
+    Upgrade(&'a PoolMap),
 }
 
 /// Rejects unsafe changes, and collects the warnings about the others.
@@ -63,10 +59,8 @@ impl ChangeCheck {
             }
             // Only the previous process knows which backends are running. The upgrade protocol has
             // it check the services, in `check_empty_services`, before it hands over its state.
-            Change::Upgrade { map, applies_splits } => {
-                if applies_splits {
-                    SplitChange::new(map, &self.pool_overrides.splits_and_resets()).check()?;
-                }
+            Change::Upgrade(map) => {
+                SplitChange::new(map, &self.pool_overrides.splits_and_resets()).check()?;
                 self.moved_pools.check_merged_pools(map)?;
                 return Ok(ChangeWarnings::default());
             }

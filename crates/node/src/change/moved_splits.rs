@@ -224,11 +224,7 @@ fn inline_weights<'a>(route: &SplitRoute<'a>, split: &Split) -> HashMap<&'a str,
 /// For example, the upstream `canary` is renamed to `next`. The split refers to the old name, so
 /// the route would return to its configured weights.
 fn renames_groups(old: &SplitRoute<'_>, new: &SplitRoute<'_>, split: &Split) -> bool {
-    if old.has_weights {
-        return !new.accepts(split) && unnamed_groups(old) == unnamed_groups(new);
-    }
-    // An older version reports no weights, but the fingerprint of the split covers them.
-    new.fingerprint() != split.fingerprint && fingerprint_as(new, old) == Some(split.fingerprint)
+    !new.accepts(split) && unnamed_groups(old) == unnamed_groups(new)
 }
 
 /// The configured weight and the addresses of each group, for comparing routes regardless of

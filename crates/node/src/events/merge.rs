@@ -164,7 +164,7 @@ fn operator_change(event: &NodeEvent) -> Option<&str> {
 }
 
 /// The cause of a failure that the node observed itself, such as `status 503`. It is read from the
-/// text, because released versions send no separate field.
+/// text, because events have no separate field for it.
 fn cause(event: &NodeEvent) -> Option<&str> {
     let kinds = [
         EventKind::BackendDown,

@@ -3,7 +3,6 @@
 //!
 //! A rule has one pool for its own backends and one for each group of its routes. Overrides
 //! identify a pool by name, which is `rule/route` for a route and `upstream:NAME` for an upstream.
-//! Older nodes have no rule with that name and ignore the override.
 //!
 //! An addition, removal or weight applies only while its backend is configured as it was when the
 //! override was issued. A drain applies whenever the pool has the backend.
@@ -294,7 +293,7 @@ pub(crate) fn closing_drains(
     drains
 }
 
-/// The drains from an older version that are in effect, but would not survive an edit.
+/// The drains that 0.5.0 or earlier has stored, which are in effect but would not survive an edit.
 pub(super) fn unpinned_drains(
     file_plan: &Plan,
     store: &OverrideStore,

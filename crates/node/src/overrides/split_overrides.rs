@@ -22,7 +22,7 @@ pub(crate) struct SplitRoute<'a> {
     /// `rule/route`.
     pub(crate) name: RuleName,
     pub(crate) groups: Vec<WeightedGroup<'a>>,
-    /// False for a route that an older version has reported. Its groups have weight 0.
+    /// False for a route from a saved layout. Its groups have weight 0.
     pub(crate) has_weights: bool,
     route: &'a Route,
 }

@@ -37,8 +37,7 @@ pub(crate) enum PeerQuery {
     Overview {
         /// Whether to include the recent time series.
         points: bool,
-        /// Whether to include per-backend traffic. Older nodes neither send nor read this field.
-        #[serde(default)]
+        /// Whether to include per-backend traffic.
         backends: bool,
     },
     /// The node's events after this cursor.
@@ -65,8 +64,7 @@ pub(crate) enum PeerQuery {
     KeyUsage {
         buckets: Vec<BucketId>,
         reset: bool,
-        /// Identifies a reset that is to be logged. Older nodes neither send nor read this field.
-        #[serde(default)]
+        /// Identifies a reset that is to be logged.
         reset_id: Option<u64>,
     },
     /// The page of the node's owner tables that starts at this position, for a backup.
@@ -91,7 +89,7 @@ pub(crate) enum PeerQuery {
     MoveFloatingIp { address: IpAddr, node: String },
     /// Whether the node uses shared configuration.
     SharedConfig,
-    /// Confirmation that the node's version has a credential store.
+    /// Always true. A new node of 0.7.0 would take any other response for an empty credential store.
     CredentialStore,
     /// A request that the node start or end its maintenance.
     SetMaintenance { enabled: bool, force: bool },
@@ -242,14 +240,6 @@ pub(crate) async fn call_member(
     let query = serde_json::to_vec(query).ok()?;
     let mut responses = cluster.call_peers(Some(name), query).await;
     if responses.len() == 1 { responses.pop() } else { None }
-}
-
-/// Whether a peer runs a version without peer calls, or without the query.
-pub(crate) fn is_unsupported(response: &PeerResponse) -> bool {
-    match &response.result {
-        Ok(body) => matches!(serde_json::from_slice(body), Ok(ResponseEnvelope::UnknownQuestion)),
-        Err(error) => matches!(error, CallError::Unsupported),
-    }
 }
 
 fn parse_payload<T: DeserializeOwned>(response: &RawValue) -> Result<T, String> {

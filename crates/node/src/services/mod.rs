@@ -53,7 +53,7 @@ use webhooks::SavedLedger;
 #[serde(default)]
 pub(crate) struct LoadedState {
     /// The number of the shared revision that it runs, or 0 if it runs none. `None` without shared
-    /// configuration, and from a version that does not report it.
+    /// configuration.
     pub(crate) revision: Option<u64>,
     pub(crate) state_dir: Option<PathBuf>,
     /// The names for which it has found no automatic certificate.
@@ -66,10 +66,9 @@ pub(crate) struct LoadedState {
     /// The number of entries in its credential store, unless that is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) credential_entries: Option<u64>,
-    /// The summary of its gossip keys. `None` from a version that cannot read rotated keys.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) gossip_keys: Option<String>,
-    /// Whether its version ignores a key file with a retired key.
+    /// The summary of its gossip keys.
+    pub(crate) gossip_keys: String,
+    /// Always true. Without it, 0.7.0 rejects an upgrade while the key file has a retired key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) remembers_retired_keys: bool,
 }

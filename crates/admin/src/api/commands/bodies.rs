@@ -1,11 +1,10 @@
 //! The JSON request bodies of the operator commands.
 //!
 //! Every backend command can also select a route: `"route": "api"`, or `"api#2"` for its second
-//! group. Clients omit the field if it is unset, because older nodes reject it. The same applies
-//! to `"upstream": "app"`, which selects a named upstream instead of a rule.
+//! group. `"upstream": "app"` selects a named upstream instead of a rule.
 //!
 //! With `"keep_last": true`, `drain`, `remove` and `weight` are rejected if they would leave a rule
-//! or route without a usable backend. The default is false, for older clients.
+//! or route without a usable backend. The default is false.
 
 use serde::Deserialize;
 

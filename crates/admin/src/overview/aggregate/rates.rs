@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, HashMap};
 use crate::overview::history::{STATUS_CLASSES, TrafficRates, round_significant};
 use crate::overview::{BackendRow, MetricsCoverage, NodeReport, NodeRow};
 
-/// Fills in the traffic fields of `rows`. They stay `None` if no node reports backend traffic.
+/// Fills in the traffic fields of `rows`. They stay `None` if no node has responded.
 pub(super) fn fill_backend_rates(rows: &mut [BackendRow], node_reports: &[(String, &NodeReport)]) {
-    let reports: Vec<_> =
-        node_reports.iter().filter_map(|(_, node_report)| node_report.backends.as_ref()).collect();
-    if reports.is_empty() {
+    if node_reports.is_empty() {
         return;
     }
     let mut sums: HashMap<(&str, &str), TrafficRates> = HashMap::new();
-    for (pool, address, traffic) in reports.iter().flat_map(|report| report.rates()) {
+    for (pool, address, traffic) in
+        node_reports.iter().flat_map(|(_, report)| report.backends.rates())
+    {
         sums.entry((pool, address)).or_default().add(&traffic);
     }
     let idle = TrafficRates::default();
@@ -55,10 +55,10 @@ pub(super) fn fill_node_rates(rows: &mut [NodeRow], node_reports: &[(String, &No
         row.request_rate = Some(round_significant(requests));
         row.connection_rate = Some(round_significant(connections));
         row.errors = Some(round_significant(errors));
-        row.metrics = Some(match &node_report.backends {
-            None => MetricsCoverage::Basic,
-            Some(report) if report.truncated => MetricsCoverage::Truncated,
-            Some(_) => MetricsCoverage::Full,
+        row.metrics = Some(if node_report.backends.truncated {
+            MetricsCoverage::Truncated
+        } else {
+            MetricsCoverage::Full
         });
     }
 }

@@ -74,7 +74,7 @@ fn http_report(count: u64, bucket: usize) -> NodeReport {
     let (_, _, traffic) = report.rates().next().unwrap();
     let route = SeriesKey { route: Some("api".into()), ..web_key(None) };
     let traffic = vec![(web_key(None), traffic.clone()), (route, traffic)];
-    NodeReport { traffic, backends: Some(report), ..NodeReport::default() }
+    NodeReport { traffic, backends: report, ..NodeReport::default() }
 }
 
 #[test]
@@ -89,24 +89,8 @@ fn backend_traffic_and_status_classes_add_up_across_nodes() {
     assert_eq!((idle.rate, idle.p50), (Some(0.0), None));
     assert_eq!(overview.rules[0].statuses, statuses);
     let rates: Vec<_> = overview.nodes.iter().map(|node| node.request_rate).collect();
+    assert_eq!(overview.nodes[0].metrics, Some(MetricsCoverage::Full));
     assert_eq!(rates, [Some(36.0), Some(4.0), None], "routes are not counted twice");
-}
-
-#[test]
-fn an_older_peer_contributes_rates_but_no_backend_metrics() {
-    let older_json = r#"{"connections": 1, "traffic": [
-        [{"rule": "web", "route": null, "limit": null},
-         {"rate": 5.0, "errors": 0.0, "up": 0.0, "down": 0.0, "times": [[16, 30]]}],
-        [{"rule": "db", "route": null, "limit": null},
-         {"rate": 2.0, "errors": 0.5, "up": 0.0, "down": 0.0, "times": []}]]}"#;
-    let older = response("n2", serde_json::from_str(older_json).unwrap());
-    let overview =
-        build_overview(&healthy_views(), &[response("n1", http_report(8, 16)), older], NOW);
-    let [new, old] = &overview.nodes[..] else { panic!("{:?}", overview.nodes) };
-    assert_eq!(new.metrics, Some(MetricsCoverage::Full));
-    assert_eq!(old.metrics, Some(MetricsCoverage::Basic));
-    assert_eq!((old.request_rate, old.connection_rate), (Some(5.0), Some(2.0)));
-    assert_eq!((overview.rules[0].rate, overview.backends[0].rate), (9.0, Some(4.0)));
 }
 
 #[test]
@@ -197,16 +181,15 @@ fn failed_group_is_no_outage_if_another_group_serves() {
 
 #[test]
 fn unresponsive_and_unready_nodes_show_a_reason() {
-    let unresponsive =
-        ReportResponse { node: "n2".into(), report: Err("runs an older version".into()) };
+    let unresponsive = ReportResponse { node: "n2".into(), report: Err("did not respond".into()) };
     let overview = build_overview(
         &healthy_views(),
         &[response("n1", report_with_rate(1.0)), unresponsive],
         NOW,
     );
-    assert_eq!(overview.nodes[1].why.as_deref(), Some("runs an older version"));
+    assert_eq!(overview.nodes[1].why.as_deref(), Some("did not respond"));
     assert!(overview.nodes[1].ready && overview.verdict.level == Severity::Warn);
-    assert_eq!(problem_texts(&overview), ["No metrics from node n2: runs an older version"]);
+    assert_eq!(problem_texts(&overview), ["No metrics from node n2: did not respond"]);
 
     let draining = NodeReport { not_ready: vec!["draining".into()], ..report_with_rate(0.0) };
     let (text, help) = ("the file is refused".into(), "TidegateConfigRefused".into());
@@ -402,6 +385,23 @@ fn drift_starts_with_the_later_configuration() {
     };
     assert_eq!(drift_times(5.0, 9.0), [None, Some(9.0)]);
     assert_eq!(drift_times(9.0, 5.0), [None, Some(9.0)]);
+}
+
+#[test]
+fn digests_are_compared_only_within_a_version() {
+    let mut views = degraded_views();
+    let template = views.members.members[1].clone();
+    let nodes = [("1", "a"), ("1", "a"), ("1", "a"), ("2", "b"), ("2", "b"), ("2", "a")];
+    views.members.members =
+        Vec::from_iter(nodes.iter().enumerate().map(|(i, (version, digest))| {
+            let mut member = template.clone();
+            (member.name, member.own) = (format!("n{i}"), i == 3);
+            (member.version, member.config_digest) = (version.to_string(), digest.to_string());
+            member
+        }));
+    let rows = build_overview(&views, &[], NOW).nodes;
+    assert_eq!(Vec::from_iter(rows.iter().filter(|row| row.drift).map(|row| &row.name)), ["n5"]);
+    assert_eq!(Vec::from_iter(views.members.drifting_peers().map(|peer| &peer.name)), ["n5"]);
 }
 
 #[test]

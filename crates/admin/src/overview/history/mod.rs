@@ -86,14 +86,14 @@ pub struct TrafficRates {
     pub rate: f64,
     /// As in [`TrafficCounters`], per second.
     pub errors: f64,
-    /// Dropped datagrams per second. Older nodes do not send this field.
+    /// Dropped datagrams per second.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dropped: f64,
     /// Bytes per second.
     pub up: f64,
     /// Bytes per second.
     pub down: f64,
-    /// HTTP responses per second by status class, 1xx to 5xx. Older nodes do not send this field.
+    /// HTTP responses per second by status class, 1xx to 5xx.
     #[serde(default, skip_serializing_if = "is_default")]
     pub statuses: [f64; 5],
     /// Latencies of recent requests.
@@ -102,10 +102,10 @@ pub struct TrafficRates {
     /// below.
     #[serde(default)]
     pub failing_since: Option<f64>,
-    /// The rates of a rule's cache. Older nodes do not send this field.
+    /// The rates of a rule's cache.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cache: CacheActivity,
-    /// The latest HTTP requests. Older nodes do not send this field.
+    /// The latest HTTP requests.
     #[serde(default, skip_serializing_if = "is_default")]
     pub latest: LatestOutcomes,
 }

@@ -1,4 +1,4 @@
-//! The comment lines with which a keys file revokes or reinstates a key. Older releases ignore them.
+//! The comment lines with which a keys file revokes or reinstates a key.
 //!
 //! ```text
 //! # revoked SHA256 2030-01-31T12:00:00.000Z user=acme plan=pro

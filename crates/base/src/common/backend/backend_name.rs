@@ -160,9 +160,8 @@ impl Endpoint {
         Some(domain.to_owned())
     }
 
-    /// The text for gossip and the state file. Released versions reject a row whose backend is not
-    /// a `host:port`, so the new forms are encoded as DNS names with port 0. Those versions then
-    /// store and forward the row without applying it.
+    /// The text for gossip and the state file. These formats have only `host:port`, so the other
+    /// forms are encoded as DNS names with port 0.
     pub fn to_wire(&self) -> String {
         if let Some(path) = self.unix_path() {
             return format!("{}{WIRE_DOMAIN}:0", encode_labels(path));
@@ -289,9 +288,9 @@ mod tests {
             prop_assert_eq!(Endpoint::from_wire(&backend(&text).to_wire()), Some(backend(&text)));
         }
 
-        /// Released versions parse the text with `from_str` and hash its `Display` form.
+        /// The text must parse with `from_str`, and checksums cover its `Display` form.
         #[test]
-        fn released_versions_can_store_the_wire_form(
+        fn wire_form_is_a_valid_host_and_port(
             text in "unix:/[a-zA-Z0-9@:._-]{1,106}|srv:_[a-z]{1,9}\\._tcp\\.[a-z]{1,9}\\.?|a:[1-9]"
         ) {
             let wire = backend(&text).to_wire();

@@ -1,8 +1,7 @@
 //! Recognizes a backend by its name, although its address differs between nodes or changes.
 //!
-//! A view lists its backends by the addresses that its node uses, which is all that version 0.6.0
-//! reads. This module translates choices and the peers' views to the local addresses, so that the
-//! decision itself compares only IDs.
+//! A view lists its backends by the addresses that its node uses. This module translates choices
+//! and the peers' views to the local addresses, so that the decision itself compares only IDs.
 
 use super::decision::{Decision, Electorate, decide_with_local_ids};
 use super::name::{BackendName, NameId, local_id};
@@ -15,7 +14,7 @@ impl PoolView {
         self.claim(id).is_some() && (id, self.name_of(id)) != (choice.backend, choice.name)
     }
 
-    /// Whether the choice lacks a name that this node knows, as a choice of version 0.6.0 does.
+    /// Whether the choice lacks a name that this node knows, as one that 0.6.0 has stored does.
     pub(super) fn can_name_choice(&self) -> bool {
         self.choice
             .is_some_and(|choice| choice.name.is_none() && self.name_of(choice.backend).is_some())
@@ -45,7 +44,7 @@ pub fn decide(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> 
     {
         return Decision::Issue(newest);
     }
-    // The version stays, so version 0.6.0 sees no change. Of concurrent names, the greatest wins.
+    // The version stays, because the backend is the same. Of concurrent names, the greatest wins.
     if let Some(choice) = local.choice
         && local.can_name_choice()
     {
@@ -112,7 +111,7 @@ fn for_all_nodes(choice: Choice, local: &PoolView, peers: &[&PoolView]) -> Choic
     Choice { backend, name: Some(name), ..choice }
 }
 
-/// The first address of `name` that is valid on other hosts. Version 0.6.0 reads only the address.
+/// The first address of `name` that is valid on other hosts.
 fn routable_id(name: NameId, local: &PoolView, peers: &[&PoolView]) -> Option<u64> {
     let views = [local].into_iter().chain(peers.iter().copied());
     let mut entries = views.filter_map(|view| view.find_name(name));
@@ -130,8 +129,8 @@ fn without_loopback(local: &PoolView, peers: &[&PoolView]) -> Option<Choice> {
     Some(Choice { name: choice.name, ..choice.moved_alone(backend) })
 }
 
-/// The choice with the current name and address of its backend, if enough nodes agree on them. A
-/// rollback to version 0.6.0 needs the address, and the next change of the address needs the name.
+/// The choice with the current name and address of its backend, if enough nodes agree on them. The
+/// next change of the name needs the address, and the next change of the address needs the name.
 fn updated_choice(local: &PoolView, peers: &[&PoolView], electorate: Electorate) -> Option<Choice> {
     if !local.differs_from_choice() {
         return None;

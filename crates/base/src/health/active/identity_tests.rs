@@ -65,7 +65,7 @@ fn nodes_agree_on_a_name_and_store_its_usual_address() {
         ("last node of a cluster", "a=127 b=2", Some("a=1"), "a=1"),
         ("stored loopback address", "a=127 b=2, a=1 b=127", Some("a=127"), "a=1"),
         ("nodes on one host", "a=127 b=2, a=127 b=2", Some("a=1"), "a=127"),
-        ("choice of 0.6.0", debian, Some("2"), "b=2"),
+        ("stored choice without a name", debian, Some("2"), "b=2"),
         ("new address", "a=1 b=9", Some("b=2"), "b=9"),
         ("new address on one node", "a=1 b=9, a=1 b=2, a=1 b=2", Some("b=2"), "b=2"),
         ("new address on a majority", "a=1 b=9, a=1 b=9, a=1 b=2", Some("b=2"), "b=9"),
@@ -78,8 +78,8 @@ fn nodes_agree_on_a_name_and_store_its_usual_address() {
         ("swapped names on one node", "a=2* !b=1, !a=1 b=2*, !a=1 b=2*", Some("b=2"), "b=2"),
         ("swapped names on a majority", "a=2* !b=1, a=2* !b=1, !a=1 b=2*", Some("b=2"), "a=2"),
         ("name replaced by its address", "1 2, 1 2", Some("b=2"), "2"),
-        ("two nodes of 0.6.0", "a=1 b=2, 1 2, 1 2", Some("2"), "b=2"),
-        ("failover beside 0.6.0", "a=1 !b=2, 1 !2, 1 2", Some("b=2"), "a=1"),
+        ("two nodes that list addresses", "a=1 b=2, 1 2, 1 2", Some("2"), "b=2"),
+        ("failover beside nodes that list addresses", "a=1 !b=2, 1 !2, 1 2", Some("b=2"), "a=1"),
     ] {
         let nodes: Vec<_> = nodes.split(", ").collect();
         for first in 0..nodes.len() {
@@ -90,7 +90,7 @@ fn nodes_agree_on_a_name_and_store_its_usual_address() {
 }
 
 #[test]
-fn loopback_choice_of_an_older_version_ends_with_one_writer() {
+fn loopback_choice_without_a_name_ends_with_one_writer() {
     let nodes = ["a=127 b=2 c=3", "a=1 b=127 c=3", "a=1 b=2 c=127"];
     let choice = converge(&nodes, 1, Some(confirmed("127")));
     assert_eq!((choice.backend, choice.name), parse("b=2"));
@@ -100,14 +100,6 @@ fn loopback_choice_of_an_older_version_ends_with_one_writer() {
 fn loopback_address_does_not_stand_for_another_name() {
     let local = view("b=127 c=3", Some(confirmed("a=127")));
     assert!(local.candidate(local.active().unwrap()).is_none());
-}
-
-#[test]
-fn node_joins_an_older_peer_that_follows_an_ended_choice() {
-    let ended = confirmed("b=2").ended();
-    let (local, peer) = (view("1 2", None), view("1 2", Some(ended)));
-    let decision = decide(&local, &[&peer], Electorate { voters: 2, connected: 2 });
-    assert_eq!((decision, ended.backend), (Decision::Issue(ended), 2));
 }
 
 #[test]

@@ -13,10 +13,10 @@ const MAJORITY_STEP: u64 = 1 << 16;
 pub struct Choice {
     /// Derived from the previous version rather than from a clock, so that a stale node loses.
     pub version: u64,
-    /// A hash of the backend's address. Version 0.6.0 reads only this field. Later versions use it if
-    /// there is no name, if they do not list the name, or while the address has the pool's role.
+    /// A hash of the backend's address. A node uses it if there is no name, if the node does not
+    /// list the name, or while the address has the pool's role.
     pub backend: u64,
-    /// The backend's name, if it has one. Version 0.6.0 ignores it.
+    /// The backend's name, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<NameId>,
 }
@@ -30,7 +30,7 @@ pub struct PoolView {
     pub candidates: Vec<Candidate>,
     /// Some host name has no address, so the list may be incomplete.
     pub has_unresolved_names: bool,
-    /// The names of the candidates that have one. Version 0.6.0 neither sends nor reads them.
+    /// The names of the candidates that have one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<BackendName>,
     /// The ID of the backend that the node uses for `choice`. Without it, the ID follows from `names`.
@@ -85,8 +85,7 @@ impl Choice {
         self.version.is_multiple_of(MAJORITY_STEP)
     }
 
-    /// The successor that is stored as a tombstone when no node has the pool. It keeps the address,
-    /// because version 0.6.0 follows a tombstone like any other choice.
+    /// The successor that is stored as a tombstone when no node has the pool.
     pub fn ended(self) -> Choice {
         self.moved_alone(self.backend)
     }

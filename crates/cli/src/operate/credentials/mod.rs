@@ -57,14 +57,7 @@ impl StoreClient {
     ) -> Result<O::Response, CliError> {
         let parameters = [parameters, &[("min_copies", self.min_copies.as_deref())]].concat();
         let result = block_on(self.client.call_with::<O>(&with_query("", &parameters), body))?;
-        match result {
-            Ok((_, response)) => Ok(response),
-            // The CLI builds the body, so an unknown field means that the node is older.
-            Err(ClientError::Rejected(node, why)) if why.contains("unknown field `") => {
-                Err(failed(format!("{node} is too old for this command; upgrade it first ({why})")))
-            }
-            Err(error) => Err(failed(error)),
-        }
+        Ok(result.map_err(failed)?.1)
     }
 
     /// Prints the warnings of `receipt` and the nodes that lack the change, and returns its count.

@@ -153,7 +153,7 @@ fn add_acme(text: &mut String, options: &InitOptions) {
 /// Appends `tls.plaintext`, which redirects port 80 to the HTTPS listener at `https`.
 fn add_redirect(text: &mut String, https: SocketAddr) {
     let listen = yaml_quote(&SocketAddr::new(https.ip(), 80).to_string());
-    *text += "      # Redirects HTTP to HTTPS. Version 0.6.0 cannot read this key.\n";
+    *text += "      # Redirects HTTP to HTTPS.\n";
     let _ = writeln!(text, "      plaintext: {{ listen: {listen}, action: redirect }}");
 }
 

@@ -61,7 +61,7 @@ pub enum Message {
     Data(Bytes),
     /// The body is complete. These are its trailers.
     End(#[serde(with = "header_list")] HeaderList),
-    /// Requests the removal of stored responses. Nodes before 0.5.0 close the connection.
+    /// Requests the removal of stored responses.
     Invalidate {
         /// The URLs that writes have changed.
         urls: Vec<ChangedUrl>,
@@ -109,7 +109,7 @@ pub struct PeerRequest {
     /// The headers for the backend.
     #[serde(with = "header_list")]
     pub fields: HeaderList,
-    /// The node understands [`Message::Lease`]. Older nodes omit and ignore this field.
+    /// Always true. Without it, an owner that runs 0.7.0 sends no [`Message::Lease`].
     #[serde(default)]
     pub accepts_lease: bool,
     /// The uses of the node's own stale response.

@@ -63,15 +63,6 @@ async fn header_bytes_are_preserved_and_line_breaks_are_rejected() {
 }
 
 #[test]
-fn fetch_from_an_older_node_accepts_no_lease() {
-    let json = br#"{"fetch":{"rule":"web","route_digest":1,"url":"/ a","context":[],
-        "requester":{"audience":"Anonymous","no_store":false},"client":"127.0.0.1:1",
-        "path":"/","query":null,"fields":[]}}"#;
-    let message = Message::decode(1, json.to_vec());
-    assert!(matches!(message, Some(Message::Fetch(fetch)) if !fetch.accepts_lease));
-}
-
-#[test]
 fn losing_a_node_moves_only_its_own_urls() {
     let address = ([127, 0, 0, 1], 1).into();
     let node = |id| CacheNode { id: NodeId(id), address, is_local: false, is_suspect: false };

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 
 /// How long a command waits for a call that includes a peer that has failed before.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -161,10 +161,6 @@ impl RecentFailures {
 }
 
 fn failure(response: &PeerResponse) -> Option<(String, String)> {
-    // An older version cannot confirm overrides, but it is reachable and applies them.
-    if is_unsupported(response) {
-        return None;
-    }
     let reason = match &response.result {
         Ok(body) => parse_envelope::<bool>(body).err()?,
         Err(error) => error.to_string(),

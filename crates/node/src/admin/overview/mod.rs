@@ -160,12 +160,11 @@ impl OverviewService {
             config_since: Some(config_since),
             down,
             ejected,
-            // An empty report still distinguishes this node from an older one.
-            backends: Some(if with_backends {
+            backends: if with_backends {
                 history.backends.report(MAX_BACKEND_BYTES)
             } else {
                 BackendReport::default()
-            }),
+            },
             floating_ips: self.floating_ips.held(),
             not_ready: status.not_ready,
             shared_config: status.shared_config,

@@ -96,7 +96,7 @@ impl TailService {
         filter: TailFilter,
         scope: TailScope,
     ) -> Result<Arc<Session>, CommandError> {
-        // An older peer or process that does not know the reason has no such entries to lose.
+        // A peer or old process of another version that does not know the reason has no such entries to lose.
         if scope == TailScope::Cluster {
             filter_check::check_reason(&filter)?;
         }
@@ -163,7 +163,7 @@ async fn respond_to_peer(
     service: Weak<TailService>,
     request: Option<TailRequest>,
 ) -> Result<TailBatch, String> {
-    let request = request.ok_or("runs an older version that does not support this filter")?;
+    let request = request.ok_or("runs a version that does not support this filter")?;
     let service = service.upgrade().ok_or("is shutting down")?;
     let result = service.poll_tail(request, TailScope::Node).await;
     result.map_err(|error| format!("rejected the tail: {}", error.message()))

@@ -238,9 +238,7 @@ async fn poll_peer(
         channel.ok_or("cannot be followed over plaintext gossip; set `cluster.keys_file`")?;
     match channel.request_node(id, address, request, &[], POLL_TIMEOUT).await {
         Ok((result, _)) => result,
-        Err(error) => {
-            Err(peer_error::describe(&error, request.after.is_some(), accepts_plaintext(service)))
-        }
+        Err(error) => Err(peer_error::describe(&error, accepts_plaintext(service))),
     }
 }
 

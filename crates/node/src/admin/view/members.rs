@@ -68,7 +68,6 @@ impl MemberList {
             boot_id: member.boot_id.to_string(),
             version: member.version.clone(),
             zone: member.zone.as_deref().map(str::to_owned),
-            ignores_zones: member.ignores_zones,
             keys: member.keys.clone(),
             key_fingerprints: self.keys.fingerprints_of(member),
             since_s: now.saturating_duration_since(member.since).as_secs_f64(),

@@ -24,7 +24,7 @@ pub(super) fn context(
     digest(&SHA256, &context).as_ref().to_vec()
 }
 
-/// Reproduces the `Debug` output that released versions hash.
+/// The text that all nodes hash. It looks like `Debug` output, but must never change.
 fn encode_plan(AuthorizationPlan { default, rules }: &AuthorizationPlan) -> String {
     let rules = Vec::from_iter(rules.iter().map(encode_rule)).join(", ");
     format!("AuthorizationPlan {{ default: {}, rules: [{rules}] }}", encode_permission(*default))

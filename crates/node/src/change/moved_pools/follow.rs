@@ -22,7 +22,7 @@ use crate::change::route_table::{RouteTable, is_upstream};
 use crate::change::snapshots::SnapshotPublisher;
 use crate::overrides::choices::active_standby_pools;
 use crate::overrides::pools::PoolOverrides;
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
 use crate::storage::state_file::StateFile;
@@ -153,9 +153,9 @@ impl MovedPools {
         }
     }
 
-    /// Maps the pools from before a restart or upgrade to the current ones. An older version
-    /// provides no `layout` and has no upstreams, so its routes are assumed to be the current ones
-    /// with their backends inline.
+    /// Maps the pools from before a restart or upgrade to the current ones. State from before 0.3.0
+    /// has no `layout` and no upstreams, so its routes are assumed to be the current ones with their
+    /// backends inline.
     pub(crate) fn map_from(&self, layout: Option<PoolLayout>) -> PoolMap {
         let current = RouteTable::of(&self.node.config.plan());
         let previous = match layout {
@@ -187,7 +187,7 @@ impl MovedPools {
         }
         let saved = self.saved_layout();
         // Without a saved layout, the peers' layouts are more reliable than an assumed one.
-        // The exception is a cluster whose nodes all start from the state of an older version.
+        // The exception is a cluster whose nodes all start from state from before 0.3.0.
         let may_be_upgraded = self.layout_path().is_some() && !self.has_upstream_overrides();
         if saved.is_some() || self.peer_digests().is_empty() || may_be_upgraded {
             let map = self.map_from(saved);
@@ -230,11 +230,6 @@ impl MovedPools {
         );
         for response in responses {
             let table = match &response.result {
-                // An older version has no upstreams, so assume that it has this node's routes with
-                // their backends inline.
-                _ if is_unsupported(&response) => {
-                    Ok(has_upstream.then(|| inlined(&local, |_| true)))
-                }
                 Ok(body) => parse_envelope(body)
                     .map(|layout: Option<PoolLayout>| layout.map(PoolLayout::into_table)),
                 Err(error) => Err(error.to_string()),

@@ -20,7 +20,7 @@ pub(crate) struct PoolLayout {
     /// The mirror pool of each `rule/route`. The route is empty for the rule's own backends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     mirrors: BTreeMap<RuleName, RuleName>,
-    /// The routes with several groups. Only an upgrade sends them, and older versions ignore them.
+    /// The routes with several groups. Only an upgrade sends them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     split_routes: BTreeMap<RuleName, SplitDetails>,
 }
@@ -92,8 +92,9 @@ impl PoolLayout {
     }
 }
 
-/// Returns `table` with every upstream written inline. The result stands in for the table of an older
-/// version, which has no upstreams or mirrors. Inline pools that `existed` rejects are left empty.
+/// Returns `table` with every upstream written inline. The result stands in for the table of state from
+/// before 0.3.0, which has no upstreams or mirrors. Inline pools that `existed` rejects are left
+/// empty.
 pub(super) fn inlined(table: &RouteTable, existed: impl Fn(&RuleName) -> bool) -> RouteTable {
     let mut inlined = RouteTable { pools: table.pools.clone(), ..RouteTable::default() };
     inlined.pools.retain(|key, _| !is_upstream(key));
@@ -111,7 +112,7 @@ pub(super) fn inlined(table: &RouteTable, existed: impl Fn(&RuleName) -> bool) -
     inlined
 }
 
-/// The pool key that an older version has for the group at `index` of a route.
+/// The pool key that state from before 0.3.0 has for the group at `index` of a route.
 fn inline_key(id: &RouteId, index: usize) -> Option<RuleName> {
     match id.name.as_ref()? {
         RouteName::Plain(name) => match PoolKey::split_route(&name.0) {

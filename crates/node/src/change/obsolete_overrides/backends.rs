@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use tidegate_base::common::events::EventKind;
-use tidegate_base::common::{NodeName, time};
+use tidegate_base::common::time;
 use tidegate_cluster::overrides::Overrides;
 
 use super::evaluation::{Effect, EvaluatedOverride, evaluate};
@@ -11,7 +11,7 @@ use super::warnings::override_warnings;
 use super::{LOG_TARGET, ObsoleteOverrides};
 use crate::change::pool_map::{PlanChange, PoolMap};
 use crate::change::route_table::RouteTable;
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 
 impl ObsoleteOverrides {
     /// Lists the backend overrides that `change` ends, and those that mask it. `next_overrides` are
@@ -62,11 +62,6 @@ impl ObsoleteOverrides {
     /// Returns the `ids` that are obsolete on all active peers, or `None` if that is unknown.
     pub(super) async fn confirm_with_peers(&self, mut ids: HashSet<u64>) -> Option<HashSet<u64>> {
         for response in self.survey(&PeerQuery::ObsoleteOverrides).await? {
-            // An older version cannot report its overrides, but the same configuration supersedes
-            // the same overrides.
-            if is_unsupported(&response) && self.has_same_configuration(&response.node) {
-                continue;
-            }
             let reported: HashSet<u64> = parse_envelope(&response.result.ok()?).ok()?;
             ids.retain(|id| reported.contains(id));
         }
@@ -104,13 +99,5 @@ impl ObsoleteOverrides {
         let Some(cluster) = &self.node.cluster else { return false };
         let has_inactive = cluster.members().iter().any(|member| !member.state.is_active());
         self.shared_config.is_none() && (has_inactive || !cluster.absent_peers().is_empty())
-    }
-
-    fn has_same_configuration(&self, peer: &NodeName) -> bool {
-        let Some(cluster) = &self.node.cluster else { return false };
-        let plan = self.node.config.plan();
-        cluster.members().iter().any(|member| {
-            member.name == *peer && !member.is_local && member.config_digest == plan.digest
-        })
     }
 }

@@ -8,8 +8,7 @@ use tidegate_base::health::active::Choice;
 use super::{LOG_TARGET, ObsoleteOverrides};
 
 impl ObsoleteOverrides {
-    /// Ends the choices that neither this node nor any active peer uses. Older versions never report
-    /// a choice as obsolete, so it lasts until all nodes are upgraded.
+    /// Ends the choices that neither this node nor any active peer uses.
     pub(super) async fn end_obsolete_choices(&self) {
         let mut unused = self.unused_choices();
         // A pool that this node never had may exist only on the absent node.

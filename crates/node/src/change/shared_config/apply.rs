@@ -101,14 +101,11 @@ impl Replicator {
         let files = Box::pin(self.compare_files(&staged, history.as_ref(), restores)).await;
         let files = files.map_err(CommandError::Conflict)?;
         let hint = if restores.is_some() && !options.keep_files { KEEP_FILES_HINT } else { "" };
-        recorder.add_warnings(local, files.warnings(hint, &self.credential_files.older_peers()));
+        recorder.add_warnings(local, files.warnings(hint));
         // An unconfirmed node may know only a part of the members.
         let is_confirmed = self.shared.replica.lock().is_confirmed();
-        // Older nodes do not vote. If they are needed for a majority, the change has no decision.
-        let needs_decision = survey.has_quorum() || !survey.has_older_node;
-        let has_majority = is_confirmed
-            && Coordinator::has_majority(&reachability)
-            && (survey.has_quorum() || !needs_decision);
+        let has_majority =
+            is_confirmed && Coordinator::has_majority(&reachability) && survey.has_quorum();
         // `History::extend` fills in the number and the parent.
         let revision = Revision {
             number: 0,
@@ -131,7 +128,7 @@ impl Replicator {
             allow_missing,
             force,
             starts_cluster,
-            needs_decision,
+            needs_decision: true,
         };
         let may_impose = force || starts_cluster;
         let mut coordinator = Coordinator::new(proposal, reachability, mode);
@@ -140,7 +137,6 @@ impl Replicator {
             self.drive(&mut coordinator, may_impose, &members, &payload, &mut recorder).await;
         self.shared.replica.lock().set_coordinating(None);
         if is_unchanged
-            && needs_decision
             && let Some(history) = &history
             && result.is_ok()
             && !options.dry_run

@@ -113,10 +113,7 @@ fn check_successor(
              not stored: {error}"
         ));
     }
-    // Every version that uses the lookups also reports its revision.
-    if let (Some(running @ 1..), None) = revisions
-        && prepared.has_lookups
-    {
+    if let (Some(running @ 1..), None) = revisions {
         return Err(format!(
             "the new process would replace shared revision {running} with the rules in its \
              file; restore `cluster.shared_config`, or restart the node to stop using it"

@@ -38,7 +38,7 @@ pub(super) async fn respond(
     let result = match (replicator.upgrade(), request) {
         (Some(replicator), Some(request)) => replicator.handle(request, payload).await,
         (None, _) => Err(Objection::Unavailable("has stopped".to_owned())),
-        (_, None) => Err(Objection::Unsupported("runs an older version".to_owned())),
+        (_, None) => Err(Objection::Unsupported("does not know this request".to_owned())),
     };
     result.unwrap_or_else(|objection| (Response::Objection(objection), Bytes::new()))
 }

@@ -10,7 +10,7 @@ use tidegate_cluster::replication::{
 use tidegate_cluster::{MemberState, MemberView};
 
 use super::activation::Replicator;
-use crate::peers::peer_calls::{PeerQuery, call_member, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, call_member, parse_envelope};
 
 /// Maximum number of nodes that are contacted concurrently.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 128;
@@ -109,19 +109,16 @@ impl Replicator {
         Err(format!("no reachable node has the bundle of {revision}"))
     }
 
-    /// Finds out through a peer call, which every version either handles or ignores, whether
-    /// `member` lacks shared configuration. The result is kept until the member restarts.
+    /// Finds out through a peer call whether `member` lacks shared configuration. The result is
+    /// kept until the member restarts.
     async fn query_support(&self, member: &MemberView) -> Option<Objection> {
         let cluster = self.node.cluster.as_deref()?;
         let response = call_member(cluster, &member.name, &PeerQuery::SharedConfig).await?;
-        let reason = if is_unsupported(&response) {
-            format!("runs an older version ({}) without shared configuration", member.version)
-        } else if parse_envelope::<bool>(response.result.as_ref().ok()?).ok()? {
+        if parse_envelope::<bool>(&response.result.ok()?).ok()? {
             return None;
-        } else {
-            "does not have `cluster.shared_config: true`".to_owned()
-        };
-        let objection = Objection::Unsupported(reason);
+        }
+        let objection =
+            Objection::Unsupported("does not have `cluster.shared_config: true`".to_owned());
         self.shared.unsupported.lock().insert(actor(member), objection.clone());
         Some(objection)
     }

@@ -76,8 +76,6 @@ impl Replicator {
             } else if let Some(voter_status) = status.voter {
                 let voter = voter(member, voter_status.disk);
                 survey.responders.insert(voter.id, (voter, voter_status));
-            } else {
-                survey.has_older_node = true;
             }
         }
         survey.listed = self.replicating_members().iter().map(|member| member.node_id).collect();

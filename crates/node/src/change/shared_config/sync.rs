@@ -211,12 +211,10 @@ impl Replicator {
         let known_members = known_members.max(remembered + 1);
         self.learn_from(member, status).await;
         let is_majority = |peers: &BTreeSet<NodeId>| match self.is_majority_of_voters(peers) {
-            Some(is_majority) if status.voter.is_some() => {
-                is_majority && !self.has_newer_decision(status)
-            }
-            // Before the first decision, or with an older peer that does not vote, a majority of
-            // all known members is required. The 1 is this node.
-            _ => 2 * (peers.len() + 1) > known_members,
+            Some(is_majority) => is_majority && !self.has_newer_decision(status),
+            // Before the first decision, a majority of all known members is required. The 1 is this
+            // node.
+            None => 2 * (peers.len() + 1) > known_members,
         };
         // `observe` records the status, and returns whether the peer's revision must be fetched.
         let observe = || self.shared.replica.lock().observe(requested_at, status, is_majority);

@@ -86,7 +86,6 @@ impl Upgrades {
             quic_router: core.quic_router.clone(),
             limiters: core.rule_deps.limiters.clone(),
             carryover: core.rule_deps.carryover.clone(),
-            shared_config: stores.shared_config.clone(),
             bans: serving.bans.clone(),
             pool_overrides: serving.pool_overrides.clone(),
             snapshots: serving.snapshots.clone(),

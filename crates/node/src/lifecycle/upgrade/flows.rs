@@ -134,8 +134,6 @@ impl FlowTransfer {
         };
         match transfer.await {
             Ok(flows) => tracing::info!(target: LOG_TARGET, flows, "handed over UDP flows"),
-            // A version without UDP rules rejects the requests.
-            Err(_) if kept.is_empty() => {}
             Err(error) => tracing::error!(target: LOG_TARGET, error, "cannot hand over UDP flows"),
         }
     }

@@ -32,7 +32,6 @@ use super::launch::{NewProcess, send_signal};
 use super::limits::delegate::TokenDelegate;
 use super::link::{CallError, Link, Requests};
 use super::old_processes::OldProcesses;
-use super::preconditions::check_stale_names;
 use super::protocol::{
     Handover, HelloReply, Offer, PROTOCOL_VERSION, Prepared, ProcessState, Request,
 };
@@ -217,13 +216,6 @@ impl Attempt<'_> {
         let hello = self.link.call(&Request::Hello { protocol: PROTOCOL_VERSION }).await;
         let HelloReply { version } = match hello {
             Ok(hello) => hello,
-            // A version without upgrades tries to start normally, and finds its ports in use.
-            Err(CallError::Closed) if self.process.exit_code().await == Some(1) => {
-                let reason = self.describe(CallError::Closed).await;
-                return Err(format!(
-                    "{reason}; a version without `tidegate upgrade` needs a restart"
-                ));
-            }
             Err(error) => return Err(self.describe(error).await),
         };
         let upgrader = self.upgrader;
@@ -240,12 +232,12 @@ impl Attempt<'_> {
             overrides: state::export_overrides(&upgrader.overrides),
             tickets: state::export_tickets(&upgrader.tickets),
             owner: upgrader.state_owner.as_deref().map(|owner| owner.record()),
-            lookups: Some(backends.lookups),
-            health: Some(backends.health),
+            lookups: backends.lookups,
+            health: backends.health,
             adaptive_limits: export_adaptive_limits(&upgrader.node.config.snapshot()),
             udp_listeners: listen_addresses(&upgrader.node.config.plan(), Transport::Udp).collect(),
             quic_listeners,
-            limits: Some(running_limits(&upgrader.node.config)),
+            limits: running_limits(&upgrader.node.config),
             client: client.as_ref().map(|client| client.address),
             client_token: client.and_then(|client| client.token),
         };
@@ -263,7 +255,6 @@ impl Attempt<'_> {
         let upgrader = self.upgrader;
         self.closed_gate = Some(upgrader.gate.block_commands().await?);
         upgrader.services.check_upgrade(UpgradeCheck::Successor(prepared)).await?;
-        check_stale_names(&upgrader.node.config.snapshot(), prepared)?;
         upgrader.services.check_upgrade(UpgradeCheck::Handover).await?;
         upgrader.services.upgrade(Upgrade::Suspend).await;
         let keeps_membership = prepared.membership
@@ -330,7 +321,7 @@ impl Attempt<'_> {
                 .zone_rates
                 .extend(pool.zone_rate().map(|rate| (pool.plan().rule.to_string(), rate)));
         }
-        let pools = Some(PoolLayout::for_upgrade(RouteTable::of(&upgrader.node.config.plan())));
+        let pools = PoolLayout::for_upgrade(RouteTable::of(&upgrader.node.config.plan()));
         let handover = Handover { state, buckets_length, sender, earlier, quic, pools, services };
         Ok((handover, Attachments { data, descriptors }))
     }

@@ -175,7 +175,7 @@ impl NewProcess {
     }
 
     /// Returns the launcher's exit code, unless it was killed or is still running after a timeout.
-    pub(super) async fn exit_code(&mut self) -> Option<i32> {
+    async fn exit_code(&mut self) -> Option<i32> {
         let exited = async {
             loop {
                 match self.launcher.try_wait() {

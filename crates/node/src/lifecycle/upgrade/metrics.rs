@@ -68,11 +68,6 @@ impl MetricTotals {
         merger.report_remaining();
     }
 
-    /// The `backend` labels of all series.
-    pub(super) fn backends(&self) -> HashSet<&str> {
-        self.0.keys().filter_map(|series| series.label("backend")).collect()
-    }
-
     /// Adds `total` to the sum for `series`. It is ignored if the series already has another metric
     /// type.
     fn add_series(&mut self, series: Series, total: Total) {

@@ -29,7 +29,6 @@ mod metrics;
 mod monitor;
 mod old_process;
 mod old_processes;
-mod preconditions;
 mod process_tree;
 mod protocol;
 mod retired;

@@ -129,9 +129,6 @@ impl OldProcesses {
         match process.link.call(&Request::Tail(Box::new(request))).await {
             Ok(batch) => Some(Ok(batch)),
             Err(CallError::Closed) => None,
-            Err(CallError::Failed(reason)) if reason.starts_with("unsupported request") => {
-                Some(Err("runs a version without `tidegate tail`".to_owned()))
-            }
             Err(CallError::Failed(reason)) => Some(Err(format!("rejected the tail: {reason}"))),
         }
     }

@@ -119,15 +119,13 @@ pub(super) struct Offer {
     /// The overrides, in the format of `state.json`.
     pub(super) overrides: String,
     pub(super) tickets: Tickets,
-    /// The cluster that the state belongs to. `None` from a standalone node or an older version.
+    /// The cluster that the state belongs to. `None` from a standalone node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<OwnerRecord>,
-    /// The addresses of backend names. `None` from a version that does not pass them on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lookups: Option<Lookups>,
-    /// The health of the backends. `None` from a version that does not pass it on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) health: Option<SavedHealth>,
+    /// The addresses of backend names.
+    pub(super) lookups: Lookups,
+    /// The health of the backends.
+    pub(super) health: SavedHealth,
     /// The learned limits of overloaded backends.
     #[serde(default, skip_serializing_if = "SavedLimits::is_empty")]
     pub(super) adaptive_limits: SavedLimits,
@@ -137,9 +135,8 @@ pub(super) struct Offer {
     /// The addresses of the open and the draining HTTP/3 listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) quic_listeners: Vec<SocketAddr>,
-    /// The running rate limits. `None` from a version that does not pass them on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) limits: Option<LimitSummary>,
+    /// The running rate limits.
+    pub(super) limits: LimitSummary,
     /// The admin client that requested the upgrade, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client: Option<IpAddr>,
@@ -180,9 +177,8 @@ pub(crate) struct Prepared {
     /// The addresses on which it serves or drains HTTP/3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) quic_listeners: Vec<SocketAddr>,
-    /// Whether it has used [`Offer::lookups`].
-    #[serde(default)]
-    pub(crate) has_lookups: bool,
+    /// Always true. Without it, 0.7.0 rejects an upgrade while a backend name does not resolve.
+    pub(super) has_lookups: bool,
     /// The effects of its configuration on the usage of [`Offer::limits`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) warnings: Vec<String>,
@@ -212,8 +208,7 @@ pub(super) struct Handover {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) quic: Vec<QuicRoute>,
     /// The pools that the overrides refer to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) pools: Option<PoolLayout>,
+    pub(super) pools: PoolLayout,
     #[serde(flatten)]
     pub(super) services: InheritedState,
 }
@@ -254,9 +249,7 @@ mod tests {
 
     #[test]
     fn prepared_reply_keeps_its_format() {
-        let oldest = r#"{"membership":null,"listeners":[]}"#;
-        assert_eq!(serde_json::from_str::<Prepared>(oldest).unwrap().services.revision, None);
-        let text = r#"{"membership":null,"listeners":[],"has_lookups":true,"revision":3,"state_dir":"/s","missing_certificates":["a"]}"#;
+        let text = r#"{"membership":null,"listeners":[],"has_lookups":true,"revision":3,"state_dir":"/s","missing_certificates":["a"],"gossip_keys":"1"}"#;
         let prepared: Prepared = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&prepared).unwrap(), text);
     }

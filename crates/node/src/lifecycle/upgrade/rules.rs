@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use tidegate_discovery::{RELAY_INTERVAL, ServiceStates};
 use tokio::time::{sleep, timeout};
 
-use super::link::CallError;
 use super::monitor::ProcessMonitor;
 use super::old_process::OldProcess;
 use super::old_processes::OldProcesses;
@@ -53,18 +52,12 @@ impl OldProcesses {
 impl OldProcess {
     /// Sends the node's rules to the process, now and after every change. Never returns.
     pub(super) async fn send_rules(&self, monitor: &Weak<ProcessMonitor>) {
-        let mut is_first = true;
         while let Some(monitor) = monitor.upgrade() {
             let mut versions = monitor.old_processes.rules_version.subscribe();
             let version = *versions.borrow_and_update();
             let request = Request::Configure(Box::new(monitor.config.plan().written.export()));
             drop(monitor);
-            let result = self.link.call::<()>(&request).await;
-            // An earlier version cannot follow a change, but it can close its idle connections.
-            if matches!(result, Err(CallError::Failed(_))) && !is_first {
-                self.stop(Duration::from_millis(self.remaining_ms()));
-            }
-            is_first = false;
+            let _ = self.link.call::<()>(&request).await;
             self.rules_version.send_replace(Some(version));
             // This fails only if the node is gone, which also ends the loop.
             let _ = versions.changed().await;
@@ -79,7 +72,6 @@ impl OldProcess {
             let mut updates = monitor.discovery.state_changes();
             let request = Request::Services(monitor.discovery.export_changes(&mut sent));
             drop(monitor);
-            // An earlier version rejects the request, and keeps its own watches.
             if !sent.is_empty() && self.link.call::<()>(&request).await.is_err() {
                 break;
             }
@@ -96,7 +88,6 @@ impl OldProcess {
             let marks = monitor.revocations.current().as_slice().to_vec();
             drop(monitor);
             if !marks.is_empty() {
-                // An earlier version rejects the request, and follows only the files.
                 let _ = self.link.call::<()>(&Request::KeyMarks(marks)).await;
             }
             let _ = changes.changed().await;
@@ -111,7 +102,6 @@ impl OldProcess {
             let (mut fetches, sets) = (keys.subscribe(), keys.saved_sets());
             drop(monitor);
             if !sets.is_empty() {
-                // An earlier version rejects the request, and has no JWT keys.
                 let _ = self.link.call::<()>(&Request::JwtKeys(sets)).await;
             }
             let _ = fetches.changed().await;

@@ -20,13 +20,11 @@ use super::accounting::ProcessGroup;
 use super::frame::Attachments;
 use super::link::{Incoming, Link};
 use super::monitor::ProcessMonitor;
-use super::preconditions::check_resolved_names;
 use super::protocol::{Handover, Membership, Prepared, Request};
 use super::state;
 use super::takeover::{PREDECESSOR_GONE, Takeover};
 use crate::change::check::{Change, ChangeCheck};
 use crate::change::moved_pools::MovedPools;
-use crate::change::shared_config::SharedConfig;
 use crate::change::snapshots::SnapshotPublisher;
 use crate::change::warnings::{Activation, limit_warnings, running_limits};
 use crate::lifecycle::requests::RunRequests;
@@ -50,7 +48,6 @@ pub(crate) struct Successor {
     pub(crate) quic_router: Arc<QuicRouter>,
     pub(crate) limiters: Arc<LimiterRegistry>,
     pub(crate) carryover: SharedCarryover,
-    pub(crate) shared_config: Option<Arc<SharedConfig>>,
     pub(crate) bans: Arc<BanEnforcer>,
     pub(crate) pool_overrides: Arc<PoolOverrides>,
     pub(crate) snapshots: Arc<SnapshotPublisher>,
@@ -80,12 +77,8 @@ impl Successor {
         let listeners = listen_addresses(&self.node.config.plan(), Transport::Tcp).collect();
         let udp_listeners = listen_addresses(&self.node.config.plan(), Transport::Udp).collect();
         let services = self.services.loaded_state();
-        let warnings = match &takeover.offer.limits {
-            Some(previous) => {
-                limit_warnings(previous, &running_limits(&self.node.config), Activation::Upgrade)
-            }
-            None => Vec::new(),
-        };
+        let limits = running_limits(&self.node.config);
+        let warnings = limit_warnings(&takeover.offer.limits, &limits, Activation::Upgrade);
         let prepared = Prepared {
             membership: membership(&self.node.config.boot_plan, self.node.cluster.as_deref()),
             listeners,
@@ -109,24 +102,9 @@ impl Successor {
             }
         };
         let Handover { state, buckets_length, sender, earlier, quic, pools, services } = *handover;
-        if takeover.offer.lookups.is_none() {
-            // That version does not restore the files that this process has just read.
-            let needs_files =
-                self.shared_config.is_some() || self.node.config.plan().acme.may_order();
-            if needs_files && takeover.is_state_deleted {
-                return Err(
-                    "`state_dir` was deleted while the node was running, so shared rules or \
-                            certificates would be lost; restart the node instead"
-                        .to_owned(),
-                );
-            }
-            check_resolved_names(&self.node.config.snapshot(), &sender.metrics)?;
-        }
         let state = state::import_state(&state, &self.overrides)?;
-        // Splits and the pool layout appeared in the same version.
-        let applies_splits = pools.is_some();
-        let map = self.moved_pools.map_from(pools);
-        self.check.check_change(Change::Upgrade { map: &map, applies_splits }).await?;
+        let map = self.moved_pools.map_from(Some(pools));
+        self.check.check_change(Change::Upgrade(&map)).await?;
         self.moved_pools.inherit_overrides_at_upgrade(&map);
         let usage = data.split_off(buckets_length.min(data.len()));
         state::import_buckets(&data, &self.limiters)?;

@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -34,8 +33,6 @@ pub(crate) struct Takeover {
     pub(super) offer: Box<Offer>,
     sockets: SocketRegistry,
     state_lock: Mutex<Option<File>>,
-    /// The lock file of the running process no longer exists.
-    pub(super) is_state_deleted: bool,
     pub(super) previous_version: Mutex<String>,
 }
 
@@ -67,7 +64,6 @@ impl Takeover {
         });
         let sockets = SocketRegistry::with_inherited(groups.collect());
         let state_lock = descriptors.next().map(File::from);
-        let lock_metadata = state_lock.as_ref().and_then(|lock| lock.metadata().ok());
         Ok(Arc::new(Takeover {
             link,
             requests: Mutex::new(Some(requests)),
@@ -75,7 +71,6 @@ impl Takeover {
             offer,
             sockets,
             state_lock: Mutex::new(state_lock),
-            is_state_deleted: lock_metadata.is_some_and(|metadata| metadata.nlink() == 0),
             previous_version: Mutex::default(),
         }))
     }
@@ -98,8 +93,8 @@ impl Takeover {
     /// The addresses, health and learned limits of the running process's backends.
     pub(crate) fn carryover(&self) -> SharedCarryover {
         Arc::new(Mutex::new(Carryover {
-            lookups: self.offer.lookups.clone().unwrap_or_default(),
-            health: self.offer.health.clone().unwrap_or_default(),
+            lookups: self.offer.lookups.clone(),
+            health: self.offer.health.clone(),
             adaptive_limits: self.offer.adaptive_limits.clone(),
         }))
     }

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_is_retried_last_and_an_older_peer_only_after_its_upgrade() {
+    fn failure_is_retried_last_and_a_peer_without_the_service_only_after_a_restart() {
         let mut rounds = Rounds::new(3);
         rounds.next(&Hints::default());
         rounds.0.record(NodeId(1), Outcome::Failed);

@@ -12,7 +12,7 @@ use tidegate_proxy::Snapshot;
 use super::reports::Report;
 use super::{ActiveBackends, store};
 use crate::overrides::choices::active_standby_pools;
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 
 /// A failover is reported as blocked after this time, which covers one failed query.
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
@@ -64,12 +64,8 @@ impl ActiveBackends {
     pub(super) async fn query(self: Arc<Self>, peer: NodeName) {
         let mut responses =
             self.deps.node.peers.call_peers(Some(&peer), &PeerQuery::ActiveBackends).await;
-        let report = match responses.pop() {
-            // An older version cannot have such pools.
-            Some(response) if is_unsupported(&response) => Some(Report::default()),
-            Some(response) => response.result.ok().and_then(|body| parse_envelope(&body).ok()),
-            None => None,
-        };
+        let report =
+            responses.pop().and_then(|response| parse_envelope(&response.result.ok()?).ok());
         self.reports.lock().record(time::now(), peer, report);
         self.deps.pool_overrides.choice_inputs_changed.notify_one();
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::common::{NodeName, time};
+use tidegate_base::common::NodeName;
 use tidegate_cluster::replication::Digest;
 use tidegate_cluster::{CallError, MemberView};
 
@@ -13,7 +13,7 @@ use super::Attendance;
 use super::register::NodeRecord;
 use super::settings::{self, Settings};
 use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
-use crate::peers::peer_calls::{AttendanceSummary, PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{AttendanceSummary, PeerQuery, parse_envelope};
 
 /// The response to [`PeerQuery::Attendance`]. The field names are a wire format.
 #[derive(Serialize, Deserialize)]
@@ -42,7 +42,6 @@ impl Exchange for Attendance {
     }
 
     async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
-        // An older version counts as reachable, because each change can affect its record.
         let reachable = self.fetch_registers(Some(&peer.name)).await;
         if reachable.is_empty() { Outcome::Failed } else { Outcome::Done }
     }
@@ -83,8 +82,6 @@ impl Attendance {
             {
                 self.edit(|register| register.merge(report.records));
                 self.record_settings(response.node.clone(), report.settings);
-            } else if is_unsupported(&response) {
-                self.record_older_peer(&response.node);
             } else if response.result != Err(CallError::NotQueried) {
                 // Only the peers beyond the size limit of a call count without a response.
                 continue;
@@ -101,19 +98,6 @@ impl Attendance {
             differing.remove(&peer);
         } else {
             differing.insert(peer, reported);
-        }
-    }
-
-    /// An older version cannot register again when it returns, so its peers do that.
-    fn record_older_peer(&self, name: &NodeName) {
-        let Some(cluster) = &self.deps.node.cluster else { return };
-        self.exchanges.lock().settings.remove(name);
-        for member in cluster.members().iter() {
-            let address = member.address.0;
-            let has_record = self.register().get(address).is_some();
-            if has_record && member.name == *name && member.state.is_active() {
-                self.edit(|register| register.enroll(address, &name.0, time::unix_ms()));
-            }
         }
     }
 

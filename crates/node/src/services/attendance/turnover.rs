@@ -217,7 +217,7 @@ impl Turnover {
             // The register of a new cluster is empty.
             return away.is_empty() || present.len() > away.len();
         }
-        // Older versions and seeds that never joined have no record, but may be running elsewhere.
+        // Seeds that never joined have no record, but may be running elsewhere.
         let unregistered = census.vacancies.iter().filter(|(address, vacancy)| {
             vacancy.cause != Cause::Left && register.get(**address).is_none()
         });

@@ -1,7 +1,6 @@
 //! Finds the peers whose keys files or htpasswd files differ from this node's.
 //!
-//! The configuration digest cannot cover these files, because older releases would then compute
-//! another digest for the same configuration.
+//! The configuration digest does not cover these files, so that a report can name the file that differs.
 
 use std::collections::BTreeMap;
 

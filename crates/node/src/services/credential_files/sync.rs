@@ -1,7 +1,7 @@
 //! Fetches the revocations of the peers, and the checksums of their credential files. A node that
 //! has never had such files sends nothing.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use super::drift::{DriftTable, FileChecksums};
 use super::revocation_log::RevocationLog;
 use crate::peers::exchange::{Exchange, Outcome, Topic, digest_of};
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 use crate::services::credentials::uses_store;
 use crate::state::NodeHandles;
 
@@ -32,8 +32,6 @@ pub(crate) struct CredentialSync {
     inspected: Mutex<(Weak<Plan>, bool)>,
     /// The peers that have announced revocations.
     announcing: Mutex<HashSet<NodeName>>,
-    /// The peer processes that do not know the query.
-    older_peers: Mutex<HashMap<NodeName, MemberView>>,
 }
 
 /// The response to [`PeerQuery::CredentialFiles`]. The field names are a wire format.
@@ -46,8 +44,8 @@ pub(crate) struct CredentialReport {
 
 impl CredentialSync {
     pub(crate) fn new(node: Arc<NodeHandles>, log: Arc<RevocationLog>) -> Self {
-        let (drift, inspected, announcing, older_peers) = Default::default();
-        CredentialSync { node, log, drift, inspected, announcing, older_peers }
+        let (drift, inspected, announcing) = Default::default();
+        CredentialSync { node, log, drift, inspected, announcing }
     }
 
     pub(crate) fn report(&self) -> CredentialReport {
@@ -67,13 +65,6 @@ impl CredentialSync {
     /// The names of the peers that have the same settings, but other keys or users.
     pub(crate) fn drifting_peers(&self) -> Vec<String> {
         self.drift.lock().drifting().map(|(name, _)| name.to_owned()).collect()
-    }
-
-    /// The names of the peers whose version does not remember revocations.
-    pub(crate) fn older_peers(&self) -> Vec<String> {
-        let mut names = Vec::from_iter(self.older_peers.lock().keys().map(NodeName::to_string));
-        names.sort();
-        names
     }
 
     /// Fetches the revocations of all peers that respond, or of a few peers in a large cluster if
@@ -163,29 +154,22 @@ impl Exchange for CredentialSync {
     }
 
     async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
-        let query = PeerQuery::CredentialFiles;
+        let peers = &self.node.peers;
+        let responses = peers.call_peers(Some(&peer.name), &PeerQuery::CredentialFiles).await;
         let mut outcome = Outcome::Failed;
-        for response in self.node.peers.call_peers(Some(&peer.name), &query).await {
-            if is_unsupported(&response) {
-                self.older_peers.lock().insert(peer.name.clone(), peer.clone());
-                self.drift.lock().retain_peers(|name| *peer.name.0 != *name);
-                outcome = Outcome::Unsupported;
-            } else if let Some(report) = self.handle_report(&response).await {
-                // Gossip would also tell the peer, but only when it next compares these two nodes.
-                if self.marks_checksum().is_some_and(|checksum| Some(checksum) != report.marks) {
-                    let notice = PeerQuery::NewKeyMarks { node: self.node.name.to_string() };
-                    self.node.peers.call_peers(Some(&peer.name), &notice).await;
-                }
-                outcome = Outcome::Done;
+        for response in &responses {
+            let Some(report) = self.handle_report(response).await else { continue };
+            // Gossip would also tell the peer, but only when it next compares these two nodes.
+            if self.marks_checksum().is_some_and(|checksum| Some(checksum) != report.marks) {
+                let notice = PeerQuery::NewKeyMarks { node: self.node.name.to_string() };
+                peers.call_peers(Some(&peer.name), &notice).await;
             }
+            outcome = Outcome::Done;
         }
         outcome
     }
 
     fn retain_peers(&self, peers: &[MemberView]) {
-        self.older_peers.lock().retain(|_, old| {
-            peers.iter().any(|peer| peer.boot_id == old.boot_id && peer.version == old.version)
-        });
         self.drift.lock().retain_peers(|name| peers.iter().any(|peer| *peer.name.0 == *name));
     }
 

@@ -53,12 +53,9 @@ impl Exchange for CredentialService {
             return Outcome::Done;
         }
         drop(self);
-        match pull_from(peer).await {
-            Ok(()) => Outcome::Done,
-            Err(peer) if peer.is_too_old() => Outcome::Unsupported,
-            // Gossip reports the peer again if the two replicas differ.
-            Err(_) => Outcome::Done,
-        }
+        // After a failure, gossip reports the peer again if the two replicas differ.
+        let _ = pull_from(peer).await;
+        Outcome::Done
     }
 
     fn is_receiving_backlog(&self, member: &MemberView) -> bool {

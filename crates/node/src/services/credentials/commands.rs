@@ -65,11 +65,8 @@ impl CredentialService {
         let is_alone = first_warning.is_some() && peers.is_empty();
         let min_copies = if is_alone { min_copies.unwrap_or(1) } else { required };
         let has_too_few = responding.len() + 1 < min_copies;
-        if !command.is_revocation() {
-            check_versions(&peers)?;
-            if has_too_few {
-                return Err(too_few_copies("the change was not made", min_copies, &missing));
-            }
+        if has_too_few && !command.is_revocation() {
+            return Err(too_few_copies("the change was not made", min_copies, &missing));
         }
 
         let mut warnings = warnings(&command, &self.node.config.snapshot());
@@ -180,19 +177,6 @@ fn succeeded(
         }
     }
     succeeded
-}
-
-fn check_versions(peers: &[Arc<Peer>]) -> Result<(), CommandError> {
-    let too_old = peers.iter().filter(|peer| peer.is_too_old());
-    let mut names: Vec<_> = too_old.map(|peer| peer.member.name.to_string()).collect();
-    if names.is_empty() {
-        return Ok(());
-    }
-    names.sort();
-    Err(CommandError::Conflict(format!(
-        "all members need a version with a credential store; upgrade {} first",
-        names.join(", ")
-    )))
 }
 
 /// The kind, the subject and the text of the event for `command`.

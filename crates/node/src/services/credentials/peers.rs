@@ -1,19 +1,18 @@
 //! Carries transfers over the TLS channel.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::common::{NodeId, time};
+use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::channel;
-use tidegate_cluster::{Cluster, MemberView};
 use tidegate_credentials::{Confirmation, Heads, Replica, Request, Response, Transfer};
 use tokio::time::{sleep, timeout};
 
 use super::store::{CredentialStore, MISSING_SETTING, disk_failure};
-use crate::peers::peer_calls::{PeerQuery, call_member, is_unsupported};
 
 /// Time limit for one request, including its connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,10 +30,7 @@ pub(super) struct Peer {
     /// Set if the peer probably has entries that this node lacks.
     pub(super) has_news: AtomicBool,
     store: Arc<CredentialStore>,
-    cluster: Weak<Cluster>,
     local: NodeId,
-    /// The error for a peer whose version has no credential store.
-    too_old: OnceLock<String>,
     /// The heads in the peer's last response.
     heads: Mutex<Heads>,
     /// The report that preceded the last complete pull.
@@ -52,25 +48,19 @@ impl Peer {
     pub(super) fn new(
         member: MemberView,
         store: Arc<CredentialStore>,
-        cluster: &Arc<Cluster>,
+        local: NodeId,
         has_news: bool,
     ) -> Self {
         Peer {
             member,
             has_news: AtomicBool::new(has_news),
             store,
-            cluster: Arc::downgrade(cluster),
-            local: cluster.node_id(),
-            too_old: OnceLock::new(),
+            local,
             heads: Mutex::default(),
             confirmation: Mutex::default(),
             pulls: SharedTransfer::default(),
             pushes: SharedTransfer::default(),
         }
-    }
-
-    pub(super) fn is_too_old(&self) -> bool {
-        self.too_old.get().is_some()
     }
 
     /// Whether the peer's last response showed entries that this node still lacks.
@@ -91,20 +81,12 @@ impl Peer {
             let start = self.store.with_replica(|replica| Ok(Transfer::pull(replica))).await?;
             let result = self.complete(start).await;
             let confirmation = match &result {
-                Ok(response) => response.confirmation.unwrap_or(Confirmation::OLDER_RELEASE),
-                Err(error) if self.is_too_old() || error.starts_with(MISSING_SETTING) => {
-                    Confirmation::default()
-                }
-                Err(_) => {
-                    self.store.has_interrupted_pull.fetch_or(self.is_ahead(), Relaxed);
-                    return result.map(drop);
-                }
+                Ok(response) => response.confirmation,
+                Err(error) if error.starts_with(MISSING_SETTING) => Confirmation::default(),
+                Err(_) => return result.map(drop),
             };
-            // An older version does not report a partial copy. After an interrupted pull, such a
-            // node may have the same part of the entries as this one.
-            let may_be_partial = result.as_ref().is_ok_and(|response| response.is_partial)
-                || self.store.has_interrupted_pull.load(Relaxed);
-            let is_reliable = confirmation.confirmed || confirmation.has_copy || !may_be_partial;
+            let is_partial = result.as_ref().is_ok_and(|response| response.is_partial);
+            let is_reliable = confirmation.confirmed || confirmation.has_copy || !is_partial;
             if is_reliable && result.as_ref().is_ok_and(|response| response.heads.count() > 0) {
                 self.store.mark_filled();
             }
@@ -153,9 +135,6 @@ impl Peer {
 
     /// Sends `request` in the payload, and this node's ID in the header.
     async fn send(&self, request: &Request) -> Result<Response, String> {
-        if let Some(error) = self.too_old.get() {
-            return Err(error.clone());
-        }
         let channel = self.store.channel.as_ref().ok_or("cannot be reached without gossip keys")?;
         let payload = serde_json::to_vec(request).unwrap_or_default();
         let (node, address) = (Some(self.member.node_id), self.member.sync_address);
@@ -171,27 +150,15 @@ impl Peer {
                         Err(error) => return Err(format!("sent an invalid response: {error}")),
                     }
                 }
-                Err(error @ channel::Error::Handshake(_)) => {
-                    self.check_version().await;
-                    self.too_old.get().cloned().unwrap_or_else(|| error.to_string())
-                }
+                // A busy peer fails the handshake.
+                Err(error @ channel::Error::Handshake(_)) => error.to_string(),
                 Err(error) => return Err(error.to_string()),
             };
-            if attempts == MAX_ATTEMPTS || self.is_too_old() {
+            if attempts == MAX_ATTEMPTS {
                 return Err(error);
             }
             attempts += 1;
             sleep(RETRY_DELAY).await;
-        }
-    }
-
-    /// Distinguishes an older version from a busy node, since both fail the handshake.
-    async fn check_version(&self) {
-        let Some(cluster) = self.cluster.upgrade() else { return };
-        let response = call_member(&cluster, &self.member.name, &PeerQuery::CredentialStore).await;
-        if response.as_ref().is_some_and(is_unsupported) {
-            self.too_old
-                .get_or_init(|| "runs an older version without a credential store".to_owned());
         }
     }
 }

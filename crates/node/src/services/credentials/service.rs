@@ -105,8 +105,9 @@ impl CredentialService {
             let known = previous.remove(&actor).filter(|peer| {
                 peer.member.name == member.name && peer.member.sync_address == member.sync_address
             });
-            let create =
-                || Arc::new(Peer::new(member.clone(), self.store.clone(), cluster, has_news));
+            let create = || {
+                Arc::new(Peer::new(member.clone(), self.store.clone(), cluster.node_id(), has_news))
+            };
             peers.insert(actor, known.unwrap_or_else(create));
         }
         peers.values().cloned().collect()
@@ -174,7 +175,7 @@ impl CredentialService {
         // Read before the heads, so that they include the entries that confirmed this node.
         let (confirmation, is_partial) = (self.confirmation(), self.is_partial());
         let mut response = self.store.with_replica(|replica| request.respond(replica)).await?;
-        response.confirmation = Some(confirmation);
+        response.confirmation = confirmation;
         response.is_partial = is_partial;
         if is_push {
             if confirmation.confirmed {

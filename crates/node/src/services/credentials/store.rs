@@ -39,8 +39,6 @@ pub(crate) struct CredentialStore {
     pub(super) summary: Arc<Mutex<Summary>>,
     pub(super) freshness: watch::Sender<Freshness>,
     is_filled: AtomicBool,
-    /// Whether a pull has ended before the replica had all entries of that peer.
-    pub(super) has_interrupted_pull: AtomicBool,
     /// Why the file was set aside at startup, if it was.
     pub(super) damage: Option<String>,
 }
@@ -101,7 +99,6 @@ impl CredentialStore {
                 .map(|replica| replica.state().tokens.clone())
                 .unwrap_or_default(),
             is_filled: AtomicBool::new(summary.heads.count() > 0),
-            has_interrupted_pull: AtomicBool::new(false),
             summary: Arc::new(Mutex::new(summary)),
             replica: replica.map(Arc::new),
             disk: DiskQueue::default(),

@@ -90,7 +90,7 @@ impl GossipKeys {
         if current.keyring.summary() != expected {
             return Err(CONCURRENT_CHANGE.to_owned());
         }
-        // A coordinator that runs 0.5.0 sends only the latest retirements.
+        // A reload of the key file may have added retirements since this node reported them.
         keyring.merge_retirements(current.keyring.retirements());
         let next = ActiveKeys { keyring: Arc::new(keyring), ..current.clone() };
         next.write(state_dir).map_err(|error| format!("cannot save the keys: {error}"))?;
@@ -164,18 +164,12 @@ impl GossipKeys {
         let (Some(active), Some(file)) = (self.store.current(), self.outdated_file()) else {
             return Ok(());
         };
-        let cause = match &next.gossip_keys {
-            None => "that version cannot read rotated gossip keys",
-            Some(keys) if *keys == active.file_summary => {
-                "`state_dir` lacks the rotated gossip keys"
-            }
-            Some(_) if active.is_file_reverted && !next.remembers_retired_keys => {
-                "that version can return to a retired gossip key"
-            }
-            Some(_) => return Ok(()),
-        };
+        if next.gossip_keys != active.file_summary {
+            return Ok(());
+        }
         Err(format!(
-            "{cause}, and the key file is outdated; first run `tidegate keys export --output {file}`"
+            "`state_dir` lacks the rotated gossip keys, and the key file is outdated; first run \
+             `tidegate keys export --output {file}`"
         ))
     }
 
@@ -220,7 +214,7 @@ impl Service for Arc<GossipKeys> {
 
     fn report_loaded(&self, state: &mut LoadedState) {
         let summary = self.store.current().map(|active| active.keyring.summary());
-        state.gossip_keys = Some(summary.unwrap_or_default());
+        state.gossip_keys = summary.unwrap_or_default();
         state.remembers_retired_keys = true;
     }
 

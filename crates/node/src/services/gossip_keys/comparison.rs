@@ -17,7 +17,7 @@ use super::RUNBOOK_HEADING;
 use super::store::KeyStore;
 use crate::admin::problems::ProblemCause;
 use crate::peers::exchange::{self, Exchange, Outcome, Topic, digest_of};
-use crate::peers::peer_calls::{PeerQuery, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, parse_envelope};
 use crate::services::{Hook, Service, Startup, done};
 use crate::state::{NodeHandles, Tasks};
 
@@ -111,9 +111,6 @@ impl Exchange for KeyComparison {
         }
         let response =
             self.node.peers.call_peers(Some(&peer.name), &PeerQuery::GossipKeys).await.pop();
-        if response.as_ref().is_some_and(is_unsupported) {
-            return Outcome::Unsupported;
-        }
         let body = response.and_then(|response| response.result.ok());
         let reported = body.and_then(|body| parse_envelope::<Fingerprints>(&body).ok());
         let outcome = if reported.is_some() { Outcome::Done } else { Outcome::Failed };

@@ -22,7 +22,6 @@ use tokio::time::sleep;
 use super::participant::{KeyReport, Request, Response, RotationParticipant};
 use super::steps::{self, Step};
 use super::{CONCURRENT_CHANGE, LOG_TARGET};
-use crate::peers::peer_calls::{PeerQuery, is_unsupported};
 use crate::state::NodeHandles;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -170,25 +169,16 @@ impl KeyRotation {
         let (node, address) = (Some(member.node_id), member.sync_address);
         let sending =
             channel.request_node::<Response>(node, address, &request, &[], RESPONSE_TIMEOUT);
-        let error = match Box::pin(sending).await {
-            Ok((response, _)) => return response,
+        match Box::pin(sending).await {
+            Ok((response, _)) => response,
             Err(channel::Error::Transfer(error)) if error.kind() == ErrorKind::UnexpectedEof => {
-                return Err("closed the connection".to_owned());
+                Err("closed the connection".to_owned())
             }
-            Err(error) => error,
-        };
-        // An older version fails the handshake, but so can a busy node.
-        if matches!(error, channel::Error::Handshake(_)) {
-            let responses =
-                self.node.peers.call_peers(Some(&member.name), &PeerQuery::GossipKeys).await;
-            if responses.iter().any(is_unsupported) {
-                return Err("runs an older version without `keys rotate`; upgrade it".to_owned());
+            Err(channel::Error::Handshake(_)) if member.keys.is_empty() => {
+                Err("has no `cluster.keys_file`".to_owned())
             }
-            if member.keys.is_empty() {
-                return Err("has no `cluster.keys_file`".to_owned());
-            }
+            Err(error) => Err(error.to_string()),
         }
-        Err(error.to_string())
     }
 }
 

@@ -44,8 +44,7 @@ pub(super) struct KeyReport {
     pub(super) members: Vec<NodeId>,
     /// The names of the nodes that may return, and would then lack the new key.
     pub(super) away: BTreeSet<String>,
-    /// The retired keys that it remembers. Version 0.5.0 omits them.
-    #[serde(default)]
+    /// The retired keys that it remembers.
     pub(super) retirements: Retirements,
 }
 

@@ -6,9 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
-use tidegate_admin::View;
 use tidegate_admin::api::commands::CommandError;
-use tidegate_admin::api_types::Status;
 use tidegate_admin::node_api::ChangeKind;
 use tidegate_admin::operations::MaintenanceRequest;
 use tidegate_base::common::events::EventKind;
@@ -178,26 +176,16 @@ impl MaintenanceControl {
         let mut queries = FuturesUnordered::new();
         for member in members.iter() {
             if !member.is_local && member.state.is_active() {
-                queries.push(self.stays_ready(&member.name));
+                queries
+                    .push(self.node.peers.query_peer::<bool>(&member.name, &PeerQuery::StaysReady));
             }
         }
-        while let Some(is_ready) = queries.next().await {
-            if is_ready {
+        while let Some(response) = queries.next().await {
+            if response == Ok(true) {
                 return true;
             }
         }
         false
-    }
-
-    async fn stays_ready(&self, peer: &NodeName) -> bool {
-        if let Ok(is_ready) = self.node.peers.query_peer::<bool>(peer, &PeerQuery::StaysReady).await
-        {
-            return is_ready;
-        }
-        // An older version does not know that query, and cannot be entering maintenance.
-        let status =
-            self.node.peers.query_peer::<Status>(peer, &PeerQuery::View(View::Status)).await;
-        status.is_ok_and(|status| status.ready)
     }
 }
 

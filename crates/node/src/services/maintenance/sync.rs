@@ -10,7 +10,7 @@ use tidegate_cluster::MemberView;
 use super::command::MaintenanceControl;
 use super::records::MaintenanceRecord;
 use crate::peers::exchange::{Exchange, Outcome, Topic};
-use crate::peers::peer_calls::{PeerQuery, is_unsupported};
+use crate::peers::peer_calls::PeerQuery;
 
 /// Keeps a query below the size limit of peer calls, even with long node names.
 const RECORDS_PER_QUERY: usize = 8;
@@ -24,7 +24,6 @@ impl Exchange for MaintenanceControl {
     }
 
     async fn exchange(self: Arc<Self>, peer: &MemberView) -> Outcome {
-        // An older version is contacted again, because a later record may list it as in maintenance.
         let is_delivered = self.send_records(Some(&peer.name), &self.maintenance.records()).await;
         if is_delivered { Outcome::Done } else { Outcome::Failed }
     }
@@ -37,19 +36,11 @@ impl MaintenanceControl {
         to: Option<&NodeName>,
         records: &[MaintenanceRecord],
     ) -> bool {
-        let maintenance = &self.maintenance;
         let mut is_delivered = true;
         for chunk in records.chunks(RECORDS_PER_QUERY) {
-            for response in
-                self.node.peers.call_peers(to, &PeerQuery::MaintenanceRecords(chunk.to_vec())).await
-            {
-                if !is_unsupported(&response) {
-                    is_delivered &= response.result.is_ok();
-                } else if maintenance.covers(&response.node.0) {
-                    // The peer was rolled back to a version without maintenance, so it serves again.
-                    maintenance.set(&response.node, None, false);
-                }
-            }
+            let query = PeerQuery::MaintenanceRecords(chunk.to_vec());
+            let responses = self.node.peers.call_peers(to, &query).await;
+            is_delivered &= responses.iter().all(|response| response.result.is_ok());
         }
         is_delivered
     }

@@ -14,7 +14,7 @@ use tidegate_admin::api_types::{MissingNode, NodeResponses};
 use tidegate_base::common::metrics::Sink;
 use tidegate_base::common::time;
 use tidegate_cluster::cache::purges::{PurgeRange, Purges};
-use tidegate_cluster::{CallError, MemberState, MemberView};
+use tidegate_cluster::{MemberState, MemberView};
 use tidegate_http::cache::{Caches, Purge};
 
 pub(crate) use self::store::PurgeStore;
@@ -69,7 +69,7 @@ impl PurgeService {
         let mut responses = self.node.peers.query_all(&PeerQuery::Purged(range), local).await;
         if let Some(cluster) = &self.node.cluster {
             let members = cluster.members();
-            explain_missing_nodes(&mut responses, &members);
+            add_failed_members(&mut responses, &members);
             if members.iter().all(|member| member.is_local) {
                 // This node has never reached its seeds, which may be serving the old responses.
                 responses.missing.extend(cluster.absent_peers().iter().map(|seed| MissingNode {
@@ -97,14 +97,8 @@ impl PurgeService {
     }
 }
 
-/// Adds the failed members, which are not queried but may be partitioned and still serving. Also
-/// explains that an older version has nothing to purge.
-fn explain_missing_nodes(responses: &mut NodeResponses<PurgeResult>, members: &[MemberView]) {
-    let unsupported = CallError::Unsupported.to_string();
-    for missing in responses.missing.iter_mut().filter(|missing| missing.why == unsupported) {
-        missing.why =
-            "runs an older version without a cache, so it has nothing to purge".to_owned();
-    }
+/// Adds the failed members, which are not queried but may be partitioned and still serving.
+fn add_failed_members(responses: &mut NodeResponses<PurgeResult>, members: &[MemberView]) {
     for member in members.iter().filter(|member| member.state == MemberState::Failed) {
         let node = member.name.to_string();
         if responses.missing.iter().all(|missing| missing.node != node) {
@@ -112,20 +106,5 @@ fn explain_missing_nodes(responses: &mut NodeResponses<PurgeResult>, members: &[
                        `tidegate forget`)";
             responses.missing.push(MissingNode { node, why: why.to_owned() });
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn older_version_is_explained_and_other_reasons_are_kept() {
-        let missing = [CallError::Unsupported, CallError::TimedOut]
-            .map(|error| MissingNode { node: "n2".to_owned(), why: error.to_string() });
-        let mut responses = NodeResponses { nodes: Vec::new(), missing: missing.to_vec() };
-        explain_missing_nodes(&mut responses, &[]);
-        assert!(responses.missing[0].why.contains("without a cache"));
-        assert_eq!(responses.missing[1], missing[1]);
     }
 }

@@ -1,6 +1,6 @@
 //! The file that makes a node continue to wait for its cluster's state after a restart.
 //!
-//! The file marks the wait rather than its end, so the state of an older version counts as confirmed.
+//! The file marks the wait rather than its end, so stored state without it counts as confirmed.
 
 use std::fs::{self, File};
 use std::io;

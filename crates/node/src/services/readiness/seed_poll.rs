@@ -63,7 +63,7 @@ impl Service for Arc<SeedPoll> {
         if phase.is_awaiting_state() {
             tasks.spawn("seed poll", run(Arc::downgrade(self)));
         } else if phase.is_successor {
-            // An older version leaves the marker in place.
+            // The previous process may have ended its wait without removing the marker.
             return Box::pin(self.wait.remove_marker());
         }
         done()

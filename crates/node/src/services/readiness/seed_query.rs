@@ -1,4 +1,4 @@
-//! Resolves the seeds, and queries them with requests that older versions also serve.
+//! Resolves the seeds, and queries whether they have rules or credentials.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -13,7 +13,7 @@ use tidegate_credentials::Heads;
 use tidegate_net::{Family, ResolveError, Resolved, Resolver};
 
 use super::seed_reports::{Need, Report, SeedList};
-use crate::peers::peer_calls::{PeerQuery, call_member, is_unsupported, parse_envelope};
+use crate::peers::peer_calls::{PeerQuery, call_member, parse_envelope};
 use crate::services::credentials::MISSING_SETTING;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -98,8 +98,10 @@ impl SeedQuery {
         match result {
             Ok(report) => report,
             Err(error) if error.is_unknown_key() => Report::Rejected,
-            // A seed without the feature fails the handshake, but so does a busy one.
-            Err(Error::Handshake(_)) => Box::pin(self.query_support()).await,
+            // A seed without shared configuration fails the handshake, but so does a busy one.
+            Err(Error::Handshake(_)) if self.need == Need::Rules => {
+                Box::pin(self.query_support()).await
+            }
             Err(_) => Report::Silent,
         }
     }
@@ -135,21 +137,16 @@ impl SeedQuery {
         )
     }
 
-    /// A member counts as empty if a peer call shows that it lacks the feature.
+    /// A member counts as empty if a peer call shows that it does not use shared configuration.
     async fn query_support(&self) -> Report {
         let (Some(name), Some(cluster)) = (&self.member, self.cluster.upgrade()) else {
             return Report::Silent;
         };
-        let query = match self.need {
-            Need::Rules => PeerQuery::SharedConfig,
-            Need::Credentials => PeerQuery::CredentialStore,
-        };
-        let Some(response) = call_member(&cluster, name, &query).await else {
-            return Report::Silent;
-        };
-        let is_disabled = self.need == Need::Rules
-            && response.result.as_ref().is_ok_and(|body| parse_envelope::<bool>(body) == Ok(false));
-        if is_disabled || is_unsupported(&response) { Report::Empty } else { Report::Silent }
+        let response = call_member(&cluster, name, &PeerQuery::SharedConfig).await;
+        match response.and_then(|response| parse_envelope(&response.result.ok()?).ok()) {
+            Some(false) => Report::Empty,
+            Some(true) | None => Report::Silent,
+        }
     }
 }
 

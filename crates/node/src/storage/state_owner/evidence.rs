@@ -47,12 +47,11 @@ pub(super) struct Evidence {
     /// Whether the node is still looking for one of its seeds.
     pub(super) awaits_seed: bool,
     pub(super) doubt: Option<Doubt>,
-    /// An older version reports only a marker; see [`Evidence::origin`].
+    /// The restore from which the node's state descends.
     pub(super) origin: Option<Origin>,
     pub(super) is_drill: bool,
-    /// Whether the node has rules, and no restore can take it out of service. `None` for an older
-    /// version.
-    pub(super) is_serving: Option<bool>,
+    /// Whether the node has rules, and no restore can take it out of service.
+    pub(super) is_serving: bool,
     /// The age of the oldest state among the other `nodes`, if all of them have reported it. A node
     /// requests these ages only when its admission to a restored cluster depends on them.
     pub(super) peer_age_ms: Option<u64>,
@@ -157,23 +156,13 @@ impl Evidence {
             && !self.is_related(peer)
     }
 
-    /// The restore from which the node's state descends.
-    pub(super) fn origin(&self) -> Option<Origin> {
-        Origin::or_marker(self.origin.as_ref(), self.previous_keys.as_deref())
-    }
-
-    /// Whether the node's version keeps restored clusters and drills apart from others.
-    pub(super) fn knows_restores(&self) -> bool {
-        self.is_serving.is_some()
-    }
-
     /// Whether the node belongs to a restored cluster or to a drill.
     pub(super) fn is_restored(&self) -> bool {
-        self.is_drill || self.origin().is_some()
+        self.is_drill || self.origin.is_some()
     }
 
-    /// Whether `previous_keys` is reliable. It is not for an older version, which reports no node
-    /// ID, or for a node that has lost its record.
+    /// Whether `previous_keys` is reliable. It is not for a node that has no record yet, or has lost
+    /// its record.
     pub(super) fn knows_previous_keys(&self) -> bool {
         self.node.is_some() && self.doubt != Some(Doubt::NO_RECORD)
     }

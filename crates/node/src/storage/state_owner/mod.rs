@@ -68,7 +68,7 @@ pub(crate) struct StateOwner {
 
 /// The running process in a binary upgrade.
 pub(crate) struct Predecessor {
-    /// `None` for a standalone node or an older version.
+    /// `None` for a standalone node.
     pub(crate) record: Option<OwnerRecord>,
     pub(crate) has_overrides: bool,
 }
@@ -260,7 +260,7 @@ impl StateOwner {
 
 /// Whether the `seeds` know none of the nodes with which the `own` state has been used.
 fn shares_no_member(own: &Evidence, seeds: &[Evidence]) -> bool {
-    // An older version reports no nodes.
+    // A starting seed may not know its own ID yet.
     let is_unrelated = |seed: &Evidence| seed.node.is_some() && seed.nodes.is_disjoint(&own.nodes);
     !own.nodes.is_empty() && !seeds.is_empty() && seeds.iter().all(is_unrelated)
 }

@@ -25,8 +25,8 @@ pub(crate) struct Origin {
     pub(super) former_addresses: BTreeSet<SocketAddr>,
 }
 
-/// The contents of `cluster.json` until the restored node starts. All versions treat such a file as
-/// a missing record.
+/// The contents of `cluster.json` until the restored node starts. Such a file counts as a missing
+/// record.
 #[derive(Serialize, Deserialize)]
 pub(super) struct InitialRecord {
     pub(super) origin: Origin,
@@ -47,22 +47,14 @@ impl Origin {
         serde_json::to_vec_pretty(&InitialRecord { origin: self })
     }
 
-    /// The value that a restored cluster uses in place of the hash of a previous key file. Nodes of
-    /// 0.6.0 store that value, pass it on to new nodes, and stay apart from nodes with another value.
+    /// The value that a restored cluster uses in place of the hash of a previous key file. Nodes store
+    /// that value, pass it on to new nodes, and stay apart from nodes with another value.
     pub(super) fn marker(&self) -> String {
         format!("{MARKER_PREFIX}{}:{}", self.restored_ms, self.backup)
     }
 
-    /// Returns `origin`, or else the origin whose marker is in `previous_keys`.
-    pub(super) fn or_marker(
-        origin: Option<&Origin>,
-        previous_keys: Option<&str>,
-    ) -> Option<Origin> {
-        origin.cloned().or_else(|| Origin::from_marker(previous_keys?))
-    }
-
-    /// Recovers an origin that has passed through a node of 0.6.0.
-    fn from_marker(marker: &str) -> Option<Origin> {
+    /// Recovers an origin from a record of 0.6.0, which has only the marker.
+    pub(super) fn from_marker(marker: &str) -> Option<Origin> {
         let (restored_ms, backup) = marker.strip_prefix(MARKER_PREFIX)?.split_once(':')?;
         let origin = Origin::new(backup.to_owned(), restored_ms.parse().ok()?, BTreeSet::new());
         // The earliest possible time keeps this cluster apart from all later restores.

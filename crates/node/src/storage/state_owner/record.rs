@@ -48,7 +48,7 @@ pub(crate) struct OwnerRecord {
     pub(super) doubt: Option<Doubt>,
     /// Whether the next start with the same settings must set the state aside.
     pub(super) is_foreign: bool,
-    /// An older version keeps only the marker; see [`OwnerRecord::origin`].
+    /// A record of 0.6.0 has only the marker; see [`OwnerRecord::origin`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
     /// The restored node that has rejected this node at startup. It counts after an upgrade, but
@@ -81,11 +81,11 @@ impl OwnerRecord {
 
     /// The restore from which the state descends.
     pub(super) fn origin(&self) -> Option<Origin> {
-        Origin::or_marker(self.origin.as_ref(), self.previous_keys.as_deref())
+        self.origin.clone().or_else(|| Origin::from_marker(self.previous_keys.as_deref()?))
     }
 
     pub(super) fn set_origin(&mut self, origin: Origin) {
-        // A new key file keeps older versions apart just as well.
+        // The hash of a previous key file keeps other clusters apart just as well.
         if !is_key_file(self.previous_keys.as_deref()) {
             self.previous_keys = Some(origin.marker());
         }
@@ -137,12 +137,9 @@ impl OwnerRecord {
 
     /// Records that this node receives the state of `source`, so that both evaluate peers alike.
     pub(super) fn inherit(&mut self, source: &Evidence, unix_ms: u64) {
-        // An older version reports neither ages nor keys.
-        if source.node.is_some() {
-            self.since_ms = unix_ms.saturating_sub(source.age_ms);
-            self.earlier_ms = source.earlier_ms;
-            self.previous_keys.clone_from(&source.previous_keys);
-        }
+        self.since_ms = unix_ms.saturating_sub(source.age_ms);
+        self.earlier_ms = source.earlier_ms;
+        self.previous_keys.clone_from(&source.previous_keys);
     }
 
     /// The nodes that are admitted without a query.

@@ -60,7 +60,7 @@ pub(super) fn relate(own: &Evidence, peer: &Evidence, unix_ms: u64) -> Relation 
             Stranger::Production
         });
     }
-    let restored_ms = |node: &Evidence| node.origin().map(|origin| origin.restored_ms);
+    let restored_ms = |node: &Evidence| node.origin.as_ref().map(|origin| origin.restored_ms);
     let is_peer_later = is_listed_as_former(peer, own)
         || restored_ms(peer) > restored_ms(own) && !is_listed_as_former(own, peer);
     let (earlier, later, stranger) = if is_peer_later {
@@ -68,17 +68,17 @@ pub(super) fn relate(own: &Evidence, peer: &Evidence, unix_ms: u64) -> Relation 
     } else {
         (peer, own, Stranger::FormerMember)
     };
-    let Some(origin) = later.origin() else { return Relation::Open };
+    let Some(origin) = &later.origin else { return Relation::Open };
     // A restored node has a new ID, so a common node is a member of the restored cluster.
     let has_common_node = !own.nodes.is_disjoint(&peer.nodes);
-    let is_same = match earlier.origin() {
+    let is_same = match &earlier.origin {
         _ if is_listed_as_former(later, earlier) => false,
         Some(first) => {
             first.backup == origin.backup
-                && (has_common_node || is_same_recovery(&first, &origin, later.awaits_seed))
+                && (has_common_node || is_same_recovery(first, origin, later.awaits_seed))
         }
         None if has_common_node => true,
-        None if has_other_state(earlier, &origin, unix_ms) => false,
+        None if has_other_state(earlier, origin, unix_ms) => false,
         None => return Relation::Open,
     };
     if !is_same {
@@ -99,8 +99,7 @@ pub(super) fn needs_peer_ages(own: &Evidence, peer: &Evidence, unix_ms: u64) -> 
     relate(&with_new_peers, peer, unix_ms) == Relation::Open
 }
 
-/// Whether `node` knows a member from the backup of `restored`. A marker does not excuse that,
-/// because a former member that runs 0.6.0 can copy a marker from a peer.
+/// Whether `node` knows a member from the backup of `restored`.
 fn is_listed_as_former(restored: &Evidence, node: &Evidence) -> bool {
     let Some(origin) = &restored.origin else { return false };
     node.origin.is_none() && !origin.former_nodes.is_disjoint(&node.nodes)
@@ -124,9 +123,6 @@ fn has_other_state(node: &Evidence, origin: &Origin, unix_ms: u64) -> bool {
         return false;
     }
     let restore_age_ms = unix_ms.saturating_sub(origin.restored_ms);
-    if !node.knows_restores() {
-        return node.total_age_ms() > restore_age_ms;
-    }
     // The members of the backup identify the old cluster, so a later host needs no further proof.
     if !origin.former_nodes.is_empty() && node.total_age_ms() <= restore_age_ms {
         return false;
@@ -165,11 +161,6 @@ mod tests {
         }
     }
 
-    /// The evidence as a node of 0.6.0 reports it.
-    fn of_older_version(node: &Evidence) -> Evidence {
-        Evidence { origin: None, ..node.clone() }
-    }
-
     #[track_caller]
     fn assert_both(a: &Evidence, b: &Evidence, expected: Relation) {
         assert_eq!([relate(a, b, NOW), relate(b, a, NOW)], [expected; 2]);
@@ -185,7 +176,6 @@ mod tests {
     fn former_members_are_rejected() {
         let new = restored(1, "a", 900, None);
         assert_replaces(&new, &with_revision(&[2]));
-        assert_replaces(&of_older_version(&new), &with_revision(&[2]));
         // Without shared configuration, only the members or the age identify the old cluster.
         assert_replaces(&new, &empty(&[2, FORMER]));
         assert_replaces(&new, &Evidence { has_rules: true, age_ms: 101, ..empty(&[2, 3]) });
@@ -206,7 +196,6 @@ mod tests {
     fn host_with_rules_in_files_must_account_for_its_peers() {
         let host = |age_ms, peer_age_ms| Evidence {
             has_rules: true,
-            is_serving: Some(true),
             age_ms,
             peer_age_ms,
             ..empty(&[2, 3])
@@ -218,7 +207,7 @@ mod tests {
         assert_both(&new, &host(500, Some(500)), Open);
 
         // The backup lists no members.
-        let new = of_older_version(&new);
+        let new = Evidence { origin: Some(Origin::new("a".to_owned(), 900, [].into())), ..new };
         assert_both(&new, &host(50, Some(50)), Open);
         assert_replaces(&new, &host(50, Some(500)));
         assert_replaces(&new, &host(500, Some(50)));
@@ -228,9 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn members_are_recognized_by_their_marker_or_their_peers() {
+    fn members_are_recognized_by_their_origin_or_their_peers() {
         let new = restored(1, "a", 900, Some(950));
-        assert_both(&new, &of_older_version(&restored(2, "a", 900, None)), Same);
+        assert_both(&new, &restored(2, "a", 900, None), Same);
         assert_both(&new, &with_revision(&[1, 2]), Same);
     }
 
@@ -249,7 +238,6 @@ mod tests {
         let grown = Evidence { awaits_seed: true, ..restored(2, "a", 910, Some(920)) };
         for second in [restored(2, "a", 910, None), restored(2, "b", 901, None), grown] {
             assert_replaces(&second, &first);
-            assert_replaces(&second, &of_older_version(&first));
         }
     }
 

@@ -27,7 +27,6 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Sends the queued invalidations for as long as the worker runs. A node has one such task.
 pub(super) async fn send_continuously(caches: Arc<Caches>) {
     let (peers, queue) = (&caches.peers, &caches.peers.invalidations);
-    // These are separate from the connections for fetches, because an older node closes them.
     let mut idle = HashMap::new();
     let mut in_flight = JoinSet::new();
     let mut ticks = interval(BATCH_INTERVAL);

@@ -104,11 +104,11 @@ async fn serve_connection(
         };
         // The address of the boxed stream serves as a unique ID for this connection.
         let connection = std::ptr::from_ref(&*stream).addr();
-        let holder = fetch.accepts_lease.then_some(fetch.stale_uses);
+        let stale_uses = fetch.stale_uses;
         let timeouts = **caches.peers.timeouts.load();
         match fill_request(*fetch, worker, connection) {
             Some(request) => {
-                let result = respond(&mut stream, &request, holder, timeouts).await;
+                let result = respond(&mut stream, &request, stale_uses, timeouts).await;
                 end_span(&request, result.is_err());
                 result?;
             }
@@ -136,7 +136,6 @@ fn fill_request(
         is_match.then_some((route, cache))
     })?;
     let (key, _) = KeyPrefix::decode(&fetch.context).unwrap_or_default();
-    // Older nodes never set the flag, so a key without it is always accepted.
     if key.rewrites_responses && !cache.rewrites_responses {
         return None;
     }
@@ -180,7 +179,7 @@ fn end_span(request: &FillRequest, has_failed: bool) {
 async fn respond(
     stream: &mut TlsStream<TcpStream>,
     request: &Arc<FillRequest>,
-    holder: Option<StaleUses>,
+    stale_uses: StaleUses,
     timeouts: PeerTimeouts,
 ) -> io::Result<()> {
     let in_flight = InFlight::new(&request.worker);
@@ -188,9 +187,7 @@ async fn respond(
     sender.send(&Message::Heartbeat).await?;
     let result = match sender.with_heartbeats(resolve(request, &Lookup::default())).await? {
         Resolution::Found(response) => Ok(*response),
-        Resolution::Leading(fill, plan)
-            if holder.is_some_and(|uses| lease::is_grantable(&plan, uses)) =>
-        {
+        Resolution::Leading(fill, plan) if lease::is_grantable(&plan, stale_uses) => {
             // The holder's client does not depend on this node, so a shutdown need not wait.
             drop(in_flight);
             let sink = FillSink::new(Arc::clone(request), fill, plan, None);

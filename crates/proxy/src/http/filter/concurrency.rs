@@ -164,8 +164,7 @@ async fn wait_in_queue(
 }
 
 /// Requests a permit repeatedly after the first waiter's `denial`. The key's owner normally sends it
-/// without a request, but it may have failed or run an older version. The permit can also be in use
-/// in a replaced process.
+/// without a request, but it may have failed. The permit can also be in use in a replaced process.
 async fn poll_for_permit(
     caps: &Arc<ConnectionCaps>,
     ip: IpAddr,

@@ -3,7 +3,7 @@
 //! A request does not show the paths of its cookies. With sticky cookies for `/` and `/app` but only one
 //! session ID, either application could be the live one. A client with several applications therefore
 //! gets a fingerprint, 16 bits of a hash, of each new session ID. It is a separate cookie, because
-//! older nodes reject a longer sticky cookie.
+//! the sticky cookie has a fixed length that all nodes check.
 
 use tidegate_http::headers::cookie::{Attributes, cookies, write_set_cookie};
 use tidegate_http::message::Field;

@@ -253,8 +253,7 @@ impl StickySessions {
         has_backend: impl Fn(&StickyBackend) -> bool,
     ) -> impl Iterator<Item = ParsedCookie> {
         let ttl = ttl_seconds(plan.ttl);
-        // The drain timeout depends on the cookie's age. So do nodes of version 0.6.0, which reject
-        // this cookie after the same time.
+        // The drain timeout depends on the cookie's age.
         let renewal_period = if self.has_drain_timeout { STICKY_DRAIN_TIMEOUT_SECS } else { ttl };
         let application = Application::of(own_scope);
         let own =

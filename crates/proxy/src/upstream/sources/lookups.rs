@@ -24,8 +24,6 @@ struct Lookup {
     srv_targets: Vec<SrvTarget>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     instances: Vec<Instance>,
-    /// The latest lookup has failed.
-    is_stale: bool,
     /// When a pool of this process last used the addresses.
     #[serde(skip)]
     exported_at: Option<Instant>,
@@ -48,7 +46,6 @@ impl Lookups {
                 addresses: sources.addresses(&name),
                 srv_targets: sources.srv_records(&name).iter().map(Into::into).collect(),
                 instances: sources.instances(&name).to_vec(),
-                is_stale: sources.lookup_error(&name).is_some(),
                 exported_at: Some(time::now()),
             };
             if !lookup.addresses.is_empty()
@@ -58,11 +55,6 @@ impl Lookups {
                 self.0.insert(name.to_string(), lookup);
             }
         }
-    }
-
-    /// A name that has addresses although it does not resolve at the moment.
-    pub fn stale_name(&self) -> Option<&str> {
-        self.0.iter().find(|(_, lookup)| lookup.is_stale).map(|(name, _)| name.as_str())
     }
 
     /// When the addresses of `name` were last in use, unless they are from another process.

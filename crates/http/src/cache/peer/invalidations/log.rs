@@ -151,7 +151,7 @@ impl InvalidationLog {
                 Batch { address, peer: *id, entries: Vec::new(), has_gap, last: self.last };
             // A gap empties the peer's caches, which covers all entries.
             if !has_gap {
-                // A retry has one URL, because an older version rejects every batch.
+                // A retry has one URL, because the peer is probably still unreachable.
                 let max_size = if peer.retry_at.is_some() { 0 } else { MAX_BATCH_SIZE };
                 fill_batch(&mut batch, self.entries.range(peer.confirmed + 1..), max_size);
             }

@@ -69,21 +69,15 @@ impl FileChanges {
     }
 
     /// Warns about restored and removed credentials, with `hint` appended, and about revoked keys.
-    /// The `older_peers` do not remember revocations.
-    pub(crate) fn warnings(&self, hint: &str, older_peers: &[String]) -> Vec<String> {
+    pub(crate) fn warnings(&self, hint: &str) -> Vec<String> {
         let mut warnings = Vec::new();
         for (path, change) in &self.credentials {
             let path = path.display();
             warnings.extend(change.warnings().iter().map(|text| format!("{path}: {text}{hint}")));
         }
-        let exception = match older_peers {
-            [] => String::new(),
-            names => format!(", except by the older version on {}", humanize::list(names)),
-        };
         for (path, keys) in &self.still_revoked {
             warnings.push(format!(
-                "{}: {keys} will still be rejected{exception}; `tidegate api-keys reinstate` undoes \
-                 a revocation",
+                "{}: {keys} will still be rejected; `tidegate api-keys reinstate` undoes a revocation",
                 path.display()
             ));
         }

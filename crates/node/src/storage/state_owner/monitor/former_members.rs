@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use super::{Monitor, OwnerService};
 use crate::storage::state_owner::evidence::Evidence;
 use crate::storage::state_owner::origin::Origin;
+use crate::storage::state_owner::query;
 use crate::storage::state_owner::relation::{Relation, Stranger, relate};
 
 /// A former member can claim a floating IP about one second after its start, so this is shorter.
@@ -79,7 +80,9 @@ impl Monitor<'_> {
             return;
         }
         // A new host queries the ages of its peers only now, and they can show that it is new.
-        let Some(peer) = self.exchange(channel, address, &own).await else { return };
+        let Some(peer) = query::request(self.plan, channel, address, Some(&own)).await else {
+            return;
+        };
         if is_former(&peer) {
             self.reject(peer.address.unwrap_or(address), Stranger::FormerMember);
         }
@@ -87,14 +90,12 @@ impl Monitor<'_> {
 }
 
 /// The addresses that the local node contacts. The list is empty unless this node has the lowest ID
-/// among the running members with its version. Older versions contact no address.
+/// among the running members.
 fn due_addresses(origin: &Origin, members: &[MemberView], unix_ms: u64) -> Vec<SocketAddr> {
     let age = Duration::from_millis(unix_ms.saturating_sub(origin.restored_ms));
     let running = Vec::from_iter(members.iter().filter(|member| member.state.is_active()));
     let Some(local) = running.iter().find(|member| member.is_local) else { return Vec::new() };
-    let has_predecessor = running
-        .iter()
-        .any(|member| member.node_id < local.node_id && member.version == local.version);
+    let has_predecessor = running.iter().any(|member| member.node_id < local.node_id);
     if age > CONTACT_PERIOD || has_predecessor {
         return Vec::new();
     }
@@ -131,9 +132,5 @@ mod tests {
         let expected = [members[1].sync_address, members[2].sync_address];
         assert_eq!(due_addresses(&origin, &members, week_ms), expected);
         assert_eq!(due_addresses(&origin, &members, week_ms + 1), []);
-
-        members[1].state = MemberState::Alive;
-        members[1].version = "0.6.0".to_owned();
-        assert_eq!(due_addresses(&origin, &members, 0), [members[2].sync_address]);
     }
 }

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidegate_base::common::{NodeId, time};
-use tidegate_cluster::replication::channel::Channel;
 use tidegate_cluster::{Cluster, ClusterPlan, Quarantine, resolve_seeds};
 use tidegate_net::Resolver;
 use tokio::time::sleep;
@@ -83,7 +82,7 @@ impl OwnerService {
                 let service = service.upgrade();
                 async move {
                     let evidence = match service.as_deref().and_then(Monitor::of) {
-                        Some(monitor) => Box::pin(monitor.respond(source.flatten())).await,
+                        Some(monitor) => Some(Box::pin(monitor.respond(source.flatten())).await),
                         None => None,
                     };
                     (evidence, Bytes::new())
@@ -202,7 +201,7 @@ impl<'a> Monitor<'a> {
             revisions: revisions.unwrap_or_default(),
             has_rules,
             is_drill: plan.drill,
-            is_serving: Some(has_rules && stays_ready),
+            is_serving: has_rules && stays_ready,
             peer_age_ms: self.peer_age_ms(&record),
             ..record.evidence(time::unix_ms())
         };
@@ -242,16 +241,16 @@ impl<'a> Monitor<'a> {
     }
 
     /// Evaluates the `peer` that has requested this node's evidence, and returns the evidence.
-    async fn respond(self, peer: Option<Evidence>) -> Option<Evidence> {
+    async fn respond(self, peer: Option<Evidence>) -> Evidence {
         if let Some(peer) = &peer {
             Box::pin(self.request_peer_ages(peer)).await;
         }
         let own = self.evidence();
-        let Some(peer) = peer.filter(|peer| peer.node != own.node) else { return Some(own) };
+        let Some(peer) = peer.filter(|peer| peer.node != own.node) else { return own };
         if let Some((id, address)) = peer.node.zip(peer.address) {
             self.evaluate(id, address, &peer).await;
         }
-        (!would_mislead(&own, &peer)).then_some(own)
+        own
     }
 
     /// Queries the node `id`, and admits it or reports why it is kept out.
@@ -265,7 +264,7 @@ impl<'a> Monitor<'a> {
                 Box::pin(self.request_peer_ages(&peer)).await;
                 return self.evaluate(id, address, &peer).await;
             }
-            None if own.origin().is_some_and(|origin| origin.former_nodes.contains(&id)) => {
+            None if own.origin.as_ref().is_some_and(|origin| origin.former_nodes.contains(&id)) => {
                 Stranger::FormerMember.problem()
             }
             None if own.is_drill && self.owner.channel.is_some() => {
@@ -377,37 +376,12 @@ impl<'a> Monitor<'a> {
             if time::now() >= deadline {
                 break;
             }
-            if let Some(evidence) = self.exchange(channel, address, own).await {
+            if let Some(evidence) = query::request(self.plan, channel, address, Some(own)).await {
                 return evidence.node.is_none_or(|node| node == id).then_some(evidence);
             }
         }
         None
     }
-
-    /// Requests the evidence of the node at `address`, and sends `own` unless it would mislead that
-    /// node.
-    async fn exchange(
-        self,
-        channel: &Channel,
-        address: SocketAddr,
-        own: &Evidence,
-    ) -> Option<Evidence> {
-        if own.is_restored() {
-            let peer = query::request(self.plan, channel, address, None).await?;
-            if would_mislead(own, &peer) {
-                return Some(peer);
-            }
-        }
-        query::request(self.plan, channel, address, Some(own)).await
-    }
-}
-
-/// Whether `peer` runs an older version that this node rejects. Such a peer could take on the
-/// marker in `own`, and then pass for a member or lose its own cluster.
-fn would_mislead(own: &Evidence, peer: &Evidence) -> bool {
-    let relation = relate(own, peer, time::unix_ms());
-    !peer.knows_restores()
-        && matches!(relation, Relation::Separate(Stranger::FormerMember | Stranger::Production))
 }
 
 /// The start of a conflict message.

@@ -72,17 +72,17 @@ impl Monitor<'_> {
 
     /// Takes on the origin of a `peer` in the same cluster, if either node has one.
     pub(super) fn adopt_origin(self, own: &Evidence, peer: &Evidence) {
-        let Some(origin) = peer.origin().or_else(|| own.origin()) else { return };
+        let Some(origin) = peer.origin.as_ref().or(own.origin.as_ref()) else { return };
         let mut record = self.owner.record.lock();
-        record.adopt(&origin, time::unix_ms());
-        if own.origin().is_none() && !self.plan.shared_config {
+        record.adopt(origin, time::unix_ms());
+        if own.origin.is_none() && !self.plan.shared_config {
             self.owner.quarantine.impose(record.trusted_nodes());
         }
     }
 
     /// Prepares for the nodes that may follow the admitted `peer` without a check.
     pub(super) fn expect_companions(self, own: &Evidence, peer: &Evidence) {
-        if own.origin().is_none() || peer.origin().is_some() {
+        if own.origin.is_none() || peer.origin.is_some() {
             return;
         }
         let until = time::now() + INTRODUCTION_PERIOD;
@@ -115,14 +115,14 @@ impl Monitor<'_> {
     /// `peer`. Any node that has known a previous host at this node's address can contact it first.
     pub(super) async fn seeds_exclude(self, address: SocketAddr, peer: &Evidence) -> bool {
         let own = self.evidence();
-        let is_new = own.revisions.is_empty() && own.origin().is_none() && own.nodes.len() <= 1;
+        let is_new = own.revisions.is_empty() && own.origin.is_none() && own.nodes.len() <= 1;
         let has_state = !peer.revisions.is_empty() && peer.is_drill == own.is_drill;
         if !self.plan.shared_config || !is_new || !has_state {
             return false;
         }
         // No node serves in a cluster that has just been created, but its state is too young.
-        let may_be_replaced = peer.is_serving == Some(false)
-            && Duration::from_millis(peer.total_age_ms()) > STARTUP_PERIOD;
+        let may_be_replaced =
+            !peer.is_serving && Duration::from_millis(peer.total_age_ms()) > STARTUP_PERIOD;
         let resolved = resolve_seeds(&self.service.resolver, &self.plan.peers, RESOLVE_TIMEOUT);
         let mut seeds = resolved.await.addresses;
         let is_seed = seeds.contains(&address);
@@ -146,7 +146,7 @@ impl Monitor<'_> {
                 Relation::Separate(Stranger::FormerMember) if may_be_replaced => return true,
                 Relation::Separate(_) => has_separate_seed = true,
                 // This seed may have been replaced together with the peer.
-                _ if may_be_replaced && seed.is_serving != Some(true) => has_compatible_seed = true,
+                _ if may_be_replaced && !seed.is_serving => has_compatible_seed = true,
                 _ => return false,
             }
         }
@@ -195,9 +195,7 @@ impl Monitor<'_> {
     async fn introduce_origin_to(self, member: &MemberView) {
         let Some(channel) = self.owner.channel.as_deref() else { return };
         let Some(peer) = self.inspect(member.address.0).await else { return };
-        // An older version copies a marker only until it has a revision.
-        let can_adopt = peer.knows_restores() || peer.revisions.is_empty();
-        if peer.node == Some(member.node_id) && peer.origin().is_none() && can_adopt {
+        if peer.node == Some(member.node_id) && peer.origin.is_none() {
             query::request(self.plan, channel, member.address.0, Some(&self.evidence())).await;
         }
     }
@@ -214,8 +212,7 @@ impl Monitor<'_> {
         if peer.node.is_some_and(|node| node != member.node_id) {
             return;
         }
-        // An older version serves whether or not it is rejected.
-        if peer.is_serving.unwrap_or(true) {
+        if peer.is_serving {
             *self.owner.standing.lock() = Standing::Established;
         }
         let _admission = self.owner.admission.lock();

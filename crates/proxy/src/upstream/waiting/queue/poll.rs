@@ -1,8 +1,8 @@
 //! Requests a permit for every backend that the queue waits for, on behalf of all waiters.
 //!
 //! The published demand normally brings permits without a request. A poll adds what only a reply can
-//! show: that all backends are full, or that a key has no responsive owner. It also reaches the owners
-//! of older versions, and works in a replaced process, which no longer gossips.
+//! show: that all backends are full, or that a key has no responsive owner. It also works in a
+//! replaced process, which no longer gossips.
 
 use std::collections::HashSet;
 use std::sync::Arc;
