@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+pub use tidegate_base::common::text::phrases::{list, short_list};
+
 /// A duration in seconds, with at most two units: `0s`, `42s`, `3m12s`, `2d4h`.
 pub fn seconds(seconds: f64) -> String {
     // The cast saturates and converts NaN to 0.
@@ -83,27 +85,6 @@ pub fn limit(configured: &str, per_second: f64) -> String {
         .or_else(|| counts.iter().find(|(_, count)| *count >= 1.0))
         .unwrap_or(&counts[3]);
     format!("{} per {unit}", (count * 1000.0).round() / 1000.0)
-}
-
-/// Comma-separated names. Names after the first ten are only counted.
-pub fn list(names: &[String]) -> String {
-    const MAX_NAMES: usize = 10;
-    match names.split_at_checked(MAX_NAMES) {
-        Some((first, rest)) if !rest.is_empty() => {
-            format!("{} and {} more", first.join(", "), rest.len())
-        }
-        _ => names.join(", "),
-    }
-}
-
-/// Comma-separated names for use in a sentence. Names after the first three are only counted.
-pub fn short_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
-    let mut names = names.into_iter();
-    let first = names.by_ref().take(3).collect::<Vec<_>>().join(", ");
-    match names.count() {
-        0 => first,
-        rest => format!("{first} and {rest} more"),
-    }
 }
 
 /// Natural sort order, which compares runs of digits as numbers: `lb-2` sorts before `lb-10`, and
@@ -200,13 +181,6 @@ mod tests {
         ] {
             assert_eq!(limit("", per_second), expected);
         }
-    }
-
-    #[test]
-    fn long_lists_are_shortened() {
-        let names: Vec<String> = (1..=12).map(|n| n.to_string()).collect();
-        assert_eq!(list(&names[..10]), "1, 2, 3, 4, 5, 6, 7, 8, 9, 10");
-        assert_eq!(list(&names), "1, 2, 3, 4, 5, 6, 7, 8, 9, 10 and 2 more");
     }
 
     #[test]

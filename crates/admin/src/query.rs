@@ -10,9 +10,8 @@ pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
     pub(crate) fn parse(uri: &Uri) -> Query {
-        let parts = uri.query().unwrap_or_default().split('&').filter(|part| !part.is_empty());
-        let pairs = parts.map(|part| part.split_once('=').unwrap_or((part, "")));
-        Query(pairs.map(|(name, value)| (percent_decode(name), percent_decode(value))).collect())
+        let query = uri.query().unwrap_or_default();
+        Query(form_urlencoded::parse(query.as_bytes()).into_owned().collect())
     }
 
     /// Rejects parameters whose names are not in `known`. Any request may have a `page_token`.
@@ -44,34 +43,6 @@ impl Query {
     pub(crate) fn get_all(&self, name: &str) -> impl Iterator<Item = &str> {
         self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
-}
-
-/// Decodes form encoding: `+` is a space, and a `%` without two hex digits is literal.
-fn percent_decode(text: &str) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        if *first == b'%'
-            && let Some(byte) = leading_hex_byte(tail)
-        {
-            out.push(byte);
-            rest = &tail[2..];
-        } else if *first == b'+' {
-            out.push(b' ');
-        } else {
-            out.push(*first);
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
-/// Decodes the two hex digits at the start of `text`.
-fn leading_hex_byte(text: &[u8]) -> Option<u8> {
-    let [high, low] = *text.first_chunk::<2>()?;
-    let high = char::from(high).to_digit(16)?;
-    let low = char::from(low).to_digit(16)?;
-    Some((high * 16 + low) as u8)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use tidegate_admin::client::DEFAULT_URL;
 use tidegate_admin::operations::GetStatus;
@@ -106,16 +107,11 @@ pub(crate) fn print_view_checked<T: DeserializeOwned>(
 
 /// Appends the parameters that have a value to `path`, percent-encoded.
 pub(crate) fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> String {
-    let percent_encode = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => {
-            char::from(byte).to_string()
-        }
-        other => format!("%{other:02X}"),
-    };
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
     let present = parameters.iter().filter_map(|(name, value)| Some((name, (*value)?)));
     let pairs = present.enumerate().map(|(index, (name, value))| {
         let separator = if index == 0 { '?' } else { '&' };
-        format!("{separator}{name}={}", value.bytes().map(percent_encode).collect::<String>())
+        format!("{separator}{name}={}", utf8_percent_encode(value, ENCODED))
     });
     path.to_owned() + &pairs.collect::<String>()
 }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::fmt::Write as _;
 
+use tidegate_base::common::text::phrases::pluralize;
 use tidegate_limits::{
     Algorithm, AuthorizationPlan, ClientOptions, LimitKey, LimitPlan, Permission, Quota,
 };
@@ -63,7 +64,7 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
         let nodes = if nodes.is_empty() { "any node".to_owned() } else { nodes.join(", ") };
         let _ = writeln!(out, "floating IP {}: on {nodes}", ip.address);
     }
-    let listeners = plan.rules.iter().map(|rule| rule.all_listeners().count()).sum();
+    let listeners: usize = plan.rules.iter().map(|rule| rule.all_listeners().count()).sum();
     let cluster = match &plan.cluster {
         Some(cluster) => {
             format!("cluster `{}`, {}", cluster.label, pluralize(cluster.peers.len(), "seed"))
@@ -251,9 +252,4 @@ fn backend_tls_text(rule: &RuleSpec) -> Option<String> {
         count if count == encrypted => format!("{text}, NOT VERIFIED"),
         count => format!("{text}, {count} NOT VERIFIED"),
     })
-}
-
-/// Formats a count with its noun: "1 rule", "2 rules".
-fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

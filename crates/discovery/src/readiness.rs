@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tidegate_base::common::Service;
+use tidegate_base::common::text::phrases::list_up_to;
 
 /// An API outage affects all nodes, so it must not keep their other rules out of service.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -27,12 +28,8 @@ impl FirstLists {
         if now >= self.deadline {
             return None;
         }
-        let mut missing = self.services.iter().filter(|service| lacks_list(service));
-        let first = missing.next()?;
-        Some(match missing.count() {
-            0 => format!("service discovery has not listed {first} yet"),
-            more => format!("service discovery has not listed {first} and {more} more yet"),
-        })
+        let missing = list_up_to(1, self.services.iter().filter(|service| lacks_list(service)));
+        (!missing.is_empty()).then(|| format!("service discovery has not listed {missing} yet"))
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use tidegate_admin::api_types::DiscoveredService;
 use tidegate_admin::humanize;
 use tidegate_base::common::metrics::Sink;
+use tidegate_base::common::text::phrases::first_problem;
 use tidegate_base::common::time;
 use tidegate_proxy::Snapshot;
 
@@ -65,17 +66,14 @@ impl Watches {
         let mut services = self.view(snapshot);
         // Failing services sort first, so that the summary names one of them.
         services.sort_by_key(|service| service.ok);
-        let mut problems = services.iter().filter_map(|service| {
+        let problems = services.iter().filter_map(|service| {
             let is_outdated = !service.ok && service.instances > 0;
             let age = if is_outdated { service.age_s.map(humanize::seconds) } else { None };
             let effect = age.map(|age| format!("; using the list from {age} ago"));
             let (name, problem) = (&service.name, service.problem.as_ref()?);
             Some(format!("{name}: {problem}{}", effect.unwrap_or_default()))
         });
-        problems.next().map(|first| match problems.count() {
-            0 => first,
-            more => format!("{first} (and {more} more in `tidegate backends`)"),
-        })
+        first_problem(problems, Some("`tidegate backends`"))
     }
 }
 

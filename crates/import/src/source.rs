@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{self, Path, PathBuf};
 
+use tidegate_base::common::text::decode_lossy;
+
 use crate::directive::{Finding, Position};
 
 /// The maximum size of a configuration with all its includes.
@@ -106,11 +108,12 @@ fn read_text(reader: impl Read) -> io::Result<String> {
     if bytes.len() > MAX_BYTES {
         return Err(io::Error::other(TOO_LARGE));
     }
-    if bytes.contains(&0) {
-        return Err(io::Error::other("the file is binary or UTF-16; save it as UTF-8"));
+    let text = decode_lossy(&bytes);
+    if text.contains('\0') {
+        let message = "the file is binary, or UTF-16 without a byte order mark; save it as UTF-8";
+        return Err(io::Error::other(message));
     }
-    let text = String::from_utf8_lossy(&bytes);
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 pub(crate) fn check_encoding(word: &str, position: &Position) -> Result<(), Finding> {
@@ -118,4 +121,15 @@ pub(crate) fn check_encoding(word: &str, position: &Position) -> Result<(), Find
         return Err(position.finding("invalid UTF-8; save the file as UTF-8"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn utf16_with_a_byte_order_mark_is_decoded() {
+        let bytes = Vec::from_iter("\u{feff}a;\r\n".encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(read_text(&bytes[..]).unwrap(), "a;\n");
+    }
 }

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use tidegate_base::common::RuleName;
 pub use tidegate_proxy::Connection;
@@ -163,13 +164,20 @@ impl ConnectionQuery {
 
     /// The query string, starting with `?`.
     pub fn encode(&self, all_nodes: bool) -> String {
+        const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+            .remove(b'-')
+            .remove(b'.')
+            .remove(b'_')
+            .remove(b'~')
+            .remove(b':')
+            .remove(b'/');
         let ConnectionFilter { id, client, backend, rule } = &self.filter;
         let sort = serde_json::to_value(self.sort).unwrap_or_default();
         let mut uri = format!("?limit={}&sort={}", self.limit, sort.as_str().unwrap_or(""));
         for (name, value) in [("id", id), ("client", client), ("backend", backend), ("rule", rule)]
         {
             if let Some(value) = value {
-                uri.push_str(&format!("&{name}={}", percent_encode(value)));
+                uri.push_str(&format!("&{name}={}", utf8_percent_encode(value, ENCODED)));
             }
         }
         if all_nodes { uri + "&nodes=all" } else { uri }
@@ -178,20 +186,6 @@ impl ConnectionQuery {
 
 fn str_deserializer(text: &str) -> serde::de::value::StrDeserializer<'_, serde::de::value::Error> {
     serde::de::IntoDeserializer::into_deserializer(text)
-}
-
-/// Percent-encodes `text` as a parameter value (RFC 3986, section 2.1).
-fn percent_encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b':' | b'/' => {
-                out.push(byte.into());
-            }
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
 }
 
 fn parse_sort(text: Option<&str>) -> Result<ConnectionOrder, CommandError> {

@@ -1,6 +1,7 @@
 //! The output of `tidegate explain`.
 
 use tidegate_base::common::text::masked;
+use tidegate_base::common::text::phrases::list_up_to;
 use tidegate_proxy::explain::{BackendGroup, Explanation, LimitUse, Verdict};
 
 use super::cache_explain::render_rule;
@@ -94,15 +95,12 @@ fn limit(row: &LimitUse) -> String {
 /// Describes a backend group in one line: its share of the traffic, up to `MAX_BACKENDS` backends,
 /// and the backend that the request selects, if that is known.
 fn group(group: &BackendGroup) -> String {
-    let listed = group.backends.iter().take(MAX_BACKENDS).map(|backend| match &backend.state {
+    let backends = group.backends.iter().map(|backend| match &backend.state {
         Some(state) => format!("{} {state}", backend.address),
         None => backend.address.clone(),
     });
     let percent = (group.share * 1e4).round() / 100.0;
-    let mut text = format!("{} ({percent}%): {}", group.name, Vec::from_iter(listed).join(", "));
-    if group.backends.len() > MAX_BACKENDS {
-        text += &format!(" and {} more", group.backends.len() - MAX_BACKENDS);
-    }
+    let mut text = format!("{} ({percent}%): {}", group.name, list_up_to(MAX_BACKENDS, backends));
     text.extend(group.selected.iter().map(|address| format!("; selects {address}")));
     text
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use tidegate_base::common::text::phrases::pluralize;
+
 use super::layout::{Table, Width, short_digest, truncate};
 use crate::api::shared_config::{ApplyOutcome, ApplyReport, ConfigHistory, Difference, NodeResult};
 use crate::humanize;
@@ -110,8 +112,7 @@ fn summarize_changes(report: &ApplyReport) -> Vec<String> {
 fn summary_line(noun: &str, change: &str, names: BTreeSet<&str>) -> Option<String> {
     let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
     let (count, list) = (names.len(), humanize::list(&names));
-    let plural = if count == 1 { "" } else { "s" };
-    (count > 0).then(|| format!("{} {count} {noun}{plural} {change}: {list}", symbol(change)))
+    (count > 0).then(|| format!("{} {} {change}: {list}", symbol(change), pluralize(count, noun)))
 }
 
 /// Formats one difference as a heading, followed by its lines of YAML.

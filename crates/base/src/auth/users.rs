@@ -141,25 +141,12 @@ impl fmt::Debug for Users {
     }
 }
 
-/// The entries of a file with their line numbers, without comments and byte-order marks.
+/// The entries of a file with their line numbers, without comments.
 fn entries(text: &str) -> impl Iterator<Item = (u64, String)> {
     let line_end = if text.contains('\n') { '\n' } else { '\r' };
-    (1..).zip(text.split(line_end)).flat_map(|(number, line)| {
-        let entries = split_at_marks(line).into_iter().take_while(|entry| !entry.starts_with('#'));
-        entries.map(move |entry| (number, entry))
-    })
-}
-
-/// Splits `line` at byte-order marks if each part is an entry or a comment, and otherwise removes
-/// the marks. Concatenating files leaves a mark at the start of each. If a file lacks its final
-/// newline, that mark is all that separates two entries.
-fn split_at_marks(line: &str) -> Vec<String> {
-    let is_entry = |part: &str| part.split_once(':').is_some_and(|(_, hash)| !hash.is_empty());
-    let parts: Vec<_> = line.split(BOM).map(str::trim).filter(|part| !part.is_empty()).collect();
-    if parts.iter().all(|part| is_entry(part) || part.starts_with('#')) {
-        return parts.into_iter().map(str::to_owned).collect();
-    }
-    vec![line.replace(BOM, "").trim().to_owned()]
+    // A byte order mark also appears in the middle of concatenated files.
+    let lines = text.split(line_end).map(|line| line.replace(BOM, "").trim().to_owned());
+    (1..).zip(lines).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// Returns the name and the hash (`None` if the user is locked), or the error and a hint.
@@ -254,13 +241,18 @@ mod tests {
     fn byte_order_marks_are_ignored_anywhere() {
         for text in [
             format!("a:{SHA}\n{BOM}b:{SHA}\n{BOM}\n{BOM}# comment\n"),
-            format!("a:{SHA}{BOM}b:{SHA}{BOM}# comment"),
             format!("# comment\ra:{SHA}\r{BOM}b:{SHA}\r"),
             format!("a{BOM}:{SHA}{BOM}\nb:{BOM}{SHA}\n#{BOM}c:{SHA}"),
         ] {
             let users = Users::parse(&text).unwrap();
             assert!(users.count() == 2 && users.get("a").and(users.get("b")).is_some(), "{text}");
         }
+    }
+
+    #[test]
+    fn files_joined_without_a_newline_are_an_error() {
+        let errors = Users::parse(&format!("a:{SHA}{BOM}b:{SHA}\n")).unwrap_err();
+        assert_eq!(errors[0].line, 1);
     }
 
     #[test]

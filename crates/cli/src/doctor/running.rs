@@ -5,6 +5,7 @@ use std::path::Path;
 
 use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::common::text::first_fault;
+use tidegate_base::common::text::phrases::pluralize;
 
 use super::{CheckResult, ConfigFileState, Facts, Finding, shell_quote};
 
@@ -14,9 +15,8 @@ pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
     let mut findings = Vec::new();
     let needed = "a valid configuration".to_owned();
     if let ConfigFileState::Invalid(file, errors) = &facts.file {
-        let plural = if *errors == 1 { "" } else { "s" };
         findings.push(Finding {
-            measured: format!("{file} has {errors} error{plural}"),
+            measured: format!("{file} has {}", pluralize(errors, "error")),
             needed,
             why: "a node cannot start with this file, and a running node keeps its previous \
                  configuration"

@@ -275,9 +275,8 @@ impl LockedFile {
         // The node often runs as a different user than this command.
         let access = Access { mode: old.mode() & 0o777, owner: Some((old.uid(), old.gid())) };
         let bytes = file::read_bytes(file, MAX_BYTES)?;
-        // These are the byte order mark of UTF-8, and the first byte of either UTF-16 mark.
-        let has_bom = matches!(bytes[..], [0xef, 0xbb, 0xbf, ..] | [0xfe | 0xff, ..]);
-        Ok(LockedFile { path, text: text::decode(bytes)?, has_bom, access, _directory: directory })
+        let has_bom = encoding_rs::Encoding::for_bom(&bytes).is_some();
+        Ok(LockedFile { path, text: text::decode(&bytes)?, has_bom, access, _directory: directory })
     }
 
     fn save(&self, text: &str) -> Result<(), CliError> {

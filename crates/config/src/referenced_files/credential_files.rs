@@ -57,7 +57,7 @@ impl CredentialFile {
                 Self::Keys(Arc::new(ApiKeyFile { path, keys }))
             }
             Self::Users(_) => {
-                let users = Users::parse(&decode(bytes.to_vec()).ok()?).ok()?;
+                let users = Users::parse(&decode(bytes).ok()?).ok()?;
                 Self::Users(Arc::new(UserFile { path, users }))
             }
         })

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
+use tidegate_base::common::text::phrases::{list_up_to, pluralize};
 use tidegate_base::common::time;
 use tidegate_net::tls::{Certificate, Expiring};
 
@@ -31,22 +32,17 @@ impl Plan {
     }
 }
 
-/// A number with its noun: `1 key`, `2 keys`.
-pub fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 fn describe(material: &Material<'_>) -> String {
     match material {
         Material::Certificate(certificate) => describe_certificate(certificate),
         Material::Roots(roots) => describe_dated("CA certificate", roots.dated()),
         Material::Pinned(roots) => describe_dated("pinned certificate", roots.dated()),
         Material::Crl(lists) => describe_dated("CRL", lists.dated()),
-        Material::Users(file) => counted(file.users.count(), "user"),
-        Material::ApiKeys(file) => counted(file.keys.count(), "key"),
-        Material::JwtKeys(file) => counted(file.keys.count(), "JWT key"),
-        Material::Overrides(plan) => counted(plan.from_file.len(), "override"),
-        Material::Networks(list) => counted(list.networks().count(), "network"),
+        Material::Users(file) => pluralize(file.users.count(), "user"),
+        Material::ApiKeys(file) => pluralize(file.keys.count(), "key"),
+        Material::JwtKeys(file) => pluralize(file.keys.count(), "JWT key"),
+        Material::Overrides(plan) => pluralize(plan.from_file.len(), "override"),
+        Material::Networks(list) => pluralize(list.networks().count(), "network"),
         Material::SigningSecret(_) => "webhook secret".to_owned(),
         Material::Page(_) => "error page".to_owned(),
     }
@@ -66,16 +62,13 @@ fn describe_dated(noun: &str, items: impl Iterator<Item = Expiring>) -> String {
     let items = Vec::from_iter(items);
     let Some(expiry) = items.iter().map(|item| item.until_ms).min() else { return noun.to_owned() };
     let names = list(items.iter().map(|item| item.name.as_str()).collect());
-    format!("{} of {names}, first expiry {}", counted(items.len(), noun), date(expiry))
+    format!("{} of {names}, first expiry {}", pluralize(items.len(), noun), date(expiry))
 }
 
 fn list(mut names: Vec<&str>) -> String {
     names.sort_unstable();
     names.dedup();
-    match names.len().saturating_sub(MAX_NAMES) {
-        0 => names.join(", "),
-        more => format!("{} and {more} more", names[..MAX_NAMES].join(", ")),
-    }
+    list_up_to(MAX_NAMES, names)
 }
 
 fn date(unix_ms: u64) -> String {

@@ -21,7 +21,7 @@ pub(super) fn read(path: &Path, format: KeyFileFormat) -> Result<KeyFile, Proble
         Problem::new(format!("{} cannot be read: {error}", path.display()), hint)
     })?;
     let keys = match format {
-        KeyFileFormat::Jwks => parse_key_set(bytes),
+        KeyFileFormat::Jwks => parse_key_set(&bytes),
         KeyFileFormat::Secret => parse_secret(&bytes),
     };
     let keys = keys.map_err(|Problem { message, hint }| {
@@ -30,7 +30,7 @@ pub(super) fn read(path: &Path, format: KeyFileFormat) -> Result<KeyFile, Proble
     Ok(KeyFile { path: path.to_owned(), format, keys })
 }
 
-fn parse_key_set(bytes: Vec<u8>) -> Result<KeySet, Problem> {
+fn parse_key_set(bytes: &[u8]) -> Result<KeySet, Problem> {
     let text = text::decode(bytes).map_err(|error| Problem::new(error.to_string(), JWKS_HINT))?;
     // Some issuers include a PEM copy of each key in their JSON.
     if is_pem(&text) && !text.trim_start().starts_with('{') {
@@ -42,7 +42,7 @@ fn parse_key_set(bytes: Vec<u8>) -> Result<KeySet, Problem> {
 
 /// A text file loses its byte order mark and final line breaks. A binary file is used unchanged.
 fn parse_secret(bytes: &[u8]) -> Result<KeySet, Problem> {
-    let text = text::decode(bytes.to_vec()).ok();
+    let text = secret_text(bytes);
     // Anyone could sign tokens if a public key served as the secret (RFC 8725, section 2.1).
     if is_der_key(bytes) || text.as_deref().is_some_and(is_encoded_key) {
         let hint = "use `jwks_file` with a PEM public key or a JSON Web Key Set";
@@ -54,6 +54,16 @@ fn parse_secret(bytes: &[u8]) -> Result<KeySet, Problem> {
     let secret = text.as_ref().map_or(bytes, |text| text.trim_end_matches(['\r', '\n']).as_bytes());
     let hint = "generate a secret with `openssl rand -hex 32`, and configure the issuer with it";
     KeySet::from_secret(secret).map_err(|error| Problem::new(error.to_string(), hint))
+}
+
+/// The text of a secret file, or `None` if the file is binary.
+fn secret_text(bytes: &[u8]) -> Option<String> {
+    let text = text::decode(bytes).ok()?;
+    // Random bytes can start with the byte order mark of UTF-16, and most of them then decode
+    // without an error. Unlike a typed secret, the result has hardly any ASCII characters.
+    let is_mostly_ascii =
+        2 * text.matches(|c: char| c.is_ascii_graphic()).count() > text.chars().count();
+    (str::from_utf8(bytes).is_ok() || is_mostly_ascii).then_some(text)
 }
 
 /// Whether `text` looks like a cryptographic key in PEM, JWK, OpenSSH or base64 form, rather than a
@@ -99,6 +109,16 @@ mod tests {
         }
         let binary = [0x80, b'\n'].repeat(16);
         assert_eq!(parse_secret(&binary).unwrap(), KeySet::from_secret(&binary).unwrap());
+    }
+
+    #[test]
+    fn binary_secret_that_starts_with_a_byte_order_mark_is_used_unchanged() {
+        for mark in [&b"\xff\xfe"[..], b"\xfe\xff", b"\xef\xbb\xbf"] {
+            for rest in [Vec::from_iter(0x80..0x9e), Vec::from_iter((0x90..0xad).chain([b'\n']))] {
+                let secret = [mark, &rest].concat();
+                assert_eq!(parse_secret(&secret).unwrap(), KeySet::from_secret(&secret).unwrap());
+            }
+        }
     }
 
     #[test]

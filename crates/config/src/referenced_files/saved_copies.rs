@@ -89,7 +89,7 @@ impl Plan {
         // An invalid htpasswd file is not saved, but it can still have revoked users.
         for current in user_files {
             if let Some(copy) = find_copy(saved, &originals.path(&current.path))
-                && let Ok(text) = decode(copy.clone())
+                && let Ok(text) = decode(copy)
             {
                 *copy = current.users.current_entries(&text).into_bytes();
             }

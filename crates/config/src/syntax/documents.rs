@@ -47,7 +47,7 @@ pub(crate) fn read(
     *remaining_bytes = remaining_bytes
         .checked_sub(bytes.len() as u64)
         .ok_or_else(|| file_error("is larger than 16 MiB", "reduce the size of the file"))?;
-    text::decode(bytes).map_err(|error| match error {
+    text::decode(&bytes).map_err(|error| match error {
         TextError::Utf8(line) => {
             let error = file_error("is not UTF-8 text", "save the file as UTF-8");
             ConfigError { line: Some(line), ..error }

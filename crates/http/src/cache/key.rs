@@ -1,5 +1,7 @@
 //! The cache key.
 
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+
 use crate::uri::path;
 
 /// Separates the request target from the host in a resource URL. Neither can contain it.
@@ -105,13 +107,7 @@ pub(super) fn write_target(out: &mut String, raw_path: &str, query: Option<&str>
             return;
         }
         // Browsers percent-encode non-ASCII bytes, but other clients and operators may not.
-        for byte in query.bytes() {
-            if byte.is_ascii() {
-                out.push(byte.into());
-            } else {
-                out.push_str(&format!("%{byte:02X}"));
-            }
-        }
+        out.extend(utf8_percent_encode(query, &AsciiSet::EMPTY));
     }
 }
 

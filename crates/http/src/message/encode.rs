@@ -3,7 +3,10 @@
 use std::io::Write;
 use std::net::IpAddr;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode, utf8_percent_encode};
+
 use super::field_name::is_token;
+use crate::uri::query::NON_UNRESERVED;
 
 /// Writes an HTTP/1 header line.
 #[inline]
@@ -104,24 +107,23 @@ pub fn replace_control_chars(out: &mut [u8], start: usize) {
 
 /// Writes `text` as the value of a query parameter, percent-encoding all but unreserved characters.
 pub fn uri_component(out: &mut Vec<u8>, text: &str) {
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(byte);
-        } else {
-            _ = write!(out, "%{byte:02X}");
-        }
-    }
+    out.extend(utf8_percent_encode(text, NON_UNRESERVED).flat_map(str::bytes));
 }
 
 /// Writes a URI reference, percent-encoding disallowed bytes. `%` is left unchanged.
 pub fn uri(out: &mut Vec<u8>, text: &[u8]) {
-    for byte in text {
-        if byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(byte) {
-            out.push(*byte);
-        } else {
-            _ = write!(out, "%{byte:02X}");
-        }
-    }
+    const ENCODED: &AsciiSet = &CONTROLS
+        .add(b' ')
+        .add(b'"')
+        .add(b'<')
+        .add(b'>')
+        .add(b'\\')
+        .add(b'^')
+        .add(b'`')
+        .add(b'{')
+        .add(b'|')
+        .add(b'}');
+    out.extend(percent_encode(text, ENCODED).flat_map(str::bytes));
 }
 
 /// Escapes text for HTML content or an attribute value.
@@ -152,6 +154,25 @@ pub fn json(out: &mut Vec<u8>, text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn uri_encoders_keep_exactly_their_allowed_bytes() {
+        for byte in 0..=u8::MAX {
+            let expected = |is_kept| match is_kept {
+                true => char::from(byte).to_string(),
+                false => format!("%{byte:02X}"),
+            };
+            let is_allowed = byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte);
+            assert_eq!(encode_to_string(|out| uri(out, &[byte])), expected(is_allowed));
+            if let Ok(text) = str::from_utf8(&[byte]) {
+                let is_unreserved = crate::uri::path::is_unreserved(byte);
+                assert_eq!(
+                    encode_to_string(|out| uri_component(out, text)),
+                    expected(is_unreserved)
+                );
+            }
+        }
+    }
 
     fn encode_to_string(write: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut out = Vec::new();

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use tidegate_base::common::text::percent::percent_decode;
+
 use crate::message::field_name::is_alias;
 use crate::message::head::elements;
 use crate::message::{Field, RequestHead};
@@ -32,7 +34,7 @@ fn method_in_parameter(parameter: &str) -> Option<Cow<'_, [u8]>> {
     if php_name(&decode_component(name)).ne(*b"_method") {
         return None;
     }
-    Some(percent_decode(value))
+    Some(percent_decode(value.as_bytes()))
 }
 
 /// The paths that a request names in override headers, without their queries.
@@ -64,18 +66,4 @@ fn header_values<'b>(
     let matching =
         fields.iter().filter(|field| names.iter().any(|name| is_alias(field.name, name)));
     matching.map(|field| field.value)
-}
-
-fn percent_decode(text: &str) -> Cow<'_, [u8]> {
-    let mut rest = text.as_bytes();
-    if !rest.contains(&b'%') {
-        return Cow::Borrowed(rest);
-    }
-    let mut decoded = Vec::with_capacity(rest.len());
-    while let Some(&first) = rest.first() {
-        let (byte, length) = decode(rest).map_or((first, 1), |byte| (byte, 3));
-        decoded.push(byte);
-        rest = &rest[length..];
-    }
-    Cow::Owned(decoded)
 }

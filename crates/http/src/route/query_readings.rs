@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::uri::path::{encode, is_unreserved};
-use crate::uri::query::{decode_component, parameters, php_name};
+use percent_encoding::utf8_percent_encode;
+
+use crate::uri::query::{NON_UNRESERVED, decode_component, parameters, php_name};
 
 /// The parameter names that the routes of a rule match on, indexed by [`fold`].
 #[derive(Clone, Debug, Default)]
@@ -106,13 +107,7 @@ fn last_of_each<'a: 'b, 'b>(pairs: impl Iterator<Item = &'b Pair<'a>>) -> Vec<Pa
 fn join(pairs: &[Pair<'_>]) -> String {
     let mut query = String::new();
     for (name, value) in pairs {
-        for byte in name.bytes() {
-            if is_unreserved(byte) {
-                query.push(char::from(byte));
-            } else {
-                query.extend(encode(byte).map(char::from));
-            }
-        }
+        query.extend(utf8_percent_encode(name, NON_UNRESERVED));
         query.extend(["=", *value, "&"]);
     }
     query

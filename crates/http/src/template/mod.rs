@@ -479,25 +479,9 @@ fn suggest_placeholder(name: &str) -> Option<&'static str> {
         return Some(*meant);
     }
     let (distance, nearest) =
-        PLACEHOLDERS.into_iter().map(|word| (edit_distance(name, word), word)).min()?;
+        PLACEHOLDERS.into_iter().map(|word| (strsim::levenshtein(name, word), word)).min()?;
     // A name that differs in more than half of its characters is not a misspelling.
     if distance * 2 <= nearest.len() { Some(nearest) } else { None }
-}
-
-/// The Levenshtein edit distance.
-fn edit_distance(one: &str, other: &str) -> usize {
-    // `row[j]` is the distance between the bytes of `one` so far and the first `j` bytes of
-    // `other`.
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (i, a) in one.bytes().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, b) in other.bytes().enumerate() {
-            let substitution = diagonal + usize::from(a != b);
-            diagonal = row[j + 1];
-            row[j + 1] = substitution.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[other.len()]
 }
 
 /// The hint in the error for an unknown placeholder: the suggested replacement `meant`, or else the

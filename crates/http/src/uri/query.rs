@@ -1,8 +1,11 @@
 //! Reads the parameters of a query string, as HTML forms encode them.
 
-use std::borrow::Cow;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
+pub use tidegate_base::common::text::percent::form_decode as decode_component;
 
-use super::path::decode;
+/// All characters but the unreserved ones (RFC 3986, section 2.3), for encoding a name or a value.
+pub(crate) const NON_UNRESERVED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// One parameter, still percent-encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,22 +25,6 @@ pub fn parameters<'q>(
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         Parameter { name, value }
     })
-}
-
-/// Decodes a name or a value: `+` is a space, and a `%` that starts no escape sequence is kept.
-pub fn decode_component(text: &str) -> Cow<'_, [u8]> {
-    let mut rest = text.as_bytes();
-    if !rest.iter().any(|byte| matches!(byte, b'%' | b'+')) {
-        return Cow::Borrowed(rest);
-    }
-    let mut decoded = Vec::with_capacity(rest.len());
-    while let Some(&first) = rest.first() {
-        let literal = if first == b'+' { b' ' } else { first };
-        let (byte, length) = decode(rest).map_or((literal, 1), |byte| (byte, 3));
-        decoded.push(byte);
-        rest = &rest[length..];
-    }
-    Cow::Owned(decoded)
 }
 
 /// The name under which PHP stores the parameter with the decoded `name`. PHP ignores leading spaces

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use tidegate_base::common::text::phrases::pluralize;
 use tidegate_base::common::time;
 
 const MINUTE_MS: u64 = 60 * 1000;
@@ -129,7 +130,7 @@ fn format_span(ms: u64) -> String {
         MINUTE_MS.. => (ms / MINUTE_MS, "minute"),
         _ => (ms / 1000, "second"),
     };
-    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
+    pluralize(count, unit)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tidegate_base::common::Endpoint;
+use tidegate_base::common::text::phrases::first_problem;
 use tidegate_config::Plan;
 use tidegate_net::Resolver;
 use tidegate_proxy::Snapshot;
@@ -69,9 +70,5 @@ async fn lookup_failure(resolver: &Resolver, name: &Endpoint) -> Option<String> 
 }
 
 fn summarize(failures: &BTreeSet<String>) -> Option<String> {
-    let first = failures.first()?;
-    Some(match failures.len() - 1 {
-        0 => first.clone(),
-        more => format!("{first} (and {more} more)"),
-    })
+    first_problem(failures, None)
 }

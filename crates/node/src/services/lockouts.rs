@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidegate_admin::api_types::ProblemKind;
+use tidegate_base::common::text::phrases::first_problem;
 use tidegate_config::Plan;
 
 use super::{Hook, Reload, Reloadable, Service, done};
@@ -32,11 +33,7 @@ impl Reloadable for Arc<Lockouts> {
 
 impl Service for Arc<Lockouts> {
     fn problems(&self) -> Vec<ProblemCause> {
-        let known = self.0.lock();
-        let summary = known.first().map(|first| match known.len() - 1 {
-            0 => first.clone(),
-            more => format!("{first} (and {more} more in the log)"),
-        });
+        let summary = first_problem(&*self.0.lock(), Some("the log"));
         vec![(
             ProblemKind::Other,
             "a file locks clients out",

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use tidegate_base::common::text::phrases::list_up_to;
 use tidegate_http::balancing::groups::any_group_available;
 
 use super::{Category, Listing, Problem, Severity};
@@ -210,7 +211,7 @@ fn join_names(pools: &[&str]) -> String {
         [first @ .., last] if pools.len() <= MAX_NAMES => {
             format!("{} and {last}", first.join(", "))
         }
-        _ => format!("{} and {} more", pools[..MAX_NAMES].join(", "), pools.len() - MAX_NAMES),
+        _ => list_up_to(MAX_NAMES, pools),
     }
 }
 

@@ -8,6 +8,7 @@ mod nodes;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
+use tidegate_base::common::text::phrases::pluralize;
 
 use self::causes::Outages;
 use super::history::ERROR_RATE_THRESHOLD;
@@ -231,7 +232,7 @@ fn healthy_summary(overview: &Overview) -> String {
         }
     }
     let nodes = overview.nodes.iter().filter(|node| node.state == "alive").count() as u64;
-    let backends = pluralize(addresses.len() as u64, "backend");
+    let backends = pluralize(humanize::count(addresses.len() as u64), "backend");
     let mut text = format!("Healthy: {}, {backends}", pluralize(nodes, "node"));
     if !drained.is_empty() {
         text += &format!(" ({} drained)", drained.len());
@@ -242,10 +243,10 @@ fn healthy_summary(overview: &Overview) -> String {
         let rate = rules.clone().map(|rule| rule.rate).sum::<f64>().round() as u64;
         let open: u64 = rules.filter_map(|rule| rule.active).sum();
         if rate > 0 {
-            text += &format!(", {}/s", pluralize(rate, noun));
+            text += &format!(", {}/s", pluralize(humanize::count(rate), noun));
         } else if open > 0 && protocol != "http" {
             // Long-lived connections can be busy while no new connection arrives.
-            text += &format!(", {}", pluralize(open, &format!("open {noun}")));
+            text += &format!(", {}", pluralize(humanize::count(open), &format!("open {noun}")));
         }
     }
     let in_maintenance = nodes_in_maintenance(overview);
@@ -257,10 +258,6 @@ fn healthy_summary(overview: &Overview) -> String {
 
 fn nodes_in_maintenance(overview: &Overview) -> Vec<String> {
     overview.nodes.iter().filter(|node| node.maintenance).map(|node| node.name.clone()).collect()
-}
-
-fn pluralize(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", humanize::count(count), if count == 1 { "" } else { "s" })
 }
 
 /// Reports the failing rules and routes, unless they have no usable backend, which is reported as an

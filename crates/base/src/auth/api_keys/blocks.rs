@@ -4,6 +4,7 @@
 use std::io::{self, BufRead, Read as _, Take};
 
 use aws_lc_rs::digest::{Context, SHA256};
+use encoding_rs::{Encoding, UTF_8};
 
 use super::error::{InvalidLine, LineError};
 use super::hash::KeyHash;
@@ -119,14 +120,12 @@ impl<R: BufRead> Blocks<R> {
     /// Reads the first block, without its byte order mark. A UTF-16 file becomes one UTF-8 block.
     fn read_first(&mut self) -> io::Result<Vec<u8>> {
         let mut block = self.read(BLOCK_BYTES)?;
-        match block.as_slice() {
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-                block.extend(self.read(MAX_BYTES)?);
-                Ok(decode(block)?.into_bytes())
-            }
-            [0xef, 0xbb, 0xbf, content @ ..] => Ok(content.to_vec()),
-            _ => Ok(block),
+        let Some((encoding, _)) = Encoding::for_bom(&block) else { return Ok(block) };
+        if encoding == UTF_8 {
+            return Ok(block.split_off('\u{feff}'.len_utf8()));
         }
+        block.extend(self.read(MAX_BYTES)?);
+        Ok(decode(&block)?.into_bytes())
     }
 
     /// Reads `min_len` bytes and the rest of the line. The block is empty at the end of the file.

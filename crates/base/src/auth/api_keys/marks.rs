@@ -8,6 +8,7 @@
 use std::fmt;
 use std::ops::Range;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::hash::KeyHash;
@@ -119,15 +120,15 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 /// Percent-encodes `text`, so that a spreadsheet neither splits nor quotes the comment.
 fn escape(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.:@+/".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped += &format!("%{byte:02X}");
-        }
-    }
-    escaped
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b':')
+        .remove(b'@')
+        .remove(b'+')
+        .remove(b'/');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 fn unescape(text: &str) -> String {

@@ -8,7 +8,7 @@
 use super::backend_socket::BackendSocket;
 use super::service::{Service, ServiceError};
 use crate::common::addr::{Endpoint, EndpointError, Host, is_dns_name};
-use crate::common::hex;
+use crate::common::hex::{hex, parse_hex};
 
 const UNIX_PREFIX: &str = "unix:";
 const SRV_PREFIX: &str = "srv:";
@@ -210,13 +210,7 @@ fn encode_labels(text: &str) -> String {
 
 /// Decodes the dot-separated hexadecimal digits that `encode_labels` produces.
 fn decode_labels(labels: &str) -> Option<String> {
-    let digits = labels.replace('.', "");
-    let mut bytes = Vec::new();
-    for start in (0..digits.len()).step_by(2) {
-        let pair = digits.get(start..start + 2)?;
-        bytes.push(u8::from_str_radix(pair, 16).ok()?);
-    }
-    String::from_utf8(bytes).ok()
+    String::from_utf8(parse_hex(&labels.replace('.', ""))?).ok()
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub fn open_typed(path: &Path) -> io::Result<File> {
 /// # Errors
 /// The file is unreadable, too large, or not valid text.
 pub fn read_text(file: File, max_bytes: u64) -> io::Result<String> {
-    Ok(decode(read_bytes(file, max_bytes)?)?)
+    Ok(decode(&read_bytes(file, max_bytes)?)?)
 }
 
 /// Reads a file of at most `max_bytes` bytes.

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::values::{has_jwt, has_scheme, is_phrase, looks_secret};
 use super::{Mask, Syntax, redact_embedded_userinfo, userinfo_ranges};
-use crate::common::text::percent::percent_decode;
+use crate::common::text::percent;
 
 /// Maximum number of layers of URL encoding in which secrets are recognized.
 const MAX_ENCODING_LAYERS: usize = 4;
@@ -188,5 +188,5 @@ fn form_decode(text: &str) -> Cow<'_, str> {
     if !text.contains(['%', '+']) {
         return text.into();
     }
-    String::from_utf8_lossy(&percent_decode(text.replace('+', " ").as_bytes())).into_owned().into()
+    String::from_utf8_lossy(&percent::form_decode(text)).into_owned().into()
 }

@@ -2,10 +2,13 @@
 //! escaping of untrusted text for terminals.
 
 pub mod percent;
+pub mod phrases;
 pub mod table;
 
 use std::borrow::Cow;
 use std::io;
+
+use encoding_rs::{Encoding, UTF_8};
 
 /// A text decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,30 +31,22 @@ impl From<TextError> for io::Error {
 ///
 /// # Errors
 /// The content is not valid UTF-8 or UTF-16.
-pub fn decode(mut bytes: Vec<u8>) -> Result<String, TextError> {
-    if let Some(content) = bytes.strip_prefix(b"\xff\xfe") {
-        return decode_utf16(content, u16::from_le_bytes);
+pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    if !is_malformed {
+        Ok(text.into_owned())
+    } else if encoding == UTF_8 {
+        let valid = &bytes[..Encoding::utf8_valid_up_to(bytes)];
+        Err(TextError::Utf8(valid.split(|byte| *byte == b'\n').count() as u64))
+    } else {
+        Err(TextError::Utf16)
     }
-    if let Some(content) = bytes.strip_prefix(b"\xfe\xff") {
-        return decode_utf16(content, u16::from_be_bytes);
-    }
-    if bytes.starts_with("\u{feff}".as_bytes()) {
-        bytes.drain(..3);
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count() as u64;
-        TextError::Utf8(line)
-    })
 }
 
-fn decode_utf16(content: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, remainder) = content.as_chunks::<2>();
-    if !remainder.is_empty() {
-        return Err(TextError::Utf16);
-    }
-    let units: Vec<u16> = pairs.iter().copied().map(to_unit).collect();
-    String::from_utf16(&units).map_err(|_| TextError::Utf16)
+/// Like [`decode`], but replaces invalid bytes with U+FFFD. It suits formats whose comments may be in
+/// any encoding.
+pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(bytes).0
 }
 
 /// Whether the character is unsafe to print to a terminal: a control character, an invisible
@@ -157,15 +152,11 @@ mod tests {
             with_bom().flat_map(u16::to_le_bytes).collect(),
             with_bom().flat_map(u16::to_be_bytes).collect(),
         ] {
-            assert_eq!(decode(bytes).as_deref(), Ok(text));
+            assert_eq!(decode(&bytes).as_deref(), Ok(text));
         }
-        assert_eq!(decode(b"a\nb\xe4\n".to_vec()), Err(TextError::Utf8(2)));
-        assert_eq!(decode(b"\xff\xfea".to_vec()), Err(TextError::Utf16));
-        assert_eq!(
-            decode(b"\xff\xfe\x00\xd8".to_vec()),
-            Err(TextError::Utf16),
-            "unpaired surrogate"
-        );
+        assert_eq!(decode(b"a\nb\xe4\n"), Err(TextError::Utf8(2)));
+        assert_eq!(decode(b"\xff\xfea"), Err(TextError::Utf16));
+        assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(TextError::Utf16), "unpaired surrogate");
     }
 
     /// `steers` returns whether a character is unsafe to print to a terminal.

@@ -3,24 +3,20 @@
 use std::borrow::Cow;
 
 /// Decodes `%XX` escapes. An invalid escape stays as it is.
-pub fn percent_decode(mut text: &[u8]) -> Cow<'_, [u8]> {
+pub fn percent_decode(text: &[u8]) -> Cow<'_, [u8]> {
+    // Most values in a request have no escape, and `contains` is faster than the decoder's search.
     if !text.contains(&b'%') {
         return Cow::Borrowed(text);
     }
-    let mut decoded = Vec::with_capacity(text.len());
-    while let [first, rest @ ..] = text {
-        if let [b'%', high, low, after_escape @ ..] = text
-            && let Some(high) = char::from(*high).to_digit(16)
-            && let Some(low) = char::from(*low).to_digit(16)
-        {
-            decoded.push((high * 16 + low) as u8);
-            text = after_escape;
-        } else {
-            decoded.push(*first);
-            text = rest;
-        }
+    percent_encoding::percent_decode(text).into()
+}
+
+/// Decodes a name or a value of a query, where `+` is a space. The result need not be UTF-8.
+pub fn form_decode(text: &str) -> Cow<'_, [u8]> {
+    if !text.as_bytes().contains(&b'+') {
+        return percent_decode(text.as_bytes());
     }
-    Cow::Owned(decoded)
+    percent_encoding::percent_decode_str(&text.replace('+', " ")).collect()
 }
 
 #[cfg(test)]
@@ -32,5 +28,11 @@ mod tests {
         for text in ["%", "%4", "%zz", "a%+1", "%%"] {
             assert_eq!(*percent_decode(text.as_bytes()), *text.as_bytes());
         }
+    }
+
+    #[test]
+    fn only_a_literal_plus_is_a_space() {
+        assert_eq!(*form_decode("a+b%2B%ff%+1"), *b"a b+\xff% 1");
+        assert_eq!(*form_decode("%2B"), *b"+");
     }
 }

@@ -1,17 +1,13 @@
 //! Request and response bodies of `grpc.health.v1.Health/Check`: a 5-byte prefix and a protobuf
 //! message (<https://github.com/grpc/grpc/blob/master/doc/health-checking.md>).
 
+use prost::Message;
+
 use super::Finding;
 
 /// The request body that queries `service`. An empty name queries the whole server.
 pub fn grpc_health_request(service: &str) -> Vec<u8> {
-    let mut message = Vec::with_capacity(service.len() + 3);
-    if !service.is_empty() {
-        // Field 1, length-delimited.
-        message.push(0x0a);
-        write_varint(&mut message, service.len());
-        message.extend_from_slice(service.as_bytes());
-    }
+    let message = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
     let mut framed = vec![0];
     framed.extend_from_slice(&(message.len() as u32).to_be_bytes());
     framed.extend_from_slice(&message);
@@ -28,7 +24,8 @@ pub fn read_grpc_health(body: &[u8]) -> Finding {
         }
         _ => None,
     };
-    match message.and_then(parse_status) {
+    let response = message.and_then(|message| HealthCheckResponse::decode(message).ok());
+    match response.map(|response| response.status) {
         Some(1) => Finding::Up("SERVING".to_owned()),
         Some(0) => Finding::Down("UNKNOWN: the server reports no serving status".to_owned()),
         Some(2) => Finding::Down("NOT_SERVING".to_owned()),
@@ -38,50 +35,16 @@ pub fn read_grpc_health(body: &[u8]) -> Finding {
     }
 }
 
-/// The varint in field 1, which defaults to 0. Returns `None` if the message is malformed.
-fn parse_status(mut message: &[u8]) -> Option<u64> {
-    let mut status = 0;
-    while !message.is_empty() {
-        let key = read_varint(&mut message)?;
-        // A protobuf key contains the field number and, in its low 3 bits, the wire type.
-        match (key >> 3, key & 7) {
-            (0, _) => return None,
-            (1, 0) => status = read_varint(&mut message)?,
-            (_, 0) => _ = read_varint(&mut message)?,
-            (_, wire_type) => {
-                // Skip an unknown 64-bit, length-delimited or 32-bit field.
-                let length = match wire_type {
-                    1 => 8,
-                    2 => usize::try_from(read_varint(&mut message)?).ok()?,
-                    5 => 4,
-                    _ => return None,
-                };
-                message = message.get(length..)?;
-            }
-        }
-    }
-    Some(status)
+#[derive(Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
 }
 
-fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for index in 0..10 {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        number |= u64::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            return Some(number);
-        }
-    }
-    None
-}
-
-fn write_varint(out: &mut Vec<u8>, mut number: usize) {
-    while number > 0x7f {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+#[derive(Message)]
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use tidegate_admin::humanize;
+use tidegate_base::common::text::phrases::pluralize;
 
 use super::report::{Latency, Report};
 
@@ -16,10 +17,6 @@ type LatencyRow = (&'static str, fn(&Latency) -> f64);
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pluralize = |count: usize, noun: &str| match count {
-            1 => format!("1 {noun}"),
-            _ => format!("{count} {noun}s"),
-        };
         let Report { work, address, connections, threads, duration_s, .. } = self;
         let (connections, threads) =
             (pluralize(*connections, "connection"), pluralize(*threads, "thread"));

@@ -1,5 +1,7 @@
 //! Maps client names to file names. The encoding is reversible and cannot escape the directory.
 
+use percent_encoding::{percent_decode_str, percent_encode_byte};
+
 /// Returns the file stem for `client`, with unsafe characters percent-encoded.
 pub(crate) fn encode_stem(client: &str) -> String {
     let mut stem = String::with_capacity(client.len());
@@ -13,7 +15,7 @@ pub(crate) fn encode_stem(client: &str) -> String {
         if is_safe {
             stem.push(character);
         } else {
-            stem += &format!("%{:02X}", u32::from(character));
+            stem += percent_encode_byte(character as u8);
         }
     }
     stem
@@ -21,23 +23,7 @@ pub(crate) fn encode_stem(client: &str) -> String {
 
 /// Decodes a file stem into the client name.
 pub(crate) fn decode_stem(stem: &str) -> String {
-    let mut parts = stem.split('%');
-    let mut client = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let code = part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok());
-        match code.filter(u8::is_ascii) {
-            Some(code) => {
-                client.push(code.into());
-                client += &part[2..];
-            }
-            // The file was not named by this command.
-            None => {
-                client.push('%');
-                client += part;
-            }
-        }
-    }
-    client
+    percent_decode_str(stem).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -4,12 +4,14 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use percent_encoding::{AsciiSet, utf8_percent_encode};
 use rcgen::{
     CertificateParams, CertificateRevocationListParams, ExtendedKeyUsagePurpose, Issuer,
     KeyIdMethod, KeyPair, RevocationReason, RevokedCertParams, SanType, SerialNumber,
     date_time_ymd,
 };
 use rustls::pki_types::DnsName;
+use tidegate_base::common::hex;
 use tidegate_base::common::whole_file::{self, Access};
 
 use super::params::{
@@ -68,7 +70,7 @@ impl<'a> CertSet<'a> {
         // Give each CA a unique name. With equal names, a certificate from the wrong CA would fail
         // with "bad signature" instead of "unknown issuer".
         let random_bytes = random_serial()?.to_bytes();
-        let suffix: String = random_bytes[..4].iter().map(|byte| format!("{byte:02x}")).collect();
+        let suffix = hex(&random_bytes[..4]);
         let params = ca_params(&format!("{CA_NAME_PREFIX}{suffix}"), days)?;
         let certificate = params.self_signed(&key).map_err(to_error)?;
         let key_pem = key.serialize_pem();
@@ -100,11 +102,7 @@ impl<'a> CertSet<'a> {
         let mut params = base_params(name, not_before_day, not_after_day)?;
         let stem = file_name::encode_stem(name);
         // A URI must be ASCII, so percent-encode the characters that the file stem keeps.
-        let encode = |character: char| match character.is_ascii() {
-            true => character.to_string(),
-            false => character.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect(),
-        };
-        let path: String = stem.chars().map(encode).collect();
+        let path = utf8_percent_encode(&stem, &AsciiSet::EMPTY).to_string();
         params.subject_alt_names =
             vec![SanType::URI(to_ascii_string(&format!("spiffe://tidegate/{path}"))?)];
         if DnsName::try_from(name).is_ok() {

@@ -21,7 +21,7 @@ use std::fmt;
 use std::num::NonZeroU8;
 
 use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
-use tidegate_base::common::hex;
+use tidegate_base::common::hex::{hex, parse_hex};
 use tidegate_base::common::id::stable_hash;
 
 pub use self::retirements::Retirements;
@@ -398,14 +398,7 @@ impl Keyring {
 }
 
 pub(crate) fn decode_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
-    if digits.len() != 2 * N || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut bytes = [0; N];
-    for (i, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(digits.get(2 * i..2 * i + 2)?, 16).ok()?;
-    }
-    Some(bytes)
+    parse_hex(digits)?.try_into().ok()
 }
 
 #[cfg(test)]

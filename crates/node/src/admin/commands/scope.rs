@@ -13,6 +13,7 @@
 use std::collections::HashSet;
 
 use tidegate_admin::api::commands::{BackendSelector, CommandError};
+use tidegate_base::common::text::phrases::list_up_to;
 use tidegate_base::common::{Endpoint, PoolKey, RuleName};
 use tidegate_cluster::overrides::BackendRef;
 use tidegate_config::Plan;
@@ -354,10 +355,7 @@ fn list_routes<'a>(pools: impl Iterator<Item = NamedPool<'a>>) -> String {
 
 /// Joins `names` with commas, and truncates a long list.
 pub(super) fn join_truncated(names: impl Iterator<Item = String>) -> String {
-    let names: Vec<_> = names.collect();
-    let (listed, omitted) = names.split_at(names.len().min(MAX_LISTED));
-    let listed = listed.join(", ");
-    if omitted.is_empty() { listed } else { format!("{listed} and {} more", omitted.len()) }
+    list_up_to(MAX_LISTED, names)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::explain::UrlScheme;
+use tidegate_base::common::text::phrases::list_up_to;
 use tidegate_base::common::text::printable;
 use tidegate_proxy::explain::{DryRun, listens_on};
 use tidegate_proxy::{Rule, Snapshot};
@@ -153,10 +154,8 @@ fn check_transport(rule: &Rule, transport: Transport) -> Result<&Rule, CommandEr
 
 fn list(rules: &[&Rule]) -> String {
     let describe = |rule: &&Rule| format!("{} on {}", rule.plan.name, rule.plan.listen[0]);
-    let listed = Vec::from_iter(rules.iter().take(MAX_LISTED).map(describe)).join(", ");
-    match rules.len() {
-        0 => "there are no rules".to_owned(),
-        1..=MAX_LISTED => format!("rules: {listed}"),
-        count => format!("rules: {listed} and {} more", count - MAX_LISTED),
+    if rules.is_empty() {
+        return "there are no rules".to_owned();
     }
+    format!("rules: {}", list_up_to(MAX_LISTED, rules.iter().map(describe)))
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidegate_admin::access_file;
+use tidegate_base::common::text::phrases::pluralize;
 use tidegate_base::common::text::{first_fault, steers};
 use tidegate_net::monotonic_clock;
 use tidegate_proxy::Workers;
@@ -113,7 +114,7 @@ impl StatusReporter {
         let _ = write!(
             line,
             ", {}, {}",
-            pluralize(rules as u64, "rule"),
+            pluralize(rules, "rule"),
             pluralize(connections, "connection")
         );
         if let Some(cluster) = &self.node.cluster {
@@ -203,10 +204,6 @@ impl Drop for FlushOnDrop {
             notifier.flush(FLUSH_TIMEOUT);
         }
     }
-}
-
-fn pluralize(n: u64, noun: &str) -> String {
-    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
 /// The start of `text`, without line breaks or terminal controls.

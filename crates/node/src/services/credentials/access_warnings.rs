@@ -1,6 +1,7 @@
 //! Words the warnings about keys that gain or lose access.
 
 use tidegate_base::auth::api_keys::KeyHash;
+use tidegate_base::common::text::phrases::list_up_to;
 use tidegate_credentials::Outcome;
 
 /// Maximum number of keys that one warning names.
@@ -27,12 +28,6 @@ pub(super) fn side_effects(outcome: &Outcome) -> Vec<String> {
 
 /// Returns `effect` followed by the IDs and users of `keys`, if there are any.
 pub(super) fn key_warning(effect: &str, keys: &[(KeyHash, String)]) -> Option<String> {
-    let listed = keys.iter().take(MAX_LISTED_KEYS);
-    let listed = Vec::from_iter(listed.map(|(hash, user)| format!("{} ({user})", hash.id())));
-    let warning = format!("{effect}: {}", listed.join(", "));
-    match keys.len() {
-        0 => None,
-        1..=MAX_LISTED_KEYS => Some(warning),
-        count => Some(format!("{warning} and {} more", count - MAX_LISTED_KEYS)),
-    }
+    let names = keys.iter().map(|(hash, user)| format!("{} ({user})", hash.id()));
+    (!keys.is_empty()).then(|| format!("{effect}: {}", list_up_to(MAX_LISTED_KEYS, names)))
 }

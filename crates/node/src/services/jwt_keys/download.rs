@@ -124,7 +124,7 @@ async fn read_response(response: Response<Incoming>) -> Result<Download, String>
         return Err(format!("status {}", head.status));
     }
     let body = client::read_document(body, MAX_BYTES).await?;
-    let text = text::decode(body.into()).map_err(|error| format!("invalid response: {error}"))?;
+    let text = text::decode(&body).map_err(|error| format!("invalid response: {error}"))?;
     Ok(Download::Document(text))
 }
 

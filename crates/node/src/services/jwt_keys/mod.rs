@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tidegate_admin::api_types::ProblemKind;
 use tidegate_base::auth::jwks::KeySet;
 use tidegate_base::common::metrics::Sink;
+use tidegate_base::common::text::phrases::first_problem;
 use tidegate_base::common::time;
 use tidegate_config::Plan;
 use tidegate_proxy::jwt_keys::{KeyLocation, KeyRegistry, KeySourcePlan, RemoteKeys};
@@ -123,10 +124,7 @@ impl JwtKeys {
     fn problem_causes(&self) -> Vec<ProblemCause> {
         let failures: Vec<_> =
             self.active.lock().iter().filter_map(|source| self.describe_failure(source)).collect();
-        let failure = failures.first().map(|first| match failures.len() - 1 {
-            0 => first.clone(),
-            more => format!("{first} (and {more} more in the log)"),
-        });
+        let failure = first_problem(failures, Some("the log"));
         vec![(ProblemKind::Other, "cannot fetch JWT keys", failure, "JWKS")]
     }
 

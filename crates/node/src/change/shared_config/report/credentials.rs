@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidegate_admin::humanize;
 use tidegate_base::auth::api_keys::{KeyHash, MarkSet};
+use tidegate_base::common::text::phrases::pluralize;
 use tidegate_config::referenced_files::credential_files::CredentialFile;
-use tidegate_config::referenced_files::descriptions::counted;
 
 /// The keys or users that differ. Lists of names have one entry for each key.
 pub(super) struct CredentialChange {
@@ -73,7 +73,7 @@ impl CredentialChange {
             [(added, "added"), (self.updates.len() - added, "changed"), (removed, "removed")]
         {
             if count > 0 {
-                parts.push(format!("{} {verb}", counted(count, self.noun())));
+                parts.push(format!("{} {verb}", pluralize(count, self.noun())));
             }
         }
         match self.revoked_count {
@@ -109,5 +109,5 @@ impl CredentialChange {
 /// A phrase such as `3 keys (acme, globex)`. `users` has one entry for each credential.
 pub(super) fn with_users(noun: &str, users: &[&str]) -> String {
     let names = humanize::short_list(BTreeSet::from_iter(users.iter().copied()));
-    format!("{} ({names})", counted(users.len(), noun))
+    format!("{} ({names})", pluralize(users.len(), noun))
 }

@@ -14,6 +14,7 @@ use tidegate_admin::api::shared_config::{
     ApplyOutcome, ApplyReport, ApplyTimings, Difference, NodeResult, NodeVerdict,
 };
 use tidegate_admin::humanize;
+use tidegate_base::common::text::phrases::list_up_to;
 use tidegate_base::common::{NodeId, RuleName};
 use tidegate_cluster::MemberView;
 use tidegate_cluster::replication::{Coordinator, Failure, Objection, Phase, Progress};
@@ -319,13 +320,8 @@ pub(super) fn summarize(differences: &[Difference]) -> String {
     };
     let mut items: Vec<_> = differences.iter().map(describe).collect();
     items.dedup();
-    match items.len() {
-        0 => "no settings changed".to_owned(),
-        1..=MAX_SUMMARY_ITEMS => items.join(", "),
-        count => format!(
-            "{} and {} more",
-            items[..MAX_SUMMARY_ITEMS].join(", "),
-            count - MAX_SUMMARY_ITEMS
-        ),
+    if items.is_empty() {
+        return "no settings changed".to_owned();
     }
+    list_up_to(MAX_SUMMARY_ITEMS, items)
 }
