@@ -1,8 +1,7 @@
-//! Client credentials and htpasswd files. Also the detection of key and certificate formats, and of
-//! secrets in URLs.
+//! Client credentials, htpasswd files, PEM files, and the detection of secrets in URLs.
 
 use tidegate_base::auth::{Credentials, Users};
-use tidegate_base::common::file::file_kind::FileKind;
+use tidegate_base::common::file::pem;
 use tidegate_base::common::redact::{MASK, Mask, Syntax, redact, redact_userinfo};
 
 /// Parses `bytes` as an `Authorization` header value, a key file, text to redact and an htpasswd
@@ -15,8 +14,10 @@ pub fn fuzz(bytes: &[u8]) {
         );
         assert!(credentials.password().len() < bytes.len());
     }
-    let _ = FileKind::detect(bytes);
     let Ok(text) = std::str::from_utf8(bytes) else { return };
+    if let Ok(blocks) = pem::parse(text) {
+        assert_eq!(blocks.len(), text.matches("-----BEGIN ").count());
+    }
     let masked = redact(text);
     assert!(masked == text || masked.contains(MASK));
     let masked = redact_userinfo(text, Syntax::Valid);

@@ -15,6 +15,7 @@ pub use self::algorithm::Algorithm;
 use self::key::Key;
 pub use self::key::{KeyError, KeyFingerprint};
 pub use self::schedule::FetchSchedule;
+use crate::common::file::pem::PemError;
 use crate::common::text::printable;
 
 /// Maximum size of a key set.
@@ -51,6 +52,9 @@ pub enum KeySetError {
     /// The JSON value has another structure.
     #[error("not a JSON Web Key Set: it has no `keys` list")]
     NoKeyList,
+    /// The text is not valid PEM.
+    #[error("invalid PEM: {0}")]
+    InvalidPem(PemError),
     /// The PEM block with this number is unusable.
     #[error("PEM block {0} is not a valid RSA, EC or Ed25519 public key or certificate")]
     Pem(usize),
@@ -97,7 +101,7 @@ impl KeySet {
     /// # Errors
     /// A block contains something else, or all keys are unusable.
     pub fn parse_pem(text: &str) -> Result<KeySet, KeySetError> {
-        KeySet::from_members(&pem::to_jwks(text).map_err(KeySetError::Pem)?, Key::parse)
+        KeySet::from_members(&pem::to_jwks(text)?, Key::parse)
     }
 
     /// Creates a set with one HMAC key.

@@ -1,32 +1,32 @@
 //! Converts PEM public keys and certificates to JSON Web Keys, so that the same checks apply.
 
-use base64ct::{Base64, Base64UrlUnpadded, Encoding as _};
+use base64ct::{Base64UrlUnpadded, Encoding as _};
 use der::Decode as _;
 use der::asn1::{ObjectIdentifier, UintRef};
 use serde_json::{Value, json};
 use x509_cert::Certificate;
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
+use super::KeySetError;
+use crate::common::file::pem::{self, Pem};
+
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 const EC: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
 const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
-/// Converts each PEM block of `text`. The error is the number of the first unusable block.
-pub(super) fn to_jwks(text: &str) -> Result<Vec<Value>, usize> {
-    let blocks = text.split("-----BEGIN ").enumerate().skip(1);
-    blocks.map(|(number, block)| convert_block(block).ok_or(number)).collect()
+/// Converts each PEM block of `text`.
+pub(super) fn to_jwks(text: &str) -> Result<Vec<Value>, KeySetError> {
+    let blocks = (1..).zip(pem::parse(text).map_err(KeySetError::InvalidPem)?);
+    blocks.map(|(number, block)| convert_block(&block).ok_or(KeySetError::Pem(number))).collect()
 }
 
-fn convert_block(block: &str) -> Option<Value> {
-    let (label, rest) = block.split_once("-----")?;
-    let (body, _) = rest.split_once("-----END ")?;
-    // A key that was copied from JSON has escaped line breaks.
-    let der = Base64::decode_vec(&body.replace("\\n", "").replace(char::is_whitespace, "")).ok()?;
-    match label {
-        "PUBLIC KEY" => convert_key(&SubjectPublicKeyInfoOwned::from_der(&der).ok()?),
-        "RSA PUBLIC KEY" => convert_rsa(&der),
+fn convert_block(block: &Pem) -> Option<Value> {
+    let der = block.contents();
+    match block.tag() {
+        "PUBLIC KEY" => convert_key(&SubjectPublicKeyInfoOwned::from_der(der).ok()?),
+        "RSA PUBLIC KEY" => convert_rsa(der),
         "CERTIFICATE" => convert_key(
-            Certificate::from_der(&der).ok()?.tbs_certificate().subject_public_key_info(),
+            Certificate::from_der(der).ok()?.tbs_certificate().subject_public_key_info(),
         ),
         _ => None,
     }

@@ -1,7 +1,7 @@
 //! Opens files without blocking. Otherwise, a FIFO with no writer would hang startup, validation or
 //! a reload forever.
 
-pub mod file_kind;
+pub mod pem;
 pub mod source_path;
 
 use std::fs::{self, File, Metadata};

@@ -14,11 +14,10 @@ use super::expiry::{Expiring, ExpiringKind};
 use super::provider;
 use super::staple::{self, OcspStatus, OcspVerdict};
 use tidegate_base::common::file;
-use tidegate_base::common::file::file_kind::FileKind;
+use tidegate_base::common::text::decode_lossy;
 
 mod chain;
-mod pem;
-mod wrong_file;
+mod items;
 
 /// Maximum file size in bytes, far above any realistic certificate bundle.
 const MAX_FILE_SIZE: u64 = 4 << 20;
@@ -89,15 +88,13 @@ impl MaterialError {
 
 impl CertificateFiles {
     /// Whether the certificate file also contains a private key, so that no key file is needed.
-    /// This includes containers such as PKCS#12, for which [`Certificate::read`] explains the
-    /// conversion.
+    /// This includes a file without a readable certificate, such as a PKCS#12 archive, so that
+    /// [`Certificate::read`] reports the real error.
     pub fn has_key(cert: &Path) -> bool {
         read_file(FileRole::Cert, cert).is_ok_and(|bytes| {
-            let is_container = matches!(
-                FileKind::detect(&bytes),
-                Some(FileKind::Pkcs12 | FileKind::JavaKeystore | FileKind::Base64Pem)
-            );
-            is_container || pem::has_key(&bytes)
+            let has_certificate =
+                items::parse(&bytes, FileRole::Cert).is_ok_and(|items| !items.is_empty());
+            !has_certificate || decode_lossy(&bytes).contains("PRIVATE KEY-----")
         })
     }
 
@@ -245,7 +242,8 @@ fn mismatch_error(files: &CertificateFiles, error: &Error) -> MaterialError {
         _ => MaterialError::new(
             FileRole::Key,
             format!("{key} contains a malformed or unsupported private key"),
-            "use RSA of 2048 bits or more, ECDSA P-256, P-384 or P-521, or Ed25519",
+            "use RSA of 2048 bits or more, ECDSA P-256, P-384 or P-521, or Ed25519; convert a \
+             PKCS#12 archive with `openssl pkcs12 -in FILE -nodes -out NEW.pem`",
         ),
     }
 }
@@ -297,30 +295,29 @@ pub(super) fn read_items<T: From<Vec<u8>>>(
 ) -> Result<Vec<T>, MaterialError> {
     let items = parse_items(role, path, &read_file(role, path)?)?;
     if items.is_empty() {
-        let message = format!("{} contains no {kind}", path.display());
-        let hint = "specify the path of a PEM file (text with BEGIN and END lines)";
-        return Err(MaterialError::new(role, message, hint));
+        return Err(no_item_error(role, path, kind));
     }
     Ok(items.into_iter().map(T::from).collect())
 }
 
-/// Extracts the DER items for `role`, or reports what the file contains instead.
+/// Extracts the DER items for `role`.
 fn parse_items(role: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Vec<u8>>, MaterialError> {
-    let items = pem::parse(bytes, role);
-    let kind = match &items {
-        // A DER file counts as one item, whatever it contains.
-        Ok(parsed) if !parsed.is_empty() => FileKind::detect_binary(bytes),
-        Ok(_) => FileKind::detect(&pem::decode_text(bytes)),
-        // Any other PEM error is more precise than a guess at the content.
-        Err(_) => FileKind::detect(&pem::decode_text(bytes))
-            .filter(|kind| matches!(kind, FileKind::EscapedPem | FileKind::Pkcs12)),
-    };
-    if let Some(error) = kind.and_then(|kind| wrong_file::wrong_kind_error(role, path, kind)) {
-        return Err(error);
-    }
-    items.map_err(|error| {
+    items::parse(bytes, role).map_err(|error| {
         MaterialError::new(role, format!("{} {}", path.display(), error.message), error.hint)
     })
+}
+
+/// The error for a file that is empty, has other content, or is in another format.
+fn no_item_error(role: FileRole, path: &Path, kind: &str) -> MaterialError {
+    let hint = match role {
+        FileRole::Cert | FileRole::Key => {
+            "check whether `cert` and `key` are swapped, or convert the file to PEM (for PKCS#12, \
+             with `openssl pkcs12 -in FILE -nodes -out NEW.pem`)"
+        }
+        _ => "specify the path of a PEM file (text with BEGIN and END lines)",
+    };
+    let message = format!("{} contains no {kind} in PEM or DER format", path.display());
+    MaterialError::new(role, message, hint)
 }
 
 /// Finds the certificate that matches one of `keys`, orders the chain from that leaf up, and
@@ -369,7 +366,7 @@ fn intermediate_info(cert: &CertificateDer<'static>) -> Option<CertInfo> {
 fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> {
     let bytes = read_file(FileRole::Key, path)?;
     let display_path = path.display();
-    if bytes.windows(9).any(|text| text == b"ENCRYPTED") {
+    if decode_lossy(&bytes).contains("ENCRYPTED") {
         let message =
             format!("the key {display_path} is encrypted, and passphrases are not supported");
         let hint = "decrypt it with `openssl pkey -in KEY -out NEW`, and let only tidegate read it";
@@ -378,9 +375,7 @@ fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> 
     let items = parse_items(FileRole::Key, path, &bytes)?;
     let keys: Vec<_> = items.into_iter().filter_map(|der| der.try_into().ok()).collect();
     if keys.is_empty() {
-        let message = format!("{display_path} contains no key");
-        let hint = "specify the path of a PEM file with a PKCS#8, PKCS#1 or SEC1 key";
-        return Err(MaterialError::new(FileRole::Key, message, hint));
+        return Err(no_item_error(FileRole::Key, path, "key"));
     }
     Ok(keys)
 }
@@ -392,6 +387,42 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn swapped_files_and_other_formats_are_explained() {
+        let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let (cert, key) = (issued.cert.pem(), issued.signing_key.serialize_pem());
+        // The outer structure of a PKCS#12 archive: version 3 and a PKCS#7 `data` element.
+        let pkcs12 = b"\x30\x10\x02\x01\x03\x30\x0b\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x01";
+        let dir = tempfile::tempdir().unwrap();
+        let [cert_pem, key_pem, cert_der, key_der, archive] = [
+            ("cert.pem", cert.as_bytes()),
+            ("key.pem", key.as_bytes()),
+            ("cert.der", issued.cert.der()),
+            ("key.der", issued.signing_key.serialized_der()),
+            ("site.p12", pkcs12),
+        ]
+        .map(|(name, content)| {
+            fs::write(dir.path().join(name), content).unwrap();
+            dir.path().join(name)
+        });
+        for (cert, key, cause) in [
+            (&key_pem, &cert_pem, "key.pem contains no certificate"),
+            (&key_der, &cert_der, "key.der contains no certificate"),
+            (&cert_pem, &cert_der, "cert.der contains no key"),
+            (&archive, &archive, "site.p12 contains no certificate"),
+        ] {
+            let files = CertificateFiles { cert: cert.clone(), key: key.clone(), ocsp: None };
+            let error = Certificate::read(files).unwrap_err().to_string();
+            for expected in [cause, "swapped", "openssl pkcs12"] {
+                assert!(error.contains(expected), "{expected}: {error}");
+            }
+        }
+        let files = CertificateFiles { cert: cert_pem.clone(), key: archive.clone(), ocsp: None };
+        assert!(Certificate::read(files).unwrap_err().remedy.contains("openssl pkcs12"));
+        assert!(CertificateFiles::has_key(&archive));
+        assert!(!CertificateFiles::has_key(&cert_pem) && !CertificateFiles::has_key(&cert_der));
+    }
 
     #[test]
     fn expired_intermediate_is_reported_but_roots_and_malformed_certificates_are_not() {
