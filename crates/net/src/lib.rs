@@ -1,6 +1,7 @@
 //! Networking and other system interfaces: socket options, listeners, relay and splice, TLS and
 //! DNS. This is the only crate that contains `unsafe` code.
 
+pub mod cgroup;
 pub mod client_hello;
 pub mod client_watch;
 pub mod connect;

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use tidegate_net::cgroup::{Cgroup, MemoryLimit, entry};
 
 /// Kernel settings and resource usage.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -60,12 +62,21 @@ pub struct ProcessInfo {
     pub max_files: Option<u64>,
     /// Bytes swapped out.
     pub swapped: Option<u64>,
-    /// The path of the memory cgroup.
-    pub cgroup: Option<String>,
-    /// The cgroup's memory usage, excluding reclaimable page cache, and its limit.
-    pub memory: Option<(u64, u64)>,
+    /// The path of the CPU cgroup.
+    pub cgroup: String,
+    /// The memory limits of the process's cgroup and its ancestors.
+    pub memory: Vec<CgroupMemory>,
     /// Total and throttled scheduling periods, if there is a CPU quota.
     pub throttled: Option<(u64, u64)>,
+}
+
+/// A memory limit, and the usage that counts against it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CgroupMemory {
+    /// The bytes that the limit's cgroup uses, excluding reclaimable page cache.
+    pub used: u64,
+    /// The limit.
+    pub limit: MemoryLimit,
 }
 
 /// A root directory with `proc` and `sys` in it.
@@ -156,85 +167,48 @@ impl SystemRoot<'_> {
         let soft_limit = file_limits.next();
         let hard_limit = file_limits.next();
         let open = fs::read_dir(self.0.join(format!("proc/{proc_name}/fd")));
-        let cgroups = read("cgroup");
+        let cpu_cgroup = Cgroup::find(self.0, &proc_name, "cpu");
+        let memory_limits = Cgroup::find(self.0, &proc_name, "memory").memory_limits();
         ProcessInfo {
             node_pid,
             open_files: open.ok().map(|entries| entries.count() as u64),
             // A node that is not running yet will raise its soft limit when it starts.
             max_files: if node_pid.is_some() { soft_limit } else { hard_limit },
             swapped: parse_kib_field(&read("status"), "VmSwap:"),
-            cgroup: find_cgroup(&cgroups, "memory").map(|(_, path)| path.to_owned()),
-            memory: self.cgroup_memory(&cgroups),
-            throttled: self.cgroup_throttling(&cgroups),
+            memory: memory_limits.into_iter().flatten().filter_map(read_memory_usage).collect(),
+            throttled: read_throttling(&cpu_cgroup),
+            cgroup: cpu_cgroup.path,
         }
-    }
-
-    /// Reads a cgroup file. In a container the cgroup path may be the host's, while the container's
-    /// own files are at the root of the hierarchy.
-    fn read_cgroup_file(&self, cgroups: &str, controller: &str, name: &str) -> Option<String> {
-        let (directory, path) = find_cgroup(cgroups, controller)?;
-        let hierarchy_root = PathBuf::from("sys/fs/cgroup").join(directory);
-        let cgroup_file = hierarchy_root.join(path.trim_start_matches('/')).join(name);
-        let read = |path: PathBuf| fs::read_to_string(self.0.join(path)).ok();
-        read(cgroup_file).or_else(|| read(hierarchy_root.join(name)))
-    }
-
-    /// Returns the cgroup's memory usage and limit in bytes, or `None` if it has no limit.
-    /// `cgroups` is the text of `/proc/PID/cgroup`.
-    fn cgroup_memory(&self, cgroups: &str) -> Option<(u64, u64)> {
-        let read_first = |names: [&str; 2]| {
-            let text =
-                names.iter().find_map(|name| self.read_cgroup_file(cgroups, "memory", name))?;
-            Some(parse_limit(text.trim()))
-        };
-        // Each pair has the file name of cgroup v2, followed by that of cgroup v1.
-        let used = read_first(["memory.current", "memory.usage_in_bytes"])?;
-        let max = read_first(["memory.max", "memory.limit_in_bytes"])?;
-        // Exclude inactive page cache. Log writes fill the cgroup with it, and the kernel reclaims
-        // it before it kills anything.
-        let stat = self.read_cgroup_file(cgroups, "memory", "memory.stat").unwrap_or_default();
-        let stat_value = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
-        // In cgroup v1, use the total, which includes child cgroups as the usage does.
-        let cached = stat_value("total_inactive_file ")
-            .or_else(|| stat_value("inactive_file "))
-            .unwrap_or(0);
-        // cgroup v1 reports a huge number when there is no limit.
-        (max < 1 << 60).then_some((used.saturating_sub(cached), max))
-    }
-
-    /// Returns the total and throttled scheduling periods, or `None` without a CPU quota. `cgroups`
-    /// is the text of `/proc/PID/cgroup`.
-    fn cgroup_throttling(&self, cgroups: &str) -> Option<(u64, u64)> {
-        let text = self.read_cgroup_file(cgroups, "cpu", "cpu.stat")?;
-        let stat_value = |name: &str| {
-            let value = |line: &str| line.strip_prefix(name)?.trim().parse().ok();
-            text.lines().find_map(value)
-        };
-        // Without a quota, cgroup v2 reports `max`, and cgroup v1 reports -1.
-        let has_quota = self
-            .read_cgroup_file(cgroups, "cpu", "cpu.max")
-            .is_some_and(|max| !max.starts_with("max"))
-            || self
-                .read_cgroup_file(cgroups, "cpu", "cpu.cfs_quota_us")
-                .is_some_and(|quota| !quota.starts_with('-'));
-        if !has_quota {
-            return None;
-        }
-        Some((stat_value("nr_periods ")?, stat_value("nr_throttled ")?))
     }
 }
 
-/// Finds `controller` in the text of `/proc/*/cgroup`. Returns its directory under `/sys/fs/cgroup`
-/// and the cgroup path.
-fn find_cgroup<'a>(cgroups: &'a str, controller: &str) -> Option<(&'a str, &'a str)> {
-    let lines = || cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    // cgroup v1 lists controllers, and v2 has a single line without any.
-    let has_controller =
-        |(names, _): &(&str, &str)| names.split(',').any(|name| name == controller);
-    lines().find(has_controller).or_else(|| lines().find(|(names, _)| names.is_empty()))
+/// Reads the usage of the cgroup that has `limit`. For an ancestor, it includes other processes.
+fn read_memory_usage(limit: MemoryLimit) -> Option<CgroupMemory> {
+    let read = |name| fs::read_to_string(limit.directory.join(name)).ok();
+    let used: u64 =
+        read("memory.current").or_else(|| read("memory.usage_in_bytes"))?.trim().parse().ok()?;
+    // Exclude inactive page cache. Log writes fill the cgroup with it, and the kernel reclaims it
+    // before it kills anything.
+    let stat = read("memory.stat").unwrap_or_default();
+    // In cgroup v1, use the total, which includes child cgroups as the usage does.
+    let cached = entry(&stat, "total_inactive_file").or(entry(&stat, "inactive_file"));
+    Some(CgroupMemory { used: used.saturating_sub(cached.unwrap_or(0)), limit })
 }
 
-/// Parses a limit, and maps `unlimited` and `max` to `u64::MAX`.
+/// Returns the total and throttled scheduling periods, or `None` without a CPU quota.
+fn read_throttling(cgroup: &Cgroup) -> Option<(u64, u64)> {
+    let directory = cgroup.directory_with("cpu.stat")?;
+    let read = |name| fs::read_to_string(directory.join(name)).ok();
+    let quota = read("cpu.max").or_else(|| read("cpu.cfs_quota_us"))?;
+    // Without a quota, cgroup v2 reports `max`, and cgroup v1 reports -1.
+    if quota.starts_with("max") || quota.starts_with('-') {
+        return None;
+    }
+    let stat = read("cpu.stat")?;
+    entry(&stat, "nr_periods").zip(entry(&stat, "nr_throttled"))
+}
+
+/// Parses a limit, and maps `unlimited` to `u64::MAX`.
 fn parse_limit(word: &str) -> u64 {
     word.parse().unwrap_or(u64::MAX)
 }
@@ -406,8 +380,8 @@ Max open files            1024                 524288               files
                 "cache 190\ninactive_file 7\ntotal_cache 190\ntotal_inactive_file 90\n",
             ),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "1000\n"),
-            ("sys/fs/cgroup/cpu,cpuacct/cpu.cfs_quota_us", "50000\n"),
-            ("sys/fs/cgroup/cpu,cpuacct/cpu.stat", "nr_periods 100\nnr_throttled 30\n"),
+            ("sys/fs/cgroup/cpu/cpu.cfs_quota_us", "50000\n"),
+            ("sys/fs/cgroup/cpu/cpu.stat", "nr_periods 100\nnr_throttled 30\n"),
         ];
         for (files, group) in
             [(&cgroup_v2, "/system.slice/tidegate.service"), (&cgroup_v1, "/docker/ab")]
@@ -415,16 +389,18 @@ Max open files            1024                 524288               files
             let dir = fake_root(&[&shared[..], &files[..]].concat());
             let root = SystemRoot(dir.path());
             assert!(root.is_tidegate_process(7) && !root.is_tidegate_process(8));
+            let process = root.read_process(Some(7));
+            assert_eq!(describe_memory(&process), [format!("900 of 1000 in {group}")]);
             let expected = ProcessInfo {
                 node_pid: Some(7),
                 open_files: Some(2),
                 max_files: Some(1024),
                 swapped: Some(2 << 20),
-                cgroup: Some(group.to_owned()),
-                memory: Some((900, 1000)),
+                cgroup: group.to_owned(),
+                memory: process.memory.clone(),
                 throttled: Some((100, 30)),
             };
-            assert_eq!(root.read_process(Some(7)), expected);
+            assert_eq!(process, expected);
         }
         let unlimited = [
             ("proc/7/cgroup", "0::/a\n"),
@@ -435,7 +411,31 @@ Max open files            1024                 524288               files
         ];
         let dir = fake_root(&unlimited);
         let process = SystemRoot(dir.path()).read_process(Some(7));
-        assert_eq!((process.memory, process.throttled), (None, None));
+        assert_eq!((process.memory, process.throttled), (Vec::new(), None));
+    }
+
+    #[test]
+    fn throttling_limit_and_limits_of_ancestors_are_read() {
+        let dir = fake_root(&[
+            ("proc/7/cgroup", "0::/a.slice/b.service\n"),
+            ("sys/fs/cgroup/a.slice/b.service/memory.current", "900\n"),
+            ("sys/fs/cgroup/a.slice/b.service/memory.max", "max\n"),
+            ("sys/fs/cgroup/a.slice/b.service/memory.high", "1000\n"),
+            ("sys/fs/cgroup/a.slice/memory.current", "4900\n"),
+            ("sys/fs/cgroup/a.slice/memory.max", "5000\n"),
+        ]);
+        assert_eq!(
+            describe_memory(&SystemRoot(dir.path()).read_process(Some(7))),
+            ["900 of 1000 (high) in /a.slice/b.service", "4900 of 5000 in /a.slice"]
+        );
+    }
+
+    fn describe_memory(process: &ProcessInfo) -> Vec<String> {
+        let describe = |CgroupMemory { used, limit }: &CgroupMemory| {
+            let kind = if limit.throttles { " (high)" } else { "" };
+            format!("{used} of {}{kind} in {}", limit.bytes, limit.cgroup)
+        };
+        process.memory.iter().map(describe).collect()
     }
 
     #[test]

@@ -4,6 +4,7 @@ use tidegate_admin::humanize;
 use tidegate_net::connections_for;
 use tidegate_node::MIN_FILE_LIMIT;
 
+use super::host::CgroupMemory;
 use super::{CheckResult, Facts, Finding, shell_quote};
 
 /// The file descriptor limit in the systemd unit.
@@ -61,15 +62,27 @@ pub(super) fn check_memory(facts: &Facts) -> CheckResult {
             ..Finding::default()
         });
     }
-    if let Some((used, max)) = facts.process.memory.filter(|(used, max)| *used > max / 10 * 9) {
-        let cgroup = facts.process.cgroup.as_deref().unwrap_or_default();
+    let near_limit =
+        facts.process.memory.iter().filter(|memory| memory.used > memory.limit.bytes / 10 * 9);
+    // cgroup v1 reports a limit several times, so only the one with the least room is shown.
+    let tightest = near_limit.min_by_key(|memory| memory.limit.bytes.saturating_sub(memory.used));
+    if let Some(CgroupMemory { used, limit }) = tightest {
+        let (cgroup, doubled) = (&limit.cgroup, limit.bytes.saturating_mul(2));
+        let (effect, change) = match limit.throttles {
+            true => ("throttles", CgroupChange::MemoryHigh(doubled)),
+            false => ("kills", CgroupChange::Memory(doubled)),
+        };
         findings.push(Finding {
-            measured: format!("{} used of a {} limit", humanize::bytes(used), humanize::bytes(max)),
+            measured: format!(
+                "{} used of a {} limit",
+                humanize::bytes(*used),
+                humanize::bytes(limit.bytes)
+            ),
             needed: "less than 90%".to_owned(),
             why: format!(
-                "the kernel kills the process when it reaches the limit (cgroup {cgroup})"
+                "the kernel {effect} the process when it reaches the limit (cgroup {cgroup})"
             ),
-            command: cgroup_command(cgroup, CgroupChange::Memory(max.saturating_mul(2))),
+            command: cgroup_command(cgroup, change),
             ..Finding::default()
         });
     }
@@ -98,7 +111,7 @@ pub(super) fn check_cpu_throttling(facts: &Facts) -> CheckResult {
     if throttled_periods * 100 <= periods * MAX_THROTTLED_PERCENT {
         return Ok(Vec::new());
     }
-    let cgroup = facts.process.cgroup.as_deref().unwrap_or_default();
+    let cgroup = &facts.process.cgroup;
     Ok(vec![Finding {
         measured: format!(
             "CPU throttled in {}% of scheduling periods",
@@ -117,6 +130,8 @@ pub(super) fn check_cpu_throttling(facts: &Facts) -> CheckResult {
 enum CgroupChange {
     /// Set the memory limit, in bytes.
     Memory(u64),
+    /// Set the limit above which the process is throttled, in bytes. Docker has no such option.
+    MemoryHigh(u64),
     /// Remove the CPU quota.
     CpuQuota,
 }
@@ -134,11 +149,12 @@ fn cgroup_command(cgroup: &str, change: CgroupChange) -> String {
         (Some(id), CgroupChange::CpuQuota) => {
             format!("docker update --cpu-quota=-1 {}", shell_quote(id))
         }
-        (None, change) => {
+        (_, change) => {
             // The name of a systemd unit has a suffix such as `.service`.
             let unit = if cgroup_name.contains('.') { cgroup_name } else { "tidegate.service" };
             let property = match change {
                 CgroupChange::Memory(bytes) => format!("MemoryMax={bytes}"),
+                CgroupChange::MemoryHigh(bytes) => format!("MemoryHigh={bytes}"),
                 CgroupChange::CpuQuota => "CPUQuota=".to_owned(),
             };
             format!("systemctl set-property {} {property}", shell_quote(unit))

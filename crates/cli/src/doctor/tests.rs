@@ -5,11 +5,24 @@ use tidegate_admin::api_types::{
     AbsentPeerLink, Backend, BrokenLink, CertificateStatus, GossipStatus, Member, PeerLink,
     PeerLinks, StateStatus, UnservedRule,
 };
+use tidegate_net::cgroup::MemoryLimit;
 
-use super::host::ConnectionCounts;
+use super::host::{CgroupMemory, ConnectionCounts};
 use super::*;
 
 const GIB: u64 = 1 << 30;
+const UNIT: &str = "/system.slice/tidegate.service";
+
+/// A limit of 100 bytes on `cgroup`.
+fn cgroup_memory(used: u64, cgroup: &str) -> CgroupMemory {
+    let limit = MemoryLimit {
+        bytes: 100,
+        throttles: false,
+        cgroup: cgroup.to_owned(),
+        directory: PathBuf::new(),
+    };
+    CgroupMemory { used, limit }
+}
 /// Error messages as the OS reports them.
 const PERMISSION_DENIED: &str = "Permission denied (os error 13)";
 const DISK_FULL: &str = "No space left on device (os error 28)";
@@ -37,8 +50,8 @@ fn healthy_facts() -> Facts {
         open_files: Some(100),
         max_files: Some(524_288),
         swapped: Some(0),
-        cgroup: Some("/system.slice/tidegate.service".to_owned()),
-        memory: Some((GIB, 2 * GIB)),
+        cgroup: UNIT.to_owned(),
+        memory: vec![cgroup_memory(50, UNIT)],
         throttled: Some((1000, 3)),
     };
     let disk =
@@ -197,15 +210,25 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "ps -eo rss,pid,comm --sort=-rss | head",
         ),
         (
-            |f| f.process.memory = Some((95, 100)),
+            |f| f.process.memory[0].used = 95,
             "memory",
             "systemctl set-property tidegate.service MemoryMax=200",
         ),
         (
             |f| {
-                f.process.memory = Some((95, 100));
-                f.process.cgroup = Some("/system.slice/docker-ab12.scope".to_owned());
+                f.process.memory[0].used = 95;
+                f.process.memory[0].limit.throttles = true;
             },
+            "memory",
+            "systemctl set-property tidegate.service MemoryHigh=200",
+        ),
+        (
+            |f| f.process.memory.push(cgroup_memory(95, "/system.slice")),
+            "memory",
+            "systemctl set-property system.slice MemoryMax=200",
+        ),
+        (
+            |f| f.process.memory = vec![cgroup_memory(95, "/system.slice/docker-ab12.scope")],
             "memory",
             "docker update --memory 200 --memory-swap 200 ab12",
         ),

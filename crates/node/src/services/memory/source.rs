@@ -3,9 +3,10 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use tidegate_net::cgroup::{Cgroup, entry};
 use tidegate_net::release_free_memory;
 
 /// How often the limits are read again, because a container can be resized while it runs.
@@ -48,8 +49,7 @@ pub(crate) struct SystemMemory {
     cgroup_stat: Option<File>,
     /// The `memory.kmem.usage_in_bytes` of a cgroup v1.
     kernel_usage: Option<File>,
-    /// The files that may contain a limit, for the process's cgroup and all its ancestors.
-    limit_files: Vec<PathBuf>,
+    cgroup: Cgroup,
     physical: Option<u64>,
     cgroup_limit: Option<u64>,
     next_refresh: Option<Instant>,
@@ -58,49 +58,24 @@ pub(crate) struct SystemMemory {
 impl SystemMemory {
     /// Opens the files under `root`, which is `/` outside of tests.
     pub(crate) fn open(root: &Path) -> SystemMemory {
-        let read = |path| fs::read_to_string(root.join(path)).unwrap_or_default();
-        let cgroups = read("proc/self/cgroup");
-        let (mount, path, names) = match find_cgroup(&cgroups, "memory") {
-            Some(path) => ("sys/fs/cgroup/memory", path, &["memory.limit_in_bytes", "memory.stat"]),
-            None => {
-                let path = find_cgroup(&cgroups, "").unwrap_or_default();
-                // Above `memory.high`, the kernel throttles the process almost to a halt.
-                ("sys/fs/cgroup", path, &["memory.max", "memory.high"])
-            }
-        };
-        // A container may see its path on the host, while its own cgroup is mounted as the root.
-        let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
-        let directories: Vec<_> = ancestors.map(|path| root.join(mount).join(path)).collect();
-        let v2_directory = directories.iter().find(|path| path.join("memory.max").exists());
-        let open_kernel_usage =
-            |path: &PathBuf| File::open(path.join("memory.kmem.usage_in_bytes")).ok();
-        let files = directories.iter().flat_map(|path| names.map(|name| path.join(name)));
+        let meminfo = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
+        let cgroup = Cgroup::find(root, "self", "memory");
+        let open_beside = |marker, name| File::open(cgroup.directory_with(marker)?.join(name)).ok();
         SystemMemory {
             status: File::open(root.join("proc/self/status")).ok(),
-            cgroup_stat: v2_directory.and_then(|path| File::open(path.join("memory.stat")).ok()),
-            kernel_usage: directories.iter().find_map(open_kernel_usage),
-            limit_files: files.collect(),
-            physical: entry(&read("proc/meminfo"), "MemTotal:").map(|kib| kib * 1024),
+            cgroup_stat: open_beside("memory.max", "memory.stat"),
+            kernel_usage: open_beside("memory.limit_in_bytes", "memory.kmem.usage_in_bytes"),
+            cgroup,
+            physical: entry(&meminfo, "MemTotal:").map(|kib| kib * 1024),
             cgroup_limit: None,
             next_refresh: None,
         }
     }
 
-    /// The lowest limit that is below the host's memory. cgroup v1 has a huge number for "no limit".
+    /// The lowest limit that is below the host's memory.
     fn read_cgroup_limit(&self) -> io::Result<Option<u64>> {
-        let mut limits = Vec::<u64>::new();
-        for file in &self.limit_files {
-            let text = match fs::read_to_string(file) {
-                Ok(text) => text,
-                Err(error) if tidegate_net::is_resource_exhaustion(&error) => {
-                    return Err(error);
-                }
-                Err(_) => continue,
-            };
-            // The entry covers the ancestors of a cgroup v1 that a container cannot see.
-            limits.extend(text.trim().parse().ok().or(entry(&text, "hierarchical_memory_limit")));
-        }
-        Ok(limits.into_iter().min().filter(|limit| *limit < self.physical.unwrap_or(1 << 62)))
+        let lowest = self.cgroup.memory_limits()?.iter().map(|limit| limit.bytes).min();
+        Ok(lowest.filter(|limit| *limit < self.physical.unwrap_or(u64::MAX)))
     }
 }
 
@@ -141,15 +116,6 @@ impl MemorySource for SystemMemory {
     }
 }
 
-/// The path of the cgroup with `controller` in the text of `/proc/self/cgroup`. The controller of
-/// cgroup v2 is empty.
-fn find_cgroup<'a>(cgroups: &'a str, controller: &str) -> Option<&'a str> {
-    cgroups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        controllers.split(',').any(|name| name == controller).then_some(path)
-    })
-}
-
 /// The current text of a kernel file, or an empty string if it cannot be read.
 fn read_from_start(file: &File) -> String {
     let mut buffer = [0; 8192];
@@ -159,14 +125,6 @@ fn read_from_start(file: &File) -> String {
 
 fn sum_entries(text: &str, names: &[&str]) -> u64 {
     names.iter().filter_map(|name| entry(text, name)).sum()
-}
-
-/// The number after `name` in a text with one entry per line.
-fn entry(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| {
-        let mut words = line.split_ascii_whitespace();
-        (words.next()? == name).then(|| words.next()?.parse().ok())?
-    })
 }
 
 #[cfg(test)]
