@@ -1,9 +1,10 @@
-//! This host's addresses, by route and by interface. Interfaces are read from `/proc`, because the
-//! systemd unit does not allow netlink.
+//! This host's addresses, by route and by interface.
 
 use std::collections::HashSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use tidegate_net::resolver::{InterfaceAddress, list_interfaces};
 
 /// Any private address will do to look up the default route. Nothing is sent to it.
 pub(crate) const DEFAULT_ROUTE_PROBE: SocketAddr =
@@ -27,23 +28,34 @@ pub(super) fn local_address_for_remote(peer: SocketAddr) -> Option<IpAddr> {
     route_source_address(peer).filter(|ip| *ip != peer.ip())
 }
 
-/// Returns the name and address of each interface that is up, excluding loopback and link-local
-/// addresses.
+/// Returns the name and address of each interface that is up, if the node could advertise the
+/// address.
 pub(super) fn interface_addresses() -> Vec<(String, IpAddr)> {
-    let read =
-        |name: &str| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
-    let mut found = Vec::new();
-    // The route table has no local addresses, but the kernel selects one for each destination.
-    for (interface, neighbor) in parse_neighbor_addresses(&read("route")) {
-        if let Some(address) = route_source_address((neighbor, 9).into()) {
-            found.push((interface, address));
-        }
-    }
-    found.extend(parse_ipv6_addresses(&read("if_inet6")));
-    found.retain(|(interface, ip)| is_up(interface) && !ip.is_loopback());
+    let mut found = list_interfaces().unwrap_or_default();
+    found.retain(|address| {
+        is_up(&address.interface) && can_advertise(address, route_source_address)
+    });
     let mut seen = HashSet::new();
-    found.retain(|(_, ip)| seen.insert(*ip));
-    found
+    found.retain(|address| seen.insert(address.ip));
+    found.into_iter().map(|address| (address.interface, address.ip)).collect()
+}
+
+/// Whether `address` is a stable address that other hosts can reach.
+fn can_advertise(
+    address: &InterfaceAddress,
+    route_source: impl Fn(SocketAddr) -> Option<IpAddr>,
+) -> bool {
+    match address.ip {
+        ip if ip.is_loopback() || address.is_unstable => false,
+        IpAddr::V6(ip) => !ip.is_unicast_link_local(),
+        IpAddr::V4(ip) if ip.is_link_local() => false,
+        // The kernel reaches adjacent addresses from the primary address of the network. This
+        // excludes secondary and floating addresses.
+        IpAddr::V4(ip) => [1, -1].into_iter().any(|step| {
+            let neighbor = Ipv4Addr::from(ip.to_bits().wrapping_add_signed(step));
+            route_source((neighbor, 9).into()) == Some(address.ip)
+        }),
+    }
 }
 
 /// Whether `interface` is up. An unplugged interface or an empty bridge keeps its address.
@@ -52,81 +64,35 @@ fn is_up(interface: &str) -> bool {
     !state.is_ok_and(|state| state.trim() == "down")
 }
 
-/// Returns an address in each directly connected network. The columns of `routes` are interface,
-/// destination, gateway and flags, followed by others that are ignored.
-fn parse_neighbor_addresses(routes: &str) -> Vec<(String, Ipv4Addr)> {
-    const UP: u32 = 1;
-    const GATEWAY: u32 = 2;
-    const HOST: u32 = 4;
-    let parse_line = |line: &str| {
-        let mut fields = line.split_whitespace();
-        let interface = fields.next()?;
-        let destination = u32::from_str_radix(fields.next()?, 16).ok()?;
-        let flags = u32::from_str_radix(fields.nth(1)?, 16).ok()?;
-        // Skip routes that are down or use a gateway, and the default route.
-        if flags & (UP | GATEWAY) != UP || destination == 0 {
-            return None;
-        }
-        // The kernel prints the address bytes as an integer in native byte order.
-        let network = u32::from(Ipv4Addr::from(destination.to_ne_bytes()));
-        // Use the first host address of a network. A host route has only one address.
-        let neighbor = if flags & HOST == 0 { network | 1 } else { network };
-        let neighbor = Ipv4Addr::from(neighbor);
-        (!neighbor.is_link_local()).then(|| (interface.to_owned(), neighbor))
-    };
-    routes.lines().skip(1).filter_map(parse_line).collect()
-}
-
-/// Parses stable global IPv6 addresses from lines such as `fd000000000000000000000000000005 02 40
-/// 00 80 eth0`.
-fn parse_ipv6_addresses(addresses: &str) -> Vec<(String, IpAddr)> {
-    /// Address flags: temporary, duplicate address detection failed, deprecated, tentative.
-    const UNSTABLE_FLAGS: u32 = 0x01 | 0x08 | 0x20 | 0x40;
-    let parse_line = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let [ip, _, _, scope, flags, interface] = fields[..] else { return None };
-        let flags = u32::from_str_radix(flags, 16).ok()?;
-        let ip = Ipv6Addr::from(u128::from_str_radix(ip, 16).ok()?);
-        // Scope 00 means global.
-        (scope == "00" && flags & UNSTABLE_FLAGS == 0).then(|| (interface.to_owned(), ip.into()))
-    };
-    addresses.lines().filter_map(parse_line).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn parses_proc_route_and_if_inet6() {
-        // A default route, two networks, a gateway route, a link-local route and a host route.
-        let to_hex = |[a, b, c, d]: [u8; 4]| format!("{:08X}", u32::from_ne_bytes([a, b, c, d]));
-        let line = |interface: &str, destination, flags: u32| {
-            format!(
-                "{interface}\t{}\t00000000\t{flags:04X}\t0\t0\t0\t00FFFFFF\t0\t0\t0\n",
-                to_hex(destination)
-            )
+    fn only_stable_primary_addresses_can_be_advertised() {
+        // The host is 10.0.0.254/24, and cannot connect to the broadcast address.
+        let route_source = |peer: SocketAddr| match peer.ip() {
+            IpAddr::V4(ip) if matches!(ip.octets(), [10, 0, 0, 0..=254]) => {
+                Some(IpAddr::from([10, 0, 0, 254]))
+            }
+            _ => None,
         };
-        let routes = "Iface\tDestination\tGateway\tFlags\n".to_owned()
-            + &line("eth0", [0, 0, 0, 0], 3)
-            + &line("eth0", [10, 0, 0, 0], 1)
-            + &line("eth1", [192, 168, 56, 0], 1)
-            + &line("eth1", [172, 16, 0, 0], 3)
-            + &line("eth1", [169, 254, 0, 0], 1)
-            + &line("tun0", [10, 9, 9, 9], 5);
-        let found = parse_neighbor_addresses(&routes);
-        let found: Vec<String> = found.iter().map(|(name, ip)| format!("{name} {ip}")).collect();
-        assert_eq!(found, ["eth0 10.0.0.1", "eth1 192.168.56.1", "tun0 10.9.9.9"]);
-
-        let addresses = "00000000000000000000000000000001 01 80 10 80       lo
-fe800000000000000000000000000005 02 40 20 80     eth0
-fd000000000000000000000000000005 02 40 00 80     eth0
-fd000000000000000000000000000006 02 40 00 01     eth0
-";
-        assert_eq!(
-            parse_ipv6_addresses(addresses),
-            [("eth0".to_owned(), "fd00::5".parse().unwrap())]
-        );
+        for (ip, is_unstable, expected) in [
+            ("10.0.0.254", false, true),
+            ("10.0.0.100", false, false),
+            ("192.0.2.1", false, false),
+            ("fd00::5", false, true),
+            ("fd00::6", true, false),
+            ("fe80::5", false, false),
+            ("::1", false, false),
+        ] {
+            let address = InterfaceAddress {
+                interface: "eth0".to_owned(),
+                ip: ip.parse().unwrap(),
+                is_unstable,
+            };
+            assert_eq!(can_advertise(&address, route_source), expected, "{ip}");
+        }
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub use self::endpoint::resolve_endpoint;
 pub use self::families::Family;
 use self::families::HostConnectivity;
 use self::hosts::HostsIndex;
-pub use self::interfaces::addresses as interface_addresses;
+pub use self::interfaces::{InterfaceAddress, addresses as interface_addresses, list_interfaces};
 use self::name_servers::NameServers;
 use self::search::Search;
 use self::settings::Settings;
