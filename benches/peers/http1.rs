@@ -129,9 +129,18 @@ pub(crate) fn send_request(stream: &mut (impl Read + Write)) -> Result<(), BoxEr
 
 /// Requests `path` on a new connection, and returns the complete response, including its headers.
 pub(crate) fn fetch(address: SocketAddr, path: &str) -> std::io::Result<String> {
+    fetch_from(address, "bench", path)
+}
+
+/// Fetches the metrics of a node, which requires a local name in `Host`.
+pub(crate) fn fetch_metrics(admin: SocketAddr) -> std::io::Result<String> {
+    fetch_from(admin, "localhost", "/metrics")
+}
+
+fn fetch_from(address: SocketAddr, host: &str, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
     std::io::read_to_string(stream)
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::BoxError;
-use crate::http1::fetch;
+use crate::http1::{fetch, fetch_metrics};
 use crate::proxies::Proxy;
 use crate::servers::WorkDir;
 
@@ -123,7 +123,7 @@ fn admitted_requests(admin: SocketAddr) -> Result<u64, BoxError> {
 
 /// The value of `series`, which is a metric name with all its labels.
 pub(crate) fn read_metric(admin: SocketAddr, series: &str) -> Result<u64, BoxError> {
-    let metrics = fetch(admin, "/metrics")?;
+    let metrics = fetch_metrics(admin)?;
     let value = metrics.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok());
     value.ok_or_else(|| format!("tidegate did not report {series}").into())
 }

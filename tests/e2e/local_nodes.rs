@@ -1,5 +1,5 @@
-//! Commands find a node's admin address and token in `./lb.yaml` and the installed `lb.yaml`. Each
-//! test has its own network, processes and `/etc`.
+//! Commands find a node's admin address and token in `./lb.yaml` and the installed `lb.yaml`, or
+//! fetch a generated token. Each test has its own network, processes and `/etc`.
 
 use std::process::Command;
 
@@ -39,6 +39,24 @@ start() {
 }
 reaches() { name=$1; shift; "$tidegate" status "$@" | grep -x "node  *$name"; }
 fails() { text=$1; shift; "$tidegate" status "$@" 2>&1 >/dev/null | grep -F "$text"; }
+"#;
+
+/// `as_user UID ARGUMENTS` runs a command, and `start_as UID ADDRESS` runs a node without a token file.
+const USERS: &str = r#"
+chmod 755 .
+touch tidegate
+mount --bind "$tidegate" tidegate
+as_user() { user=$1; shift; setpriv --reuid "$user" --regid "$user" --clear-groups ./tidegate "$@"; }
+start_as() {
+    install -d -o "$1" "home$1"
+    cat >"home$1/lb.yaml" <<END
+admin: { listen: "$2" }
+shutdown_timeout: 100ms
+rules: [{ listen: "127.0.0.1:0", protocol: http, routes: [{ respond: { status: 200 } }] }]
+END
+    TIDEGATE_ADMIN_FILE="home$1/admin.json" as_user "$1" run "home$1/lb.yaml" >"home$1/log" 2>&1 &
+    until test -s "home$1/admin.json"; do kill -0 $!; sleep 0.05; done
+}
 "#;
 
 fn run_script(script: &str) {
@@ -251,4 +269,28 @@ test -z "$("$tidegate" status --admin-ca certs/ca.crt 2>&1 >/dev/null)"
 fails '`--admin-ca` is ignored' --admin-ca certs/ca.crt --admin 127.0.0.1:1
 "#,
     );
+}
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn only_root_and_the_user_of_the_node_get_its_generated_token() {
+    let script = r#"
+start_as 1001 127.0.0.1:9900
+as_user 1002 status
+for command in 'ban 192.0.2.1' 'config show' dashboard leave upgrade; do
+    as_user 1002 $command 2>&1 | grep 'a valid token is required'
+done
+as_user 1001 ban 192.0.2.2
+"$tidegate" ban 192.0.2.3 --admin localhost
+test "$(as_user 1002 bans | grep -c 192.0.2)" = 2
+test "$(stat -c %a home1001/admin.json)" = 600
+grep '"token":"[0-9a-f]' home1001/admin.json >before
+rm home1001/admin.json
+as_user 1001 upgrade
+"$tidegate" ban 192.0.2.4
+until test -s home1001/admin.json; do sleep 0.05; done
+grep -Ff before home1001/admin.json
+test -z "$(grep -F "$(cut -d'"' -f8 before)" home1001/log)"
+"#;
+    run_script(&format!("{USERS}{script}"));
 }

@@ -57,7 +57,7 @@ impl MetricsScraper {
             let stop = Arc::clone(&stop);
             move || {
                 while !stop.load(Ordering::Relaxed) {
-                    let _ = http1::fetch(admin, "/metrics");
+                    let _ = http1::fetch_metrics(admin);
                     std::thread::sleep(Duration::from_secs(1));
                 }
             }

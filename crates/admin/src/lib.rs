@@ -22,7 +22,9 @@ pub mod overview;
 mod query;
 pub mod routes;
 pub mod server;
+mod spare_descriptors;
 pub mod tables;
+mod token_socket;
 
 #[cfg(test)]
 mod fake;
@@ -32,7 +34,7 @@ mod openapi;
 mod schema_types;
 
 pub use client::{Client, ClientError, Target, TargetError};
-pub use guard::Guard;
+pub use guard::{Guard, generate_token};
 pub use node_api::NodeApi;
 pub use operations::View;
-pub use server::{ServerPlan, serve, serve_readiness};
+pub use server::{InitialToken, ServerPlan, serve, serve_readiness};

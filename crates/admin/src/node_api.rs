@@ -33,6 +33,18 @@ pub enum ChangeKind {
     SharedConfig,
 }
 
+/// The state of a token file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum TokenFile {
+    /// The running configuration names no file.
+    #[default]
+    NotSet,
+    /// The file is missing, unreadable or invalid.
+    Unusable,
+    /// The file contains this token.
+    Valid(String),
+}
+
 /// Keeps the node from handing over to a new process until it is dropped.
 pub type ChangePermit = Box<dyn Send>;
 
@@ -68,13 +80,13 @@ pub trait NodeApi: Handlers {
     fn check_ready(&self) -> Result<(), Vec<String>>;
     /// The current certificate of the admin listener.
     fn admin_certificate(&self) -> Option<Arc<Certificate>>;
-    /// The current token of the admin listener. `None` keeps the previous token, if any.
-    fn admin_token(&self) -> Option<String> {
-        None
+    /// The state of `admin.token_file`.
+    fn admin_token(&self) -> TokenFile {
+        TokenFile::NotSet
     }
-    /// The current read-only token, if any.
-    fn read_token(&self) -> Option<String> {
-        None
+    /// The state of `admin.read_token_file`.
+    fn read_token(&self) -> TokenFile {
+        TokenFile::NotSet
     }
     /// The valid token of the credential store that has this hash, if any.
     fn stored_token(&self, _hash: KeyHash) -> Option<Token> {
@@ -86,8 +98,4 @@ pub trait NodeApi: Handlers {
     }
     /// Records that a request failed authentication.
     fn record_auth_failure(&self, _client: IpAddr, _has_token: bool) {}
-    /// Whether the node keeps its previous token, because it cannot use the token file.
-    fn is_token_file_unusable(&self) -> bool {
-        false
-    }
 }

@@ -52,7 +52,8 @@ pub(crate) struct NodeArgs {
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
     /// Read the admin token from this file [env: TIDEGATE_TOKEN_FILE] [default: /etc/tidegate/token
-    /// for the default URL, or `admin.token_file` in the node's ./lb.yaml or /etc/tidegate/lb.yaml]
+    /// for the default URL, `admin.token_file` in the node's ./lb.yaml or /etc/tidegate/lb.yaml, or
+    /// the token that a local node has generated]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }

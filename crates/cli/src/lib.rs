@@ -126,6 +126,9 @@ enum Command {
     Status(inspect::status::StatusArgs),
     /// Monitor the cluster live in the terminal
     Top(TopArgs),
+    /// Print a link that signs a browser in to the dashboard. It works once, and expires after an
+    /// hour
+    Dashboard(NodeArgs),
     /// List cluster events in chronological order
     Events(EventArgs),
     /// Print the requests and connections of all nodes as they complete
@@ -176,7 +179,7 @@ enum Command {
     /// Nodes reload a keys file automatically, but a shared configuration needs `apply` afterwards
     #[command(subcommand)]
     ApiKeys(setup::api_keys::ApiKeysCommand),
-    /// Create, list and revoke admin tokens. They work on every node that has `admin.token_file`
+    /// Create, list and revoke admin tokens. They work on every node
     #[command(subcommand)]
     Tokens(operate::credentials::tokens::TokensCommand),
     /// Generate a test CA with server and client certificates. The set includes an expired and a
@@ -276,6 +279,7 @@ pub fn main() -> ExitCode {
         Command::Tail(args) => inspect::tail::run(&args),
         Command::Notify(command) => operate::notify::run(&command),
         Command::Top(args) => inspect::top::top(&args),
+        Command::Dashboard(args) => inspect::dashboard::run(&args),
         Command::Ban(args) => operate::overrides::ban(&args),
         Command::Unban(args) => operate::overrides::unban(&args),
         Command::Bans(args) => print_view(&args, GetBans::PATH, tables::render_bans),

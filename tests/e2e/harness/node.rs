@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tidegate_admin::Client;
 
 use super::host::Host;
 use super::{binary, cpu_time, free_port, signal, wait_until};
@@ -300,7 +301,37 @@ pub(crate) fn parse_members(view: &Value) -> BTreeMap<String, String> {
     members.map(|member| (text(&member["name"]), text(&member["state"]))).collect()
 }
 
-/// Sends an HTTP GET request and returns the status and body.
+/// The token that the node at `admin` has generated, or `None` if no such node responds.
+pub(crate) fn generated_token(admin: SocketAddr) -> Option<String> {
+    with_client(admin, async |client| client.local_token().await)
+}
+
+/// The `Authorization` header with the [`generated_token`], for a raw request.
+pub(crate) fn generated_authorization(admin: SocketAddr) -> Option<String> {
+    Some(format!("Authorization: Bearer {}\r\n", generated_token(admin)?))
+}
+
+/// A link that signs a browser in to the node at `admin`, if that node has generated its token.
+pub(crate) fn sign_in_link(admin: SocketAddr) -> Option<String> {
+    with_client(admin, async |client| {
+        client.local_token().await?;
+        client.sign_in_link().await.ok()
+    })
+}
+
+/// Runs `call` on a new thread, because the caller may be inside a runtime. The thread inherits the
+/// caller's network namespace.
+fn with_client<T: Send>(admin: SocketAddr, call: impl AsyncFnOnce(Client) -> T + Send) -> T {
+    let run = move || {
+        let client = Client::new(admin.to_string().parse().unwrap(), None).with_timeout(IO_TIMEOUT);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(call(client))
+    };
+    thread::scope(|scope| scope.spawn(run).join().unwrap())
+}
+
+/// Sends an HTTP GET request and returns the status and body. If an admin API requires its generated
+/// token, the request is repeated with that token.
 pub(crate) fn http_get(address: SocketAddr, path: &str) -> Option<(u16, String)> {
     http_get_within(IO_TIMEOUT, address, path)
 }
@@ -311,9 +342,26 @@ pub(crate) fn http_get_within(
     address: SocketAddr,
     path: &str,
 ) -> Option<(u16, String)> {
+    let response = send_get(timeout, address, path, "")?;
+    if response.0 == 401
+        && path.starts_with("/api/v1/")
+        && let Some(header) = generated_authorization(address)
+    {
+        return send_get(timeout, address, path, &header);
+    }
+    Some(response)
+}
+
+fn send_get(
+    timeout: Duration,
+    address: SocketAddr,
+    path: &str,
+    headers: &str,
+) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&address, timeout).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\n{headers}Connection: close\r\n\r\n")
+        .ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;

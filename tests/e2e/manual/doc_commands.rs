@@ -21,7 +21,7 @@ use tidegate_cli::setup::keys;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node, generated_token};
 use crate::harness::server::{path_string, temp_dir};
 use crate::harness::{
     Requirement, acquire_permit, binary, load, manual_pages, repo_root, report, run,
@@ -110,6 +110,10 @@ impl Site {
         }
         let converged = || site.nodes.iter().all(|node| node.sees_alive(&NODES)).then_some(());
         wait_until("the nodes are one cluster", DEFAULT_TIMEOUT, converged);
+        // The manual's curl commands read the admin token from this file.
+        let admin = site.nodes[0].admin;
+        let token = site.host.run_inside(|| generated_token(admin)).unwrap();
+        std::fs::write(site.etc.path().join("token"), token).unwrap();
         // Some documented commands display traffic, so generate some.
         for port in [8080, 8088] {
             site.host.run_inside(|| load::send_request(([10, 0, 0, 1], port).into(), "/")).unwrap();

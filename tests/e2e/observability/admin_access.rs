@@ -75,17 +75,55 @@ fn reader_sees_the_dashboard_and_can_switch_to_the_admin_token() {
 }
 
 #[test]
-fn deleted_token_file_is_reported_and_its_token_stays_valid() {
+#[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
+fn visitor_reads_the_dashboard_and_signs_in_with_a_link_that_works_once() {
+    let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
+    let (node, browser) = (Node::start(Host::local(), "n", RULES), Browser::start());
+    let shows = |text: &str| {
+        let notice = "document.querySelector('#read-only')";
+        browser.wait_until(
+            text,
+            &format!("{notice}?.checkVisibility() && {notice}.innerText.includes('{text}')"),
+        );
+    };
+    browser.open_as_visitor(&format!("http://{}/", node.admin));
+    shows("tidegate dashboard");
+    assert_eq!(browser.run_script("return document.querySelector('#tail').hidden"), true);
+    let link = node.cli("dashboard").unwrap();
+    browser.navigate(link.trim());
+    browser.wait_until("changes are allowed", "document.querySelector('#rules tbody tr') && document.querySelector('#ban').checkVisibility()");
+    assert_eq!(browser.run_script("return location.hash"), "");
+    browser.click("#ban");
+    browser.type_into("#ask input[name=client]", "192.0.2.1\n");
+    let is_banned = || node.api_view("bans").to_string().find("192.0.2.1");
+    wait_until("the client is banned", DEFAULT_TIMEOUT, paced(is_banned));
+    browser.wait_until("the dialog is closed", "!document.querySelector('#ask').open");
+    browser.click("header #sign-out");
+    shows("for a sign-in link");
+    browser.open_as_visitor(link.trim());
+    shows("has been used");
+}
+
+#[test]
+#[ignore = "waits 10 s: run with cargo test --test e2e -- --ignored"]
+fn tokens_of_deleted_files_are_reported_and_expire() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let node = start();
-    for (file, name, credential) in [("read-token", "read-only", READER), ("token", "admin", ADMIN)]
-    {
+    let cookie = sign_in(node.admin, ADMIN);
+    for (file, name) in [("read-token", "read-only"), ("token", "admin")] {
         fs::remove_file(node.config_path().with_file_name(file)).unwrap();
-        let message = format!("the previous {name} token stays valid");
-        let is_reported =
-            || request(node.admin, "GET /api/v1/status", credential, "").find(&message);
-        wait_until("the status has the error", DEFAULT_TIMEOUT, paced(is_reported));
+        node.wait_for_log(&format!("the previous {name} token expires"));
     }
+    for credential in [READER, ADMIN, cookie.as_str()] {
+        let is_rejected = || (status(node.admin, "GET /metrics", credential) == 401).then_some(());
+        wait_until("the token has expired", DEFAULT_TIMEOUT, paced(is_rejected));
+    }
+    assert_eq!(status(node.admin, "GET /metrics", ANONYMOUS), 401);
+    fs::write(node.config_path().with_file_name("token"), "next").unwrap();
+    let is_accepted =
+        || (status(node.admin, "GET /metrics", "Authorization: Bearer next") == 200).then_some(());
+    wait_until("the new token is accepted", DEFAULT_TIMEOUT, paced(is_accepted));
+    assert_eq!(status(node.admin, "GET /metrics", ADMIN), 401);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use socket2::{Domain, Socket, Type};
 use crate::harness::backend::Backend;
 use crate::harness::echo_connection::EchoConnection;
 use crate::harness::host::Host;
-use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node, generated_authorization};
 use crate::harness::test_cluster::TestCluster;
 use crate::harness::{Requirement, acquire_permit, binary, free_port, report, run, wait_until};
 
@@ -134,12 +134,13 @@ fn connect_from(client: [u8; 4], target: SocketAddr) {
 /// Bans `client`, or lifts the ban.
 fn post_ban_request(node: &Node, path: &str, client: [u8; 4]) {
     let body = format!("{{\"client\": \"{}\"}}", Ipv4Addr::from(client));
+    let authorization = generated_authorization(node.admin).unwrap();
     let mut stream = TcpStream::connect(node.admin).unwrap();
     let length = body.len();
     write!(
         stream,
         "POST /api/v1/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
-         Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+         {authorization}Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     )
     .unwrap();
     let mut response = String::new();

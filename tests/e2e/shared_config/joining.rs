@@ -75,13 +75,13 @@ fn failed_checks_change_no_file_and_keep_the_token_valid() {
 
 #[test]
 #[ignore = "needs root and iproute2"]
-fn inviting_requires_a_cluster_and_the_admin_token_even_on_loopback() {
+fn inviting_requires_a_cluster_and_works_with_a_generated_token() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start(0);
     let member = site.add_configured_host();
     member.edit_config("admin: { token_file: token }\n", "");
     member.start();
-    member.wait_for_output("invite", "requires the admin token");
+    member.wait_for_output("invite", "tidegate join");
 
     let standalone = site.add_host();
     fs::write(standalone.dir.path().join("lb.yaml"), rules(81, "")).unwrap();

@@ -94,7 +94,7 @@ fn apply_warns_about_an_old_process_that_has_not_applied_the_rules() {
     );
     let node = UpgradableNode::start("n", &format!("{cluster}\n{}", config(web, "")));
     let (_held, old) = (open_connection(web), node.pid());
-    // Only the new process gets the token that `apply` requires.
+    // Only the new process gets a token file.
     fs::write(&token, "t".repeat(32)).unwrap();
     let admin = format!("admin: {{ listen: '{}', token_file: {token:?} }}", node.admin);
     fs::write(node.config_path(), format!("{admin}\n{}", node.config_text())).unwrap();

@@ -45,7 +45,10 @@ fn mock_admin_api(
                     _ => break,
                 }
             }
-            let _ = sender.send(String::from_utf8(request).unwrap());
+            // A command without a token first looks for a generated one.
+            if !request.starts_with(b"GET /livez ") {
+                let _ = sender.send(String::from_utf8(request).unwrap());
+            }
             let length = body.len();
             let head = format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n");
             let _ = stream.write_all((head + &body).as_bytes());

@@ -120,6 +120,13 @@ impl TestNode {
         Client::new(target, None).with_timeout(TEST_TIMEOUT).get_json::<T>(path).await.unwrap().1
     }
 
+    /// The `Authorization` header with the node's generated token, for a raw request.
+    pub(crate) async fn authorization(&self) -> String {
+        let client = Client::new(self.address(9900).to_string().parse().unwrap(), None);
+        let token = client.with_timeout(TEST_TIMEOUT).local_token().await.unwrap();
+        format!("Authorization: Bearer {token}\r\n")
+    }
+
     /// The full text of `/metrics`.
     pub(crate) async fn metrics(&self) -> String {
         let mut admin = TcpStream::connect(self.address(9900)).await.unwrap();

@@ -68,9 +68,12 @@ rules:
     let _node = start();
     assert!(!is_admitted(web, "early") && !is_admitted(web, "late"));
     assert!(get(admin, "Bearer first-token").starts_with("HTTP/1.1 401"));
-    assert!(get(admin, "Bearer second-token").starts_with("HTTP/1.1 200"));
+    assert!(get(admin, "Bearer second-token").starts_with("HTTP/1.1 401"));
     let names_cause = || get(admin, "Bearer third-token").contains("cannot read a valid token");
     assert!(becomes_true(TIMEOUT, names_cause));
+
+    fs::write(&token, "third-token").unwrap();
+    assert!(becomes_true(TIMEOUT, || get(admin, "Bearer third-token").starts_with("HTTP/1.1 200")));
 
     // The page is still missing, but the node follows the file that has returned.
     fs::write(&users, format!("added:{hash}\n")).unwrap();

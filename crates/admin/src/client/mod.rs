@@ -5,6 +5,7 @@ mod exchange;
 mod shared_config;
 mod target;
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
@@ -41,6 +42,8 @@ const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Client {
     target: Target,
     token: Option<String>,
+    /// The only address of `target` that may receive the token, if the token is a generated one.
+    pinned_ip: Option<IpAddr>,
     /// The trust anchors for the node's certificate, if it uses TLS.
     trust: Trust,
     timeout: Duration,
@@ -58,10 +61,16 @@ struct ReadinessResponse {
     reasons: Vec<String>,
 }
 
+#[derive(Deserialize)]
+struct SessionResponse {
+    sign_in_code: Option<String>,
+}
+
 impl Client {
-    /// A client of the node at `target`, with the token if there is one.
+    /// A client of the node at `target`, with the token if there is one. Without a valid token, the
+    /// client uses the [token that a local node has generated](Client::local_token).
     pub fn new(target: Target, token: Option<String>) -> Self {
-        Client { target, token, trust: Trust::System, timeout: DEFAULT_TIMEOUT }
+        Client { target, token, pinned_ip: None, trust: Trust::System, timeout: DEFAULT_TIMEOUT }
     }
 
     /// Verifies the node's certificate with `trust` instead of the system CAs.
@@ -74,12 +83,17 @@ impl Client {
         Client { timeout, ..self }
     }
 
+    /// Removes the token that the client was given.
+    pub fn without_token(self) -> Self {
+        Client { token: None, ..self }
+    }
+
     /// The node's URL.
     pub fn target(&self) -> &Target {
         &self.target
     }
 
-    /// Whether requests carry a token.
+    /// Whether the client was given a token.
     pub fn has_token(&self) -> bool {
         self.token.is_some()
     }
@@ -135,7 +149,7 @@ impl Client {
     /// # Errors
     /// The node is unreachable or not ready.
     pub async fn check_ready(&self) -> Result<(), ClientError> {
-        let (status, body) = self.send(Method::GET, "/readyz", None).await?;
+        let (status, body) = self.get_readiness().await?;
         if status == StatusCode::SERVICE_UNAVAILABLE
             && let Ok(readiness) = serde_json::from_str::<ReadinessResponse>(&body)
         {
@@ -150,14 +164,28 @@ impl Client {
     /// # Errors
     /// The connection fails, or the response does not report a node's readiness.
     pub async fn probe(&self) -> Result<(), ClientError> {
-        let client = Client { token: None, timeout: PROBE_TIMEOUT, ..self.clone() };
-        match client.send(Method::GET, "/readyz", None).await {
+        let client = self.clone().with_timeout(PROBE_TIMEOUT);
+        match client.get_readiness().await {
             Ok((_, body)) => self.parse::<ReadinessResponse>(body).map(|_| ()),
             Err(error @ (ClientError::NotListening(_) | ClientError::Unreachable(..))) => {
                 Err(error)
             }
             Err(_) => Ok(()),
         }
+    }
+
+    /// Returns a link that signs a browser in to the dashboard, once. For a node that issues no such
+    /// links, it returns the dashboard's plain URL.
+    ///
+    /// # Errors
+    /// The request failed or was rejected.
+    pub async fn sign_in_link(&self) -> Result<String, ClientError> {
+        let (status, body) = self.send(Method::POST, "/api/v1/session?link=true", None).await?;
+        self.expect_status(StatusCode::OK, status, &body)?;
+        Ok(match self.parse::<SessionResponse>(body)?.1.sign_in_code {
+            Some(code) => format!("{}/#sign-in={code}", self.target),
+            None => format!("{}/", self.target),
+        })
     }
 
     /// Requests a reload and waits for it. The returned status contains the errors if the file was
@@ -302,7 +330,7 @@ mod tests {
     use super::super::api::commands::Command;
     use super::super::api_types::Members;
     use super::super::fake::FakeNode;
-    use super::super::server::{ServerPlan, serve};
+    use super::super::server::{InitialToken, ServerPlan, serve};
     use super::*;
 
     fn plaintext_target(listener: &TcpListener) -> Target {
@@ -317,7 +345,10 @@ mod tests {
         let target = plaintext_target(&listener);
         let fake = Arc::new(fake);
         let (signal, drain) = drain_signal();
-        let plan = ServerPlan::new(token.map(str::to_owned));
+        let plan = ServerPlan::new(match token {
+            Some(token) => InitialToken::File(Some(token.to_owned())),
+            None => InitialToken::Generated(crate::generate_token()),
+        });
         tokio::spawn(serve(plan, listener, Arc::clone(&fake) as _, drain));
         (fake, target, signal)
     }
@@ -360,6 +391,33 @@ mod tests {
         client.check_ready().await.unwrap();
         client.leave().await.unwrap();
         assert_eq!(fake.leave_calls.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn generated_token_replaces_a_missing_or_outdated_one() {
+        let (fake, target, _signal) = start_fake_node(FakeNode::sample(), None).await;
+        let by_name = format!("localhost:{}", target.endpoint.port).parse().unwrap();
+        Client::new(by_name, None).leave().await.unwrap();
+        Client::new(target, Some("outdated".into())).leave().await.unwrap();
+        assert_eq!(fake.leave_calls.load(Ordering::Relaxed), 2);
+    }
+
+    #[tokio::test]
+    async fn token_from_a_file_is_not_offered() {
+        let (_fake, target, _signal) = start_fake_node(FakeNode::sample(), Some("t")).await;
+        assert_eq!(Client::new(target, None).local_token().await, None);
+    }
+
+    #[tokio::test]
+    async fn server_that_repeats_the_socket_id_of_a_node_gets_no_token() {
+        let (_fake, target, _signal) = start_fake_node(FakeNode::sample(), None).await;
+        let node = Client::new(target, None);
+        assert!(node.local_token().await.is_some());
+        let body = node.get_text("/livez").await.unwrap();
+        let copy = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let other = Client::new(serve_bytes(copy.leak().as_bytes()).await, None);
+        assert_eq!(other.get_text("/livez").await.unwrap(), body);
+        assert_eq!(other.local_token().await, None);
     }
 
     #[tokio::test]

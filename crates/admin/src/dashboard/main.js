@@ -9,7 +9,7 @@ import { listen } from "./stream.js";
 import { drawSummary } from "./summary.js";
 import { mountTail } from "./tail.js";
 import { setClock, shortList, span } from "./format.js";
-import { apiUrl, showSignIn, tokens } from "./session.js";
+import { apiUrl, followSignInLinks, showSignIn, tokens } from "./session.js";
 
 /** The node sends an update every second. After this many seconds without one, the data is stale. */
 const STALE_AFTER_S = 5;
@@ -17,7 +17,7 @@ const MAX_EVENTS = 200;
 
 const byId = (id) => document.getElementById(id);
 const state = {};
-let [lastUpdate, words, pending] = [0, [], false];
+let [lastUpdate, words, pending, linkError] = [0, [], false, null];
 
 /** Applies an update, which has complete lists or the changed fields of rows by index. */
 function applyUpdate(update) {
@@ -56,12 +56,13 @@ function render() {
   document.title = `${level === "good" ? "" : `${level === "bad" ? "✖" : "!"} `}${state.node} – tidegate`;
   set(byId("about"), `${state.node}, ${state.version}`, "The node that serves this page, and its version");
   byId("read-only").hidden = !state.read_only;
-  byId("sign-out").hidden = !tokens().page_token;
+  const isVisitor = Boolean(state.read_only?.includes("sign-in link"));
+  byId("sign-out").hidden = isVisitor || !tokens().page_token;
   // A page that is read-only for any other reason can still use the tail.
-  byId("tail").hidden = Boolean(state.read_only?.includes("read-only token"));
+  byId("tail").hidden = isVisitor || Boolean(state.read_only?.includes("read-only token"));
   for (const id of ["reload", "ban"]) byId(id).hidden = !allowed();
   document.documentElement.classList.toggle("read-only", !allowed());
-  setMessage(byId("read-only"), `This page is read-only: ${state.read_only}.`);
+  setMessage(byId("read-only"), `This page is read-only: ${(isVisitor && linkError) || state.read_only}.`);
   const gaps = coverage(state.nodes);
   byId("coverage").hidden = !gaps;
   set(byId("coverage"), gaps, "Nodes that do not report all metrics");
@@ -152,6 +153,10 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
 });
 
+followSignInLinks((error) => {
+  linkError = error;
+  scheduleRender();
+});
 mountTail(byId("tail"));
 listen((kind, data) => (kind === "happened" ? addEvent : applyUpdate)(JSON.parse(data)), showRejection);
 byId("sign-out").addEventListener("click", signOut);

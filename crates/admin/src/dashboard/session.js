@@ -24,3 +24,26 @@ function reloadWith(query) {
 export const showDashboard = () => reloadWith("");
 /** A plain reload would return the dashboard again if the cookie is valid but its token is lost. */
 export const showSignIn = () => reloadWith("?sign-in");
+
+/** Exchanges the credential in `headers` for a session, and shows the dashboard. Returns an error message if that fails. */
+export async function signIn(headers) {
+  const response = await fetch(SESSION_PATH, { method: "POST", headers }).catch(() => null);
+  const result = await response?.json().catch(() => null);
+  if (!response?.ok) return result?.error ?? "The node is not responding.";
+  localStorage.setItem(STORAGE_KEY, JSON.stringify(result));
+  showDashboard();
+}
+
+/** Signs in whenever the URL is a link from `tidegate dashboard`. Browsers do not send the fragment, so it reaches no log. */
+export function followSignInLinks(showError) {
+  async function follow() {
+    const code = /^#sign-in=(\w+)/.exec(location.hash)?.[1];
+    if (!code) return;
+    history.replaceState(null, "", location.pathname);
+    const error = await signIn({ "X-Tidegate-Sign-In": code });
+    if (error) showError(error);
+  }
+  // Opening the link in a window that already shows the page does not load the page again.
+  addEventListener("hashchange", follow);
+  return follow();
+}

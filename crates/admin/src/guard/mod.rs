@@ -10,9 +10,11 @@
 mod failures;
 mod rotation;
 pub mod session;
+mod sign_in_codes;
 mod stored;
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{self, Digest, SHA256};
@@ -22,19 +24,23 @@ use hyper::header::{AUTHORIZATION, HOST, HeaderName, ORIGIN};
 use hyper::http::request::Parts;
 pub use rotation::RotatingGuard;
 use session::Sessions;
+pub(crate) use sign_in_codes::SIGN_IN_HEADER;
+use sign_in_codes::SignInCodes;
 pub(crate) use stored::StoredGuards;
 
 use crate::api::credentials::TokenRole;
 use crate::server::connection_info::ConnectionInfo;
 
 /// The rules that a request must pass.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Guard {
-    /// The SHA-256 digest of the token. Comparing digests takes constant time for any input length,
-    /// and avoids storing the token.
+    /// The SHA-256 digest of the token, or `None` if no token is accepted. Comparing digests takes
+    /// constant time for any input length, and avoids storing the token.
     token: Option<Digest>,
-    /// Browser sessions, if a token is required.
-    sessions: Option<Sessions>,
+    /// The ID of the socket that offers the token, if the node has generated the token.
+    pub(crate) token_socket: Option<String>,
+    sessions: Sessions,
+    pub(crate) sign_in_codes: SignInCodes,
     /// The origins of trusted reverse proxies, in lowercase.
     trusted_origins: Vec<String>,
     /// The role of the token and its sessions.
@@ -54,8 +60,12 @@ pub enum Rejection {
     ForeignHost,
     /// A change requested by a page of another origin.
     ForeignOrigin,
-    /// A change requested from another host while no token is configured.
-    TokenNotConfigured,
+    /// A request that needs the generated token does not have it.
+    NoGeneratedToken,
+    /// A page whose visitor has not signed in.
+    NotSignedIn,
+    /// The code of a sign-in link is unknown, used or expired.
+    InvalidSignInLink,
     /// A change requested by a browser on another host without TLS.
     NoTls,
     /// A plaintext request from another host to a listener that supports TLS.
@@ -84,12 +94,20 @@ impl Rejection {
                  2 seconds"
             }
             Rejection::ForeignHost => {
-                "the Host header does not name this host; use 127.0.0.1 or localhost, or set \
-                 admin.token_file and list the proxy in admin.trusted_origins"
+                "the Host header does not name this host; use 127.0.0.1 or localhost, or list \
+                 the proxy in admin.trusted_origins and send a token"
             }
             Rejection::ForeignOrigin => "cross-origin requests are not allowed",
-            Rejection::TokenNotConfigured => {
-                "changes from other hosts require a token: set admin.token_file"
+            Rejection::NoGeneratedToken => {
+                "a valid token is required: run `tidegate` on the node's host as root or as the \
+                 node's user, or set admin.token_file for other clients"
+            }
+            Rejection::NotSignedIn => {
+                "for a sign-in link, run `tidegate dashboard` as root or as the node's user"
+            }
+            Rejection::InvalidSignInLink => {
+                "this sign-in link has expired or has been used; run `tidegate dashboard` for a \
+                 new one"
             }
             Rejection::NoTls => "changes from a browser on another host require TLS: set admin.tls",
             Rejection::TlsRequired => "this listener requires TLS: use `https://`",
@@ -111,25 +129,50 @@ impl Rejection {
 }
 
 impl Guard {
-    /// A guard that requires `token`, if there is one.
-    pub fn new(token: Option<&str>) -> Self {
+    /// A guard that requires `token` for every request.
+    pub fn new(token: &str) -> Self {
         Guard {
-            token: token.map(|token| digest::digest(&SHA256, token.as_bytes())),
-            sessions: token.map(|token| Sessions::new(&rand::random(), token)),
+            token: Some(digest::digest(&SHA256, token.as_bytes())),
+            token_socket: None,
+            sessions: Sessions::new(&rand::random(), token),
+            sign_in_codes: SignInCodes::default(),
             trusted_origins: Vec::new(),
             role: TokenRole::Admin,
             token_name: None,
         }
     }
 
+    /// A guard for a generated `token`, which also [lets visitors read](Guard::authorize_visitor).
+    pub fn generated(token: &str, socket_id: &str) -> Self {
+        Guard { token_socket: Some(socket_id.to_owned()), ..Guard::new(token) }
+    }
+
+    /// A guard that accepts no token.
+    pub(crate) fn locked() -> Self {
+        Guard { token: None, ..Guard::new("") }
+    }
+
+    /// Returns `other` with the trusted origins of this guard.
+    fn share_origins_with(&self, other: Guard) -> Arc<Guard> {
+        Arc::new(other.with_trusted_origins(self.trusted_origins.clone()))
+    }
+
+    /// Compares in constant time.
+    fn has_token(&self, presented: &str) -> bool {
+        let presented = digest::digest(&SHA256, presented.as_bytes());
+        self.token.is_some_and(|token| {
+            verify_slices_are_equal(token.as_ref(), presented.as_ref()).is_ok()
+        })
+    }
+
     /// Whether the request's credentials are valid for this guard. An `Authorization` header
-    /// decides if it is present, and the session cookie decides otherwise. `now` is in Unix
-    /// seconds.
+    /// decides if it is present, and a session cookie or a sign-in code decides otherwise. `now` is
+    /// in Unix seconds.
     fn recognizes(&self, head: &Parts, now: u64) -> bool {
         if head.headers.contains_key(AUTHORIZATION) {
             self.authenticate(&head.headers).is_ok()
         } else {
-            self.has_session(head, now)
+            self.has_session(head, now) || self.sign_in_codes.contains(&head.headers, now)
         }
     }
 
@@ -160,50 +203,54 @@ impl Guard {
         origin_matches_host(origin, conn, host) || self.is_trusted_origin(origin)
     }
 
-    /// Browser sessions; `None` if no token is required.
-    pub fn sessions(&self) -> Option<&Sessions> {
-        self.sessions.as_ref()
+    /// The browser sessions of the token.
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
     }
 
-    /// Protects a listener without a token from DNS rebinding: `Host` must be `localhost` or an IP
+    /// Whether a request without valid credentials gets the read-only role. It does on a loopback
+    /// listener with a generated token. To stop DNS rebinding, `Host` must be `localhost` or an IP
     /// address, because any other name may belong to a website.
     ///
     /// # Errors
-    /// `Host` is another name.
-    pub fn authorize_read(
+    /// `Host` is another name, and not that of a trusted proxy, whose users can sign in.
+    pub fn authorize_visitor(
         &self,
         conn: ConnectionInfo,
         headers: &HeaderMap,
-    ) -> Result<(), Rejection> {
+    ) -> Result<bool, Rejection> {
+        if self.token_socket.is_none() || !conn.is_local() {
+            return Ok(false);
+        }
         // Browsers always send `Host`, so a request without it does not come from a website.
-        if self.token.is_some() || !conn.is_local() || !headers.contains_key(HOST) {
-            return Ok(());
+        if !headers.contains_key(HOST) {
+            return Ok(true);
         }
         match single_value(headers, HOST) {
             Some(host) if host.is_empty() || is_loopback_host(host) || is_ip_literal(host) => {
-                Ok(())
+                Ok(true)
             }
+            Some(host) if self.is_trusted_host(host) => Ok(false),
             _ => Err(Rejection::ForeignHost),
         }
     }
 
     /// Whether the request belongs to a valid session.
     pub fn has_session(&self, head: &Parts, now: u64) -> bool {
-        self.sessions
-            .as_ref()
-            .is_some_and(|sessions| sessions.is_valid(&head.uri, &head.headers, now))
+        self.sessions.is_valid(&head.uri, &head.headers, now)
     }
 
-    /// Checks the bearer token in constant time. If no token is configured, every request passes.
+    /// Checks the bearer token in constant time.
     ///
     /// # Errors
     /// The reason for rejecting the request.
     pub fn authenticate(&self, headers: &HeaderMap) -> Result<(), Rejection> {
-        let Some(token) = &self.token else { return Ok(()) };
-        let presented = bearer_token(headers).ok_or(Rejection::NoToken)?;
-        let presented = digest::digest(&SHA256, presented.as_bytes());
-        verify_slices_are_equal(token.as_ref(), presented.as_ref())
-            .map_err(|_| Rejection::WrongToken)
+        match bearer_token(headers) {
+            Some(presented) if self.has_token(presented) => Ok(()),
+            _ if self.token_socket.is_some() => Err(Rejection::NoGeneratedToken),
+            Some(_) => Err(Rejection::WrongToken),
+            None => Err(Rejection::NoToken),
+        }
     }
 
     /// The reason why a page from `origin`, loaded over `conn`, cannot make changes; `None` if it
@@ -219,16 +266,7 @@ impl Guard {
         }
         let host = single_value(headers, HOST).unwrap_or_default();
         let is_cross_origin = origin.is_some_and(|origin| !self.is_same_origin(origin, conn, host));
-        self.check_transport(conn).or(is_cross_origin.then_some(Rejection::UnknownProxy))
-    }
-
-    /// Rejects changes from a remote browser unless they are protected by both a token and TLS.
-    fn check_transport(&self, conn: ConnectionInfo) -> Option<Rejection> {
-        match &self.token {
-            _ if conn.is_local() => None,
-            None => Some(Rejection::TokenNotConfigured),
-            Some(_) => (!conn.is_tls).then_some(Rejection::NoTls),
-        }
+        check_transport(conn).or(is_cross_origin.then_some(Rejection::UnknownProxy))
     }
 
     /// Authorizes a change that is authenticated by a session. Browsers attach the cookie
@@ -248,17 +286,16 @@ impl Guard {
         if !self.is_same_origin(origin, conn, host) {
             return Err(Rejection::ForeignOrigin);
         }
-        if let Some(rejection) = self.check_transport(conn) {
+        if let Some(rejection) = check_transport(conn) {
             return Err(rejection);
         }
-        let has_change_token =
-            self.sessions.as_ref().is_some_and(|sessions| sessions.has_change_token(headers, now));
+        let has_change_token = self.sessions.has_change_token(headers, now);
         if has_change_token { Ok(()) } else { Err(Rejection::MissingChangeToken) }
     }
 
-    /// Authorizes a state-changing API request. A remote request requires a configured token. On
-    /// loopback, `Host` and any `Origin` must name this listener or a trusted proxy, which blocks
-    /// CSRF and DNS rebinding. Call `Guard::authenticate` first.
+    /// Authorizes a state-changing API request. On loopback, `Host` and any `Origin` must name
+    /// this listener or a trusted proxy, which blocks CSRF and DNS rebinding. Call
+    /// `Guard::authenticate` first.
     ///
     /// # Errors
     /// The reason for rejecting the request.
@@ -268,7 +305,7 @@ impl Guard {
         headers: &HeaderMap,
     ) -> Result<(), Rejection> {
         if !conn.is_local() {
-            return if self.token.is_some() { Ok(()) } else { Err(Rejection::TokenNotConfigured) };
+            return Ok(());
         }
         let host = single_value(headers, HOST).ok_or(Rejection::ForeignHost)?;
         if !is_loopback_host(host) && !self.is_trusted_host(host) {
@@ -286,6 +323,16 @@ impl Guard {
             Err(Rejection::ForeignOrigin)
         }
     }
+}
+
+/// Returns a new secret of 128 random bits.
+pub fn generate_token() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
+/// Rejects changes from a remote browser unless they are protected by TLS.
+fn check_transport(conn: ConnectionInfo) -> Option<Rejection> {
+    (!conn.is_local() && !conn.is_tls).then_some(Rejection::NoTls)
 }
 
 pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
@@ -360,12 +407,12 @@ mod tests {
     fn try_change(host: &str, origin: Option<&str>) -> Result<(), Rejection> {
         let mut pairs = vec![(HOST, host)];
         pairs.extend(origin.map(|origin| (ORIGIN, origin)));
-        Guard::new(None).authorize_change(connection_to(LOOPBACK, false), &headers(&pairs))
+        Guard::new("t").authorize_change(connection_to(LOOPBACK, false), &headers(&pairs))
     }
 
     #[test]
     fn accepts_only_exact_token() {
-        let guard = Guard::new(Some("s3cret"));
+        let guard = Guard::new("s3cret");
         let authenticate = |value: &str| guard.authenticate(&headers(&[(AUTHORIZATION, value)]));
         assert_eq!(authenticate("Bearer s3cret"), Ok(()));
         assert_eq!(authenticate("bearer s3cret"), Ok(()));
@@ -378,7 +425,8 @@ mod tests {
         assert_eq!(guard.authenticate(&HeaderMap::new()), Err(Rejection::NoToken));
         let two = headers(&[(AUTHORIZATION, "Bearer s3cret"), (AUTHORIZATION, "Bearer x")]);
         assert_eq!(guard.authenticate(&two), Err(Rejection::NoToken));
-        assert_eq!(Guard::new(None).authenticate(&HeaderMap::new()), Ok(()));
+        let empty = headers(&[(AUTHORIZATION, "Bearer  ")]);
+        assert_eq!(Guard::locked().authenticate(&empty), Err(Rejection::WrongToken));
     }
 
     #[test]
@@ -394,14 +442,14 @@ mod tests {
             assert_eq!(try_change(foreign, None), Err(Rejection::ForeignHost), "{foreign}");
         }
         let without_host =
-            Guard::new(None).authorize_change(connection_to(LOOPBACK, false), &HeaderMap::new());
+            Guard::new("t").authorize_change(connection_to(LOOPBACK, false), &HeaderMap::new());
         assert_eq!(without_host, Err(Rejection::ForeignHost));
     }
 
     #[test]
     fn session_changes_require_same_origin() {
-        let guard = Guard::new(Some("s3cret"));
-        let session = guard.sessions().unwrap().create(0, session::CookieScope::EXAMPLE);
+        let guard = Guard::new("s3cret");
+        let session = guard.sessions().create(0, session::CookieScope::EXAMPLE);
         let (cookie, change_header) = (session.cookie, HeaderName::from_static(CHANGE_HEADER));
         let session_headers =
             [(HOST, "node1:9900"), (COOKIE, &*cookie), (change_header, &*session.change_token)];
@@ -430,18 +478,21 @@ mod tests {
     }
 
     #[test]
-    fn dns_rebinding_cannot_read_tokenless_listener() {
+    fn visitors_read_only_on_loopback_and_under_a_local_name() {
         let read = |guard: &Guard, local, host: &str| {
-            guard.authorize_read(connection_to(local, false), &headers(&[(HOST, host)]))
+            guard.authorize_visitor(connection_to(local, false), &headers(&[(HOST, host)]))
         };
-        let (open, guarded) = (Guard::new(None), Guard::new(Some("t")));
+        let (open, guarded) = (Guard::generated("t", "id"), Guard::new("t"));
         for allowed_host in
             ["127.0.0.1:9900", "localhost:1", "10.0.0.1:9900", "[::1]:9900", "10.0.0.1"]
         {
-            assert_eq!(read(&open, LOOPBACK, allowed_host), Ok(()), "{allowed_host}");
+            assert_eq!(read(&open, LOOPBACK, allowed_host), Ok(true), "{allowed_host}");
         }
         assert_eq!(read(&open, LOOPBACK, "evil.example:9900"), Err(Rejection::ForeignHost));
-        assert_eq!(read(&guarded, LOOPBACK, "node1:9900"), Ok(()));
+        assert_eq!(read(&open, "10.0.0.1:9900", "10.0.0.1:9900"), Ok(false));
+        assert_eq!(read(&guarded, LOOPBACK, "node1:9900"), Ok(false));
+        let proxied = open.with_trusted_origins(vec!["https://ops.example".to_owned()]);
+        assert_eq!(read(&proxied, LOOPBACK, "ops.example"), Ok(false));
     }
 
     #[test]
@@ -458,8 +509,8 @@ mod tests {
     #[test]
     fn trusted_proxy_origin_can_make_changes() {
         let (proxy_origin, local) = ("https://ops.example", connection_to(LOOPBACK, false));
-        let guard = Guard::new(Some("s3cret")).with_trusted_origins(vec![proxy_origin.to_owned()]);
-        let session = guard.sessions().unwrap().create(0, session::CookieScope::EXAMPLE);
+        let guard = Guard::new("s3cret").with_trusted_origins(vec![proxy_origin.to_owned()]);
+        let session = guard.sessions().create(0, session::CookieScope::EXAMPLE);
         let authorize_both = |host: &str, origin: &str| {
             let change_header = HeaderName::from_static(CHANGE_HEADER);
             let pairs = [
@@ -498,7 +549,7 @@ mod tests {
 
     #[test]
     fn untrusted_proxy_origin_is_read_only() {
-        let (guard, local) = (Guard::new(None), connection_to(LOOPBACK, false));
+        let (guard, local) = (Guard::new("t"), connection_to(LOOPBACK, false));
         let read_only =
             |origin| guard.read_only_reason(local, &headers(&[(HOST, LOOPBACK)]), origin);
         assert_eq!(read_only(Some("https://ops.example")), Some(Rejection::UnknownProxy));
@@ -507,10 +558,8 @@ mod tests {
     }
 
     #[test]
-    fn remote_changes_require_a_token() {
+    fn remote_changes_need_no_loopback_host() {
         let remote = connection_to("10.0.0.1:9900", false);
-        let try_remote_change = |guard: Guard| guard.authorize_change(remote, &HeaderMap::new());
-        assert_eq!(try_remote_change(Guard::new(None)), Err(Rejection::TokenNotConfigured));
-        assert_eq!(try_remote_change(Guard::new(Some("t"))), Ok(()));
+        assert_eq!(Guard::new("t").authorize_change(remote, &HeaderMap::new()), Ok(()));
     }
 }

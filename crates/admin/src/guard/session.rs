@@ -43,6 +43,8 @@ pub struct NewSession {
     pub change_token: String,
     /// The value of the `page_token` parameter.
     pub page_token: String,
+    /// The code for a sign-in link, if the client has requested one.
+    pub sign_in_code: Option<String>,
 }
 
 /// The kind of client that a cookie is issued to.
@@ -113,6 +115,7 @@ impl Sessions {
             cookie: self.cookie(&value, SESSION_LIFETIME, scope),
             change_token: self.mac("change", &expires),
             page_token: self.mac("page_token", &expires),
+            sign_in_code: None,
         }
     }
 

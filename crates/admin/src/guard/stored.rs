@@ -19,33 +19,29 @@ pub(crate) struct StoredGuards(Mutex<BTreeMap<KeyHash, Arc<Guard>>>);
 
 impl StoredGuards {
     /// Returns the guard for the request's token or session, if `look_up` still finds that token.
-    /// Returns `None` if `file_guard`, which belongs to `admin.token_file`, accepts the request.
+    /// Returns `None` if `node_guard`, which belongs to the node's admin token, accepts the request.
     pub(crate) fn select(
         &self,
         unix_seconds: u64,
         head: &Parts,
-        file_guard: &Guard,
+        node_guard: &Guard,
         look_up: impl Fn(KeyHash) -> Option<Token>,
     ) -> Option<Arc<Guard>> {
-        if file_guard.recognizes(head, unix_seconds) {
+        if node_guard.recognizes(head, unix_seconds) {
             return None;
         }
         let mut guards = self.0.lock();
         if !head.headers.contains_key(AUTHORIZATION) {
             guards.retain(|hash, _| look_up(*hash).is_some());
-            return guards.values().find(|guard| guard.has_session(head, unix_seconds)).cloned();
+            return guards.values().find(|guard| guard.recognizes(head, unix_seconds)).cloned();
         }
         let secret = bearer_token(&head.headers)?;
         let hash = KeyHash::of(secret.as_bytes());
         let token = look_up(hash)?;
         let role = TokenRole::of(&token)?;
         let guard = guards.entry(hash).or_insert_with(|| {
-            Arc::new(Guard {
-                role,
-                token_name: Some(token.name),
-                trusted_origins: file_guard.trusted_origins.clone(),
-                ..Guard::new(Some(secret))
-            })
+            let guard = Guard { role, token_name: Some(token.name), ..Guard::new(secret) };
+            node_guard.share_origins_with(guard)
         });
         Some(Arc::clone(guard))
     }

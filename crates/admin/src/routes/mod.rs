@@ -1,6 +1,7 @@
 //! Maps a request to its response. Only commands have a body, which is read after the request
 //! headers have been authorized.
 
+mod credential;
 mod privileged;
 mod route;
 #[cfg(test)]
@@ -10,19 +11,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http_body_util::{BodyExt, StreamBody};
-use hyper::header::{ALLOW, AUTHORIZATION, HeaderValue, SET_COOKIE};
+use hyper::header::{ALLOW, HeaderValue, SET_COOKIE};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, StatusCode};
 use serde_json::json;
 use tidegate_base::common::time;
 
+use self::credential::{Credential, authenticate};
 use self::route::Route;
 use crate::api::commands::CommandError;
 use crate::api::event_query::EventQuery;
 use crate::api_types::Events;
 use crate::caller::Caller;
 use crate::guard::session::{CookieScope, NewSession};
-use crate::guard::{Guard, Rejection};
+use crate::guard::{Guard, Rejection, generate_token};
 use crate::node_api::NodeApi;
 use crate::operations::{Input, OperationId, View};
 use crate::query::Query;
@@ -48,6 +50,8 @@ pub struct AuthorizedRequest {
     read_only: Option<Rejection>,
     /// The cookie that starts or ends a session.
     session: Option<NewSession>,
+    /// The ID of the socket that offers a generated token.
+    token_socket: Option<String>,
 }
 
 impl AuthorizedRequest {
@@ -77,31 +81,21 @@ pub fn authorize(
 ) -> Result<AuthorizedRequest, Box<HttpResponse>> {
     let route = Route::find(head.uri.path(), &head.method);
     let now = time::unix_ms() / 1000;
-    // An Authorization header takes precedence over a cookie, because it indicates an API client.
-    // Signing in always requires the token, so that a cookie cannot extend its own session.
-    let is_sign_in = route == Some(Route::Session) && head.method == Method::POST;
-    let uses_token = is_sign_in || head.headers.contains_key(AUTHORIZATION);
-    let uses_session = !uses_token && guard.has_session(head, now);
     if conn.must_use_tls() && !route.is_some_and(Route::is_public) {
         return Err(Box::new(rejection_response(Rejection::TlsRequired)));
     }
-    if !route.is_some_and(Route::accepts_any_host)
-        && let Err(rejection) = guard.authorize_read(conn, &head.headers)
-    {
-        return Err(Box::new(rejection_response(rejection)));
-    }
     // Authenticate before routing, so that clients without the token cannot discover paths.
-    if !route.is_some_and(Route::is_public)
-        && !uses_session
-        && let Err(rejection) = guard.authenticate(&head.headers)
-    {
-        let show_sign_in_page = route == Some(Route::Index) && head.method == Method::GET;
-        return Err(Box::new(if show_sign_in_page {
-            with_html_page(rejection_response(rejection), assets::SIGN_IN)
+    let credential = authenticate(head, conn, guard, route, now).map_err(|rejection| {
+        let response = rejection_response(rejection);
+        let is_index = route == Some(Route::Index) && head.method == Method::GET;
+        let show_sign_in_page = is_index && response.status() == StatusCode::UNAUTHORIZED;
+        Box::new(if show_sign_in_page {
+            with_html_page(response, assets::SIGN_IN)
         } else {
-            rejection_response(rejection)
-        }));
-    }
+            response
+        })
+    })?;
+    let uses_session = credential == Credential::Session;
     let Some(route) = route else {
         let message = "unknown path; see /docs/reference-admin-api for the available endpoints";
         return Err(Box::new(error(StatusCode::NOT_FOUND, message)));
@@ -117,7 +111,7 @@ pub fn authorize(
         return Err(Box::new(rejection_response(rejection)));
     }
     if let Some(subject) = route.privileged_subject() {
-        privileged::authorize(subject, conn, guard, uses_session)?;
+        privileged::authorize(subject, conn, uses_session)?;
     }
     if route.is_mutating() {
         let authorized = if uses_session {
@@ -128,15 +122,21 @@ pub fn authorize(
         authorized.map_err(|rejection| Box::new(rejection_response(rejection)))?;
     }
     let secure = conn.is_tls || guard.is_behind_https_proxy(&head.headers);
-    let read_only = guard.read_only_reason(conn, &head.headers, query.get("origin"));
+    let read_only = match credential {
+        Credential::Absent => Some(Rejection::NotSignedIn),
+        _ => guard.read_only_reason(conn, &head.headers, query.get("origin")),
+    };
     let mut session = None;
-    if route == Route::Session
-        && let Some(sessions) = guard.sessions()
-    {
+    if route == Route::Session {
         // DELETE signs out by expiring the cookie, and POST signs in.
-        let scope = CookieScope::new(&head.headers, query.get("path"), secure);
+        let (sessions, scope) =
+            (guard.sessions(), CookieScope::new(&head.headers, query.get("path"), secure));
         session = Some(if head.method == Method::DELETE {
             NewSession { cookie: sessions.removal_cookie(scope), ..NewSession::default() }
+        } else if credential == Credential::Token && query.get("link") == Some("true") {
+            let code = generate_token();
+            guard.sign_in_codes.add(&code, now);
+            NewSession { sign_in_code: Some(code), ..sessions.create(now, scope) }
         } else {
             sessions.create(now, scope)
         });
@@ -148,13 +148,15 @@ pub fn authorize(
         read_only,
         query,
         session,
+        token_socket: guard.token_socket.clone(),
     })
 }
 
 /// Handles an authorized request. `body` is empty for routes without one. HEAD is handled like GET,
 /// and the server omits the body.
 pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) -> HttpResponse {
-    let AuthorizedRequest { route, client, query, headers, read_only, session } = request;
+    let AuthorizedRequest { route, client, query, headers, read_only, session, token_socket } =
+        request;
     // The permit delays the handover of a binary upgrade until this change is complete.
     let _permit = match route.change_kind() {
         Some(kind) => match api.admit_change(kind).await {
@@ -172,13 +174,19 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
         Route::Session => {
             let change_token = session.as_ref().map(|session| &session.change_token);
             let page_token = session.as_ref().map(|session| &session.page_token);
-            let tokens = json!({ "change": change_token, "page_token": page_token });
+            let mut tokens = json!({ "change": change_token, "page_token": page_token });
+            if let Some(code) = session.as_ref().and_then(|session| session.sign_in_code.as_ref()) {
+                tokens["sign_in_code"] = json!(code);
+            }
             let mut response = json(StatusCode::OK, &tokens);
             let cookie = session.and_then(|new| HeaderValue::from_str(&new.cookie).ok());
             response.headers_mut().extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
             response
         }
-        Route::Live => json(StatusCode::OK, &json!({ "alive": true })),
+        Route::Live => match token_socket {
+            Some(id) => json(StatusCode::OK, &json!({ "alive": true, "token_socket": id })),
+            None => json(StatusCode::OK, &json!({ "alive": true })),
+        },
         Route::Ready => readyz_response(api),
         Route::Metrics => match metrics::render(api) {
             Ok(text) => respond(StatusCode::OK, metrics::CONTENT_TYPE, text),

@@ -2,22 +2,17 @@
 
 use hyper::StatusCode;
 
-use crate::guard::Guard;
 use crate::server::connection_info::ConnectionInfo;
 use crate::server::response::{HttpResponse, error};
 
 /// Applies the stricter rules for a change of `subject`, which controls every node and may carry
-/// secrets. The caller has already verified the token or the session, if a token is configured.
+/// secrets. The caller has already verified the token or the session.
 pub(super) fn authorize(
     subject: &str,
     conn: ConnectionInfo,
-    guard: &Guard,
     uses_session: bool,
 ) -> Result<(), Box<HttpResponse>> {
-    // A guard has sessions only if a token is configured.
-    let requirement = if guard.sessions().is_none() {
-        "requires the admin token, also on loopback: set admin.token_file on this node and restart it"
-    } else if uses_session {
+    let requirement = if uses_session {
         "requires the admin token, not a dashboard session"
     } else if !conn.is_local() && !conn.is_tls {
         "requires TLS, except on a loopback address: set admin.tls"
@@ -33,12 +28,11 @@ mod tests {
 
     #[test]
     fn change_requires_the_token_and_loopback_or_tls() {
-        for (token, uses_session, address, is_tls, is_allowed) in [
-            (Some("t"), false, "127.0.0.1:1", false, true),
-            (Some("t"), false, "10.0.0.1:1", true, true),
-            (Some("t"), false, "10.0.0.1:1", false, false),
-            (Some("t"), true, "127.0.0.1:1", true, false),
-            (None, false, "127.0.0.1:1", true, false),
+        for (uses_session, address, is_tls, is_allowed) in [
+            (false, "127.0.0.1:1", false, true),
+            (false, "10.0.0.1:1", true, true),
+            (false, "10.0.0.1:1", false, false),
+            (true, "127.0.0.1:1", true, false),
         ] {
             let local_addr = address.parse().unwrap();
             let conn = ConnectionInfo {
@@ -47,8 +41,8 @@ mod tests {
                 is_tls,
                 listener_has_tls: is_tls,
             };
-            let result = authorize("tokens", conn, &Guard::new(token), uses_session);
-            assert_eq!(result.is_ok(), is_allowed, "{token:?} {uses_session} {conn:?}");
+            let result = authorize("tokens", conn, uses_session);
+            assert_eq!(result.is_ok(), is_allowed, "{uses_session} {conn:?}");
         }
     }
 }

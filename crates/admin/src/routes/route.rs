@@ -97,7 +97,7 @@ impl Route {
 
     /// Whether the read-only token grants the route. Operations are listed by name, because some
     /// that change nothing still reveal the configuration or the contents of requests.
-    fn accepts_read_token(self) -> bool {
+    pub(super) fn accepts_read_token(self) -> bool {
         let Route::Operation(id) = self else { return true };
         View::of(id).is_some()
             || matches!(
@@ -129,9 +129,9 @@ impl Route {
         }
     }
 
-    /// Whether it is served under any host name, as scrapers and probes require.
+    /// Whether it is served under any host name, as probes require.
     pub(super) fn accepts_any_host(self) -> bool {
-        matches!(self, Route::Live | Route::Ready | Route::Metrics)
+        matches!(self, Route::Live | Route::Ready)
     }
 
     /// The value of the `Allow` header.

@@ -7,10 +7,12 @@ use hyper::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 
 use super::*;
 use crate::api::commands::Command;
+use crate::api::credentials::TokenRole;
 use crate::api::limited_clients::{ClientFilter, LimitedClients};
 use crate::api::running_config::ConfigQuery;
 use crate::api_types::{Backends, Bans, Limits, Members, NodeResponses, PeerLinks, Rules, Status};
 use crate::fake::FakeNode;
+use crate::guard::SIGN_IN_HEADER;
 
 const LOOPBACK: ConnectionInfo = ConnectionInfo {
     local_addr: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9900),
@@ -50,7 +52,7 @@ fn send(
 }
 
 fn get(fake: &FakeNode, path: &str) -> HttpResponse {
-    send_without_body(fake, &Guard::new(None), "GET", path, "")
+    send_without_body(fake, &Guard::new("t"), "GET", path, "t")
 }
 
 async fn read_body(response: HttpResponse) -> Vec<u8> {
@@ -87,7 +89,7 @@ async fn every_view_deserializes_to_its_type() {
 
 #[test]
 fn renewal_requires_the_token_and_normalizes_the_name() {
-    let (fake, guard) = (FakeNode::sample(), Guard::new(Some("t")));
+    let (fake, guard) = (FakeNode::sample(), Guard::new("t"));
     let renew = |method, token, name: &str| {
         let body = json!({ "name": name }).to_string();
         send(&fake, &guard, method, "/api/v1/certificates/renew", token, body.as_bytes()).status()
@@ -114,7 +116,7 @@ async fn events_are_returned_once_or_streamed_with_a_cursor() {
     }
 
     let head = Request::get("/api/v1/events/stream").body(()).unwrap().into_parts().0;
-    let authorized = authorize(&head, LOOPBACK, &Guard::new(None)).unwrap();
+    let authorized = authorize(&head, LOOPBACK, &Guard::generated("t", "id")).unwrap();
     assert!(authorized.is_stream(&Method::GET));
     let deadline = time::now() + std::time::Duration::from_secs(60);
     let response = stream(authorized, &(Arc::new(fake) as Arc<dyn NodeApi>), deadline).await;
@@ -132,8 +134,9 @@ async fn one_stream_carries_the_overview_and_events() {
     let event = serde_json::to_string(&fake.events.events[0]).unwrap();
     let fake: Arc<dyn NodeApi> = Arc::new(fake);
     let read_stream = async |path: &str| {
-        let head = Request::get(path).body(()).unwrap().into_parts().0;
-        let authorized = authorize(&head, LOOPBACK, &Guard::new(None)).unwrap();
+        let head =
+            Request::get(path).header(AUTHORIZATION, "Bearer t").body(()).unwrap().into_parts().0;
+        let authorized = authorize(&head, LOOPBACK, &Guard::generated("t", "id")).unwrap();
         let deadline = time::now() + std::time::Duration::from_secs(60);
         String::from_utf8(read_body(stream(authorized, &fake, deadline).await).await).unwrap()
     };
@@ -169,7 +172,7 @@ async fn limited_clients_and_config_accept_query_parameters() {
 
 #[tokio::test]
 async fn get_lists_connections_and_post_closes_a_selection() {
-    let (fake, guard) = (FakeNode::sample(), Guard::new(None));
+    let (fake, guard) = (FakeNode::sample(), Guard::generated("t", "id"));
     let read_json = async |response: HttpResponse| -> serde_json::Value {
         serde_json::from_slice(&read_body(response).await).unwrap()
     };
@@ -181,7 +184,7 @@ async fn get_lists_connections_and_post_closes_a_selection() {
 
     let path = "/api/v1/connections/kill";
     assert_eq!(get(&fake, path).status(), StatusCode::METHOD_NOT_ALLOWED);
-    let kill = |body: &[u8]| send(&fake, &guard, "POST", path, "", body);
+    let kill = |body: &[u8]| send(&fake, &guard, "POST", path, "t", body);
     let expected = json!({ "kill": { "rule": "web" } });
     let killed = read_json(kill(br#"{"rule": "web"}"#)).await;
     assert_eq!(killed, json!({ "asked": expected, "everywhere": false }));
@@ -194,11 +197,11 @@ async fn get_lists_connections_and_post_closes_a_selection() {
 async fn purge_is_a_mutating_route_with_a_validated_body() {
     let (fake, path, body) =
         (FakeNode::sample(), "/api/v1/cache/purge", br#"{"urls":["/a","/b"]}"#);
-    let (open, protected) = (Guard::new(None), Guard::new(Some("t0ken")));
+    let guard = Guard::new("t");
     assert_eq!(get(&fake, path).status(), StatusCode::METHOD_NOT_ALLOWED);
-    assert_eq!(send(&fake, &protected, "POST", path, "", body).status(), StatusCode::UNAUTHORIZED);
-    assert_eq!(send(&fake, &open, "POST", path, "", b"{}").status(), StatusCode::BAD_REQUEST);
-    let response = read_body(send(&fake, &open, "POST", path, "", body)).await;
+    assert_eq!(send(&fake, &guard, "POST", path, "", body).status(), StatusCode::UNAUTHORIZED);
+    assert_eq!(send(&fake, &guard, "POST", path, "t", b"{}").status(), StatusCode::BAD_REQUEST);
+    let response = read_body(send(&fake, &guard, "POST", path, "t", body)).await;
     let response: serde_json::Value = serde_json::from_slice(&response).unwrap();
     assert_eq!(response["nodes"][0]["answer"], json!({ "removed": 2, "has_cache": true }));
 }
@@ -217,11 +220,11 @@ async fn readiness_reports_its_reasons() {
 
 #[test]
 fn unknown_paths_return_404_and_wrong_methods_405() {
-    let (fake, guard) = (FakeNode::sample(), Guard::new(None));
+    let (fake, guard) = (FakeNode::sample(), Guard::generated("t", "id"));
     for path in ["/nothing", "/api/v1", "/api/v1/members/", "//"] {
         assert_eq!(get(&fake, path).status(), StatusCode::NOT_FOUND, "{path}");
     }
-    let response = send_without_body(&fake, &guard, "DELETE", "/metrics", "");
+    let response = send_without_body(&fake, &guard, "DELETE", "/metrics", "t");
     assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED);
     assert_eq!(response.headers()[ALLOW], "GET, HEAD");
     let response = get(&fake, "/api/v1/leave");
@@ -232,7 +235,7 @@ fn unknown_paths_return_404_and_wrong_methods_405() {
 
 #[test]
 fn only_probes_are_exempt_from_the_token() {
-    let (fake, guard) = (FakeNode::sample(), Guard::new(Some("t0ken")));
+    let (fake, guard) = (FakeNode::sample(), Guard::new("t0ken"));
     for path in ["/livez", "/readyz"] {
         assert_eq!(
             send_without_body(&fake, &guard, "GET", path, "").status(),
@@ -256,17 +259,17 @@ fn only_probes_are_exempt_from_the_token() {
 
 #[test]
 fn leave_is_forwarded_to_node_once() {
-    let (fake, guard) = (FakeNode::sample(), Guard::new(None));
-    let response = send_without_body(&fake, &guard, "POST", "/api/v1/leave", "");
+    let (fake, guard) = (FakeNode::sample(), Guard::generated("t", "id"));
+    let response = send_without_body(&fake, &guard, "POST", "/api/v1/leave", "t");
     assert_eq!(response.status(), StatusCode::ACCEPTED);
     assert_eq!(fake.leave_calls.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
 async fn command_runs_on_node_and_returns_description() {
-    let (fake, guard) = (FakeNode::sample(), Guard::new(None));
+    let (fake, guard) = (FakeNode::sample(), Guard::generated("t", "id"));
     let path = "/api/v1/backends/drain";
-    let response = send(&fake, &guard, "POST", path, "", br#"{"backend": "10.0.0.7:8081"}"#);
+    let response = send(&fake, &guard, "POST", path, "t", br#"{"backend": "10.0.0.7:8081"}"#);
     assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(read_body(response).await.trim_ascii(), br#"{"done":"done"}"#);
     let commands = fake.commands.lock();
@@ -278,7 +281,7 @@ async fn command_runs_on_node_and_returns_description() {
 
 #[tokio::test]
 async fn rejected_command_returns_reason() {
-    let guard = Guard::new(None);
+    let guard = Guard::generated("t", "id");
     for (command_error, status) in [
         (CommandError::NotFound("no backend".into()), StatusCode::NOT_FOUND),
         (CommandError::Conflict("the last backend".into()), StatusCode::CONFLICT),
@@ -286,7 +289,7 @@ async fn rejected_command_returns_reason() {
         let message = command_error.message().into_owned();
         let fake = FakeNode { command_error: Some(command_error), ..FakeNode::sample() };
         let response =
-            send(&fake, &guard, "POST", "/api/v1/bans", "", br#"{"client": "10.0.0.1"}"#);
+            send(&fake, &guard, "POST", "/api/v1/bans", "t", br#"{"client": "10.0.0.1"}"#);
         assert_eq!(response.status(), status);
         assert_eq!(
             read_body(response).await.trim_ascii(),
@@ -294,33 +297,79 @@ async fn rejected_command_returns_reason() {
         );
     }
     let fake = FakeNode::sample();
-    let response = send(&fake, &guard, "POST", "/api/v1/bans", "", b"{}");
+    let response = send(&fake, &guard, "POST", "/api/v1/bans", "t", b"{}");
     assert_eq!(response.status(), StatusCode::BAD_REQUEST);
     for path in ["/api/v1/bans/lift", "/api/v1/backends/add"] {
         assert_eq!(get(&fake, path).status(), StatusCode::METHOD_NOT_ALLOWED);
     }
-    let response = send_without_body(&fake, &guard, "DELETE", "/api/v1/bans", "");
+    let response = send_without_body(&fake, &guard, "DELETE", "/api/v1/bans", "t");
     assert_eq!(response.headers()[ALLOW], "GET, HEAD, POST");
     assert!(fake.commands.lock().is_empty());
 }
 
 #[test]
-fn without_token_only_metrics_and_probes_accept_any_host() {
+fn without_token_only_probes_accept_any_host() {
     let status = |path: &str, host: &[u8]| {
         let request = Request::get(path).header("host", host).body(()).unwrap();
-        let rejection = authorize(&request.into_parts().0, LOOPBACK, &Guard::new(None)).err();
+        let rejection =
+            authorize(&request.into_parts().0, LOOPBACK, &Guard::generated("t", "id")).err();
         rejection.map_or(200, |response| response.status().as_u16())
     };
     for host in [&b"site.example:9900"[..], b"localhost.site.example", b"s\xc3\xa4te.example"] {
-        for path in ["/metrics", "/livez", "/readyz"] {
+        for path in ["/livez", "/readyz"] {
             assert_eq!(status(path, host), 200, "{path}");
         }
         for view in ["status", "members", "rules", "backends", "limits", "bans", "config", "x"] {
             assert_eq!(status(&format!("/api/v1/{view}"), host), 403, "{view}");
         }
-        assert_eq!(status("/", host), 403);
+        assert_eq!((status("/", host), status("/metrics", host)), (403, 403));
     }
     for host in ["localhost:9900", "127.0.0.1:1", "[::1]:9900", "10.0.0.1"] {
         assert_eq!(status("/api/v1/status", host.as_bytes()), 200, "{host}");
+    }
+}
+
+#[test]
+fn visitor_has_exactly_the_read_only_role() {
+    let (open, mut reader) = (Guard::generated("t", "id"), Guard::new("reader"));
+    reader.role = TokenRole::Read;
+    for (id, _) in OperationId::ALL {
+        let status = |guard: &Guard, token: Option<&str>| {
+            let mut request = Request::builder().method(id.spec().method()).uri(id.spec().path);
+            request = request.header("host", "localhost");
+            if let Some(token) = token {
+                request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            }
+            let result = authorize(&request.body(()).unwrap().into_parts().0, LOOPBACK, guard);
+            result.map_or_else(|response| response.status().as_u16(), |_| 200)
+        };
+        let expected = if status(&reader, Some("reader")) == 200 { 200 } else { 401 };
+        assert_eq!((status(&open, None), status(&open, Some("x"))), (expected, expected), "{id:?}");
+        assert!(expected == 401 || id.spec().method() == Method::GET, "{id:?}");
+        assert_eq!(status(&open, Some("t")), 200, "{id:?}");
+    }
+}
+
+#[test]
+fn sign_in_link_needs_the_token_and_starts_one_session() {
+    let guard = Guard::generated("t", "id");
+    let sign_in = |name: &str, value: &str| {
+        let request = Request::post("/api/v1/session?link=true").header(name, value);
+        let result = authorize(&request.body(()).unwrap().into_parts().0, LOOPBACK, &guard);
+        result.map(|request| request.session.unwrap()).map_err(|response| response.status())
+    };
+    let code = sign_in("authorization", "Bearer t").unwrap().sign_in_code.unwrap();
+    let change = Request::post("/api/v1/leave").header("host", "localhost");
+    let change = change.header(SIGN_IN_HEADER, &code).body(()).unwrap().into_parts().0;
+    assert!(authorize(&change, LOOPBACK, &guard).is_err());
+    let session = sign_in(SIGN_IN_HEADER, &code).unwrap();
+    assert_eq!(session.sign_in_code, None);
+    for (name, value) in [
+        ("host", "localhost"),
+        ("authorization", "Bearer x"),
+        (SIGN_IN_HEADER, code.as_str()),
+        ("cookie", session.cookie.as_str()),
+    ] {
+        assert_eq!(sign_in(name, value).err(), Some(StatusCode::UNAUTHORIZED), "{name}");
     }
 }

@@ -9,10 +9,7 @@ mod tls;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::fs::File;
-use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 pub use connection_info::ConnectionInfo;
@@ -24,15 +21,16 @@ use hyper::{Method, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use reauthorize::Credentials;
 use tidegate_base::common::{DrainWatch, Draining, time};
-use tidegate_net as net;
 use tls::TerminatorCache;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
+use crate::guard::generate_token;
 use crate::node_api::NodeApi;
-use crate::routes;
+use crate::spare_descriptors::SpareDescriptors;
+use crate::{routes, token_socket};
 
 const LOG_TARGET: &str = "tidegate::admin::server";
 
@@ -48,16 +46,26 @@ const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed accept, such as `EMFILE`, to avoid a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// File descriptors reserved for this listener. A node that has run out must still respond to
-/// probes, or it would be restarted for being busy.
+/// File descriptors reserved for this listener.
 const SPARE_DESCRIPTORS: usize = 8;
+
+/// The admin token with which a listener starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InitialToken {
+    /// The content of `admin.token_file`, or `None` if that file is unusable. All routes except the
+    /// probes require a token.
+    File(Option<String>),
+    /// A token that local commands fetch from the node. Without it, a client on loopback has the
+    /// read-only role.
+    Generated(String),
+}
 
 /// The settings of the admin listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerPlan {
-    /// The initial token, which all routes except the probes require.
-    pub token: Option<String>,
-    /// How long a token remains valid after it was replaced.
+    /// The admin token.
+    pub token: InitialToken,
+    /// How long a token remains valid after it was replaced, or after its file became unusable.
     pub token_grace: Duration,
     /// The origins of trusted reverse proxies, as browsers send them.
     pub trusted_origins: Vec<String>,
@@ -72,8 +80,8 @@ pub struct ServerPlan {
 }
 
 impl ServerPlan {
-    /// The default bounds, with `token` required if there is one.
-    pub fn new(token: Option<String>) -> Self {
+    /// The default bounds, with `token`.
+    pub fn new(token: InitialToken) -> Self {
         ServerPlan {
             token,
             token_grace: Duration::from_secs(10),
@@ -110,13 +118,35 @@ pub async fn serve(
     api: Arc<dyn NodeApi>,
     drain: DrainWatch,
 ) {
-    let credentials = Credentials::new(&plan, Arc::clone(&api));
+    let socket_id = generate_token();
+    let credentials = Credentials::new(&plan, &socket_id, Arc::clone(&api));
     let (scope, terminators) = (Scope::Admin(credentials.clone()), TerminatorCache::default());
-    let has_token = plan.token.is_some();
+    let generated = match plan.token.clone() {
+        InitialToken::Generated(token) => bind_token_socket(&listener, &socket_id).zip(Some(token)),
+        InitialToken::File(_) => None,
+    };
+    let maintain_token = async {
+        match generated {
+            Some((socket, token)) => token_socket::serve(socket, &token).await,
+            None => credentials.watch_token().await,
+        }
+    };
     tokio::select! {
         () = run_accept_loop(ServerState { plan, terminators, scope, api }, listener, drain) => {}
-        never = credentials.watch_token(), if has_token => match never {},
+        never = maintain_token => match never {},
     }
+}
+
+/// A failure does not stop the node, which can still carry traffic and write `TIDEGATE_ADMIN_FILE`.
+fn bind_token_socket(listener: &TcpListener, id: &str) -> Option<UnixListener> {
+    let socket = listener.local_addr().and_then(|address| token_socket::bind(address, id));
+    if let Err(error) = &socket {
+        tracing::warn!(
+            target: LOG_TARGET, %error,
+            "commands cannot fetch the admin token; allow Unix sockets, or set admin.token_file"
+        );
+    }
+    socket.ok()
 }
 
 /// Like [`serve`], but responds to every request with the node's readiness: 200 or 503. Each
@@ -125,7 +155,7 @@ pub async fn serve_readiness(listener: TcpListener, api: Arc<dyn NodeApi>, drain
     let plan = ServerPlan {
         header_timeout: PROBE_TIMEOUT,
         max_age: PROBE_TIMEOUT * 2,
-        ..ServerPlan::new(None)
+        ..ServerPlan::new(InitialToken::File(None))
     };
     let (scope, terminators) = (Scope::Readiness, TerminatorCache::default());
     run_accept_loop(ServerState { plan, terminators, scope, api }, listener, drain).await;
@@ -136,17 +166,17 @@ pub async fn serve_readiness(listener: TcpListener, api: Arc<dyn NodeApi>, drain
 async fn run_accept_loop(state: ServerState, listener: TcpListener, mut drain: DrainWatch) {
     let state = Arc::new(state);
     let mut connections = Connections::default();
-    let mut spare = SpareDescriptors::default();
+    let mut spare = SpareDescriptors::new(SPARE_DESCRIPTORS);
     let mut accept_failing = false;
     loop {
         let accepted = tokio::select! {
             biased;
             () = drain.reached(Draining::Over) => break,
             () = connections.join_next() => continue,
-            accepted = std::future::poll_fn(|cx| spare.poll_accept(&listener, cx)) => accepted,
+            accepted = std::future::poll_fn(|cx| spare.poll_accept(|| listener.poll_accept(cx))) => accepted,
         };
         match accepted {
-            Ok(stream) => {
+            Ok((stream, _)) => {
                 accept_failing = false;
                 connections.evict_oldest(state.plan.max_connections);
                 connections.add(handle_connection(stream, Arc::clone(&state), drain.clone()));
@@ -295,45 +325,6 @@ async fn handle(
         },
         Ok(Err(_)) => routes::body_too_large(max_bytes),
         Err(_) => routes::body_timeout(),
-    }
-}
-
-/// Open descriptors of `/dev/null`, which are closed one at a time when accept runs out of
-/// descriptors.
-#[derive(Default)]
-struct SpareDescriptors(Vec<File>);
-
-impl SpareDescriptors {
-    /// Accepts a connection, with a spare descriptor if no other is left.
-    fn poll_accept(
-        &mut self,
-        listener: &TcpListener,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<TcpStream>> {
-        self.refill();
-        let mut accepted = listener.poll_accept(cx);
-        if matches!(&accepted, Poll::Ready(Err(error)) if net::is_resource_exhaustion(error))
-            && self.release()
-        {
-            accepted = listener.poll_accept(cx);
-            // accept(2) reports EMFILE even if no client is waiting. Take the descriptor back before a
-            // worker does.
-            self.refill();
-        }
-        accepted.map_ok(|(stream, _)| stream)
-    }
-
-    /// Reopens released descriptors, as far as the limit allows.
-    fn refill(&mut self) {
-        while self.0.len() < SPARE_DESCRIPTORS {
-            let Ok(file) = File::open("/dev/null") else { return };
-            self.0.push(file);
-        }
-    }
-
-    /// Frees a descriptor; `false` when none is left.
-    fn release(&mut self) -> bool {
-        self.0.pop().is_some()
     }
 }
 

@@ -11,10 +11,10 @@ use hyper::http::request::Parts;
 use tidegate_base::common::time;
 use tokio::time::sleep;
 
-use super::{ConnectionInfo, ServerPlan};
+use super::{ConnectionInfo, InitialToken, ServerPlan};
 use crate::api::credentials::TOKEN_PREFIX;
-use crate::guard::{RotatingGuard, StoredGuards, bearer_token};
-use crate::node_api::NodeApi;
+use crate::guard::{Guard, RotatingGuard, StoredGuards, bearer_token};
+use crate::node_api::{NodeApi, TokenFile};
 use crate::routes::{self, AuthorizedRequest, Body, HttpResponse};
 use crate::server::response;
 
@@ -23,8 +23,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which an idle listener reads the configured token again. Each request also reads it.
 const IDLE_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-const UNUSABLE_TOKEN_FILE: &str = "the node cannot read a valid token from admin.token_file, so a new token has not \
-    taken effect; check the file's owner, permissions and content";
+const UNUSABLE_TOKEN_FILE: &str = "the node cannot read a valid token from admin.token_file; check the \
+    file's owner, permissions and content";
 
 /// The credentials that the listener accepts.
 #[derive(Clone)]
@@ -35,9 +35,15 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    pub(super) fn new(plan: &ServerPlan, api: Arc<dyn NodeApi>) -> Self {
-        let (token, origins) = (plan.token.clone(), plan.trusted_origins.clone());
-        let guard = RotatingGuard::new(token, origins, plan.token_grace, time::now());
+    /// `socket_id` names the socket that offers a generated token.
+    pub(super) fn new(plan: &ServerPlan, socket_id: &str, api: Arc<dyn NodeApi>) -> Self {
+        let guard = match &plan.token {
+            InitialToken::File(Some(token)) => Guard::new(token),
+            InitialToken::File(None) => Guard::locked(),
+            InitialToken::Generated(token) => Guard::generated(token, socket_id),
+        };
+        let guard = guard.with_trusted_origins(plan.trusted_origins.clone());
+        let guard = RotatingGuard::new(guard, plan.token_grace, time::now());
         Credentials { guard: Arc::new(guard), stored: Arc::default(), api }
     }
 
@@ -66,7 +72,7 @@ impl Credentials {
         // request may have no token at all, because the client may be unable to read the file too.
         if let Err(rejection) = &mut result
             && rejection.status() == StatusCode::UNAUTHORIZED
-            && self.api.is_token_file_unusable()
+            && self.api.admin_token() == TokenFile::Unusable
         {
             *rejection.body_mut() =
                 response::error(StatusCode::UNAUTHORIZED, UNUSABLE_TOKEN_FILE).into_body();
@@ -99,7 +105,7 @@ impl Credentials {
     /// Passes the currently configured tokens to the guard, which rotates to them if they changed.
     fn refresh_token(&self) {
         self.guard.update(time::now(), || self.api.admin_token());
-        self.guard.update_read_token(|| self.api.read_token());
+        self.guard.update_read_token(time::now(), || self.api.read_token());
     }
 }
 

@@ -71,11 +71,13 @@ pub(crate) fn with_html_page(mut response: HttpResponse, html: impl Into<Bytes>)
 
 pub(crate) fn rejection_response(rejection: Rejection) -> HttpResponse {
     let challenge = match rejection {
-        Rejection::NoToken => r#"Bearer realm="tidegate""#,
+        Rejection::NoToken | Rejection::NoGeneratedToken | Rejection::InvalidSignInLink => {
+            r#"Bearer realm="tidegate""#
+        }
         Rejection::WrongToken => r#"Bearer realm="tidegate", error="invalid_token""#,
         Rejection::ForeignHost
         | Rejection::ForeignOrigin
-        | Rejection::TokenNotConfigured
+        | Rejection::NotSignedIn
         | Rejection::NoTls
         | Rejection::TlsRequired
         | Rejection::MissingChangeToken

@@ -31,7 +31,7 @@ async fn start(plan: ServerPlan) -> TestServer {
 }
 
 fn default_plan() -> ServerPlan {
-    ServerPlan::new(None)
+    ServerPlan::new(InitialToken::Generated("t".into()))
 }
 
 impl TestServer {
@@ -176,7 +176,7 @@ async fn evicts_oldest_connection_at_limit() {
 
 #[tokio::test]
 async fn protected_routes_require_the_token() {
-    let node = start(ServerPlan::new(Some("t0ken".into()))).await;
+    let node = start(ServerPlan::new(InitialToken::File(Some("t0ken".into())))).await;
     let response = node.get("/metrics").await;
     assert!(response.starts_with("HTTP/1.1 401 "), "{response}");
     assert!(response.contains("www-authenticate: Bearer "), "{response}");
@@ -191,7 +191,7 @@ async fn leave_is_accepted_locally_but_not_cross_origin() {
     let node = start(default_plan()).await;
     let post = |headers: &str| {
         format!(
-            "POST /api/v1/leave HTTP/1.1\r\n{headers}Content-Length: 0\r\nConnection: close\r\n\r\n"
+            "POST /api/v1/leave HTTP/1.1\r\nAuthorization: Bearer t\r\n{headers}Content-Length: 0\r\nConnection: close\r\n\r\n"
         )
     };
     for foreign in [
@@ -212,7 +212,7 @@ async fn leave_is_accepted_locally_but_not_cross_origin() {
 fn ban_request(headers: &str, body: &str) -> String {
     let length = body.len();
     format!(
-        "POST /api/v1/bans HTTP/1.1\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+        "POST /api/v1/bans HTTP/1.1\r\nAuthorization: Bearer t\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     )
 }
 
@@ -246,8 +246,7 @@ async fn rejects_oversized_and_slow_bodies() {
     let large = format!("{{\"client\": \"{}\"}}", "1".repeat(5000));
     let response = node.send(ban_request("Host: localhost\r\n", &large).as_bytes()).await;
     assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
-    let chunked =
-        "POST /api/v1/bans HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let chunked = "POST /api/v1/bans HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer t\r\nTransfer-Encoding: chunked\r\n\r\n";
     let endless = format!("{chunked}{}", format!("fff\r\n{}\r\n", "a".repeat(0xfff)).repeat(4));
     let response = node.send(endless.as_bytes()).await;
     assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
@@ -271,16 +270,6 @@ async fn responds_until_drain_is_over() {
     timeout(TEST_TIMEOUT, node.task).await.expect("serve must return").unwrap();
     assert_eq!(read_to_end(&mut idle).await, "");
     assert!(TcpStream::connect(address).await.is_err());
-}
-
-#[test]
-fn spare_descriptors_are_released_and_refilled() {
-    let mut spare = SpareDescriptors::default();
-    assert!(!spare.release());
-    spare.refill();
-    assert!((0..SPARE_DESCRIPTORS).all(|_| spare.release()) && !spare.release());
-    spare.refill();
-    assert!(spare.release());
 }
 
 #[tokio::test]

@@ -84,11 +84,7 @@ const COMMAND_HINTS: &[(&[&str], &str)] = &[
         "use `tidegate top` to monitor the cluster, or `tidegate events --follow` to stream \
          events",
     ),
-    (
-        &["dashboard", "ui", "web"],
-        "open the admin listener in a browser (`admin.listen`, by default \
-         http://127.0.0.1:9900/)",
-    ),
+    (&["ui", "web"], "`tidegate dashboard` prints a link to the dashboard"),
     (&["metrics"], "the admin listener serves Prometheus metrics at /metrics"),
 ];
 

@@ -12,7 +12,7 @@ use clap::Command;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "init", "import", "check", "run", "completions"]),
     ("Change the configuration", &["reload", "apply", "config"]),
-    ("Monitor", &["status", "top", "rules", "events", "health", "notify"]),
+    ("Monitor", &["status", "top", "dashboard", "rules", "events", "health", "notify"]),
     ("Troubleshoot", &["doctor", "explain", "tail", "connections"]),
     ("Manage backends", &["backends", "backend", "drain", "undrain", "split"]),
     ("Control clients", &["limits", "api-keys", "bans", "ban", "unban"]),

@@ -4,6 +4,7 @@ pub(crate) mod all_nodes;
 pub(crate) mod backends;
 pub(crate) mod cache;
 pub(crate) mod connections;
+pub(crate) mod dashboard;
 pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod limits;

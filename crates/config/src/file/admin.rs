@@ -9,7 +9,7 @@ section! {
         listen: Scalar<SocketAddr> = Scalar(SocketAddr::from(([127, 0, 0, 1], 9900)))
             => optional(Text(listen_address::<9900>));
         token_file: Option<PathBuf>
-            => guard(PATH, "anyone who can reach the admin listener has full access");
+            => guard(PATH, "anyone who can reach the admin listener can read its status views");
         read_token_file: Option<PathBuf> => optional(PATH);
         health_endpoint: Option<Scalar<SocketAddr>> => optional(Text(listen_address::<9901>));
         tls: Option<AdminTls> => guard(Section(AdminTls::KEYS), "the token is sent in plaintext");

@@ -174,11 +174,11 @@ pub enum LogFormat {
 pub struct AdminPlan {
     /// Listening address.
     pub listen: SocketAddr,
-    /// The token, read from `token_file`; required unless `listen` is on loopback.
+    /// The token, read from `token_file`; `None` if that file is not set or has become unusable.
     pub token: Option<String>,
     /// The file that the token was read from.
     pub token_file: SourcePath,
-    /// The token that grants only metrics and status views. Requires `token`.
+    /// The token that grants only metrics and status views. Requires `token_file`.
     pub read_token: Option<String>,
     /// The file that `read_token` was read from.
     pub read_token_file: SourcePath,
@@ -187,6 +187,5 @@ pub struct AdminPlan {
     /// The address of an unauthenticated listener that reports only whether this node is ready.
     pub health: Option<SocketAddr>,
     /// Additional browser origins, such as those of reverse proxies, that may make changes.
-    /// Requires a token.
     pub trusted_origins: Vec<String>,
 }

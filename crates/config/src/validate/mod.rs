@@ -355,8 +355,8 @@ fn tcp(tcp: &file::Tcp) -> TcpOptions {
     }
 }
 
-/// Builds the admin listener's plan and reads its token. A listener that is not on loopback, or
-/// that has `trusted_origins`, requires a token.
+/// Builds the admin listener's plan and reads its token. A listener that is not on loopback
+/// requires a token file.
 fn admin(admin: &file::Admin, diagnostics: &mut Diagnostics<'_>) -> AdminPlan {
     let listen = admin.listen.0;
     let (token_file, token) =
@@ -377,15 +377,11 @@ fn admin(admin: &file::Admin, diagnostics: &mut Diagnostics<'_>) -> AdminPlan {
         diagnostics.error("admin.listen", message, hint);
     }
     if !has_token_file && admin.read_token_file.is_some() {
-        let message = "has no effect, because every client has full access without `token_file`";
+        let message = "has no effect, because every local client may read without `token_file`";
         diagnostics.error("admin.read_token_file", message, "add `token_file:`");
     }
     let tls = admin.tls.as_ref().and_then(|tls| admin_certificate(tls, diagnostics));
     let trusted_origins = values(&admin.trusted_origins);
-    if !has_token_file && !trusted_origins.is_empty() {
-        let message = "without a token, anyone who can reach the proxy would have full access";
-        diagnostics.error("admin.trusted_origins", message, "add `token_file:`");
-    }
     AdminPlan {
         listen,
         token,

@@ -27,7 +27,6 @@ use super::splits::SplitCommands;
 use super::tail::{TailScope, TailService};
 use super::view::{MemberList, RuleViews, StatusView};
 use crate::backup::BackupJobs;
-use crate::change::reload::FileRefresher;
 use crate::change::shared_config::{Replicator, SharedConfig, not_enabled};
 use crate::lifecycle::requests::RunRequests;
 use crate::lifecycle::upgrade::{CommandGate, ProcessGroup};
@@ -61,7 +60,6 @@ pub(crate) struct AdminApi {
     pub(crate) tail_service: Arc<TailService>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) key_rotation: Arc<KeyRotation>,
-    pub(crate) files: Arc<FileRefresher>,
     pub(crate) replicator: Option<Arc<Replicator>>,
     pub(crate) requests: Arc<RunRequests>,
     pub(crate) connections: Arc<LiveConnections>,

@@ -6,11 +6,14 @@ use std::sync::{Arc, Weak};
 use serde_json::value::RawValue;
 use tidegate_admin::api::commands::CommandError;
 use tidegate_admin::api::event_query::EventQuery;
-use tidegate_admin::node_api::{ApiFuture, ChangeKind, ChangePermit, NODE_STOPPED, NodeApi};
+use tidegate_admin::node_api::{
+    ApiFuture, ChangeKind, ChangePermit, NODE_STOPPED, NodeApi, TokenFile,
+};
 use tidegate_admin::operations::{Handler, Handlers, Reply};
 use tidegate_admin::overview::{Overview, SeriesByName};
 use tidegate_admin::{View, api_types};
 use tidegate_base::auth::api_keys::KeyHash;
+use tidegate_base::common::file::source_path::SourcePath;
 use tidegate_base::common::metrics::Sink;
 use tidegate_credentials::Token;
 use tidegate_net::tls::Certificate;
@@ -114,16 +117,11 @@ impl NodeApi for AdminView {
         self.with_api(|api| api.node.config.plan().admin.tls.clone())
     }
 
-    fn is_token_file_unusable(&self) -> bool {
+    fn read_token(&self) -> TokenFile {
         self.with_api(|api| {
-            // Only a failed reload justifies reading the file for an unauthenticated client.
-            let has_file_error = api.files.error().is_some();
-            has_file_error && api.node.config.plan().admin.is_token_file_unusable()
+            let plan = api.node.config.plan();
+            token_file(&plan.admin.read_token_file, plan.admin.read_token.as_deref())
         })
-    }
-
-    fn read_token(&self) -> Option<String> {
-        self.with_api(|api| api.node.config.plan().admin.read_token.clone())
     }
 
     fn stored_token(&self, hash: KeyHash) -> Option<Token> {
@@ -139,11 +137,22 @@ impl NodeApi for AdminView {
         self.with_api(|api| api.auth_failures.lock().record(now, client, has_token));
     }
 
-    fn admin_token(&self) -> Option<String> {
-        // Whether a token is required can only change with a restart.
+    fn admin_token(&self) -> TokenFile {
         self.with_api(|api| {
-            let is_required = api.node.config.boot_plan.admin.token.is_some();
-            if is_required { api.node.config.plan().admin.token.clone() } else { None }
+            // Only a restart replaces a generated token with a file.
+            if api.node.config.boot_plan.admin.token_file.0.is_none() {
+                return TokenFile::NotSet;
+            }
+            let plan = api.node.config.plan();
+            token_file(&plan.admin.token_file, plan.admin.token.as_deref())
         })
+    }
+}
+
+fn token_file(path: &SourcePath, token: Option<&str>) -> TokenFile {
+    match (&path.0, token) {
+        (_, Some(token)) => TokenFile::Valid(token.to_owned()),
+        (Some(_), None) => TokenFile::Unusable,
+        (None, None) => TokenFile::NotSet,
     }
 }

@@ -1,10 +1,12 @@
 //! Runs the admin listener and the health endpoint.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_admin::ServerPlan;
+use serde::{Deserialize, Serialize};
 use tidegate_admin::node_api::NodeApi;
+use tidegate_admin::{InitialToken, ServerPlan, generate_token};
 use tidegate_base::common::drain::DrainSignal;
 use tidegate_base::common::{Draining, drain_signal};
 use tidegate_config::AdminPlan;
@@ -31,15 +33,37 @@ pub(crate) fn bind_control_listeners(
     Ok((admin, health.transpose().map_err(BootError::Health)?))
 }
 
+/// The admin token of a node without `admin.token_file`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct GeneratedToken {
+    /// The address of the admin listener.
+    address: SocketAddr,
+    pub(crate) secret: String,
+}
+
 /// The two servers. An old process stops them before it drains, and other processes afterward.
 pub(crate) struct AdminServers {
     stop: DrainSignal,
     tasks: Tasks,
+    pub(crate) generated_token: Option<GeneratedToken>,
 }
 
 impl AdminServers {
-    pub(crate) fn new() -> Self {
-        AdminServers { stop: drain_signal().0, tasks: Tasks::default() }
+    /// `address` is the bound admin address, and `inherited` is the token from before an upgrade.
+    pub(crate) fn new(
+        plan: &AdminPlan,
+        address: SocketAddr,
+        inherited: Option<GeneratedToken>,
+    ) -> Self {
+        // Clients may still send the token to its previous address, which any user can now bind.
+        let inherited = inherited.filter(|token| token.address == address);
+        let generated_token = match plan.token_file.0 {
+            Some(_) => None,
+            None => {
+                inherited.or_else(|| Some(GeneratedToken { address, secret: generate_token() }))
+            }
+        };
+        AdminServers { stop: drain_signal().0, tasks: Tasks::default(), generated_token }
     }
 
     pub(crate) fn serve(
@@ -57,6 +81,10 @@ impl AdminServers {
             self.tasks.spawn("health endpoint", serving);
         }
         let AdminPlan { token, trusted_origins, .. } = plan.clone();
+        let token = match &self.generated_token {
+            Some(generated) => InitialToken::Generated(generated.secret.clone()),
+            None => InitialToken::File(token),
+        };
         let plan = ServerPlan { trusted_origins, ..ServerPlan::new(token) };
         let serving = admin.serve(self.stop.watch(), move |listener, drain| {
             tidegate_admin::serve(plan, listener, api, drain)

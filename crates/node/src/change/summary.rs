@@ -92,9 +92,9 @@ const STARTUP_SETTINGS: [StartupSetting; 7] = [
     // The token is read for each request. Only adding or removing it requires a restart.
     StartupSetting {
         key: "admin.token_file",
-        differs: |boot, new| boot.admin.token.is_some() != new.admin.token.is_some(),
+        differs: |boot, new| boot.admin.token_file.0.is_some() != new.admin.token_file.0.is_some(),
         restore: |boot, new| {
-            if new.admin.token.is_none() {
+            if new.admin.token_file.0.is_none() {
                 new.node.admin.token.clone_from(&boot.admin.token);
                 new.node.admin.token_file.clone_from(&boot.admin.token_file);
             }

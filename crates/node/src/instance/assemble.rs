@@ -119,8 +119,11 @@ pub(super) async fn assemble(
     )
     .map_err(BootError::Workers)?;
 
+    let admin_address = control_listeners.0.address().unwrap_or(plan.admin.listen);
+    let admin_servers =
+        AdminServers::new(&plan.admin, admin_address, takeover.and_then(Takeover::admin_token));
     let core = Core {
-        admin_address: control_listeners.0.address().unwrap_or(plan.admin.listen),
+        admin_address,
         reload_status: Arc::new(ReloadStatus::new(&config.plan().digest)),
         gate: Arc::new(CommandGate::new(Arc::clone(&phase))),
         node: Arc::new(NodeHandles {
@@ -140,7 +143,7 @@ pub(super) async fn assemble(
         workers: Arc::new(workers),
         memory: Arc::new(memory),
         drain: Arc::new(signal),
-        admin_servers: Arc::new(AdminServers::new()),
+        admin_servers: Arc::new(admin_servers),
         assigned_ports: listeners.assigned_ports.clone(),
         listeners: Arc::new(listeners.into()),
         quic_router: Arc::default(),

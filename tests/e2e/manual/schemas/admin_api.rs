@@ -15,7 +15,7 @@ use crate::acme::{send_client_hello, trusting};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node, generated_authorization};
 use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::{acquire_permit, binary, load, repo_root, wait_until};
 
@@ -332,10 +332,12 @@ fn call_acme_operations(api: &mut Client, backend: &str) {
     wait_until("the on-demand name is listed", DEFAULT_TIMEOUT, || {
         get("certificates")["certificates"][1]["on_demand"].is_object().then_some(())
     });
-    api.call("POST /api/v1/certificates/show", "", &json!({ "name": "b.test" }), 200);
-    api.call("POST /api/v1/certificates/order", "", &json!({ "names": ["c.test", "*"] }), 200);
-    api.call("POST /api/v1/certificates/delete", "", &json!({ "name": "b.test" }), 200);
-    api.call("POST /api/v1/certificates/renew", "", &json!({ "name": "a.test" }), 200);
+    api.call("GET /livez", "", &Value::Null, 200);
+    let token = generated_authorization(node.admin).unwrap();
+    api.call("POST /api/v1/certificates/show", &token, &json!({ "name": "b.test" }), 200);
+    api.call("POST /api/v1/certificates/order", &token, &json!({ "names": ["c.test", "*"] }), 200);
+    api.call("POST /api/v1/certificates/delete", &token, &json!({ "name": "b.test" }), 200);
+    api.call("POST /api/v1/certificates/renew", &token, &json!({ "name": "a.test" }), 200);
     wait_until("the event names the caller", DEFAULT_TIMEOUT, || {
         node.api_view("events").to_string().find("a.test is being ordered (requested by 127.")
     });
@@ -419,6 +421,7 @@ fn call_write_operations(api: &mut Client, a: &str, b: &str) {
     api.post("connections/kill?nodes=all", &json!({ "client": "192.0.2.0/24" }), 200);
     api.post("cache/purge", &json!({ "urls": ["https://example.com/a"] }), 200);
     api.post("session", &Value::Null, 200);
+    api.post("session?link=true", &Value::Null, 200);
     api.call("DELETE /api/v1/session", AUTH_HEADER, &Value::Null, 200);
 }
 

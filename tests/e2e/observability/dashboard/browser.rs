@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::node::sign_in_link;
 use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::{Requirement, run, wait_until_with_message};
 
@@ -89,8 +90,25 @@ impl Browser {
         browser
     }
 
-    /// Opens `url` in a new window.
+    /// Opens `url` in a new window. For the dashboard of a node with a generated token, it follows a
+    /// sign-in link first.
     pub(crate) fn open(&self, url: &str) -> Page {
+        let (base, fragment) = url.split_once('#').unwrap_or((url, ""));
+        let admin =
+            base.strip_prefix("http://").and_then(|rest| rest.strip_suffix('/')?.parse().ok());
+        let Some(link) = admin.and_then(sign_in_link) else { return self.open_as_visitor(url) };
+        let page = self.open_as_visitor(&link);
+        let has_reloaded = "performance.getEntriesByType('navigation')[0].type === 'reload'";
+        self.wait_until("the link has signed the page in", has_reloaded);
+        if !fragment.is_empty() {
+            self.navigate("about:blank");
+            self.navigate(url);
+        }
+        page
+    }
+
+    /// Like [`Browser::open`], but never signs in.
+    pub(crate) fn open_as_visitor(&self, url: &str) -> Page {
         let opened = self.session_command("POST", "/window/new", &json!({ "type": "window" }));
         let page = Page(opened["handle"].as_str().expect("a window").to_owned());
         self.switch_to(&page);

@@ -6,7 +6,7 @@ use super::browser::{Browser, CHROMIUM};
 use crate::harness::acquire_permit;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::Node;
+use crate::harness::node::{Node, sign_in_link};
 use crate::harness::server::{NGINX, Server, free_loopback_addr};
 
 #[test]
@@ -29,7 +29,8 @@ fn page_is_read_only_unless_the_proxy_origin_is_trusted() {
     let _nginx = Server::nginx(proxy_addr, &blocks);
     let browser = Browser::start();
     let url = format!("http://{proxy_addr}/");
-    browser.open(&url);
+    browser
+        .open(&sign_in_link(admin).unwrap().replace(&admin.to_string(), &proxy_addr.to_string()));
     let shows_read_only_notice =
         "document.querySelector('#read-only').innerText.includes('admin.trusted_origins')";
     browser.wait_until("the page shows the read-only notice", shows_read_only_notice);

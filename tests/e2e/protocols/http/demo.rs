@@ -31,6 +31,7 @@ fn every_command_printed_by_the_demo_works() {
     let mut commands = Vec::new();
     for line in guide.lines().map(Result::unwrap) {
         let Some(command) = line.strip_prefix("    ") else { continue };
+        assert!(!command.starts_with("http://") || command.contains("/#sign-in="), "{command}");
         // Skip the dashboard URL and the command that needs a terminal.
         if !command.starts_with("http://") && !command.contains(" top ") {
             commands.push(command.to_owned());

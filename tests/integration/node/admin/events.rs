@@ -57,7 +57,8 @@ impl EventFollower {
 async fn post(node: &TestNode, path: &str, body: &str) {
     let mut admin = TcpStream::connect(node.address(9900)).await.unwrap();
     let head = format!(
-        "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{}Content-Length: {}\r\n\r\n",
+        node.authorization().await,
         body.len()
     );
     admin.write_all((head + body).as_bytes()).await.unwrap();

@@ -177,6 +177,9 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("tidegate top", &[
         ("Monitor the cluster through the local node", "tidegate top"),
     ]),
+    ("tidegate dashboard", &[
+        ("Print a sign-in link for the local node", "tidegate dashboard"),
+    ]),
     ("tidegate events", &[
         ("Print events as they happen", "tidegate events --follow"),
         ("List the backend failures of the last day",

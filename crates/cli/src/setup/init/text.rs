@@ -24,8 +24,6 @@ const RULES_HEADER: &str = "\
 pub(in crate::setup) const SHARED_RULES: &str =
     "# The rules come from the cluster; change them with `tidegate apply`.\n";
 
-const NO_TOKEN_NOTE: &str = "# To run that command through this node, set `admin.token_file`.\n";
-
 // A line continuation would strip the indentation of the first line.
 
 /// The placeholder for a rule without backends.
@@ -76,9 +74,8 @@ pub(super) fn render(options: &InitOptions, paths: Paths<'_>) -> String {
         Contents::Rules => add_rules(&mut text, options),
         Contents::Node | Contents::JoiningNode => {
             text += SHARED_RULES;
-            match paths.token {
-                Some(file) => _ = writeln!(text, "\nadmin:\n  token_file: {}", yaml_quote(file)),
-                None => text += NO_TOKEN_NOTE,
+            if let Some(file) = paths.token {
+                let _ = writeln!(text, "\nadmin:\n  token_file: {}", yaml_quote(file));
             }
             if let Some(file) = paths.read_token {
                 let _ =

@@ -20,8 +20,8 @@ impl Step {
 }
 
 /// The first steps, which fit a terminal of 80 columns and 24 rows.
-pub(super) fn short(program: &str, ports: &Ports) -> String {
-    let mut steps = first_steps(ports);
+pub(super) fn short(program: &str, ports: &Ports, dashboard: &str) -> String {
+    let mut steps = first_steps(ports, dashboard);
     steps.extend(limit_steps(ports));
     steps.push(stop_a_node(program, ports));
     steps.push(Step::new(
@@ -32,8 +32,8 @@ pub(super) fn short(program: &str, ports: &Ports) -> String {
 }
 
 /// Every address and every step.
-pub(super) fn complete(program: &str, ports: &Ports) -> String {
-    let mut steps = first_steps(ports);
+pub(super) fn complete(program: &str, ports: &Ports, dashboard: &str) -> String {
+    let mut steps = first_steps(ports, dashboard);
     // Routing comes first, because it shares the request limit that the next step exhausts.
     steps.push(route_by_path(ports));
     steps.extend(limit_steps(ports));
@@ -60,13 +60,10 @@ fn render(steps: &[Step]) -> String {
 }
 
 /// The dashboard and load balancing.
-fn first_steps(ports: &Ports) -> Vec<Step> {
-    let Ports { web, admin, .. } = ports;
+fn first_steps(ports: &Ports, dashboard: &str) -> Vec<Step> {
+    let web = ports.web;
     vec![
-        Step::new(
-            "Open the dashboard, which already shows sample traffic",
-            [format!("http://127.0.0.1:{admin}/")],
-        ),
+        Step::new("Open the dashboard, which already shows sample traffic", [dashboard.to_owned()]),
         Step::new(
             "In another terminal, send a request to each node",
             [format!("curl http://127.0.0.1:{web} http://127.0.0.2:{web} http://127.0.0.3:{web}")],

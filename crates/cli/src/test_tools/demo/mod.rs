@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use tidegate_admin::Client;
 use tidegate_base::common::{DrainWatch, drain_signal};
 use tidegate_config::{LogFormat, LogPlan};
 use tidegate_net::raise_descriptor_limit;
@@ -114,9 +115,11 @@ async fn run(args: &DemoArgs) -> ExitCode {
             tokio::spawn(drain_on_leave(Arc::clone(&node)));
             nodes.push(node);
         }
-        Ok::<_, Box<dyn std::error::Error>>((nodes, ports))
+        let admin = format!("http://{}:{}", node_ip(0), ports.admin).parse()?;
+        let dashboard = Client::new(admin, None).sign_in_link().await?;
+        Ok::<_, Box<dyn std::error::Error>>((nodes, ports, dashboard))
     };
-    let (nodes, ports) = tokio::select! {
+    let (nodes, ports, dashboard) = tokio::select! {
         started = started => match started {
             Ok(started) => started,
             Err(error) => return print_failure(&error),
@@ -129,8 +132,11 @@ async fn run(args: &DemoArgs) -> ExitCode {
         clients.spawn(traffic::send_requests((node_ip(index), ports.sample).into()));
     }
     let program = std::env::args().next().unwrap_or_else(|| "tidegate".into());
-    let guide =
-        if args.all { guide::complete(&program, &ports) } else { guide::short(&program, &ports) };
+    let guide = if args.all {
+        guide::complete(&program, &ports, &dashboard)
+    } else {
+        guide::short(&program, &ports, &dashboard)
+    };
     // The demo keeps running even if stdout is closed.
     let _ = std::io::stdout().write_all(guide.as_bytes());
 
@@ -314,7 +320,8 @@ mod tests {
 
     #[test]
     fn short_guide_fits_one_screen() {
-        let text = guide::short("target/debug/tidegate", &pick_ports().unwrap());
+        let link = format!("http://127.0.0.1:9900/#sign-in={}", tidegate_admin::generate_token());
+        let text = guide::short("target/debug/tidegate", &pick_ports().unwrap(), &link);
         let rows: usize = text.lines().map(|line| line.len().div_ceil(80).max(1)).sum();
         // The cursor needs the last row.
         assert!(rows < 24, "{rows} rows:\n{text}");

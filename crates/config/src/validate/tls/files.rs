@@ -17,7 +17,8 @@ use crate::validate::Diagnostics;
 use crate::validate::secret_files::permissions_hint;
 
 impl AdminPlan {
-    /// Reads the token files again. A token stays if its file is invalid.
+    /// Reads the token files again. An unusable file has no token, because it may have been
+    /// deleted or replaced to revoke the previous one.
     pub(crate) fn reload_tokens(&mut self) -> Vec<Problem> {
         let mut problems = Vec::new();
         for (name, file, token) in [
@@ -28,17 +29,13 @@ impl AdminPlan {
             match crate::validate::read_token(file) {
                 Ok(new) => *token = Some(new),
                 Err(Problem { message, hint }) => {
-                    let message = format!("{message}, so the previous {name} stays valid");
+                    *token = None;
+                    let message = format!("{message}, so the previous {name} expires within 10 s");
                     problems.push(Problem::new(message, hint));
                 }
             }
         }
         problems
-    }
-
-    /// Whether `token_file` is currently unreadable or invalid.
-    pub fn is_token_file_unusable(&self) -> bool {
-        self.token_file.0.as_deref().is_some_and(|file| crate::validate::read_token(file).is_err())
     }
 }
 

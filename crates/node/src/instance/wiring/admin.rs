@@ -226,7 +226,6 @@ impl Admin {
             invitations: features.invitations.clone(),
             tail_service: features.tail_service.clone(),
             notifier: features.notifier.clone(),
-            files: changes.files.clone(),
             replicator: changes.replicator.clone(),
             requests: lifecycle.requests.clone(),
             connections: serving.connections.clone(),

@@ -43,6 +43,7 @@ impl Lifecycle {
         let reporter = Arc::new(StatusReporter {
             node: core.node.clone(),
             admin_address: core.admin_address,
+            generated_token: core.admin_servers.generated_token.clone().map(|token| token.secret),
             workers: core.workers.clone(),
             reload_status: core.reload_status.clone(),
             readiness: serving.readiness.clone(),

@@ -280,7 +280,10 @@ rules: [{ listen: \"127.0.0.1:8001\", protocol: http, backends: [\"127.0.0.1:1\"
         fs::remove_file(dir.path().join("token")).unwrap();
         fs::remove_file(dir.path().join("busy.html")).unwrap();
         let (loaded, _) = last_good.load(&file).unwrap();
-        assert_eq!(loaded.plan, running, "saved copies are the fallback");
+        assert_eq!(loaded.plan.admin.token, None, "a saved copy revives no token");
+        let mut expected = running;
+        expected.node.admin.token = None;
+        assert_eq!(loaded.plan, expected, "saved copies are the fallback");
         assert_eq!(mode("state/last-good/files/1-token") & 0o777, 0o600);
     }
 

@@ -57,6 +57,7 @@ static IS_MAIN_PROCESS: Mutex<bool> = Mutex::new(true);
 pub(crate) struct StatusReporter {
     pub(crate) node: Arc<NodeHandles>,
     pub(crate) admin_address: SocketAddr,
+    pub(crate) generated_token: Option<String>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) reload_status: Arc<ReloadStatus>,
     pub(crate) readiness: Arc<Readiness>,
@@ -84,10 +85,10 @@ impl StatusReporter {
     /// Writes the admin address and token in use to the file that the service's commands read.
     pub(crate) fn publish_admin_access(&self) {
         let Some(path) = access_file::path() else { return };
-        let (admin, token) =
-            (&self.node.config.boot_plan.admin, self.node.config.plan().admin.token.clone());
-        // Adding or removing the token requires a restart, so the existing file is still correct.
-        if token.is_some() != admin.token.is_some() && path.exists() {
+        let admin = &self.node.config.boot_plan.admin;
+        let token = self.generated_token.clone().or(self.node.config.plan().admin.token.clone());
+        // The token file is unusable, or its removal needs a restart. The last token may still work.
+        if token.is_none() && path.exists() {
             return;
         }
         if let Err(error) =

@@ -240,6 +240,7 @@ impl Attempt<'_> {
             limits: running_limits(&upgrader.node.config),
             client: client.as_ref().map(|client| client.address),
             client_token: client.and_then(|client| client.token),
+            admin_token: upgrader.admin_servers.generated_token.clone(),
         };
         let lock = identity.and_then(|identity| identity.state_lock).map(OwnedFd::from);
         let descriptors = groups.into_iter().flat_map(|group| group.sockets).chain(lock).collect();

@@ -21,6 +21,7 @@ use tidegate_proxy::{FlowState, QuicRoute};
 use super::limits::connection_counts::{ConnectionCounts, KeyPermits};
 use super::limits::permit_requests::PermitRequests;
 use super::metrics::MetricTotals;
+use crate::admin::servers::GeneratedToken;
 use crate::change::moved_pools::PoolLayout;
 use crate::change::warnings::LimitSummary;
 use crate::services::jwt_keys::SavedKeySet;
@@ -143,6 +144,9 @@ pub(super) struct Offer {
     /// The name of that client's token, if it is from the credential store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client_token: Option<String>,
+    /// The generated admin token. Both processes accept requests for a moment, so they share it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) admin_token: Option<GeneratedToken>,
 }
 
 /// Some of the flows of one listening socket.

@@ -20,6 +20,7 @@ use super::launch::startup_path;
 use super::link::{Incoming, Link, Requests, Responder};
 use super::protocol::{HelloReply, Offer, PROTOCOL_VERSION, Request};
 use super::state;
+use crate::admin::servers::GeneratedToken;
 use crate::storage::state_owner::OwnerRecord;
 
 pub(super) const PREDECESSOR_GONE: &str = "the running process canceled the upgrade";
@@ -37,6 +38,11 @@ pub(crate) struct Takeover {
 }
 
 impl Takeover {
+    /// The admin token that the running process has generated, if any.
+    pub(crate) fn admin_token(&self) -> Option<GeneratedToken> {
+        self.offer.admin_token.clone()
+    }
+
     /// Receives the offer of the running process over `socket`.
     pub(crate) async fn accept(socket: OwnedFd) -> Result<Arc<Takeover>, String> {
         let (link, mut requests) = Link::open(socket).map_err(|error| error.to_string())?;

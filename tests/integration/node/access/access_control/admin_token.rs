@@ -1,4 +1,4 @@
-//! A replaced admin token ends dashboard sessions and their open streams.
+//! Generated, replaced and unusable admin tokens.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::client::{Client, Version};
 use super::{ALWAYS_200, http_rule};
-use crate::node::world::unique_host;
+use crate::node::world::{TestNode, unique_host};
 use crate::support::TEST_TIMEOUT;
 
 async fn read_until(stream: &mut TcpStream, end: &str) -> String {
@@ -102,5 +102,38 @@ async fn unusable_token_file_is_explained_with_and_without_a_token() {
             assert!(response.starts_with("HTTP/1.1 401 "), "{response}");
             assert_eq!(response.contains("cannot read a valid token"), is_unusable, "{response}");
         }
+        let mut client = Client::plain(Version::Http1, (host, 9900).into()).await;
+        let status = client.get("/api/v1/status", &[("authorization", "Bearer old")]).await;
+        assert_eq!(status, Some(401), "the saved copy revives no token");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_node_of_a_process_generates_its_own_token() {
+    let mut nodes = Vec::new();
+    for host in [unique_host(), unique_host()] {
+        nodes.push(TestNode::start(host, &http_rule(host, ALWAYS_200)).await);
+    }
+    let (own, other) = (nodes[0].authorization().await, nodes[1].authorization().await);
+    let ban = "{\"client\": \"192.0.2.7\"}";
+    for (line, host, header, expected) in [
+        ("GET /", "localhost", "", 200),
+        ("GET /metrics", "localhost", "", 200),
+        ("GET /metrics", "localhost", other.as_str(), 200),
+        ("GET /metrics", "site.example", "", 403),
+        ("GET /metrics", "site.example", own.as_str(), 200),
+        ("GET /api/v1/config", "localhost", "", 401),
+        ("POST /api/v1/bans", "localhost", "", 401),
+        ("POST /api/v1/bans", "localhost", other.as_str(), 401),
+        ("POST /api/v1/bans", "localhost", own.as_str(), 200),
+    ] {
+        let mut stream = TcpStream::connect(nodes[0].address(9900)).await.unwrap();
+        let length = ban.len();
+        let request = format!(
+            "{line} HTTP/1.1\r\nHost: {host}\r\n{header}Content-Length: {length}\r\n\r\n{ban}"
+        );
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let status = read_until(&mut stream, "\r\n").await;
+        assert!(status.starts_with(&format!("HTTP/1.1 {expected} ")), "{request}: {status}");
     }
 }

@@ -18,7 +18,8 @@ async fn ban(node: &TestNode, client: &str) {
     let body = format!("{{\"client\": \"{client}\"}}");
     let request = format!(
         "POST /api/v1/bans HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-         Content-Length: {}\r\n\r\n{body}",
+         {}Content-Length: {}\r\n\r\n{body}",
+        node.authorization().await,
         body.len()
     );
     let mut admin = connect(node.address(9900)).await;
