@@ -294,3 +294,21 @@ test -z "$(grep -F "$(cut -d'"' -f8 before)" home1001/log)"
 "#;
     run_script(&format!("{USERS}{script}"));
 }
+
+#[test]
+#[ignore = "needs root: run with cargo test --test e2e -- --ignored"]
+fn token_from_a_file_is_not_sent_to_the_listener_of_another_user() {
+    let script = r#"
+start_as 1001 127.0.0.1:9900
+configure /etc/tidegate installed 127.0.0.1:9900
+cp -p /etc/tidegate/secret /etc/tidegate/token
+"$tidegate" ban 192.0.2.1 2>notes
+grep 'not sending the token in /etc/tidegate/token, because user 1001' notes
+grep 'not sending the token in /etc/tidegate/secret' notes
+test -z "$(grep 'wrong admin token' home1001/log)"
+chown 1001 /etc/tidegate/secret /etc/tidegate/token
+test -z "$("$tidegate" ban 192.0.2.2 2>&1 >/dev/null)"
+until grep 'wrong admin token' home1001/log; do sleep 0.05; done
+"#;
+    run_script(&format!("{USERS}{script}"));
+}

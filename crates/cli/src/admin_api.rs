@@ -16,6 +16,7 @@ use tidegate_net::tls::{Roots, Trust};
 
 use crate::console::{CliError, block_on, failed, print, print_note, terminal_width};
 use crate::local_nodes::{LocalNode, WORKING_FILE, default_file, probe, select_target};
+use crate::token_recipient::may_receive;
 
 /// The token that `tidegate init --shared-config` creates for the packaged service.
 const DEFAULT_TOKEN_FILE: &str = "/etc/tidegate/token";
@@ -148,6 +149,11 @@ pub(crate) fn find_client(args: &NodeArgs) -> Result<Search, CliError> {
     {
         let client = access_file::read(&path)
             .map_err(|error| failed(format!("cannot read {}: {error}", path.display())))?;
+        let client = if client.has_token() && !may_receive(client.target(), &path) {
+            client.without_token()
+        } else {
+            client
+        };
         return Ok(Search { client: Ok(client), note: None });
     }
     let token = file.as_deref().map(read_token).transpose()?;
@@ -210,8 +216,10 @@ fn find_token(
     trust: &Trust,
     nodes: &[LocalNode],
 ) -> Result<Option<String>, CliError> {
-    let mut tokens = Vec::from_iter(default_token(target, Path::new(DEFAULT_TOKEN_FILE)));
-    for token in nodes.iter().filter_map(|node| node.token_for(target)) {
+    let default_file = Path::new(DEFAULT_TOKEN_FILE);
+    let default = default_token(target, default_file).filter(|_| may_receive(target, default_file));
+    let mut tokens = Vec::from_iter(default);
+    for token in nodes.iter().filter_map(|node| node.token_to_send(target)) {
         if !tokens.contains(&token) {
             tokens.push(token);
         }
@@ -243,7 +251,7 @@ pub(crate) fn configured_client(args: &NodeArgs, path: &Path, is_named: bool) ->
     tidegate_config::load(path).ok()?;
     let token = match token_file(args) {
         Some(file) => Some(read_token(&file).ok()?),
-        None => node.token_for(&node.target),
+        None => node.token_to_send(&node.target),
     };
     let trust = load_ca(&args.admin).ok()?.unwrap_or(LOCAL_TRUST);
     Some(Client::new(node.target, token).with_trust(trust))

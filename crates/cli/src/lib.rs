@@ -15,6 +15,7 @@ mod local_nodes;
 mod operate;
 pub mod setup;
 pub mod test_tools;
+mod token_recipient;
 
 use std::ffi::OsString;
 use std::path::PathBuf;

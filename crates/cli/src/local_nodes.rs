@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tidegate_admin::{Client, ClientError, Target, access_file};
 use tidegate_base::common::Host;
@@ -13,6 +13,8 @@ use tidegate_base::common::file::open;
 use tidegate_config::AdminAccess;
 use tidegate_net::resolver::interface_addresses;
 use tidegate_net::tls::Trust;
+
+use crate::token_recipient::may_receive;
 
 /// The configuration in the working directory.
 pub(crate) const WORKING_FILE: &str = "lb.yaml";
@@ -27,6 +29,7 @@ pub(crate) struct LocalNode {
     pub(crate) target: Target,
     listen: SocketAddr,
     token: Option<String>,
+    token_file: Option<PathBuf>,
 }
 
 impl LocalNode {
@@ -70,13 +73,19 @@ impl LocalNode {
         is_accepted && endpoint.port == self.listen.port()
     }
 
+    /// Like [`LocalNode::token_for`], but only if the listener at `target` may receive the token.
+    pub(crate) fn token_to_send(&self, target: &Target) -> Option<String> {
+        let (token, file) = (self.token_for(target)?, self.token_file.as_deref()?);
+        may_receive(target, file).then_some(token)
+    }
+
     /// The node's token, but only if `target` is the node's own address.
-    pub(crate) fn token_for(&self, target: &Target) -> Option<String> {
+    fn token_for(&self, target: &Target) -> Option<String> {
         if self.listens_at(target) { self.token.clone() } else { None }
     }
 
     fn new(access: Option<AdminAccess>) -> Result<LocalNode, String> {
-        let AdminAccess { listen, has_tls, token } = access.ok_or(
+        let AdminAccess { listen, has_tls, token, token_file } = access.ok_or(
             "its YAML or its `admin` section is invalid, or uses a variable that is not set; see \
              `tidegate check`",
         )?;
@@ -85,7 +94,7 @@ impl LocalNode {
         }
         let url = access_file::local_url(listen, has_tls);
         let target = url.parse::<Target>().map_err(|error| error.to_string())?;
-        Ok(LocalNode { target, listen, token })
+        Ok(LocalNode { target, listen, token, token_file })
     }
 }
 
@@ -177,6 +186,7 @@ mod tests {
                 target: listen.parse().unwrap(),
                 listen: listen.parse().unwrap(),
                 token: Some("secret".to_owned()),
+                token_file: None,
             };
             assert_eq!(node.token_for(&url.parse().unwrap()).is_some(), expected, "{listen} {url}");
         }

@@ -261,7 +261,7 @@ fn count_drops(table: &str, counts: &mut BTreeMap<u16, u64>) {
 }
 
 /// Parses an address from `/proc/net`, which consists of native-endian 32-bit words in hex.
-fn parse_proc_address(text: &str) -> Option<SocketAddr> {
+pub(crate) fn parse_proc_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
     let word = |offset: usize| {

@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use tidegate_admin::Client;
 use tidegate_admin::api_types::{FloatingIpState, FloatingIps};
 use tidegate_admin::operations::GetFloatingIps;
+use tidegate_admin::{Client, Target};
 use tidegate_config::Plan;
 use tidegate_node::services::floating_ips::diagnosis::{Problem, inspect, privilege_problem};
 
 use crate::console::block_on;
+use crate::token_recipient::may_receive;
 
 /// A reason why a floating IP does not work on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +80,10 @@ fn query_running_node(plan: &Plan) -> Option<FloatingIps> {
         ip if ip.is_loopback() => listen.to_string(),
         _ => return None,
     };
-    let client = Client::new(format!("http://{host}").parse().ok()?, plan.admin.token.clone());
+    let target = format!("http://{host}").parse::<Target>().ok()?;
+    if plan.admin.token_file.0.as_deref().is_some_and(|file| !may_receive(&target, file)) {
+        return None;
+    }
+    let client = Client::new(target, plan.admin.token.clone());
     block_on(client.call::<GetFloatingIps>()).ok()?.ok()
 }

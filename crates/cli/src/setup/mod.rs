@@ -15,4 +15,4 @@ mod launch;
 pub(crate) mod restore;
 mod service;
 pub(crate) mod show_config;
-mod user;
+pub(crate) mod user;

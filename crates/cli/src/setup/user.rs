@@ -1,4 +1,4 @@
-//! Looks up local users and switches to one, for `check --as` and `init`.
+//! Looks up local users and switches to one.
 
 use std::fs;
 
@@ -32,6 +32,15 @@ pub(super) fn switch_to_user(name: &str) -> Result<(), String> {
 /// Looks up the user `name`, without supplementary groups.
 pub(super) fn find_user(name: &str) -> Option<User> {
     parse_user(name, &fs::read_to_string("/etc/passwd").ok()?, "")
+}
+
+/// The primary and supplementary groups of the user `uid`, or none if the user is not listed.
+pub(crate) fn groups_of(uid: u32) -> Vec<u32> {
+    let [passwd, group_file] =
+        ["/etc/passwd", "/etc/group"].map(|path| fs::read_to_string(path).unwrap_or_default());
+    let entry = passwd.lines().find(|line| line.split(':').nth(2) == Some(&uid.to_string()));
+    let user = entry.and_then(|line| parse_user(line.split(':').next()?, line, &group_file));
+    user.map(|user| [vec![user.gid], user.groups].concat()).unwrap_or_default()
 }
 
 /// Looks `name` up in the text of passwd(5) and group(5).

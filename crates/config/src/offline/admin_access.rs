@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::load::{Draft, base_dir, display_name, process_env, read_texts};
 use crate::scalars::matches_keyword;
@@ -20,6 +20,8 @@ pub struct AdminAccess {
     pub has_tls: bool,
     /// The contents of `admin.token_file`; `None` if it is not set or this user cannot read it.
     pub token: Option<String>,
+    /// The path of `admin.token_file`.
+    pub token_file: Option<PathBuf>,
 }
 
 impl AdminAccess {
@@ -50,8 +52,10 @@ impl AdminAccess {
             listen: admin.listen.0,
             has_tls: admin.tls.is_some(),
             token: token_file
+                .as_deref()
                 .filter(|file| may_read_token(file))
-                .and_then(|file| read_token(&file).ok()),
+                .and_then(|file| read_token(file).ok()),
+            token_file,
         })
     }
 }

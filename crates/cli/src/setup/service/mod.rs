@@ -12,6 +12,7 @@ use tidegate_base::common::whole_file::{Access, create};
 use tidegate_net::tls::Trust;
 
 use crate::console::{CliError, block_on, failed, print, print_note};
+use crate::token_recipient::may_receive;
 
 /// The file that the service runs.
 pub(super) const CONFIG_FILE: &str = "/etc/tidegate/lb.yaml";
@@ -73,8 +74,7 @@ pub(super) fn allow_floating_ips() -> Result<(), CliError> {
 pub(super) fn restart(goal: Goal) -> Result<(), CliError> {
     let admin = tidegate_config::load(Path::new(CONFIG_FILE)).map_err(failed)?.plan.node.admin;
     let url = access_file::local_url(admin.listen, admin.tls.is_some());
-    // The connection does not leave the host, and the certificate need not name the address.
-    let client = Client::new(url.parse().map_err(failed)?, admin.token).with_trust(Trust::Anybody);
+    let target = url.parse().map_err(failed)?;
     // The node can run even if the unit directory is read-only.
     if systemctl(&["enable", "tidegate"]).is_err() {
         print_note(format_args!(
@@ -83,6 +83,13 @@ pub(super) fn restart(goal: Goal) -> Result<(), CliError> {
     }
     print("restarting the service\n")?;
     systemctl(&["restart", "tidegate"])?;
+    // If another user has taken the address, the node may have started from its last good copy.
+    let token = match &admin.token_file.0 {
+        Some(file) if may_receive(&target, file) => admin.token,
+        _ => None,
+    };
+    // The connection does not leave the host, and the certificate need not name the address.
+    let client = Client::new(target, token).with_trust(Trust::Anybody);
     block_on(wait_for(&client, goal))?
         .map_err(|reason| failed(format!("the node is not ready: {reason}\n{FAILURE_HINT}")))?;
     print(match goal {
