@@ -1,7 +1,7 @@
 //! tidegate: a TCP, UDP, TLS and HTTP load balancer with built-in clustering.
 //!
 //! Every node runs the complete proxy data plane and a SWIM gossip agent. This crate contains the binary
-//! and the stable library API. `docs/architecture.md` describes the crates that implement them.
+//! and the library API. `docs/architecture.md` describes the crates that implement them.
 //!
 //! # Use from Rust
 //!
@@ -15,29 +15,66 @@
 //!   without TLS, using `splice(2)` for bulk data;
 //! - [`net::tls::Terminator`]: TLS termination with client certificate identities.
 //!
+//! The modules contain the types that these parts take and return.
 //! `docs/library.md` describes them, and `examples/balancer.rs` is a complete example. Only Linux
 //! is supported.
 
 #![forbid(unsafe_code)]
 
-mod compat;
+mod balancer;
+pub mod proxy;
+pub mod upstream;
 
-#[doc(inline)]
-pub use compat::proxy::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
-pub use compat::{base, net, proxy, traffic, upstream};
-#[doc(inline)]
-pub use tidegate_base::{balance, health};
+pub use balancer::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
 
-// The remaining modules have no stable API. The tests, benchmarks and fuzz targets use them.
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub use {
-    tidegate_acme as acme, tidegate_admin as admin, tidegate_cli as cli,
-    tidegate_cluster as cluster, tidegate_cluster::crdt, tidegate_config as config,
-    tidegate_discovery as discovery, tidegate_import as import, tidegate_node as node,
-};
-#[doc(hidden)]
-pub use {tidegate_base::auth, tidegate_http as http, tidegate_http::cache};
+/// Load balancing algorithms.
+pub mod balance {
+    pub use tidegate_base::balance::Policy;
+}
+
+/// Addresses, names and client identities.
+pub mod base {
+    pub use tidegate_base::common::{
+        BackendAddr, Endpoint, EndpointError, Host, Identity, KeyHash, LimitId, NodeId, NodeName,
+        PhaseHistogram, Ratio, RuleName,
+    };
+}
+
+/// The settings and results of health checks.
+pub mod health {
+    pub use tidegate_base::health::{
+        CheckKind, CheckPlan, CircuitState, HealthReport, OutlierPlan, Password, Verdict, Vote,
+    };
+}
+
+/// Listeners, the relay and TLS.
+pub mod net {
+    pub use tidegate_net::relay::{
+        ByteCounter, MaybeTlsStream, RelayEnd, RelayOptions, Side, relay, relay_legs,
+    };
+    pub use tidegate_net::{Keepalive, ResolveError, TcpOptions, bind_listeners};
+
+    /// TLS termination, and the settings for TLS toward backends.
+    pub mod tls {
+        pub use tidegate_net::tls::{
+            CertInfo, Certificate, CertificateFiles, ClientsPlan, Expiring, ExpiringKind, FileRole,
+            HandshakeFault, MaterialError, OriginatePlan, RevocationLists, Roots, ServedPlan,
+            Session, SetupError, TerminatePlan, Terminator, TicketKeys, TicketSecret, TicketSet,
+            TlsVersion, Trust,
+        };
+    }
+}
+
+/// Rate limits, bandwidth limits and authorization. The caller passes the current time, so these
+/// types need no runtime.
+pub mod traffic {
+    pub use tidegate_limits::{
+        Action, Algorithm, Authorization, AuthorizationPlan, AuthorizationRule, AuthzDecision,
+        ClockOrigin, Consistency, Decision, Destination, LimitCounts, LimitKey, LimitPlan,
+        LimitScope, LimitSubject, Limiter, OnIsolated, OnPartition, OwnerRequest, Pacer,
+        Permission, Quota, Rates, Sharing, ShorthandError, parse_short,
+    };
+}
 
 /// Compiles the examples in `docs/library.md` as doctests.
 #[cfg(doctest)]

@@ -8,6 +8,5 @@ mod fuzzed;
 mod library;
 mod node;
 mod proxy;
-mod released_api;
 mod run;
 mod support;

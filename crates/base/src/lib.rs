@@ -1,6 +1,6 @@
 //! The lowest crate of tidegate: shared types, and decision logic without I/O.
 //!
-//! This crate has no stable API. Depend on `tidegate`, which re-exports these modules.
+//! This crate has no stable API. Depend on `tidegate`, which exports the library.
 
 #![forbid(unsafe_code)]
 

@@ -22,7 +22,6 @@ mod client_key;
 pub mod limiter;
 mod metrics;
 pub mod refusals;
-mod renamed;
 pub mod request_limits;
 mod retry_budget;
 #[cfg(test)]
@@ -66,8 +65,6 @@ pub use plan::{
     AccessPlan, Action, Algorithm, BandwidthPlan, CapsPlan, Consistency, IPV6_PREFIX, LimitKey,
     LimitPlan, LimitScope, MAX_KEYS, OnIsolated, OnPartition, Quota, Rates, Sharing,
 };
-#[doc(hidden)]
-pub use renamed::*;
 pub use retry_budget::RetryBudget;
 pub use tidegate_base::networks::geoip;
 pub use tidegate_base::networks::{list::NetworkList, set::NetworkSet};

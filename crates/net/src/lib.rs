@@ -19,7 +19,6 @@ pub mod prefetch;
 pub mod priority;
 pub mod proxy_header;
 pub mod relay;
-mod renamed;
 pub mod resolver;
 pub mod socket_memory;
 #[cfg(feature = "node")]
@@ -53,8 +52,6 @@ pub use relay::{
     reset_on_close,
 };
 pub use relay::{RelayExtras, relay_or_reset, relay_with_extras};
-#[doc(hidden)]
-pub use renamed::*;
 pub use resolver::{Family, ResolveError, Resolved, Resolver};
 #[cfg(feature = "node")]
 pub use system::allocator::{Allocator, release_free_memory};

@@ -56,8 +56,6 @@ pub use quic::{
     QuicListener, QuicRoute, QuicRouter, QuicSockets, ResetPolicy, reencode_connection_id,
     reencode_forwarded,
 };
-pub use rule::SnapshotSource;
-pub use rule::SnapshotView;
 pub use rule::{Rule, RuleTls, Snapshot};
 pub use stats::mirror::MirrorStats;
 pub use stats::{Phase, RuleCounts, RuleStats};

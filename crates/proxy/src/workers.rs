@@ -17,7 +17,7 @@ use crate::access_log::tap::Tap;
 use crate::memory::control::MemoryControl;
 use crate::offenses::OffenseQueue;
 use crate::quic::{QuicListener, QuicRouter, QuicSockets};
-use crate::rule::{Snapshot, SnapshotView};
+use crate::rule::Snapshot;
 use crate::survey::{ConnectionFilter, Survey, SurveyAim, Surveyed};
 use crate::udp::ExportedFlow;
 use crate::worker::context::WorkerContext;
@@ -51,11 +51,6 @@ impl Workers {
     /// # Errors
     /// A thread or its runtime cannot be created.
     pub fn start(n: usize, snapshot: View<Snapshot>, drain: DrainWatch) -> io::Result<Workers> {
-        Workers::with_view(n, snapshot.into(), drain)
-    }
-
-    /// Starts workers that read their snapshots from a [`SnapshotView`].
-    pub fn with_view(n: usize, snapshot: SnapshotView, drain: DrainWatch) -> io::Result<Workers> {
         (0..n.max(1))
             .map(|index| WorkerHandle::start(index, snapshot.clone(), drain.clone()))
             .collect::<io::Result<_>>()
@@ -327,13 +322,15 @@ async fn run_ticks(worker: Arc<WorkerContext>) {
         tokio::time::sleep(Tick::INTERVAL).await;
         worker.registry.fire_alarms(time::now());
         worker.http.lock().prune(time::now());
-        // Without traffic, nothing else would release the pools of an outdated snapshot.
-        worker.snapshot.refresh();
     }
 }
 
 impl WorkerHandle {
-    fn start(index: usize, snapshot: SnapshotView, drain: DrainWatch) -> io::Result<WorkerHandle> {
+    fn start(
+        index: usize,
+        snapshot: View<Snapshot>,
+        drain: DrainWatch,
+    ) -> io::Result<WorkerHandle> {
         let worker = Arc::new(WorkerContext::new(index, snapshot));
         let (commands, receiver) = mpsc::unbounded_channel();
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;

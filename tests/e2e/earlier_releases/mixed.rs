@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tidegate::cli::setup::keys;
+use tidegate_cli::setup::keys;
 
 use super::{cli, is_admitted, previous_release, wait_for_value};
 use crate::harness::backend::Backend;

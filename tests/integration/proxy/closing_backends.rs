@@ -4,10 +4,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tidegate::proxy::RulePlan;
-use tidegate::upstream::BackendState;
 use tidegate_base::balance::Policy;
 use tidegate_base::health::OutlierPlan;
+use tidegate_proxy::RuleSpec;
+use tidegate_proxy::upstream::BackendState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
@@ -17,7 +17,7 @@ use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
 
 /// A least-connections rule that ejects a backend for 10 minutes after three failures.
-fn ejection_plan(backends: &[SocketAddr]) -> RulePlan {
+fn ejection_plan(backends: &[SocketAddr]) -> RuleSpec {
     let mut plan = plan(backends);
     plan.pool.policy = Policy::LeastConnections;
     plan.pool.outlier =

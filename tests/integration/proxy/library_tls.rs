@@ -7,12 +7,12 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tidegate::Balancer;
-use tidegate::cli::test_tools::certs::{CertsOptions, generate};
 use tidegate::net::MaybeTlsStream;
 use tidegate::net::tls::{
     Certificate, CertificateFiles, ClientsPlan, Roots, ServedPlan, TerminatePlan, Terminator,
     TicketKeys, TlsVersion,
 };
+use tidegate_cli::test_tools::certs::{CertsOptions, generate};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;

@@ -4,12 +4,12 @@ use std::io::ErrorKind;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::{Duration, Instant};
 
-use tidegate::proxy::RulePlan;
 use tidegate_base::common::LimitId;
 use tidegate_limits::{
-    AccessPlan, Action, Algorithm, BandwidthPlan, CapsPlan, LimitKey, LimitPlan, LimitScope, Quota,
-    Rates, Sharing,
+    Access, AccessPlan, Action, Algorithm, BandwidthPlan, CapsPlan, LimitKey, LimitPlan,
+    LimitScope, Quota, Rates, Sharing,
 };
+use tidegate_proxy::RuleSpec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -19,7 +19,7 @@ use crate::support::proxy::{Proxy, plan};
 use crate::support::{random_bytes, wait_until};
 
 /// Allows a burst of `burst` connections, then `rate` per second.
-pub(crate) fn set_rate_limit(plan: &mut RulePlan, rate: f64, burst: f64, action: Action) {
+pub(crate) fn set_rate_limit(plan: &mut RuleSpec, rate: f64, burst: f64, action: Action) {
     plan.rate_limit = Some(LimitPlan {
         id: LimitId::of_rule(&plan.name),
         algorithm: Algorithm::TokenBucket(Quota { rate, burst }),
@@ -155,7 +155,8 @@ async fn connection_caps_are_enforced_and_released() {
 async fn denied_network_reaches_no_backend() {
     let backend = Backend::greeting("!").await;
     let mut plan = plan(&[backend.address]);
-    plan.access = AccessPlan { allow: Vec::new(), deny: vec!["127.0.0.0/8".parse().unwrap()] };
+    plan.access =
+        Access::new(&AccessPlan { allow: Vec::new(), deny: vec!["127.0.0.0/8".parse().unwrap()] });
     let proxy = Proxy::start(plan).await;
     assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
     proxy.wait_for_outcome("access_denied", 1).await;
@@ -163,7 +164,7 @@ async fn denied_network_reaches_no_backend() {
 }
 
 /// Measures the upload or download rate in bytes per second, over about three seconds.
-async fn measure_throughput(plan: RulePlan, upload: bool) -> f64 {
+async fn measure_throughput(plan: RuleSpec, upload: bool) -> f64 {
     let proxy = Proxy::start(plan).await;
     let (mut read, mut write) = proxy.connect().await.into_split();
     let transfer = tokio::spawn(async move {

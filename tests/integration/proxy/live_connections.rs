@@ -4,7 +4,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use socket2::SockRef;
-use tidegate::proxy::{ConnectionFilter, ConnectionOrder, LiveConnection, SurveyAim, Surveyed};
+use tidegate_base::common::BackendSocket;
+use tidegate_proxy::{ConnectionFilter, ConnectionOrder, LiveConnection, SurveyAim, Surveyed};
 use tidegate_test_support::wait::wait_until_async;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -57,7 +58,7 @@ async fn connection_reports_addresses_and_byte_counts() {
     assert_eq!(connection.client.0, client.local_addr().unwrap());
     assert_eq!((connection.listener.0, &*connection.rule.0), (proxy.address, "web"));
     assert_eq!(
-        connection.backends.iter().map(|backend| backend.0).collect::<Vec<_>>(),
+        connection.backends.iter().map(BackendSocket::tcp_or_unspecified).collect::<Vec<_>>(),
         [backend.address]
     );
     // The byte counts are exact, although metrics are updated only once per second.
@@ -88,14 +89,14 @@ async fn kill_closes_only_matching_connections() {
     }
     let listed = list_connections(&proxy).await;
     let id = ConnectionFilter { id: Some(listed[0].id), ..Default::default() };
-    let first_backend = listed[0].backends[0];
+    let first_backend = listed[0].backends[0].clone();
     assert_eq!(
         (kill_connections(&proxy, id.clone()).await, kill_connections(&proxy, id).await),
         (1, 0)
     );
     proxy.wait_for_outcome("kill_cut", 1).await;
 
-    let backends = Some(vec![first_backend.0]);
+    let backends = Some(vec![first_backend.clone()]);
     let filter = ConnectionFilter { backends, ..Default::default() };
     assert_eq!(kill_connections(&proxy, filter).await, 2);
     proxy.wait_for_outcome("kill_cut", 3).await;
@@ -103,7 +104,7 @@ async fn kill_closes_only_matching_connections() {
         list_connections(&proxy)
             .await
             .iter()
-            .all(|connection| connection.backends != [first_backend])
+            .all(|connection| connection.backends != std::slice::from_ref(&first_backend))
     );
 
     let other = ConnectionFilter { rule: Some("other".into()), ..Default::default() };
@@ -137,7 +138,7 @@ async fn kills_connection_that_is_flushing_after_backend_reset() {
 
     let closing = wait_for_state(&proxy, "closing").await;
     assert_eq!(
-        closing.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(),
+        closing.backends.iter().map(BackendSocket::tcp_or_unspecified).collect::<Vec<_>>(),
         [backend.address]
     );
     let filter = ConnectionFilter { id: Some(closing.id), ..Default::default() };
@@ -171,12 +172,15 @@ async fn http_connection_reports_request_progress() {
     let responding = wait_for_state(&proxy, "relaying").await;
     assert_eq!((responding.id, responding.requests), (idle.id, Some(1)));
     assert_eq!(
-        responding.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(),
+        responding.backends.iter().map(BackendSocket::tcp_or_unspecified).collect::<Vec<_>>(),
         [backend.address]
     );
     wait_until_async("three bytes", async || list_connections(&proxy).await[0].down == 3).await;
 
-    let filter = ConnectionFilter { backends: Some(vec![backend.address]), ..Default::default() };
+    let filter = ConnectionFilter {
+        backends: Some(vec![BackendSocket::Tcp(backend.address)]),
+        ..Default::default()
+    };
     assert_eq!(kill_connections(&proxy, filter).await, 1);
     assert!(is_closed(&mut client).await);
     proxy.wait_for_outcome("kill_cut", 1).await;
@@ -252,11 +256,14 @@ async fn http2_connection_reports_all_requests() {
     let reported = wait_for_state(&proxy, "answering").await;
     assert_eq!(reported.protocol.label(), "http/2");
     assert_eq!(
-        reported.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(),
+        reported.backends.iter().map(BackendSocket::tcp_or_unspecified).collect::<Vec<_>>(),
         [backend.address]
     );
 
-    let filter = ConnectionFilter { backends: Some(vec![backend.address]), ..Default::default() };
+    let filter = ConnectionFilter {
+        backends: Some(vec![BackendSocket::Tcp(backend.address)]),
+        ..Default::default()
+    };
     assert_eq!(kill_connections(&proxy, filter).await, 1);
     proxy.wait_for_outcome("kill_cut", 1).await;
     assert!(connection.await.is_ok());

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::proxy::{AccessLog, AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
-use tidegate::upstream::QueuePlan;
 use tidegate_base::common::Endpoint;
 use tidegate_limits::{Action, AuthorizationPlan, AuthorizationRule, Permission};
 use tidegate_net::TcpOptions;
+use tidegate_proxy::upstream::QueuePlan;
+use tidegate_proxy::{AccessLog, AccessLogFormat, AccessLogOutput, AccessLogPlan, RuleSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::proxy::limits::set_rate_limit;
@@ -136,7 +136,7 @@ async fn logs_handshake_time_separately_from_wait_time() {
     let dir = tempfile::tempdir().unwrap();
     let (ca, backend) = (TestCa::new(), Backend::echo().await);
     let tls = terminating_tls(terminate_plan(&[&ca.issue(&["localhost"])]));
-    let rule = RulePlan { tls: Some(tls), ..plan(&[backend.address]) };
+    let rule = RuleSpec { tls: Some(tls), ..plan(&[backend.address]) };
     let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(open_log(dir.path()))).await;
     let client = proxy.connect().await;
     wait_until("the connection is accepted", || proxy.counts().connections == 1).await;
@@ -163,7 +163,7 @@ async fn logs_server_name_and_cause_of_failed_handshake() {
     let (ca, other_ca) = (TestCa::new(), TestCa::new());
     let mut tls = terminate_plan(&[&ca.issue(&["localhost"])]);
     tls.clients = Some(ca.client_auth_plan(true));
-    let rule = RulePlan { tls: Some(terminating_tls(tls)), ..plan(&[closed_address()]) };
+    let rule = RuleSpec { tls: Some(terminating_tls(tls)), ..plan(&[closed_address()]) };
     let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(log)).await;
 
     let config = Arc::new(ca.client_config(TLS13, Some(&other_ca.issue(&["client.a"]))));
@@ -195,7 +195,7 @@ async fn logs_denying_rule_rather_than_default() {
     let (one, two) = (closed_address(), closed_address());
     let mut tls = terminate_plan(&[&ca.issue(&["localhost"])]);
     tls.clients = Some(ca.client_auth_plan(true));
-    let mut rule = RulePlan { tls: Some(terminating_tls(tls)), ..plan(&[one, two]) };
+    let mut rule = RuleSpec { tls: Some(terminating_tls(tls)), ..plan(&[one, two]) };
     let text = "client.*-deny-two".to_owned();
     rule.authorization = Some(AuthorizationPlan {
         default: Permission::Deny,

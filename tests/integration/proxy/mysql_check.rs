@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidegate::upstream::{BackendState, BackendStatus};
 use tidegate_base::health::{CheckKind, CheckPlan};
+use tidegate_proxy::upstream::{BackendState, BackendStatus};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;

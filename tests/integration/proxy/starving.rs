@@ -5,7 +5,7 @@ use std::fs::File;
 use std::process::Command;
 use std::time::Duration;
 
-use tidegate::proxy::RulePlan;
+use tidegate_proxy::RuleSpec;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -55,7 +55,7 @@ async fn exhaust_and_recover() {
     // The backend also runs out of descriptors. The idle timeout ends sessions that it cannot
     // accept.
     let idle_timeout = Duration::from_millis(500);
-    let proxy = Proxy::start(RulePlan { idle_timeout, ..plan(&[backend.address]) }).await;
+    let proxy = Proxy::start(RuleSpec { idle_timeout, ..plan(&[backend.address]) }).await;
     // The clients and the backend share this process, so descriptors may run out with no connection
     // waiting to be accepted. Releasing a reserved descriptor then allows one more client, which
     // the proxy has no descriptor to accept.

@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use socket2::SockRef;
-use tidegate::proxy::{RulePlan, Snapshot};
 use tidegate_base::common::ListenAddr;
 use tidegate_net::{Keepalive, TcpOptions};
+use tidegate_proxy::{RuleSpec, Snapshot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -218,7 +218,7 @@ async fn aborted_session_resets_both_sides() {
         })
         .await;
         let idle_timeout = Duration::from_millis(if idle { 200 } else { 0 });
-        let proxy = Proxy::start(RulePlan { idle_timeout, ..plan(&[backend.address]) }).await;
+        let proxy = Proxy::start(RuleSpec { idle_timeout, ..plan(&[backend.address]) }).await;
         let mut client = proxy.connect().await;
         client.read_u8().await.unwrap();
         if !idle {

@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use socket2::SockRef;
-use tidegate::proxy::RulePlan;
-use tidegate::upstream::QueuePlan;
+use tidegate_proxy::RuleSpec;
+use tidegate_proxy::upstream::QueuePlan;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -69,7 +69,7 @@ async fn full_backend_rejects_or_queues_as_configured() {
 }
 
 /// Allows one concurrent connection to `backend` and queues the others.
-fn single_slot_plan(backend: &Backend) -> RulePlan {
+fn single_slot_plan(backend: &Backend) -> RuleSpec {
     let mut plan = plan(&[backend.address]);
     plan.pool.connection_limit = NonZeroU32::new(1);
     plan.pool.queue = QueuePlan { size: 8, timeout: Duration::from_secs(60) };
@@ -138,7 +138,7 @@ async fn disconnected_client_leaves_queue() {
 async fn disconnected_tls_client_leaves_queue() {
     let (ca, backend) = (TestCa::new(), Backend::echo().await);
     let tls = Some(terminating_tls(terminate_plan(&[&ca.issue(&["web.example"])])));
-    let proxy = Proxy::start(RulePlan { tls, ..single_slot_plan(&backend) }).await;
+    let proxy = Proxy::start(RuleSpec { tls, ..single_slot_plan(&backend) }).await;
     let connect = async |versions| {
         let config = ca.client_config(versions, None).into();
         connect_over(&config, proxy.connect().await, "web.example").await.unwrap()

@@ -16,8 +16,8 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper_util::rt::TokioIo;
-use tidegate::proxy::RulePlan;
 use tidegate_net::tls::{TerminatePlan, TlsMode};
+use tidegate_proxy::RuleSpec;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::http3::H3Client;
@@ -51,20 +51,20 @@ pub(crate) fn run(test: fn()) {
     result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
-/// Adds TLS and HTTP/3 to `plan`. The library's plan has no `http3` setting, so ALPN marks it.
-pub(crate) fn enable_http3(plan: &mut RulePlan, ca: &TestCa) {
+/// Adds TLS and HTTP/3 to `plan`. ALPN marks the plan, so that responses get no `Alt-Svc` header.
+pub(crate) fn enable_http3(plan: &mut RuleSpec, ca: &TestCa) {
     let tls = terminate_plan(&[&ca.issue(&["localhost"])]);
     plan.tls = Some(terminating_tls(TerminatePlan { alpn: vec![b"h3".to_vec()], ..tls }));
 }
 
 /// Whether [`enable_http3`] was applied to `plan`.
-pub(crate) fn has_http3(plan: &RulePlan) -> bool {
+pub(crate) fn has_http3(plan: &RuleSpec) -> bool {
     let mode = plan.tls.as_ref().map(|tls| &tls.mode);
     matches!(mode, Some(TlsMode::Terminate(tls)) if tls.alpn.contains(&b"h3".to_vec()))
 }
 
 /// Enables HTTP/3 if the test uses the gateway.
-pub(crate) fn adapt_plan(plan: &mut RulePlan) {
+pub(crate) fn adapt_plan(plan: &mut RuleSpec) {
     CA.with_borrow(|ca| ca.iter().for_each(|ca| enable_http3(plan, ca)));
 }
 

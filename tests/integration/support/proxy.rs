@@ -4,24 +4,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::base::events::EventSink;
-use tidegate::proxy::http_plan::{HttpOptions, RouteAction};
-use tidegate::proxy::{
-    AccessLog, Authenticator, HttpRule, RouteParts, Rule, RuleCounts, RulePlan, RuleStats, RuleTls,
-    Snapshot, Workers,
-};
-use tidegate::upstream::{BackendPlan, Pool, PoolDeps, PoolPlan};
 use tidegate_base::common::drain::DrainSignal;
+use tidegate_base::common::events::EventSink;
 use tidegate_base::common::{
     Draining, ListenAddr, Publisher, RuleName, drain_signal, publish_and_view,
 };
 use tidegate_base::health::{CheckPlan, LocalVerdicts, NoVotes, OutlierPlan};
-use tidegate_limits::{
-    Access, Authorization, CapsPlan, ClientPacers, ConnectionCaps, Limiter, Rates,
-};
+use tidegate_limits::{Authorization, CapsPlan, ClientPacers, ConnectionCaps, Limiter, Rates};
 use tidegate_net::socket_registry::SocketRegistry;
 use tidegate_net::tls::{TicketKeys, TicketSecret, TicketSet};
 use tidegate_net::{Resolver, TcpOptions, bind_listeners};
+use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan, RouteAction};
+use tidegate_proxy::upstream::{BackendPlan, Pool, PoolDeps, PoolPlan};
+use tidegate_proxy::{
+    AccessLog, Authenticator, HttpRule, RouteParts, Rule, RuleCounts, RuleSpec, RuleStats, RuleTls,
+    Snapshot, Workers,
+};
 use tokio::net::TcpStream;
 
 use super::http3_gateway;
@@ -39,11 +37,14 @@ pub(crate) struct Proxy {
 }
 
 /// Returns the default test rule, which has no health checks and no limits.
-pub(crate) fn plan(backends: &[SocketAddr]) -> RulePlan {
+pub(crate) fn plan(backends: &[SocketAddr]) -> RuleSpec {
     let name: RuleName = "web".into();
-    RulePlan {
+    RuleSpec {
         name: name.clone(),
         listen: Vec::new(),
+        listen_ranges: Vec::new(),
+        plaintext: None,
+        keep_port: false,
         pool: PoolPlan {
             backends: backends.iter().map(|address| BackendPlan::new(*address)).collect(),
             check: CheckPlan { kind: None, ..CheckPlan::default() },
@@ -51,15 +52,29 @@ pub(crate) fn plan(backends: &[SocketAddr]) -> RulePlan {
             ..PoolPlan::new(name)
         },
         idle_timeout: Duration::from_secs(600),
+        tls_pools: Vec::new(),
         rate_limit: None,
+        limit_clients: Default::default(),
         caps: Default::default(),
         bandwidth: Default::default(),
         access: Default::default(),
         proxy_from: None,
         tls: None,
+        strict_sni: false,
+        cipher_suites: Default::default(),
+        acme_names: Vec::new(),
+        has_self_signed_default: false,
+        acme_on_demand: false,
         authorization: None,
         http: None,
+        udp: None,
+        rates: Default::default(),
     }
+}
+
+fn listen_on(plan: &mut RuleSpec, address: SocketAddr) {
+    plan.listen = vec![address];
+    plan.listen_ranges = vec![address.into()];
 }
 
 /// Session ticket keys, as on a standalone node.
@@ -77,10 +92,11 @@ fn ticket_keys() -> Arc<TicketKeys> {
 }
 
 /// Builds the runtime rule for `plan` and starts its pools.
-fn build_rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc<Rule> {
+fn build_rule(plan: RuleSpec, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc<Rule> {
     let now = std::time::Instant::now();
     let pool_deps = PoolDeps {
         resolver: Resolver::from_system().unwrap(),
+        discovery: None,
         verdicts: Arc::new(LocalVerdicts::default()),
         loads: Arc::default(),
         circuits: Arc::default(),
@@ -107,7 +123,15 @@ fn build_rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) 
             let passwords = Arc::default();
             let auth = |options: &HttpOptions| {
                 let plan = options.auth.as_ref()?;
-                Some(Authenticator::new(Arc::clone(plan), &passwords, [], start_pool))
+                let jwt = (&Arc::default(), &Arc::default());
+                Some(Authenticator::new(
+                    Arc::clone(plan),
+                    &passwords,
+                    jwt,
+                    &Arc::default(),
+                    [],
+                    start_pool,
+                ))
             };
             let parts = |pools| RouteParts { pools, ..Default::default() };
             let default_route = (!plan.pool.backends.is_empty()).then(|| RouteParts {
@@ -122,10 +146,11 @@ fn build_rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) 
                 ..parts(pools(&route.action))
             });
             let routes = routes.collect();
-            Arc::new(HttpRule::new(http, default_route, routes).unwrap())
+            Arc::new(HttpRule::new(http, default_route, routes, None).unwrap())
         }),
         pool,
-        access: Access::new(&plan.access),
+        tls_pools: Vec::new(),
+        access: plan.access.clone(),
         caps: (caps.per_client.is_some() || caps.total.is_some())
             .then(|| Arc::new(ConnectionCaps::new(caps, 64))),
         limiter: plan.rate_limit.clone().map(|plan| Arc::new(Limiter::new(plan, 1, 2, now))),
@@ -137,7 +162,7 @@ fn build_rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) 
         }),
         authorization: plan.authorization.as_ref().map(|plan| Arc::new(Authorization::new(plan))),
         stats,
-        plan,
+        plan: Arc::new(plan),
     })
 }
 
@@ -147,14 +172,14 @@ impl Proxy {
         Proxy::start(plan(backends)).await
     }
 
-    pub(crate) async fn start(plan: RulePlan) -> Proxy {
+    pub(crate) async fn start(plan: RuleSpec) -> Proxy {
         Proxy::with_options(plan, TcpOptions::default(), None).await
     }
 
     /// Starts a proxy for `plan` on an ephemeral loopback port, with these socket options and this
     /// access log.
     pub(crate) async fn with_options(
-        mut plan: RulePlan,
+        mut plan: RuleSpec,
         tcp: TcpOptions,
         access_log: Option<Arc<AccessLog>>,
     ) -> Proxy {
@@ -168,7 +193,7 @@ impl Proxy {
             Some((address, sockets, group.transpose().ok()?.map(Arc::new)))
         };
         let (address, sockets, udp_group) = (0..100).find_map(bind).expect("no free UDP port");
-        plan.listen = vec![address];
+        listen_on(&mut plan, address);
         let stats = Arc::new(RuleStats::default());
         let tickets = ticket_keys();
         let rule = build_rule(plan, Arc::clone(&stats), &tickets);
@@ -178,7 +203,7 @@ impl Proxy {
         let workers = Workers::start(WORKERS, view, drain_watch).unwrap();
         workers.listen(ListenAddr(address), sockets);
         if let Some(group) = udp_group {
-            workers.internal().listen_quic(ListenAddr(address), &group, &Arc::default()).unwrap();
+            workers.listen_quic(ListenAddr(address), &group, &Arc::default()).unwrap();
         }
         Proxy { address, workers, snapshot, stats, tickets, drain }
     }
@@ -214,22 +239,48 @@ impl Proxy {
     }
 
     /// Replaces the running rule with `plan`, at the same address.
-    pub(crate) async fn reload(&self, plan: RulePlan) {
+    pub(crate) async fn reload(&self, plan: RuleSpec) {
         self.publish(plan, Arc::clone(&self.stats)).await;
     }
 
     /// Like [`Proxy::reload`], but the result is a different rule with new statistics.
-    pub(crate) async fn replace_rule(&self, plan: RulePlan) {
+    pub(crate) async fn replace_rule(&self, plan: RuleSpec) {
         let previous = self.snapshot.current();
         self.publish(plan, Arc::default()).await;
         assert!(previous.abandons_clients(&self.snapshot.current()));
         self.workers.recheck_clients();
     }
 
+    /// Rebuilds the routes of the running rule from `http` and the given parts. The rule keeps its
+    /// pool and its statistics, and has no limits, TLS or authorization.
+    pub(crate) fn replace_routes(
+        &self,
+        http: HttpPlan,
+        default: RouteParts,
+        parts: Vec<RouteParts>,
+    ) {
+        let snapshot = self.snapshot.current();
+        let previous = &snapshot.rules[0];
+        let rule = Rule {
+            http: Some(Arc::new(HttpRule::new(&http, Some(default), parts, None).unwrap())),
+            plan: Arc::new(RuleSpec { http: Some(http), ..RuleSpec::clone(&previous.plan) }),
+            pool: Arc::clone(&previous.pool),
+            tls_pools: Vec::new(),
+            access: previous.access.clone(),
+            caps: None,
+            limiter: None,
+            client_pacers: None,
+            tls: None,
+            authorization: None,
+            stats: Arc::clone(&previous.stats),
+        };
+        self.snapshot.publish(Snapshot::new(vec![Arc::new(rule)], snapshot.tcp, None));
+    }
+
     /// Builds a rule from `plan`, waits for its first health checks, and passes it to the workers.
-    async fn publish(&self, mut plan: RulePlan, stats: Arc<RuleStats>) {
+    async fn publish(&self, mut plan: RuleSpec, stats: Arc<RuleStats>) {
         http3_gateway::adapt_plan(&mut plan);
-        plan.listen = vec![self.address];
+        listen_on(&mut plan, self.address);
         let rule = build_rule(plan, stats, &self.tickets);
         rule.pool.first_checks().await;
         let previous = self.snapshot.current();

@@ -18,7 +18,6 @@ pub mod out_of_line;
 mod pool_key;
 pub mod ratio;
 pub mod redact;
-mod renamed;
 pub mod secrecy;
 pub mod tasks;
 pub mod text;
@@ -40,8 +39,6 @@ pub use identity::Identity;
 pub use metrics::histogram::PhaseHistogram;
 pub use pool_key::PoolKey;
 pub use ratio::Ratio;
-#[doc(hidden)]
-pub use renamed::*;
 pub use tasks::spawn_supervised;
 
 pub use self::hex::hex;

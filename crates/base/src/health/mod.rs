@@ -45,8 +45,7 @@ pub use circuit::{Circuit, CircuitState, Stance};
 pub use circuit_table::{CircuitTable, SharedCircuit};
 pub use datagram::DatagramCheck;
 pub use dialogue::{
-    Dialogue, Finding, MysqlLogin, MysqlTlsRequest, Step, dialogue, grpc_health_request,
-    read_grpc_health, shown,
+    Dialogue, Finding, MysqlLogin, Step, dialogue, grpc_health_request, read_grpc_health, shown,
 };
 pub use dialogue::{MysqlTlsUpgrade, read_patroni_status, role_dialogue};
 pub use ejection::{Ejection, may_eject, most_out};

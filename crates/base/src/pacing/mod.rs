@@ -1,5 +1,5 @@
 //! The bandwidth limiter that the relay applies. It is here so that `net` does not depend on
-//! `limits`, which re-exports these types as part of the stable API.
+//! `limits`, which re-exports these types.
 
 mod cap_key;
 mod pacer;

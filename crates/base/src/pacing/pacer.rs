@@ -96,12 +96,6 @@ impl Pacer {
         self.rate
     }
 
-    /// Alias of [`Pacer::current_rate`].
-    #[deprecated(since = "0.2.0", note = "renamed to `current_rate`")]
-    pub fn pace(&self) -> u64 {
-        self.current_rate()
-    }
-
     /// Returns this node's current rate in bytes per second.
     pub fn current_rate(&self) -> u64 {
         self.current_rate.load(Ordering::Relaxed)
@@ -113,6 +107,7 @@ impl Pacer {
     }
 
     /// Returns the key of a cluster-wide limit.
+    #[doc(hidden)]
     pub fn key(&self) -> Option<CapKey> {
         self.shared.as_ref().map(|shared| shared.key)
     }

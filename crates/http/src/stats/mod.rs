@@ -177,12 +177,6 @@ impl RequestStats {
 }
 
 impl RequestCounts {
-    /// [`RequestCounts::latencies`].
-    #[deprecated(note = "renamed to `latencies`")]
-    pub fn times(&self) -> &LatencyCounts {
-        self.latencies()
-    }
-
     /// All requests.
     pub fn requests(&self) -> u64 {
         self.by_class.iter().sum()

@@ -366,6 +366,7 @@ impl Limiter {
     }
 
     /// Sets the function that prefetches table memory for a decision.
+    #[doc(hidden)]
     pub fn fetching(mut self, fetch: Fetch) -> Self {
         if let Some(state) = Arc::get_mut(&mut self.state) {
             state.table.set_prefetch_fn(fetch);
@@ -397,6 +398,7 @@ impl Limiter {
     }
 
     /// The client for querying the owner after [`Decision::Ask`].
+    #[doc(hidden)]
     pub fn asker(&self) -> &dyn OwnerClient {
         let owner_client = || self.owner_client.get().map(|owner_client| &**owner_client);
         self.active_delegate().or_else(owner_client).unwrap_or(&NoCluster)
@@ -404,6 +406,7 @@ impl Limiter {
 
     /// Completes a `Decision::Ask` with the reply from the node that owns the key. If no node
     /// replied, the local table decides this request.
+    #[doc(hidden)]
     pub fn answered(&self, request: OwnerRequest, reply: OwnerReply, now: Instant) -> Decision {
         self.finish(self.apply_reply((request, 1), reply, now))
     }
@@ -427,6 +430,7 @@ impl Limiter {
     /// Enters the queue after a rejection by a limit with [`Action::Delay`]. Returns `None` and
     /// counts a rejection if the queue is full. The caller sleeps, retries with
     /// [`QueuePlace::admit`], and gives up after the action's `max`.
+    #[doc(hidden)]
     pub fn enter_queue(self: &Arc<Self>) -> Option<QueuePlace> {
         if !self.queue.try_enter() {
             self.count_rejection();

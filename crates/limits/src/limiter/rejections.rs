@@ -13,6 +13,7 @@ impl Limiter {
     /// Records a rejection of `client` for [`Limiter::refused_clients`]. The caller must do this,
     /// because with [`Action::Delay`](crate::Action::Delay) only the caller knows whether
     /// a rejection is final. Shadow rejections are recorded automatically.
+    #[doc(hidden)]
     pub fn record_refusal(&self, client: LimitSubject<'_>, now: Instant) {
         let prefix = self.plan.ipv6_prefix;
         let address = client_key(client.address, prefix);
@@ -56,6 +57,7 @@ impl Limiter {
 
     /// The most frequently rejected clients of the last five minutes, across reloads. In shadow
     /// mode, these are the clients that would have been rejected.
+    #[doc(hidden)]
     pub fn refused_clients(&self, now: Instant) -> RefusedClients {
         let is_rule_wide = self.plan.key == LimitKey::Rule;
         self.state

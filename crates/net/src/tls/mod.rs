@@ -13,7 +13,6 @@ mod material;
 mod originate;
 pub mod plan;
 mod public_key;
-mod renamed;
 mod roots;
 pub mod route;
 mod session;
@@ -39,8 +38,6 @@ pub use originate::Originator;
 pub use plan::{
     ClientsPlan, OriginatePlan, ServedPlan, TerminatePlan, TlsMode, TlsPlan, TlsVersion, Trust,
 };
-#[doc(hidden)]
-pub use renamed::*;
 pub use roots::Roots;
 pub use route::TlsRoute;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use idle_pools::IdlePools;
 use rustls::server::ProducesTickets;
-use tidegate_base::common::cell::ViewGuard;
 use tidegate_base::common::{ListenAddr, View};
 use tidegate_http::forward::client::Scheme;
 use tidegate_http::log_options::LogOptions;
@@ -307,42 +306,6 @@ impl Snapshot {
     /// The rule called `name`.
     pub fn rule(&self, name: &tidegate_base::common::RuleName) -> Option<&Arc<Rule>> {
         self.rules.iter().find(|rule| rule.plan.name == *name)
-    }
-}
-
-/// The workers' access to the current snapshot.
-#[derive(Clone, Debug)]
-pub struct SnapshotView {
-    /// The published snapshot.
-    pub view: View<Snapshot>,
-    /// Set if the snapshot is derived from a value that a library user publishes.
-    pub source: Option<Arc<dyn SnapshotSource>>,
-}
-
-/// The origin of a derived snapshot.
-pub trait SnapshotSource: fmt::Debug + Send + Sync {
-    /// Publishes a new snapshot if the current one is outdated.
-    fn refresh(&self);
-}
-
-impl SnapshotView {
-    #[inline]
-    pub(crate) fn load(&self) -> ViewGuard<Snapshot> {
-        self.refresh();
-        self.view.load()
-    }
-
-    #[inline]
-    pub(crate) fn refresh(&self) {
-        if let Some(source) = &self.source {
-            source.refresh();
-        }
-    }
-}
-
-impl From<View<Snapshot>> for SnapshotView {
-    fn from(view: View<Snapshot>) -> Self {
-        SnapshotView { view, source: None }
     }
 }
 

@@ -47,12 +47,6 @@ pub struct Connection {
 }
 
 impl ConnectionOrder {
-    /// [`ConnectionOrder::sort_key`].
-    #[deprecated(note = "renamed to `sort_key`")]
-    pub fn shown_key(self, connection: &Connection) -> f64 {
-        self.sort_key(connection)
-    }
-
     /// The sort key of `connection`. Connections are listed in descending order.
     pub fn sort_key(self, connection: &Connection) -> f64 {
         let (up, down) = (connection.bytes_up as f64, connection.bytes_down as f64);

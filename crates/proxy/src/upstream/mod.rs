@@ -69,7 +69,7 @@ pub(crate) use passive_health::feedback::is_failure_status;
 pub(crate) use passive_health::sampling::Sample;
 pub(crate) use passive_health::session_health::CutReason;
 pub use plan::{
-    BackendPlan, BackendProtocol, CheckRequest, CheckTls, OnDown, PoolPlan, QueuePlan, ResetPolicy,
+    BackendPlan, BackendProtocol, CheckRequest, CheckTls, PoolPlan, QueuePlan, ResetPolicy,
 };
 pub use pool::{Pool, Predecessor};
 pub use selection::WaitContext;

@@ -263,18 +263,7 @@ impl BackendProtocol {
     }
 }
 
-/// The action on open connections when their backend goes down.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum OnDown {
-    /// The connections stay open.
-    #[default]
-    Keep,
-    /// The connections are reset.
-    Reset,
-}
-
-/// When health checks reset the open connections of a backend. It extends [`OnDown`], which is part
-/// of the stable API.
+/// When health checks reset the open connections of a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResetPolicy {
     /// `on_down: keep`, which is the default in a pool without standbys.
@@ -284,15 +273,6 @@ pub enum ResetPolicy {
     /// The default in a pool with standbys: the backend is demoted, or it is down and another backend
     /// can take its clients.
     WhenReplaced,
-}
-
-impl From<OnDown> for ResetPolicy {
-    fn from(on_down: OnDown) -> Self {
-        match on_down {
-            OnDown::Keep => ResetPolicy::Never,
-            OnDown::Reset => ResetPolicy::WhenDown,
-        }
-    }
 }
 
 /// One configured backend.

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use tidegate_base::common::View;
 use tidegate_net::Pauses;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -13,7 +14,7 @@ use crate::access_log::tap::Tap;
 use crate::http::HttpWorker;
 use crate::memory::pressure::WorkerMemory;
 use crate::offenses::OffenseQueue;
-use crate::rule::SnapshotView;
+use crate::rule::Snapshot;
 
 /// The state that the listeners and connections of one worker share.
 #[derive(Debug)]
@@ -21,7 +22,7 @@ use crate::rule::SnapshotView;
 #[repr(align(64))]
 pub(crate) struct WorkerContext {
     pub(crate) index: usize,
-    pub(crate) snapshot: SnapshotView,
+    pub(crate) snapshot: View<Snapshot>,
     /// Notified when a new snapshot is published, for connections delayed by a limit.
     pub(crate) reloaded: Notify,
     /// Notified when the connections to a backend must close, for fetches without a client connection.
@@ -57,10 +58,10 @@ pub(crate) struct ConnectionCount {
 }
 
 impl WorkerContext {
-    pub(crate) fn new(index: usize, snapshot: impl Into<SnapshotView>) -> Self {
+    pub(crate) fn new(index: usize, snapshot: View<Snapshot>) -> Self {
         WorkerContext {
             index,
-            snapshot: snapshot.into(),
+            snapshot,
             reloaded: Notify::new(),
             cuts_changed: Notify::new(),
             registry: Arc::default(),

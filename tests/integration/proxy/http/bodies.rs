@@ -3,9 +3,9 @@
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
-use tidegate::proxy::http_plan::{Group, RouteAction, RouteMatch, RoutePlan};
 use tidegate_limits::{BandwidthPlan, Rates};
 use tidegate_net::tls::Trust;
+use tidegate_proxy::plan::http_plan::{Group, RouteAction, RouteMatch, RoutePlan};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, split};
 
 use super::limits::fixed_route;
@@ -230,7 +230,7 @@ const BODY_COUNT: usize = 50;
 const RATE: u64 = (BODY_LEN * BODY_COUNT) as u64;
 
 /// Measures how long [`BODY_COUNT`] sequential small bodies take.
-async fn time_small_bodies(plan: RulePlan, upload: bool, reconnect: bool) -> Duration {
+async fn time_small_bodies(plan: RuleSpec, upload: bool, reconnect: bool) -> Duration {
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;
     let started_at = Instant::now();
@@ -265,12 +265,14 @@ async fn bandwidth_limit_applies_to_many_small_bodies() {
         };
         let bandwidth = BandwidthPlan { client: rates, ..BandwidthPlan::default() };
         let unlimited = http_plan(&[backend.address]);
-        let rule_limited = RulePlan { bandwidth, ..unlimited.clone() };
+        let rule_limited = RuleSpec { bandwidth, ..unlimited.clone() };
         let mut backend_limited = unlimited.clone();
         backend_limited.pool.bandwidth = rates;
         let mut route_limited = unlimited;
-        let action =
-            RouteAction::Forward(vec![Group { weight: 1, pool: route_limited.pool.clone() }]);
+        let action = RouteAction::Forward(vec![Group {
+            weight: 1,
+            pool: Arc::new(route_limited.pool.clone()),
+        }]);
         let route =
             RoutePlan { action, matches: RouteMatch::default(), bandwidth, ..fixed_route() };
         route_limited.http.as_mut().unwrap().routes.push(route);

@@ -4,21 +4,21 @@ use std::io::Read;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use tidegate::proxy::AccessLogFormat;
-use tidegate::proxy::http_plan::{Group, HeaderEdits, RouteAction, RouteMatch, RoutePlan};
 use tidegate_http::compression::CompressionPlan;
 use tidegate_http::h1::chunked::{ChunkedBody, Output};
 use tidegate_limits::{BandwidthPlan, Rates};
+use tidegate_proxy::AccessLogFormat;
+use tidegate_proxy::plan::http_plan::{Group, HeaderEdits, RouteAction, RouteMatch, RoutePlan};
 
 use super::limits::fixed_route;
 use super::metrics::start_with_access_log;
 use super::*;
 use crate::support::tls::{self, TestCa};
 
-fn compression_plan(backends: &[SocketAddr]) -> RulePlan {
+fn compression_plan(backends: &[SocketAddr]) -> RuleSpec {
     let mut plan = http_plan(backends);
     let http = plan.http.as_mut().unwrap();
-    http.options.compression = Some(Arc::new(CompressionPlan::default()));
+    Arc::make_mut(&mut http.options).compression = Some(Arc::new(CompressionPlan::default()));
     plan
 }
 
@@ -309,7 +309,7 @@ async fn uses_client_accept_encoding_despite_request_edits() {
     })
     .await;
     let mut plan = compression_plan(&[backend.address]);
-    let group = Group { weight: 1, pool: plan.pool.clone() };
+    let group = Group { weight: 1, pool: Arc::new(plan.pool.clone()) };
     let http = plan.http.as_mut().unwrap();
     http.routes = vec![RoutePlan {
         name: "own".to_owned(),
@@ -340,7 +340,7 @@ async fn compresses_bandwidth_limited_response_over_tls() {
     let download = NonZeroU64::new(400_000);
     let bandwidth =
         BandwidthPlan { client: Rates { download, ..Rates::default() }, ..Default::default() };
-    let plan = RulePlan {
+    let plan = RuleSpec {
         bandwidth,
         tls: Some(tls::terminating_tls(tls::terminate_plan(&[&cert]))),
         ..compression_plan(&[backend.address])
@@ -370,7 +370,7 @@ async fn response_header_edits_keep_proxy_content_encoding() {
         (HeaderEdits { set: vec![(name, "identity".to_owned())], ..Default::default() }, false),
     ] {
         let mut plan = compression_plan(&[backend.address]);
-        let group = Group { weight: 1, pool: plan.pool.clone() };
+        let group = Group { weight: 1, pool: Arc::new(plan.pool.clone()) };
         let http = plan.http.as_mut().unwrap();
         http.routes = vec![RoutePlan {
             matches: RouteMatch::default(),

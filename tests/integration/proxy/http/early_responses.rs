@@ -124,7 +124,7 @@ async fn early_response_reaches_client_that_is_still_sending() {
 async fn rejection_reaches_client_that_is_still_sending() {
     let backend = Backend::echo().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.max_body = Some(MIB as u64);
+    options_mut(&mut plan).max_body = Some(MIB as u64);
     let with_backend = Proxy::start(plan).await;
     let without_backend = Proxy::start(http_plan(&[])).await;
     let chunked = "POST /up HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -190,7 +190,7 @@ async fn bodyless_responses_keep_connection_usable() {
     .await;
     let plan = http_plan(&[backend.address]);
     let tls = Some(tls::terminating_tls(tls::terminate_plan(&[&ca.issue(&["a"])])));
-    let tls_proxy = Proxy::start(RulePlan { tls, ..plan.clone() }).await;
+    let tls_proxy = Proxy::start(RuleSpec { tls, ..plan.clone() }).await;
     let plain = Proxy::start(plan).await;
     assert_bodyless_responses(Client::connect(&plain).await).await;
     assert_bodyless_responses(Client(tls::connect(&config, tls_proxy.address, "a").await.unwrap()))
@@ -322,7 +322,7 @@ async fn rejects_backend_data_sent_before_request() {
         }
     });
     let mut plan = http_plan(&[address]);
-    plan.http.as_mut().unwrap().options.reuse_backends = false;
+    options_mut(&mut plan).reuse_backends = false;
     let proxy = Proxy::start(plan).await;
     let rejected = timeout(TEST_TIMEOUT, async {
         let get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";

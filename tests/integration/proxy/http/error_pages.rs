@@ -11,7 +11,7 @@ async fn serves_custom_error_page_unless_client_prefers_json() {
     let mut pages = ErrorPages::default();
     [400, 404].into_iter().for_each(|status| pages.set(status, vec![Arc::new(page.clone())]));
     let mut plan = http_plan(&[]);
-    plan.http.as_mut().unwrap().options.error_pages = Arc::new(pages);
+    options_mut(&mut plan).error_pages = Arc::new(pages);
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;
 

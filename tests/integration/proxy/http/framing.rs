@@ -24,9 +24,9 @@ struct Frontend {
 
 impl Frontend {
     /// Starts a plaintext proxy and a TLS proxy that run `plan`.
-    async fn plain_and_tls(plan: RulePlan, ca: &TestCa) -> [Frontend; 2] {
+    async fn plain_and_tls(plan: RuleSpec, ca: &TestCa) -> [Frontend; 2] {
         let tls = terminating_tls(terminate_plan(&[&ca.issue(&["localhost"])]));
-        let tls_rule = RulePlan { tls: Some(tls), ..plan.clone() };
+        let tls_rule = RuleSpec { tls: Some(tls), ..plan.clone() };
         let config = Arc::new(ca.client_config(TLS13, None));
         [
             Frontend { proxy: Proxy::start(plan).await, tls: None },
@@ -184,7 +184,7 @@ async fn rejects_oversized_trailers() {
 /// Asserts that each request gets exactly one response with the given status, with and without TLS.
 async fn assert_rejected(backend: &Backend, requests: &[(u16, String)]) {
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.max_body = Some(1000);
+    options_mut(&mut plan).max_body = Some(1000);
     let ca = TestCa::new();
     let mut failures = Vec::new();
     for frontend in Frontend::plain_and_tls(plan, &ca).await {
@@ -211,7 +211,7 @@ async fn assert_rejected(backend: &Backend, requests: &[(u16, String)]) {
 async fn accepts_valid_edge_case_requests() {
     let backend = Backend::echo().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.max_body = Some(1000);
+    options_mut(&mut plan).max_body = Some(1000);
     let ca = TestCa::new();
     let frontends = Frontend::plain_and_tls(plan, &ca).await;
     let extension = "x".repeat(250);

@@ -1,6 +1,6 @@
 //! Rule-level edits to request and response headers.
 
-use tidegate::proxy::http_plan::{HeaderEdits, RouteMatch, RoutePlan};
+use tidegate_proxy::plan::http_plan::{HeaderEdits, RouteMatch, RoutePlan};
 
 use super::limits::fixed_route;
 use super::*;

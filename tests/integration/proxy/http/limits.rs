@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate::proxy::http_plan::{PathMatch, RouteAction, RouteMatch, RoutePlan};
-use tidegate::proxy::{HttpRule, RouteParts, Rule, Snapshot};
+use tidegate_limits::Action;
 use tidegate_limits::request_limits::{RequestLimit, RequestLimitPlan};
-use tidegate_limits::{Access, Action};
+use tidegate_proxy::RouteParts;
+use tidegate_proxy::plan::http_plan::{PathMatch, RouteAction, RouteMatch, RoutePlan};
 
 use super::*;
 use crate::proxy::limits::set_rate_limit;
@@ -23,17 +23,7 @@ pub(super) fn fixed_route() -> RoutePlan {
             body: "fixed".to_owned(),
             content_type: "text/plain".to_owned(),
         },
-        strip_prefix: None,
-        rewrite_prefix: None,
-        request_headers: Default::default(),
-        response_headers: Default::default(),
-        rate_limits: Vec::new(),
-        caps: Default::default(),
-        queue: Default::default(),
-        bandwidth: Default::default(),
-        access: Default::default(),
-        authorization: None,
-        options: Default::default(),
+        ..HttpPlan::default().default_route()
     }
 }
 
@@ -68,21 +58,9 @@ async fn start_limited_proxy(action: Action, backend: SocketAddr, advertise: boo
     let rule = &snapshot.rules[0];
     let parts =
         |pools| RouteParts { pools, limits: vec![Arc::clone(&limit)], ..Default::default() };
-    let plan = rule.plan.http.as_ref().unwrap();
-    let default_route = Some(parts(vec![Arc::clone(&rule.pool)]));
-    let rule = Arc::new(Rule {
-        plan: rule.plan.clone(),
-        pool: Arc::clone(&rule.pool),
-        access: Access::new(&rule.plan.access),
-        caps: None,
-        limiter: None,
-        client_pacers: None,
-        tls: None,
-        authorization: None,
-        http: Some(Arc::new(HttpRule::new(plan, default_route, vec![parts(Vec::new())]).unwrap())),
-        stats: Arc::clone(&rule.stats),
-    });
-    proxy.snapshot.publish(Snapshot::new(vec![rule], snapshot.tcp, None));
+    let plan = rule.plan.http.clone().unwrap();
+    let default_route = parts(vec![Arc::clone(&rule.pool)]);
+    proxy.replace_routes(plan, default_route, vec![parts(Vec::new())]);
     proxy
 }
 

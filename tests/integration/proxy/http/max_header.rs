@@ -1,15 +1,15 @@
 //! A larger `max_header` raises every limit on headers, and a smaller one restricts only requests.
 
-use tidegate::upstream::{BackendProtocol, BackendState};
 use tidegate_base::health::{CheckKind, CheckPlan};
+use tidegate_proxy::upstream::{BackendProtocol, BackendState};
 
 use super::*;
 
 const KIB: usize = 1024;
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
-fn with_max_header(mut plan: RulePlan, kib: usize) -> RulePlan {
-    plan.http.as_mut().unwrap().options.max_header = kib * KIB;
+fn with_max_header(mut plan: RuleSpec, kib: usize) -> RuleSpec {
+    options_mut(&mut plan).max_header = kib * KIB;
     plan
 }
 

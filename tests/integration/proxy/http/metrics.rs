@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use tidegate::proxy::{AccessLog, AccessLogFormat, AccessLogOutput, AccessLogPlan, RequestCounts};
 use tidegate_net::TcpOptions;
+use tidegate_proxy::{AccessLog, AccessLogFormat, AccessLogOutput, AccessLogPlan, RequestCounts};
 
 use super::*;
 use crate::support::wait_until;
 
 pub(super) async fn start_with_access_log(
-    plan: RulePlan,
+    plan: RuleSpec,
     dir: &Path,
     format: AccessLogFormat,
 ) -> Proxy {

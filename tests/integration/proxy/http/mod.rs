@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tidegate::proxy::RulePlan;
-use tidegate::proxy::http_plan::HttpPlan;
+use tidegate_proxy::RuleSpec;
+use tidegate_proxy::plan::http_plan::{HttpOptions, HttpPlan};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -151,8 +151,13 @@ pub(crate) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> Optio
 }
 
 /// An HTTP rule for `backends`.
-pub(crate) fn http_plan(backends: &[SocketAddr]) -> RulePlan {
-    RulePlan { http: Some(HttpPlan::default()), ..plan(backends) }
+pub(crate) fn http_plan(backends: &[SocketAddr]) -> RuleSpec {
+    RuleSpec { http: Some(HttpPlan::default()), ..plan(backends) }
+}
+
+/// The `http:` options of the rule itself.
+fn options_mut(plan: &mut RuleSpec) -> &mut HttpOptions {
+    Arc::make_mut(&mut plan.http.as_mut().unwrap().options)
 }
 
 /// A client that sends raw bytes.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate::proxy::{ConnectionFilter, ConnectionOrder, SurveyAim};
+use tidegate_proxy::{ConnectionFilter, ConnectionOrder, SurveyAim};
 
 use super::*;
 
@@ -23,7 +23,7 @@ async fn keep_alive_timeout_closes_parked_connections() {
     const KEEP_ALIVE: Duration = Duration::from_secs(3);
     let backend = Backend::echo().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.keep_alive = KEEP_ALIVE;
+    options_mut(&mut plan).keep_alive = KEEP_ALIVE;
     let proxy = Proxy::start(plan).await;
     let started_at = Instant::now();
     for mut client in [idle_client(&proxy, 1).await, idle_client(&proxy, 3).await] {

@@ -1,5 +1,5 @@
 //! Request handling: keep-alive, pipelining, forwarding headers and local responses.
-use tidegate::proxy::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, RoutePlan};
+use tidegate_proxy::plan::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, RoutePlan};
 
 use super::limits::fixed_route;
 use super::*;
@@ -148,7 +148,7 @@ async fn serves_requests_over_tls_and_sends_close_notify() {
     let backend = Backend::echo().await;
     let ca = TestCa::new();
     let tls = terminating_tls(terminate_plan(&[&ca.issue(&["localhost"])]));
-    let proxy = Proxy::start(RulePlan { tls: Some(tls), ..http_plan(&[backend.address]) }).await;
+    let proxy = Proxy::start(RuleSpec { tls: Some(tls), ..http_plan(&[backend.address]) }).await;
     for version in [TLS12, TLS13] {
         let config = Arc::new(ca.client_config(version, None));
         let mut client = connect_over(&config, proxy.connect().await, "localhost").await.unwrap();
@@ -203,7 +203,7 @@ async fn sends_configured_forwarding_headers() {
     let mut plan = http_plan(&[backend.address]);
     let http = plan.http.as_mut().unwrap();
     for name in ["X-Forwarded-Host", "X-Forwarded-Port", "X-Real-IP", "Forwarded", "Via"] {
-        assert!(http.options.disclosure.enable(name));
+        assert!(Arc::make_mut(&mut http.options).disclosure.enable(name));
     }
     let request = "GET / HTTP/1.1\r\nHost: a.example:80\r\nForwarded: for=203.0.113.9;proto=https\r\n\
                    Via: 1.0 front\r\ntraceparent: 00-1-2-01\r\n\r\n";
@@ -226,7 +226,7 @@ async fn sends_configured_forwarding_headers() {
     ];
     assert_has_lines(Client::connect(&proxy).await.request(request).await, &direct);
 
-    plan.http.as_mut().unwrap().trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    plan.http.as_mut().unwrap().trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
     proxy.reload(plan).await;
     let via_trusted_proxy = [
         "X-Forwarded-For: 203.0.113.9, 127.0.0.1",
@@ -245,7 +245,8 @@ async fn route_matches_forwarded_headers_only_from_trusted_proxy() {
     for trusted in [false, true] {
         let mut plan = http_plan(&[backend.address]);
         let http = plan.http.as_mut().unwrap();
-        http.trusted_proxies = if trusted { vec!["127.0.0.0/8".parse().unwrap()] } else { vec![] };
+        http.trusted_proxies =
+            Vec::from_iter(trusted.then(|| "127.0.0.0/8".parse().unwrap())).into();
         let mut route = super::limits::fixed_route();
         route.matches.headers.push(("x-forwarded-proto".to_owned(), vec!["http".to_owned()]));
         http.routes.push(route);
@@ -258,7 +259,7 @@ async fn route_matches_forwarded_headers_only_from_trusted_proxy() {
 async fn request_loop_returns_508() {
     let proxy = Proxy::start(http_plan(&[])).await;
     let mut plan = http_plan(&[proxy.address]);
-    assert!(plan.http.as_mut().unwrap().options.disclosure.enable("Via"));
+    assert!(options_mut(&mut plan).disclosure.enable("Via"));
     proxy.reload(plan).await;
     let response = Client::connect(&proxy).await.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 508 Loop Detected\r\n"), "{response}");
@@ -323,7 +324,7 @@ async fn rejected_method_gets_allow_header() {
 async fn plaintext_request_to_tls_port_returns_400() {
     let ca = TestCa::new();
     let tls = terminating_tls(terminate_plan(&[&ca.issue(&["localhost"])]));
-    let proxy = Proxy::start(RulePlan { tls: Some(tls), ..http_plan(&[]) }).await;
+    let proxy = Proxy::start(RuleSpec { tls: Some(tls), ..http_plan(&[]) }).await;
     let mut client = Client::connect(&proxy).await;
     let response = client.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{response}");
@@ -346,13 +347,13 @@ async fn path_normalization_applies_with_prefix_rewrite() {
         (None, false, "/x/%61/../b%7E\""),
     ] {
         let mut plan = http_plan(&[backend.address]);
-        let group = Group { weight: 1, pool: plan.pool.clone() };
+        let group = Group { weight: 1, pool: Arc::new(plan.pool.clone()) };
         plan.http.as_mut().unwrap().routes = vec![RoutePlan {
             matches: RouteMatch::default(),
             action: RouteAction::Forward(vec![group]),
             strip_prefix: Some("/st".to_owned()),
             rewrite_prefix: rewrite_prefix.map(str::to_owned),
-            options: HttpOptions { normalize_path, ..Default::default() },
+            options: Arc::new(HttpOptions { normalize_path, ..Default::default() }),
             ..fixed_route()
         }];
         let proxy = Proxy::start(plan).await;

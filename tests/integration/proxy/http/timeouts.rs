@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tidegate::proxy::AccessLogFormat;
+use tidegate_proxy::AccessLogFormat;
 
 use super::bodies::serve_streaming_echo;
 use super::metrics::start_with_access_log;
@@ -14,7 +14,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
 /// Starts an HTTP proxy for `backend`, after applying `change` to its rule.
-async fn proxy_with(backend: SocketAddr, change: impl FnOnce(&mut RulePlan)) -> Proxy {
+async fn proxy_with(backend: SocketAddr, change: impl FnOnce(&mut RuleSpec)) -> Proxy {
     let mut plan = http_plan(&[backend]);
     change(&mut plan);
     Proxy::start(plan).await
@@ -24,7 +24,7 @@ async fn proxy_with(backend: SocketAddr, change: impl FnOnce(&mut RulePlan)) -> 
 async fn header_timeout_returns_408_or_closes_silent_connection() {
     let backend = Backend::echo().await;
     let proxy = proxy_with(backend.address, |plan| {
-        plan.http.as_mut().unwrap().options.header_timeout = 3 * SHORT_TIMEOUT;
+        options_mut(plan).header_timeout = 3 * SHORT_TIMEOUT;
     })
     .await;
     let mut client = Client::connect(&proxy).await;
@@ -46,7 +46,7 @@ async fn header_timeout_returns_408_or_closes_silent_connection() {
 async fn keep_alive_timeout_closes_idle_connection() {
     let backend = Backend::echo().await;
     let proxy = proxy_with(backend.address, |plan| {
-        plan.http.as_mut().unwrap().options.keep_alive = SHORT_TIMEOUT;
+        options_mut(plan).keep_alive = SHORT_TIMEOUT;
     })
     .await;
     let mut client = Client::connect(&proxy).await;
@@ -58,7 +58,7 @@ async fn keep_alive_timeout_closes_idle_connection() {
 async fn zero_keep_alive_allows_one_request() {
     let backend = Backend::echo().await;
     let proxy = proxy_with(backend.address, |plan| {
-        plan.http.as_mut().unwrap().options.keep_alive = Duration::ZERO;
+        options_mut(plan).keep_alive = Duration::ZERO;
     })
     .await;
     let mut client = Client::connect(&proxy).await;
@@ -72,7 +72,7 @@ async fn zero_keep_alive_allows_one_request() {
 async fn first_byte_timeout_returns_504() {
     let backend = ManualBackend::new().await;
     let proxy = proxy_with(backend.address, |plan| {
-        plan.http.as_mut().unwrap().options.first_byte_timeout = SHORT_TIMEOUT;
+        options_mut(plan).first_byte_timeout = SHORT_TIMEOUT;
     })
     .await;
     let mut client = Client::connect(&proxy).await;
@@ -88,7 +88,7 @@ async fn first_byte_timeout_returns_504() {
 async fn interim_response_restarts_first_byte_timeout() {
     let backend = ManualBackend::new().await;
     let proxy = proxy_with(backend.address, |plan| {
-        plan.http.as_mut().unwrap().options.first_byte_timeout = 5 * SHORT_TIMEOUT;
+        options_mut(plan).first_byte_timeout = 5 * SHORT_TIMEOUT;
     })
     .await;
     let mut client = Client::connect(&proxy).await;
@@ -119,7 +119,7 @@ async fn request_timeout_ends_endless_interim_responses() {
     })
     .await;
     let proxy = proxy_with(backend.address, |plan| {
-        plan.http.as_mut().unwrap().options.request_timeout = 3 * SHORT_TIMEOUT;
+        options_mut(plan).request_timeout = 3 * SHORT_TIMEOUT;
     })
     .await;
     for version in ["1.1", "1.0"] {
@@ -141,7 +141,7 @@ async fn request_timeout_ends_endless_interim_responses() {
 async fn stalled_request_body_returns_408() {
     let backend = ManualBackend::new().await;
     let proxy = proxy_with(backend.address, |plan| {
-        plan.http.as_mut().unwrap().options.first_byte_timeout = SHORT_TIMEOUT;
+        options_mut(plan).first_byte_timeout = SHORT_TIMEOUT;
     })
     .await;
     let mut client = Client::connect(&proxy).await;
@@ -156,7 +156,7 @@ async fn zero_disables_timeout() {
     let backend = ManualBackend::new().await;
     let proxy = proxy_with(backend.address, |plan| {
         plan.idle_timeout = Duration::ZERO;
-        plan.http.as_mut().unwrap().options.first_byte_timeout = Duration::ZERO;
+        options_mut(plan).first_byte_timeout = Duration::ZERO;
     })
     .await;
     let mut client = Client::connect(&proxy).await;
@@ -174,7 +174,7 @@ async fn slow_response_continues_until_it_stalls() {
     let backend = ManualBackend::new().await;
     let proxy = proxy_with(backend.address, |plan| {
         plan.idle_timeout = 10 * SHORT_TIMEOUT;
-        let options = &mut plan.http.as_mut().unwrap().options;
+        let options = options_mut(plan);
         options.header_timeout = 5 * SHORT_TIMEOUT;
         options.first_byte_timeout = 10 * SHORT_TIMEOUT;
         options.keep_alive = SHORT_TIMEOUT;
@@ -201,7 +201,7 @@ async fn slow_response_continues_until_it_stalls() {
 async fn request_timeout_returns_504() {
     let backend = ManualBackend::new().await;
     let proxy = proxy_with(backend.address, |plan| {
-        plan.http.as_mut().unwrap().options.request_timeout = 2 * SHORT_TIMEOUT;
+        options_mut(plan).request_timeout = 2 * SHORT_TIMEOUT;
     })
     .await;
     let mut client = Client::connect(&proxy).await;
@@ -215,7 +215,7 @@ async fn request_timeout_returns_504() {
 async fn request_timeouts_do_not_apply_to_websocket() {
     let backend = ManualBackend::new().await;
     let proxy = proxy_with(backend.address, |plan| {
-        let options = &mut plan.http.as_mut().unwrap().options;
+        let options = options_mut(plan);
         (options.request_timeout, options.first_byte_timeout) =
             (2 * SHORT_TIMEOUT, 2 * SHORT_TIMEOUT);
         (options.header_timeout, options.keep_alive) = (2 * SHORT_TIMEOUT, 2 * SHORT_TIMEOUT);
@@ -249,7 +249,7 @@ async fn idle_timeout_aborts_deadlocked_full_duplex_transfer() {
     let backend = backend::Backend::start(serve_streaming_echo).await;
     let mut plan = http_plan(&[backend.address]);
     plan.idle_timeout = 5 * SHORT_TIMEOUT;
-    plan.http.as_mut().unwrap().options.max_body = None;
+    options_mut(&mut plan).max_body = None;
     let dir = tempfile::tempdir().unwrap();
     let proxy = start_with_access_log(plan, dir.path(), AccessLogFormat::Json).await;
     let mut client = Client::connect(&proxy).await;
@@ -296,7 +296,7 @@ async fn slow_request_body_does_not_time_out() {
     let backend = Backend::echo().await;
     let proxy = proxy_with(backend.address, |plan| {
         plan.idle_timeout = 4 * SHORT_TIMEOUT;
-        let options = &mut plan.http.as_mut().unwrap().options;
+        let options = options_mut(plan);
         options.header_timeout = 4 * SHORT_TIMEOUT;
         options.first_byte_timeout = 8 * SHORT_TIMEOUT;
         options.keep_alive = 4 * SHORT_TIMEOUT;
@@ -315,7 +315,7 @@ async fn slow_request_body_does_not_time_out() {
 async fn request_timeout_during_response_is_logged() {
     let backend = ManualBackend::new().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.request_timeout = 3 * SHORT_TIMEOUT;
+    options_mut(&mut plan).request_timeout = 3 * SHORT_TIMEOUT;
     let dir = tempfile::tempdir().unwrap();
     let proxy = start_with_access_log(plan, dir.path(), AccessLogFormat::Json).await;
     let mut client = Client::connect(&proxy).await;

@@ -271,7 +271,7 @@ async fn data_after_proxy_header_is_encrypted_to_backend() {
         })
         .await;
         let mut plan = plan(&[backend.address]);
-        plan.proxy_from = Some(vec!["127.0.0.0/8".parse().unwrap()]);
+        plan.proxy_from = Some(vec!["127.0.0.0/8".parse().unwrap()].into());
         plan.pool.send_proxy = header_version;
         let proxy = start_with_tls_backends(plan, &ca).await;
         let mut client = proxy.connect().await;

@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tidegate::proxy::RulePlan;
 use tidegate_limits::{BandwidthPlan, Rates};
+use tidegate_proxy::RuleSpec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
@@ -91,7 +91,7 @@ async fn bandwidth_limit_applies_to_tls() {
     let limit = NonZeroU64::new(400_000);
     let rates = Rates { upload: limit, download: None };
     let tls = terminate_plan(&[&ca.issue(&[SERVER_NAME])]);
-    let plan = RulePlan {
+    let plan = RuleSpec {
         bandwidth: BandwidthPlan { client: rates, ..BandwidthPlan::default() },
         ..termination_rule(tls, &[&backend])
     };
@@ -119,7 +119,7 @@ async fn idle_timeout_resets_tls_connection() {
     let (ca, backend) = (TestCa::new(), Backend::echo().await);
     let tls = terminate_plan(&[&ca.issue(&[SERVER_NAME])]);
     let plan =
-        RulePlan { idle_timeout: Duration::from_millis(300), ..termination_rule(tls, &[&backend]) };
+        RuleSpec { idle_timeout: Duration::from_millis(300), ..termination_rule(tls, &[&backend]) };
     let proxy = Proxy::start(plan).await;
     let mut client = connect_tls(&client_configs(&ca)[1], &proxy).await;
     client.write_all(b"x").await.unwrap();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::proxy::RulePlan;
 use tidegate_net::TcpOptions;
+use tidegate_proxy::RuleSpec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -27,7 +27,7 @@ fn client_hello(config: Arc<rustls::ClientConfig>) -> Vec<u8> {
 }
 
 /// Returns a TLS termination rule with this handshake timeout.
-fn plan_with_timeout(handshake_timeout: Duration, ca: &TestCa, backend: &Backend) -> RulePlan {
+fn plan_with_timeout(handshake_timeout: Duration, ca: &TestCa, backend: &Backend) -> RuleSpec {
     let mut plan = termination_rule(terminate_plan(&[&ca.issue(&[SERVER_NAME])]), &[backend]);
     plan.tls.as_mut().unwrap().handshake_timeout = handshake_timeout;
     plan

@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
-use tidegate::proxy::RulePlan;
 use tidegate_net::tls::{OriginatePlan, TerminatePlan, Trust};
+use tidegate_proxy::RuleSpec;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -32,13 +32,13 @@ use crate::support::tls::{
 const SERVER_NAME: &str = "web.example";
 
 /// A rule that terminates TLS with `tls` and forwards to plaintext `backends`.
-fn termination_rule(tls: TerminatePlan, backends: &[&Backend]) -> RulePlan {
+fn termination_rule(tls: TerminatePlan, backends: &[&Backend]) -> RuleSpec {
     let backends: Vec<_> = backends.iter().map(|backend| backend.address).collect();
-    RulePlan { tls: Some(terminating_tls(tls)), ..plan(&backends) }
+    RuleSpec { tls: Some(terminating_tls(tls)), ..plan(&backends) }
 }
 
 /// Enables TLS to all backends of `plan`.
-fn enable_backend_tls(originate: OriginatePlan, plan: &mut RulePlan) {
+fn enable_backend_tls(originate: OriginatePlan, plan: &mut RuleSpec) {
     let originate = Arc::new(originate);
     for backend in &mut plan.pool.backends {
         backend.tls = Some(Arc::clone(&originate));
@@ -46,7 +46,7 @@ fn enable_backend_tls(originate: OriginatePlan, plan: &mut RulePlan) {
 }
 
 /// Starts a proxy that runs `plan` with TLS to its backends, whose certificates `ca` issued.
-async fn start_with_tls_backends(mut plan: RulePlan, ca: &TestCa) -> Proxy {
+async fn start_with_tls_backends(mut plan: RuleSpec, ca: &TestCa) -> Proxy {
     enable_backend_tls(originate_plan(Trust::Roots(ca.roots()), SERVER_NAME), &mut plan);
     Proxy::start(plan).await
 }

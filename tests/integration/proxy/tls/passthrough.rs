@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::proxy::RulePlan;
 use tidegate_base::common::Endpoint;
 use tidegate_net::tls::{TlsMode, TlsRoute};
+use tidegate_proxy::RuleSpec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -16,7 +16,7 @@ use crate::support::tls::{self, TLS13, TestCa, connect};
 use crate::support::{TEST_TIMEOUT, random_bytes};
 
 /// Returns a passthrough rule that routes by SNI and falls back to `defaults`.
-fn passthrough_plan(defaults: &[&Backend], routes: &[(&str, &Backend)]) -> RulePlan {
+fn passthrough_plan(defaults: &[&Backend], routes: &[(&str, &Backend)]) -> RuleSpec {
     let sni_routes = routes.iter().map(|(name, backend)| (Some(*name), &[][..], *backend));
     passthrough_plan_with_alpn(defaults, &sni_routes.collect::<Vec<_>>())
 }
@@ -25,7 +25,7 @@ fn passthrough_plan(defaults: &[&Backend], routes: &[(&str, &Backend)]) -> RuleP
 fn passthrough_plan_with_alpn(
     defaults: &[&Backend],
     routes: &[(Option<&str>, &[&str], &Backend)],
-) -> RulePlan {
+) -> RuleSpec {
     let backends = defaults.iter().chain(routes.iter().map(|(.., backend)| backend));
     let mut plan = plan(&backends.map(|backend| backend.address).collect::<Vec<_>>());
     for backend in &mut plan.pool.backends[defaults.len()..] {
@@ -40,7 +40,7 @@ fn passthrough_plan_with_alpn(
             backends: vec![Endpoint::from(backend.address)],
         })
         .collect();
-    RulePlan { tls: Some(tls), ..plan }
+    RuleSpec { tls: Some(tls), ..plan }
 }
 
 fn protocols(names: &[&str]) -> Vec<Vec<u8>> {
@@ -247,7 +247,7 @@ async fn retry_sends_complete_client_hello() {
     let healthy = tagged_backend(&ca, b'g').await;
     let mut plan = passthrough_plan(&[&healthy], &[]);
     let refusing = crate::support::backend::closed_address();
-    plan.pool.backends.insert(0, tidegate::upstream::BackendPlan::new(refusing));
+    plan.pool.backends.insert(0, tidegate_proxy::upstream::BackendPlan::new(refusing));
     let proxy = Proxy::start(plan).await;
     let config = Arc::new(ca.client_config(TLS13, None));
     for _ in 0..4 {

@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate::proxy::RulePlan;
-use tidegate_limits::{AccessPlan, Action, CapsPlan};
+use tidegate_limits::{Access, AccessPlan, Action, CapsPlan};
 use tidegate_net::HeaderVersion;
 use tidegate_net::tls::{TerminatePlan, TlsMode, Trust};
+use tidegate_proxy::RuleSpec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
@@ -29,8 +29,8 @@ fn v2_header() -> Vec<u8> {
 }
 
 /// Accepts PROXY headers from loopback.
-fn trust_loopback(plan: RulePlan) -> RulePlan {
-    RulePlan { proxy_from: Some(vec!["127.0.0.0/8".parse().unwrap()]), ..plan }
+fn trust_loopback(plan: RuleSpec) -> RuleSpec {
+    RuleSpec { proxy_from: Some(vec!["127.0.0.0/8".parse().unwrap()].into()), ..plan }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,7 +80,7 @@ async fn separates_header_from_client_hello_in_one_segment() {
     })
     .await;
     let passthrough =
-        RulePlan { tls: Some(tls::tls_plan(TlsMode::Passthrough)), ..plan(&[backend.address]) };
+        RuleSpec { tls: Some(tls::tls_plan(TlsMode::Passthrough)), ..plan(&[backend.address]) };
     let passthrough = Proxy::start(trust_loopback(passthrough)).await;
     let tls = terminate_plan(&[&ca.issue(&[SERVER_NAME])]);
     let tls_proxy = Proxy::start(trust_loopback(termination_rule(tls, &[&backend]))).await;
@@ -129,8 +129,8 @@ async fn rejects_and_counts_invalid_or_untrusted_headers() {
     drop(client);
     proxy.wait_for_outcome("client_gone", 1).await;
 
-    let untrusted = RulePlan {
-        proxy_from: Some(vec!["10.0.0.0/8".parse().unwrap()]),
+    let untrusted = RuleSpec {
+        proxy_from: Some(vec!["10.0.0.0/8".parse().unwrap()].into()),
         ..plan(&[backend.address])
     };
     let proxy = Proxy::start(untrusted).await;
@@ -160,7 +160,10 @@ async fn access_and_limits_apply_to_client_in_header() {
     let backend = Backend::greeting("!").await;
     let mut rule = trust_loopback(plan(&[backend.address]));
     rule.caps = CapsPlan { per_client: NonZeroU32::new(1), ..CapsPlan::default() };
-    rule.access = AccessPlan { allow: Vec::new(), deny: vec!["198.51.100.0/24".parse().unwrap()] };
+    rule.access = Access::new(&AccessPlan {
+        allow: Vec::new(),
+        deny: vec!["198.51.100.0/24".parse().unwrap()],
+    });
     let proxy = Proxy::start(rule).await;
     let connect_as = async |ip: &str| {
         let mut client = proxy.connect().await;
@@ -198,7 +201,8 @@ async fn load_balancer_health_checks_bypass_limits() {
     rule.pool.send_proxy = Some(HeaderVersion::V2);
     rule.caps =
         CapsPlan { per_client: NonZeroU32::new(1), total: NonZeroU32::new(1), shared: None };
-    rule.access = AccessPlan { allow: vec!["192.0.2.0/24".parse().unwrap()], deny: Vec::new() };
+    rule.access =
+        Access::new(&AccessPlan { allow: vec!["192.0.2.0/24".parse().unwrap()], deny: Vec::new() });
     crate::proxy::limits::set_rate_limit(&mut rule, 0.001, 1.0, Action::Reject);
     let proxy = Proxy::start(rule).await;
     let mut open_checks = Vec::new();
@@ -260,8 +264,11 @@ async fn allow_list_applies_to_client_and_deny_list_to_both() {
         (AccessPlan { allow: net("192.0.2.0/24"), deny: Vec::new() }, "203.0.113.9", 0),
         (AccessPlan { allow: Vec::new(), deny: net("127.0.0.1/32") }, "192.0.2.7", 0),
     ] {
-        let proxy =
-            Proxy::start(RulePlan { access, ..trust_loopback(plan(&[backend.address])) }).await;
+        let proxy = Proxy::start(RuleSpec {
+            access: Access::new(&access),
+            ..trust_loopback(plan(&[backend.address]))
+        })
+        .await;
         let mut stream = proxy.connect().await;
         let header = format!("PROXY TCP4 {client} 192.0.2.9 1000 443\r\n");
         let _ = stream.write_all(header.as_bytes()).await;
@@ -357,7 +364,7 @@ async fn sends_header_before_reencryption_and_passthrough() {
         );
         let passthrough = plan(&[backend.address]);
         let passthrough =
-            RulePlan { tls: Some(tls::tls_plan(TlsMode::Passthrough)), ..passthrough };
+            RuleSpec { tls: Some(tls::tls_plan(TlsMode::Passthrough)), ..passthrough };
         for mut plan in [reencrypting, passthrough] {
             plan.pool.send_proxy = Some(version);
             let proxy = Proxy::start(trust_loopback(plan)).await;

@@ -56,11 +56,6 @@ impl BackendSocket {
         }
         address
     }
-
-    /// Reverses [`Self::to_released`].
-    pub fn from_released(address: SocketAddr) -> Self {
-        released_unix_names::path_of(address).map_or(Self::Tcp(address), Self::Unix)
-    }
 }
 
 impl fmt::Display for BackendSocket {
@@ -90,7 +85,6 @@ mod tests {
         let socket = BackendSocket::Unix("/run/b.sock".into());
         let address = socket.to_released();
         assert_eq!(BackendAddr(address).to_string(), "unix:/run/b.sock");
-        assert_eq!(BackendSocket::from_released(address), socket);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The names of the Unix sockets that the library API has returned.
 //!
 //! That API identifies a backend by a `SocketAddr`, and promises to display it as `unix:PATH`. Only
-//! the compatibility layer fills this table, so it stays empty in a node.
+//! the `Balancer` fills this table, so it stays empty in a node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,12 +16,11 @@ pub(super) fn register(address: SocketAddr, path: &Arc<str>) {
     PATHS.write().entry(address).or_insert_with(|| Arc::clone(path));
 }
 
-/// Returns the path of the Unix socket that `address` stands for. Such stand-in addresses have port
+/// Returns the name of the Unix socket that `address` stands for. Such stand-in addresses have port
 /// 0, so other addresses skip the lock.
-pub(super) fn path_of(address: SocketAddr) -> Option<Arc<str>> {
-    (address.port() == 0).then(|| PATHS.read().get(&address).cloned())?
-}
-
 pub(in crate::common) fn name_of(address: SocketAddr) -> Option<String> {
-    path_of(address).map(|path| format!("unix:{path}"))
+    if address.port() != 0 {
+        return None;
+    }
+    PATHS.read().get(&address).map(|path| format!("unix:{path}"))
 }

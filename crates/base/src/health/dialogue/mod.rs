@@ -11,7 +11,7 @@ mod redis_role;
 mod text;
 
 pub use grpc::{grpc_health_request, read_grpc_health};
-pub use mysql::{MysqlLogin, MysqlTlsRequest, MysqlTlsUpgrade};
+pub use mysql::{MysqlLogin, MysqlTlsUpgrade};
 pub use patroni::read_patroni_status;
 use postgresql::PostgresqlStartup;
 use redis::RedisPing;

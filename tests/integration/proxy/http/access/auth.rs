@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use tidegate::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
-use tidegate::proxy::http_plan::{
-    CookiePlan, HeaderEdits, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan, StickyPlan,
-};
-use tidegate::proxy::{HttpRule, RouteParts, Rule, Snapshot};
-use tidegate::upstream::{BackendPlan, PoolPlan};
 use tidegate_base::auth::Users;
 use tidegate_http::headers::cookie::SameSite;
-use tidegate_limits::Access;
 use tidegate_net::tls::Trust;
+use tidegate_proxy::RouteParts;
+use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
+use tidegate_proxy::plan::http_plan::{
+    CookiePlan, HeaderEdits, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan, StickyPlan,
+};
+use tidegate_proxy::upstream::{BackendPlan, PoolPlan};
 
 use crate::proxy::http::limits::fixed_route;
 use crate::proxy::http::*;
@@ -28,7 +27,12 @@ const INVALID_AUTH: &str = "Authorization: Basic YWxpY2U6c2VjcmV0cw==\r\n";
 pub(super) fn basic_auth() -> AuthPlan {
     let file = UserFile { path: "users".into(), users: Users::parse(ALICE).unwrap() };
     let method = AuthMethod::Basic { realm: "the \"staff\"".into(), file: Arc::new(file) };
-    AuthPlan { by: method, allow_preflight: false, hide_credentials: false }
+    AuthPlan {
+        by: method,
+        allow_preflight: false,
+        exempt: Default::default(),
+        hide_credentials: false,
+    }
 }
 
 /// Forward auth to the service at `address`.
@@ -48,14 +52,19 @@ pub(in crate::proxy::http) fn forward_plan(address: SocketAddr) -> ForwardPlan {
 
 pub(in crate::proxy::http) fn forward_auth_plan(forward: ForwardPlan) -> AuthPlan {
     let method = AuthMethod::Forward(Box::new(forward));
-    AuthPlan { by: method, allow_preflight: false, hide_credentials: false }
+    AuthPlan {
+        by: method,
+        allow_preflight: false,
+        exempt: Default::default(),
+        hide_credentials: false,
+    }
 }
 
 /// An HTTP rule for `backends` that requires `auth` on its default route.
-pub(in crate::proxy::http) fn protected_plan(backends: &[SocketAddr], auth: AuthPlan) -> RulePlan {
-    let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
+pub(in crate::proxy::http) fn protected_plan(backends: &[SocketAddr], auth: AuthPlan) -> RuleSpec {
+    let options = Arc::new(HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() });
     let http = Some(HttpPlan { options, ..Default::default() });
-    RulePlan { http, ..http_plan(backends) }
+    RuleSpec { http, ..http_plan(backends) }
 }
 
 pub(in crate::proxy::http) fn get_request(path: &str, headers: &str) -> String {
@@ -109,7 +118,8 @@ async fn rejected_client_gets_no_100_and_can_retry() {
 
 #[tokio::test]
 async fn auth_protects_fixed_responses_and_redirects() {
-    let options = HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() };
+    let options =
+        Arc::new(HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() });
     let exact_path = |path: &str| RouteMatch {
         paths: vec![PathMatch::Exact(path.into())],
         ..Default::default()
@@ -126,7 +136,7 @@ async fn auth_protects_fixed_responses_and_redirects() {
         },
     ];
     let http = Some(HttpPlan { routes, ..Default::default() });
-    let proxy = Proxy::start(RulePlan { http, ..http_plan(&[]) }).await;
+    let proxy = Proxy::start(RuleSpec { http, ..http_plan(&[]) }).await;
     let mut client = Client::connect(&proxy).await;
     for path in ["/a", "/b"] {
         assert!(
@@ -356,20 +366,7 @@ async fn route_without_authenticator_fails_closed() {
     let snapshot = proxy.snapshot.current();
     let old = &snapshot.rules[0];
     let parts = RouteParts { pools: vec![Arc::clone(&old.pool)], ..Default::default() };
-    let http = HttpRule::new(old.plan.http.as_ref().unwrap(), Some(parts), Vec::new()).unwrap();
-    let rule = Rule {
-        plan: old.plan.clone(),
-        pool: Arc::clone(&old.pool),
-        access: Access::new(&old.plan.access),
-        caps: None,
-        limiter: None,
-        client_pacers: None,
-        tls: None,
-        authorization: None,
-        http: Some(Arc::new(http)),
-        stats: Arc::clone(&old.stats),
-    };
-    proxy.snapshot.publish(Snapshot::new(vec![Arc::new(rule)], snapshot.tcp, None));
+    proxy.replace_routes(old.plan.http.clone().unwrap(), parts, Vec::new());
     let response = Client::connect(&proxy).await.request(&get_request("/", VALID_AUTH)).await;
     assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
 }
@@ -392,7 +389,7 @@ async fn response_header_edits_keep_login_headers() {
             &["Location: /login\r\n", "Set-Cookie: back=1\r\n"],
         ),
     ] {
-        let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
+        let options = Arc::new(HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() });
         let route = RoutePlan {
             matches: RouteMatch::default(),
             response_headers: edits.clone(),
@@ -400,7 +397,7 @@ async fn response_header_edits_keep_login_headers() {
             ..fixed_route()
         };
         let http = Some(HttpPlan { routes: vec![route], ..Default::default() });
-        let proxy = Proxy::start(RulePlan { http, ..http_plan(&[]) }).await;
+        let proxy = Proxy::start(RuleSpec { http, ..http_plan(&[]) }).await;
         let response = Client::connect(&proxy).await.request(&get_request("/", "")).await;
         assert!(expected.iter().all(|field| response.contains(field)), "{response}");
         assert!(!response.contains("Server: "), "{response}");
@@ -426,7 +423,7 @@ async fn sticky_cookie_is_hidden_from_auth_service() {
     .await;
     let mut plan =
         protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)));
-    let options = &mut plan.http.as_mut().unwrap().options;
+    let options = options_mut(&mut plan);
     options.sticky = Some(StickyPlan::Cookie(cookie));
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tidegate::proxy::auth_plan::ForwardPlan;
-use tidegate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
+use tidegate_proxy::plan::auth_plan::ForwardPlan;
+use tidegate_proxy::plan::http_plan::{HttpOptions, RouteAction, RoutePlan};
 
 use super::auth::{forward_auth_plan, forward_plan, get_request, protected_plan};
 use super::route_bypass::open_route;
@@ -19,8 +19,10 @@ async fn capture_subrequest(request: &str, is_trusted: bool) -> String {
         forward_auth_plan(ForwardPlan { backend_headers, ..forward_plan(auth_service.address) });
     let mut plan = protected_plan(&[auth_service.address], auth);
     let http = plan.http.as_mut().unwrap();
-    http.options.reserved_headers = Arc::new(vec!["Remote-User".into(), "X-Tenant".into()]);
-    http.trusted_proxies.extend(is_trusted.then(|| "127.0.0.0/8".parse::<ipnet::IpNet>().unwrap()));
+    Arc::make_mut(&mut http.options).reserved_headers =
+        Arc::new(vec!["Remote-User".into(), "X-Tenant".into()]);
+    http.trusted_proxies =
+        Vec::from_iter(is_trusted.then(|| "127.0.0.0/8".parse().unwrap())).into();
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;
     client.send(request).await;
@@ -114,11 +116,13 @@ async fn renewed_cookie_is_sent_with_every_local_response() {
     let broken = Backend::with_handler(|_| "nonsense\r\n\r\n".to_owned()).await;
     let silent = Backend::with_handler(|_| String::new()).await;
     let auth = Some(Arc::new(forward_auth_plan(forward_plan(auth_service.address))));
-    let options = HttpOptions { auth, ..Default::default() };
+    let options = Arc::new(HttpOptions { auth, ..Default::default() });
     let route = |path: &str| RoutePlan { options: options.clone(), ..open_route(path, &broken) };
     let (body, content_type) = ("fixed".to_owned(), "text/plain".to_owned());
-    let short_timeout =
-        HttpOptions { first_byte_timeout: Duration::from_millis(20), ..options.clone() };
+    let short_timeout = Arc::new(HttpOptions {
+        first_byte_timeout: Duration::from_millis(20),
+        ..HttpOptions::clone(&options)
+    });
     let routes = vec![
         RoutePlan {
             action: RouteAction::Redirect { to: "/".into(), status: 302 },
@@ -133,7 +137,7 @@ async fn renewed_cookie_is_sent_with_every_local_response() {
         route("/"),
     ];
     let http = Some(HttpPlan { routes, ..Default::default() });
-    let proxy = Proxy::start(RulePlan { http, ..http_plan(&[]) }).await;
+    let proxy = Proxy::start(RuleSpec { http, ..http_plan(&[]) }).await;
     let (mut http1, mut http2) = (Client::connect(&proxy).await, H2Client::connect(&proxy).await);
     for status in ["200", "302", "502", "503", "504"] {
         let response = http1.request(&get_request(&format!("/{status}"), "")).await;
@@ -158,7 +162,7 @@ async fn backend_receives_no_unevaluated_host_or_path() {
     let mut plan =
         protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)));
     let http = plan.http.as_mut().unwrap();
-    http.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
+    http.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()].into();
     http.routes = vec![open_route("/open", &backend)];
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;

@@ -1,8 +1,8 @@
 //! Client-supplied values never affect access decisions or the headers that backends trust.
 
 use http::{HeaderMap, HeaderName, Request};
-use tidegate::proxy::auth_plan::ForwardPlan;
-use tidegate::proxy::http_plan::{HeaderEdits, HttpOptions, RoutePlan};
+use tidegate_proxy::plan::auth_plan::ForwardPlan;
+use tidegate_proxy::plan::http_plan::{HeaderEdits, HttpOptions, RoutePlan};
 
 use super::auth::{VALID_AUTH, basic_auth, forward_auth_plan, forward_plan, get_request};
 use super::route_bypass::{limit_first_route, open_route, restricted_route};
@@ -12,15 +12,16 @@ use crate::proxy::http::*;
 /// Starts a proxy with `routes` and a `default` backend. `is_trusted` makes the test's client a
 /// trusted proxy.
 async fn start_proxy(routes: Vec<RoutePlan>, default: SocketAddr, is_trusted: bool) -> Proxy {
-    let trusted_proxies = Vec::from_iter(is_trusted.then(|| "127.0.0.1/32".parse().unwrap()));
+    let trusted_proxies =
+        Vec::from_iter(is_trusted.then(|| "127.0.0.1/32".parse().unwrap())).into();
     let http = Some(HttpPlan { routes, trusted_proxies, ..Default::default() });
-    Proxy::start(RulePlan { http, ..http_plan(&[default]) }).await
+    Proxy::start(RuleSpec { http, ..http_plan(&[default]) }).await
 }
 
 /// `/staff` requires a password and names the user in `X-Login`.
 fn staff_route(backend: &Backend) -> RoutePlan {
     RoutePlan {
-        options: HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() },
+        options: Arc::new(HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() }),
         request_headers: HeaderEdits {
             set: vec![("X-Login".into(), "{identity}".into())],
             ..Default::default()
@@ -75,8 +76,10 @@ async fn identity_header_is_reserved_on_all_routes() {
     let auth_service = Backend::echo().await;
     let plan =
         ForwardPlan { user_header: Some("X-Who".into()), ..forward_plan(auth_service.address) };
-    let options =
-        HttpOptions { auth: Some(Arc::new(forward_auth_plan(plan))), ..Default::default() };
+    let options = Arc::new(HttpOptions {
+        auth: Some(Arc::new(forward_auth_plan(plan))),
+        ..Default::default()
+    });
     let sso = RoutePlan { options, ..open_route("/sso", &backend) };
     let routes = vec![staff_route(&backend), sso, open_route("/open", &backend)];
     let proxy = start_proxy(routes, backend.address, false).await;
@@ -226,8 +229,10 @@ async fn route_does_not_match_client_supplied_privilege_header() {
         (Backend::echo().await, Backend::with_handler(|_| ok("special")).await);
     let backend_headers = vec!["X-Is-Admin".to_owned()];
     let plan = ForwardPlan { backend_headers, ..forward_plan(backend.address) };
-    let options =
-        HttpOptions { auth: Some(Arc::new(forward_auth_plan(plan))), ..Default::default() };
+    let options = Arc::new(HttpOptions {
+        auth: Some(Arc::new(forward_auth_plan(plan))),
+        ..Default::default()
+    });
     let mut route = open_route("/", &special);
     route.matches.headers = vec![("x-is-admin".into(), vec!["1".into()])];
     let routes = vec![route, RoutePlan { options, ..open_route("/sso", &backend) }];

@@ -4,14 +4,14 @@
 use std::time::Instant;
 
 use http::Request;
-use tidegate::proxy::auth_plan::{AuthMethod, AuthPlan};
-use tidegate::proxy::http_plan::{
-    Group, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
-};
-use tidegate::proxy::{HttpRule, RouteParts, Rule, Snapshot};
-use tidegate::upstream::PoolPlan;
 use tidegate_limits::request_limits::{RequestLimit, RequestLimitPlan};
 use tidegate_limits::{Access, AccessPlan, Action};
+use tidegate_proxy::RouteParts;
+use tidegate_proxy::plan::auth_plan::{AuthMethod, AuthPlan};
+use tidegate_proxy::plan::http_plan::{
+    Group, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
+};
+use tidegate_proxy::upstream::PoolPlan;
 
 use super::auth::{VALID_AUTH, basic_auth, get_request};
 use crate::proxy::http::http2::H2Client;
@@ -30,14 +30,15 @@ pub(in crate::proxy::http) fn open_route(path: &str, backend: &Backend) -> Route
     RoutePlan {
         name: path.replace('/', "-"),
         matches: RouteMatch { paths: vec![pattern], ..Default::default() },
-        action: RouteAction::Forward(vec![Group { weight: 1, pool }]),
+        action: RouteAction::Forward(vec![Group { weight: 1, pool: Arc::new(pool) }]),
         ..fixed_route()
     }
 }
 
 /// A route that admits only 10.0.0.0/8.
 pub(in crate::proxy::http) fn restricted_route(path: &str, backend: &Backend) -> RoutePlan {
-    let access = AccessPlan { allow: vec!["10.0.0.0/8".parse().unwrap()], deny: Vec::new() };
+    let access =
+        Access::new(&AccessPlan { allow: vec!["10.0.0.0/8".parse().unwrap()], deny: Vec::new() });
     RoutePlan { access, ..open_route(path, backend) }
 }
 
@@ -65,24 +66,12 @@ pub(super) fn limit_first_route(proxy: &Proxy, header: Option<&str>) {
     let default_route = RouteParts { pools: vec![Arc::clone(&rule.pool)], ..Default::default() };
     let mut parts = vec![default_route.clone(); plan.routes.len()];
     parts[0].limits.push(Arc::new(RequestLimit::new(limit, (1, 2), Instant::now(), |_| {})));
-    let rule = Arc::new(Rule {
-        plan: rule.plan.clone(),
-        pool: Arc::clone(&rule.pool),
-        access: Access::new(&rule.plan.access),
-        caps: None,
-        limiter: None,
-        client_pacers: None,
-        tls: None,
-        authorization: None,
-        http: Some(Arc::new(HttpRule::new(&plan, Some(default_route), parts).unwrap())),
-        stats: Arc::clone(&rule.stats),
-    });
-    proxy.snapshot.publish(Snapshot::new(vec![rule], snapshot.tcp, None));
+    proxy.replace_routes(plan, default_route, parts);
 }
 
 async fn start_proxy(routes: Vec<RoutePlan>, default: &[SocketAddr]) -> Proxy {
     let http = Some(HttpPlan { routes, ..Default::default() });
-    Proxy::start(RulePlan { http, ..http_plan(default) }).await
+    Proxy::start(RuleSpec { http, ..http_plan(default) }).await
 }
 
 /// Sends each `[METHOD ][//host]/path[ name:value]` over HTTP/1.1 and HTTP/2, and asserts its
@@ -190,9 +179,10 @@ async fn ordinary_paths_reach_the_backend_unchanged() {
 async fn open_route_cannot_reach_protected_default_backends() {
     let backend = Backend::echo().await;
     let routes = ["/public", "=/health/", r"~\.css$"].map(|path| open_route(path, &backend)).into();
-    let options = HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() };
+    let options =
+        Arc::new(HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() });
     let http = Some(HttpPlan { routes, options, ..Default::default() });
-    let proxy = Proxy::start(RulePlan { http, ..http_plan(&[backend.address]) }).await;
+    let proxy = Proxy::start(RuleSpec { http, ..http_plan(&[backend.address]) }).await;
     assert_status(&proxy, 200, &["/public/A;x/b%2Fc", "/health/", "/a;v=1/b.css"]).await;
     assert_status(&proxy, 400, &["/users;.css", "/public/;/../users", "/users/../public/a"]).await;
     // The stricter route matched, so nothing is evaded.
@@ -218,13 +208,15 @@ async fn routes_without_default_backends_are_an_allowlist() {
 async fn rejects_ambiguity_only_if_other_route_is_stricter() {
     let backend = Backend::echo().await;
     let with_auth = |path| {
-        let options = HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() };
+        let options =
+            Arc::new(HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() });
         RoutePlan { options, ..open_route(path, &backend) }
     };
     let (body, content_type) = (String::new(), String::new());
     let not_found = RouteAction::Respond { status: 404, body, content_type };
     let add_slash = RouteAction::Redirect { to: "/docs/".into(), status: 301 };
-    let loopback = AccessPlan { allow: vec!["127.0.0.0/8".parse().unwrap()], deny: Vec::new() };
+    let loopback =
+        Access::new(&AccessPlan { allow: vec!["127.0.0.0/8".parse().unwrap()], deny: Vec::new() });
     let routes = vec![
         open_route("/login", &backend),
         with_auth("/staff"),
@@ -255,7 +247,7 @@ async fn checks_path_after_rewrite() {
         rewrite_prefix: replacement.map(Into::into),
         ..open_route(path, &backend)
     };
-    let options = HttpOptions { normalize_path: true, ..Default::default() };
+    let options = Arc::new(HttpOptions { normalize_path: true, ..Default::default() });
     let routes = vec![
         stripping("/app", None),
         restricted_route("/app/admin", &backend),
@@ -306,9 +298,9 @@ async fn rejects_alternate_forms_of_protected_host() {
         route
     };
     let routes = vec![for_host("private.example"), for_host("admin.example:8443")];
-    let trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
+    let trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()].into();
     let http = Some(HttpPlan { routes, trusted_proxies, ..Default::default() });
-    let proxy = Proxy::start(RulePlan { http, ..http_plan(&[backend.address]) }).await;
+    let proxy = Proxy::start(RuleSpec { http, ..http_plan(&[backend.address]) }).await;
     assert_status(&proxy, 403, &["//PRIVATE.example./", "//private.example:1/"]).await;
     let ambiguous =
         ["//admin.example:1/", "//admin.example/", "/ x-forwarded-host:private.example"];
@@ -349,7 +341,7 @@ async fn harmless_override_headers_are_not_ambiguous() {
 async fn other_realm_with_same_users_is_not_stricter() {
     let backend = Backend::echo().await;
     let with_auth = |path: &str, auth: AuthPlan| {
-        let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
+        let options = Arc::new(HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() });
         RoutePlan { options, ..open_route(path, &backend) }
     };
     let (mut same_users, mut other_users) = (basic_auth(), basic_auth());
@@ -381,8 +373,9 @@ async fn repeated_header_needs_one_matching_value_unless_default_backends_are_st
     assert_status(&proxy, 200, &["/a.css accept:a accept:b"]).await;
     assert_status(&proxy, 400, &["/users;.css accept:a accept:b"]).await;
 
-    let options = HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() };
+    let options =
+        Arc::new(HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() });
     let http = Some(HttpPlan { routes: vec![route], options, ..Default::default() });
-    let proxy = Proxy::start(RulePlan { http, ..http_plan(&[backend.address]) }).await;
+    let proxy = Proxy::start(RuleSpec { http, ..http_plan(&[backend.address]) }).await;
     assert_status(&proxy, 400, &["/a.css accept:a accept:b"]).await;
 }

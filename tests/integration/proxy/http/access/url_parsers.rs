@@ -9,7 +9,8 @@ async fn start_proxy(backend: &Backend) -> Proxy {
     let mut by_host = restricted_route("/", backend);
     by_host.matches.hosts = vec!["admin.example".into()];
     let mut sso = open_route("/sso", backend);
-    sso.options.auth = Some(Arc::new(forward_auth_plan(forward_plan(backend.address))));
+    Arc::make_mut(&mut sso.options).auth =
+        Some(Arc::new(forward_auth_plan(forward_plan(backend.address))));
     let mut plan = http_plan(&[backend.address]);
     plan.http.as_mut().unwrap().routes = vec![restricted_route("/admin", backend), by_host, sso];
     Proxy::start(plan).await
@@ -57,7 +58,7 @@ async fn leading_slashes_are_merged_if_the_default_backends_are_stricter() {
         let mut plan = http_plan(&[backend.address]);
         let http = plan.http.as_mut().unwrap();
         http.routes = vec![exempt];
-        http.options.auth = auth;
+        Arc::make_mut(&mut http.options).auth = auth;
         let proxy = Proxy::start(plan).await;
         let response = Client::connect(&proxy).await.request(&get_request("//b/x", "")).await;
         assert!(response.contains(&format!("GET {forwarded} HTTP/1.1")), "{response}");

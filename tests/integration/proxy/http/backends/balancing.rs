@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-use tidegate::upstream::QueuePlan;
 use tidegate_base::balance::Policy;
+use tidegate_proxy::upstream::QueuePlan;
 use tokio::sync::Semaphore;
 
 use super::queuing::queue_len;

@@ -4,11 +4,11 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use h2::client::SendRequest;
-use tidegate::upstream::BackendProtocol;
 use tidegate_base::balance::Policy;
 use tidegate_http::retry::RetryPlan;
 use tidegate_net::HeaderVersion;
 use tidegate_net::tls::Trust;
+use tidegate_proxy::upstream::BackendProtocol;
 
 use crate::proxy::http::*;
 use crate::support::tls::{TLS13, TestCa, originate_plan};
@@ -149,7 +149,7 @@ pub(super) async fn assert_new_clients_are_anonymous(proxy: &Proxy) {
 
 /// Logs in two users with the connection-based auth `scheme`. Asserts that each keeps its login,
 /// and that new clients stay anonymous.
-async fn assert_logins_are_private(plan: RulePlan, scheme: &str) {
+async fn assert_logins_are_private(plan: RuleSpec, scheme: &str) {
     let proxy = Proxy::start(plan).await;
     let mut alice = log_in(&proxy, scheme, "alice").await;
     let mut bob = log_in(&proxy, scheme, "bob").await;
@@ -181,9 +181,9 @@ async fn logins_are_private_with_every_balancing_policy() {
 #[tokio::test]
 async fn logins_are_private_with_every_connection_setting() {
     let backends = [NtlmBackend::start().await, NtlmBackend::start().await];
-    let changes: [fn(&mut RulePlan); 4] = [
-        |plan| plan.http.as_mut().unwrap().options.reuse_backends = false,
-        |plan| plan.http.as_mut().unwrap().options.retries = Some(Arc::default()),
+    let changes: [fn(&mut RuleSpec); 4] = [
+        |plan| options_mut(plan).reuse_backends = false,
+        |plan| options_mut(plan).retries = Some(Arc::default()),
         |plan| plan.pool.send_proxy = Some(HeaderVersion::V1),
         |plan| plan.pool.connection_limit = NonZeroU32::new(100),
     ];
@@ -201,7 +201,7 @@ async fn login_stays_in_its_traffic_group() {
     let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
     let mut route =
         crate::proxy::http::backends::groups::split_route(&[(1, a.address), (1, b.address)]);
-    route.options.retries = Some(Arc::default());
+    Arc::make_mut(&mut route.options).retries = Some(Arc::default());
     let mut plan = http_plan(&[]);
     plan.http.as_mut().unwrap().routes = vec![route];
     assert_logins_are_private(plan, "NTLM").await;
@@ -319,7 +319,7 @@ async fn plaintext_login_is_dropped_when_reload_enables_tls() {
 async fn clients_behind_trusted_proxy_do_not_share_login() {
     let backend = NtlmBackend::start().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    plan.http.as_mut().unwrap().trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
     let proxy = Proxy::start(plan).await;
     let mut front = Client::connect(&proxy).await;
     let login = "X-Forwarded-For: 192.0.2.1\r\nAuthorization: Negotiate ticket\r\n";
@@ -337,7 +337,7 @@ async fn clients_behind_trusted_proxy_do_not_share_login() {
 async fn retries_neither_share_nor_lose_a_login() {
     let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
     let mut plan = http_plan(&[a.address, b.address]);
-    plan.http.as_mut().unwrap().options.retries = Some(Arc::new(RetryPlan::default()));
+    options_mut(&mut plan).retries = Some(Arc::new(RetryPlan::default()));
     let proxy = Proxy::start(plan).await;
     let mut alice = log_in(&proxy, "NTLM", "alice").await;
     let response = alice.request("GET /busy HTTP/1.1\r\nHost: a\r\n\r\n").await;

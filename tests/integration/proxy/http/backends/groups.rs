@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate::proxy::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, RoutePlan};
-use tidegate::upstream::PoolPlan;
 use tidegate_base::health::CheckPlan;
 use tidegate_http::retry::RetryPlan;
+use tidegate_proxy::plan::http_plan::{Group, RouteAction, RoutePlan};
+use tidegate_proxy::upstream::PoolPlan;
 
 use crate::proxy::http::*;
 
@@ -14,23 +14,15 @@ pub(super) fn split_route(groups: &[(u32, SocketAddr)]) -> RoutePlan {
     let group = |(index, (weight, backend)): (usize, &(u32, SocketAddr))| {
         let rule = format!("web/app#{}", index + 1).as_str().into();
         let check = CheckPlan { interval: Duration::from_millis(10), ..CheckPlan::default() };
-        Group { weight: *weight, pool: PoolPlan { rule, check, ..plan(&[*backend]).pool } }
+        Group {
+            weight: *weight,
+            pool: Arc::new(PoolPlan { rule, check, ..plan(&[*backend]).pool }),
+        }
     };
     RoutePlan {
         name: "app".to_owned(),
-        matches: RouteMatch::default(),
         action: RouteAction::Forward(groups.iter().enumerate().map(group).collect()),
-        strip_prefix: None,
-        rewrite_prefix: None,
-        request_headers: Default::default(),
-        response_headers: Default::default(),
-        rate_limits: Vec::new(),
-        caps: Default::default(),
-        queue: Default::default(),
-        bandwidth: Default::default(),
-        access: Default::default(),
-        authorization: None,
-        options: HttpOptions::default(),
+        ..HttpPlan::default().default_route()
     }
 }
 
@@ -66,8 +58,10 @@ async fn failed_request_is_retried_in_another_group() {
         let healthy = Backend::with_handler(|_| ok("good")).await;
         let mut route = split_route(&[(1, unusable), (1, healthy.address)]);
         let RouteAction::Forward(groups) = &mut route.action else { unreachable!() };
-        groups.iter_mut().for_each(|group| group.pool.check = plan(&[]).pool.check);
-        route.options.retries = retries.map(Arc::new);
+        groups
+            .iter_mut()
+            .for_each(|group| Arc::make_mut(&mut group.pool).check = plan(&[]).pool.check);
+        Arc::make_mut(&mut route.options).retries = retries.map(Arc::new);
         let mut plan = http_plan(&[]);
         plan.http.as_mut().unwrap().routes = vec![route];
         let proxy = Proxy::start(plan).await;
@@ -92,7 +86,7 @@ async fn restarted_backend_serves_all_requests_when_all_groups_are_down() {
     let mut route =
         split_route(&[(1, restarting.local_addr().unwrap()), (9, dead.local_addr().unwrap())]);
     let RouteAction::Forward(groups) = &mut route.action else { unreachable!() };
-    groups.iter_mut().for_each(|group| group.pool.check.rise = 1_000_000);
+    groups.iter_mut().for_each(|group| Arc::make_mut(&mut group.pool).check.rise = 1_000_000);
     let mut plan = http_plan(&[]);
     plan.http.as_mut().unwrap().routes = vec![route];
     let proxy = Proxy::start(plan).await;

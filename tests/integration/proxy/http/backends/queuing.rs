@@ -3,9 +3,9 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tidegate::proxy::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, RoutePlan};
-use tidegate::upstream::QueuePlan;
 use tidegate_limits::{CapQueuePlan, CapsPlan};
+use tidegate_proxy::plan::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, RoutePlan};
+use tidegate_proxy::upstream::QueuePlan;
 
 use crate::proxy::http::limits::fixed_route;
 use crate::proxy::http::*;
@@ -19,17 +19,18 @@ pub(in crate::proxy::http) fn single_slot_plan(
     backend: SocketAddr,
     on_route: bool,
     timeout: Duration,
-) -> RulePlan {
+) -> RuleSpec {
     let mut plan = http_plan(&[backend]);
     // Each request uses a new backend connection, regardless of its worker.
-    let options = HttpOptions { reuse_backends: false, ..HttpOptions::default() };
-    plan.http.as_mut().unwrap().options = options.clone();
+    let options = Arc::new(HttpOptions { reuse_backends: false, ..HttpOptions::default() });
+    plan.http.as_mut().unwrap().options = Arc::clone(&options);
     let one = NonZeroU32::new(1);
     if on_route {
-        let pool = std::mem::replace(&mut plan.pool, tidegate::upstream::PoolPlan::new("web"));
+        let pool =
+            std::mem::replace(&mut plan.pool, tidegate_proxy::upstream::PoolPlan::new("web"));
         plan.http.as_mut().unwrap().routes.push(RoutePlan {
             matches: RouteMatch::default(),
-            action: RouteAction::Forward(vec![Group { weight: 1, pool }]),
+            action: RouteAction::Forward(vec![Group { weight: 1, pool: Arc::new(pool) }]),
             caps: CapsPlan { total: one, ..CapsPlan::default() },
             queue: CapQueuePlan { size: 2, timeout },
             options,
@@ -172,7 +173,7 @@ async fn request_timeout_applies_in_queue() {
         let backend = ManualBackend::new().await;
         let mut plan = single_slot_plan(backend.address, on_route, LONG);
         let http = plan.http.as_mut().unwrap();
-        http.options.request_timeout = Duration::from_millis(100);
+        Arc::make_mut(&mut http.options).request_timeout = Duration::from_millis(100);
         http.routes.iter_mut().for_each(|route| route.options = http.options.clone());
         let proxy = Proxy::start(plan).await;
         // An upgraded connection keeps its slot, because it has no end of response.

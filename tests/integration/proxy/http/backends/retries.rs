@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate::proxy::AccessLogFormat;
-use tidegate::upstream::BackendState;
 use tidegate_base::health::BreakerPlan;
 use tidegate_http::retry::{RetryPlan, RetryableMethods};
+use tidegate_proxy::AccessLogFormat;
+use tidegate_proxy::upstream::BackendState;
 use tokio::net::TcpSocket;
 
 use crate::proxy::http::bodies::{assert_streaming_echo, serve_streaming_echo};
@@ -18,12 +18,12 @@ const GET: &str = "GET /a HTTP/1.1\r\nHost: a\r\n\r\n";
 const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A rule that tries the first backend before any of the others.
-fn retry_rule(backends: &[SocketAddr], change: impl FnOnce(&mut RetryPlan)) -> RulePlan {
+fn retry_rule(backends: &[SocketAddr], change: impl FnOnce(&mut RetryPlan)) -> RuleSpec {
     let mut plan = http_plan(backends);
     plan.pool.backends.iter_mut().skip(1).for_each(|backend| backend.backup = true);
     let mut retries = RetryPlan::default();
     change(&mut retries);
-    plan.http.as_mut().unwrap().options.retries = Some(Arc::new(retries));
+    options_mut(&mut plan).retries = Some(Arc::new(retries));
     plan
 }
 
@@ -358,7 +358,7 @@ async fn retry_budget_limits_load_during_outage() {
 #[tokio::test]
 async fn request_timeout_covers_all_attempts() {
     let mut plan = retry_rule(&[closed_address()], |plan| plan.attempts = 10);
-    plan.http.as_mut().unwrap().options.request_timeout = 3 * SHORT_TIMEOUT;
+    options_mut(&mut plan).request_timeout = 3 * SHORT_TIMEOUT;
     let started_at = Instant::now();
     let proxy = Proxy::start(plan).await;
     let response = Client::connect(&proxy).await.request(GET).await;

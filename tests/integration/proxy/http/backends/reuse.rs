@@ -130,7 +130,7 @@ async fn backend_connection_close_forces_new_connection() {
 async fn reuse_can_be_disabled() {
     let backend = Backend::echo().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.reuse_backends = false;
+    options_mut(&mut plan).reuse_backends = false;
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;
     for _ in 0..3 {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tidegate::proxy::http_plan::{
-    CookiePlan, Group, HeaderEdits, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
-    StickyPlan,
-};
-use tidegate::upstream::PoolPlan;
 use tidegate_base::balance::Policy;
 use tidegate_http::headers::cookie::SameSite;
 use tidegate_http::retry::RetryPlan;
+use tidegate_proxy::plan::http_plan::{
+    CookiePlan, Group, HeaderEdits, HttpOptions, PathMatch, RouteAction, RouteMatch, RoutePlan,
+    StickyPlan,
+};
+use tidegate_proxy::upstream::PoolPlan;
 
 use crate::proxy::http::limits::fixed_route;
 use crate::proxy::http::*;
@@ -70,12 +70,12 @@ fn cookie_plan() -> CookiePlan {
     }
 }
 
-fn sticky_options(sticky: StickyPlan) -> HttpOptions {
-    HttpOptions { sticky: Some(sticky), ..HttpOptions::default() }
+fn sticky_options(sticky: StickyPlan) -> Arc<HttpOptions> {
+    Arc::new(HttpOptions { sticky: Some(sticky), ..HttpOptions::default() })
 }
 
 /// A rule with cookie-based sticky sessions.
-fn sticky_plan(backends: &[SocketAddr]) -> RulePlan {
+fn sticky_plan(backends: &[SocketAddr]) -> RuleSpec {
     let mut plan = http_plan(backends);
     plan.http.as_mut().unwrap().options = sticky_options(StickyPlan::Cookie(cookie_plan()));
     plan
@@ -86,7 +86,7 @@ fn sticky_route(name: &str, groups: &[(u32, &[SocketAddr])]) -> RoutePlan {
     let group = |(index, (weight, backends)): (usize, &(u32, &[SocketAddr]))| {
         let suffix = if index == 0 { String::new() } else { format!("#{}", index + 1) };
         let rule = format!("web/{name}{suffix}").as_str().into();
-        Group { weight: *weight, pool: PoolPlan { rule, ..plan(backends).pool } }
+        Group { weight: *weight, pool: Arc::new(PoolPlan { rule, ..plan(backends).pool }) }
     };
     RoutePlan {
         name: name.to_owned(),
@@ -171,7 +171,7 @@ async fn cookie_is_set_on_backend_responses_except_503() {
 async fn cookie_is_secure_for_https_clients() {
     let backend = named_backend("a").await;
     let mut plan = sticky_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    plan.http.as_mut().unwrap().trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()].into();
     let proxy = Proxy::start(plan).await;
     for (scheme, secure) in [("https", true), ("http", false)] {
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-Proto: {scheme}\r\n");
@@ -419,7 +419,9 @@ async fn pins_clients_by_address_or_header() {
     let [a, b, c, d] = servers.each_ref().map(|server| server.address);
     let mut route = sticky_route("app", &[(1, &[a, b]), (1, &[c, d])]);
     let RouteAction::Forward(groups) = &mut route.action else { unreachable!() };
-    groups.iter_mut().for_each(|group| group.pool.policy = Policy::ConsistentHash);
+    groups
+        .iter_mut()
+        .for_each(|group| Arc::make_mut(&mut group.pool).policy = Policy::ConsistentHash);
     let plan_with = |sticky: StickyPlan| {
         let mut plan = http_plan(&[]);
         plan.http.as_mut().unwrap().routes =
@@ -466,7 +468,7 @@ async fn cookie_names_responding_backend_after_failed_retry() {
     .await;
     let mut plan = sticky_plan(&[failing.address, silent.address]);
     let retries = RetryPlan { statuses: vec![(500, 599)], ..RetryPlan::default() };
-    plan.http.as_mut().unwrap().options.retries = Some(Arc::new(retries));
+    options_mut(&mut plan).retries = Some(Arc::new(retries));
     let proxy = Proxy::start(plan).await;
     for _ in 0..4 {
         let mut browser = Browser::default();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidegate::upstream::BackendProtocol;
+use tidegate_proxy::upstream::BackendProtocol;
 use tidegate_test_support::grpc::{GrpcClient, Server, error_status};
 use tonic::codegen::tokio_stream::StreamExt as _;
 use tonic::metadata::MetadataValue;
@@ -15,7 +15,7 @@ use crate::support::backend::closed_address;
 use crate::support::wait_until;
 
 /// A rule for gRPC backends.
-pub(super) fn grpc_plan(backends: &[SocketAddr]) -> RulePlan {
+pub(super) fn grpc_plan(backends: &[SocketAddr]) -> RuleSpec {
     let mut plan = http_plan(backends);
     plan.pool.protocol = BackendProtocol::Http2;
     plan
@@ -121,7 +121,7 @@ async fn local_errors_map_to_grpc_statuses() {
 
     let server = Server::start().await;
     let mut plan = grpc_plan(&[server.address]);
-    plan.http.as_mut().unwrap().options.max_body = Some(1000);
+    options_mut(&mut plan).max_body = Some(1000);
     let proxy = Proxy::start(plan).await;
     let mut client = GrpcClient::connect(proxy.address).await;
     let status = client.unary("Join", Bytes::from(vec![0; 100_000])).await.unwrap_err();
@@ -134,7 +134,7 @@ async fn local_errors_map_to_grpc_statuses() {
 async fn stream_over_max_body_is_aborted() {
     let server = Server::start().await;
     let mut plan = grpc_plan(&[server.address]);
-    plan.http.as_mut().unwrap().options.max_body = Some(1000);
+    options_mut(&mut plan).max_body = Some(1000);
     let proxy = Proxy::start(plan).await;
     let (sender, response) = GrpcClient::connect(proxy.address).await.start_call("Echo").await;
     let mut responses = response.unwrap().into_inner();
@@ -153,7 +153,7 @@ async fn logs_and_counts_grpc_status_from_headers_or_trailers() {
     let server = Server::start().await;
     let plan = grpc_plan(&[server.address]);
     let proxy =
-        start_with_access_log(plan, dir.path(), tidegate::proxy::AccessLogFormat::Json).await;
+        start_with_access_log(plan, dir.path(), tidegate_proxy::AccessLogFormat::Json).await;
     let mut client = GrpcClient::connect(proxy.address).await;
     client.unary("Echo", Bytes::new()).await.unwrap();
     for method in ["Fail", "FailLate", "Nothing"] {

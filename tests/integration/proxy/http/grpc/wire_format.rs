@@ -69,7 +69,7 @@ async fn is_retried(response: String, plan: RetryPlan) -> bool {
     .await;
     let mut rule = http_plan(&[first.address, second.address]);
     rule.pool.backends[1].backup = true;
-    rule.http.as_mut().unwrap().options.retries = Some(Arc::new(plan));
+    options_mut(&mut rule).retries = Some(Arc::new(plan));
     let proxy = Proxy::start(rule).await;
     let response = send_call(&mut Client::connect(&proxy).await, &grpc_request("")).await;
     response.contains("grpc-status: 0\r\n")
@@ -155,7 +155,7 @@ async fn deadline_counts_against_a_backend_only_if_it_has_the_request() {
 async fn grpc_timeout_replaces_first_byte_timeout() {
     let backend = ManualBackend::new().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.first_byte_timeout = SHORT_TIMEOUT;
+    options_mut(&mut plan).first_byte_timeout = SHORT_TIMEOUT;
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;
     let started_at = std::time::Instant::now();
@@ -176,7 +176,7 @@ async fn grpc_timeout_replaces_first_byte_timeout() {
 async fn open_stream_without_deadline_uses_idle_timeout() {
     let backend = ManualBackend::new().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.first_byte_timeout = SHORT_TIMEOUT;
+    options_mut(&mut plan).first_byte_timeout = SHORT_TIMEOUT;
     plan.idle_timeout = 5 * SHORT_TIMEOUT;
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;

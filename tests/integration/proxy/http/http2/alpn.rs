@@ -11,10 +11,10 @@ fn protocols(names: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 /// Adds TLS termination that offers `alpn` to `plan`.
-pub(super) fn with_tls(plan: RulePlan, ca: &TestCa, alpn: &[&[u8]]) -> RulePlan {
+pub(super) fn with_tls(plan: RuleSpec, ca: &TestCa, alpn: &[&[u8]]) -> RuleSpec {
     let cert = ca.issue(&["localhost"]);
     let tls = TerminatePlan { alpn: protocols(alpn), ..terminate_plan(&[&cert]) };
-    RulePlan { tls: Some(terminating_tls(tls)), ..plan }
+    RuleSpec { tls: Some(terminating_tls(tls)), ..plan }
 }
 
 pub(super) fn alpn_client_config(ca: &TestCa, alpn: &[&[u8]]) -> Arc<ClientConfig> {

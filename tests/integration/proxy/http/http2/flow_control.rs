@@ -116,7 +116,7 @@ async fn response_passes_through_one_byte_window() {
 async fn stream_over_max_streams_gets_refused_stream() {
     let backend = ManualBackend::new().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.max_streams = 1;
+    options_mut(&mut plan).max_streams = 1;
     let proxy = Proxy::start(plan).await;
     let mut client = RawH2Client::connect(&proxy).await;
     let settings = client.wait_for_frame(&[SETTINGS]).await;
@@ -137,7 +137,7 @@ async fn stream_over_max_streams_gets_refused_stream() {
 async fn upload_can_finish_after_an_early_response() {
     let backend = Backend::echo().await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.max_body = Some(1000);
+    options_mut(&mut plan).max_body = Some(1000);
     let proxy = Proxy::start(plan).await;
     let mut client = H2Client::connect(&proxy).await;
     let request = Request::post("http://a/").header("content-length", 20 << 20).body(()).unwrap();
@@ -159,7 +159,7 @@ async fn stream_is_reset_when_its_window_never_opens() {
     let mut plan = http_plan(&[backend.address]);
     plan.idle_timeout = Duration::from_millis(100);
     // The reset must not wait for this timeout.
-    plan.http.as_mut().unwrap().options.header_timeout = 2 * TEST_TIMEOUT;
+    options_mut(&mut plan).header_timeout = 2 * TEST_TIMEOUT;
     let proxy = Proxy::start(plan).await;
     let mut client = RawH2Client::connect(&proxy).await;
     client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])).await;
@@ -170,7 +170,7 @@ async fn stream_is_reset_when_its_window_never_opens() {
 #[tokio::test]
 async fn finished_grpc_call_frees_its_stream_slot() {
     let mut plan = http_plan(&[]);
-    plan.http.as_mut().unwrap().options.max_streams = 1;
+    options_mut(&mut plan).max_streams = 1;
     let proxy = Proxy::start(plan).await;
     let mut client = RawH2Client::connect(&proxy).await;
     let call = header_block(&[

@@ -1,6 +1,6 @@
 //! RFC 9113 requirements for requests and responses (sections 8.1 to 8.5).
 
-use tidegate::proxy::AccessLogFormat;
+use tidegate_proxy::AccessLogFormat;
 
 use super::alpn::{alpn_client_config, with_tls};
 use super::frames::*;
@@ -105,7 +105,7 @@ async fn rejected_request_is_logged() {
     ] {
         let (dir, backend) = (tempfile::tempdir().unwrap(), Backend::echo().await);
         let mut plan = http_plan(&[backend.address]);
-        plan.http.as_mut().unwrap().options.max_header = 1000;
+        options_mut(&mut plan).max_header = 1000;
         let proxy = metrics::start_with_access_log(plan, dir.path(), AccessLogFormat::Json).await;
         let _ = request_outcome(&proxy, &[&GET[..], &[field]].concat(), body).await;
         wait_until("the request is counted", || {
@@ -227,7 +227,7 @@ async fn pseudo_header_in_trailers_is_malformed() {
 async fn preserves_response_framing_and_truncation() {
     let (backend, ca) = (ManualBackend::new().await, TestCa::new());
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.reuse_backends = false;
+    options_mut(&mut plan).reuse_backends = false;
     let tls_proxy = Proxy::start(with_tls(plan.clone(), &ca, &DEFAULT_ALPN)).await;
     let proxy = Proxy::start(plan).await;
     let plain = H2Client::connect(&proxy).await;

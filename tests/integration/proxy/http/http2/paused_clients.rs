@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidegate::proxy::AccessLogFormat;
+use tidegate_proxy::AccessLogFormat;
 use tokio::net::TcpSocket;
 
 use super::alpn::{alpn_client_config, with_tls};
@@ -15,10 +15,10 @@ const BODY_LEN: usize = 24_000;
 const HTTP1_GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
 /// A rule that closes each connection right after its first response.
-async fn closing_plan() -> RulePlan {
+async fn closing_plan() -> RuleSpec {
     let backend = Backend::with_handler(|_| ok(&"x".repeat(BODY_LEN))).await;
     let mut plan = http_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.keep_alive = Duration::from_millis(1);
+    options_mut(&mut plan).keep_alive = Duration::from_millis(1);
     plan
 }
 
@@ -76,7 +76,7 @@ async fn late_input_does_not_truncate_a_tls_response() {
 
 #[tokio::test]
 async fn client_that_never_resumes_ends_with_idle_timeout() {
-    let plan = RulePlan { idle_timeout: Duration::from_millis(300), ..closing_plan().await };
+    let plan = RuleSpec { idle_timeout: Duration::from_millis(300), ..closing_plan().await };
     let dir = tempfile::tempdir().unwrap();
     let proxy = metrics::start_with_access_log(plan, dir.path(), AccessLogFormat::Json).await;
     let mut client = Client(connect(&proxy).await.0);

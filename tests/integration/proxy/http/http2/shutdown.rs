@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use tidegate::proxy::http_plan::HttpOptions;
+use tidegate_proxy::plan::http_plan::HttpOptions;
 
 use super::frames::*;
 use super::*;
 use crate::support::wait_until;
 
 /// An HTTP rule for `backend`, with `change` applied to its options.
-fn with_options(backend: SocketAddr, change: impl FnOnce(&mut HttpOptions)) -> RulePlan {
+fn with_options(backend: SocketAddr, change: impl FnOnce(&mut HttpOptions)) -> RuleSpec {
     let mut plan = http_plan(&[backend]);
-    change(&mut plan.http.as_mut().unwrap().options);
+    change(options_mut(&mut plan));
     plan
 }
 

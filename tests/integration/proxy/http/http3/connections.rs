@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tidegate::proxy::AccessLogFormat;
 use tidegate_http::h3::control::{MAX_REQUEST_ID, goaway};
+use tidegate_proxy::AccessLogFormat;
 
 use super::*;
 use crate::support::wait_until;
@@ -74,7 +74,7 @@ async fn last_free_stream_is_reusable_while_all_others_stay_open() {
     // A connection starts with at most 100 streams, and gets the rest on demand.
     for max_streams in [8, 100, 101, 256] {
         let mut plan = http_plan(&[]);
-        let options = &mut plan.http.as_mut().unwrap().options;
+        let options = options_mut(&mut plan);
         (options.max_streams, options.header_timeout) = (max_streams, Duration::from_secs(3600));
         let site = Site::with_plan(plan).await;
         let (client, request) = (site.raw_client().await, headers(&GET, &[]));
@@ -121,7 +121,7 @@ async fn paused_stream_does_not_block_others() {
 
 #[tokio::test]
 async fn unread_response_is_logged_as_an_idle_timeout() {
-    let mut plan = RulePlan { idle_timeout: Duration::from_millis(100), ..http_plan(&[]) };
+    let mut plan = RuleSpec { idle_timeout: Duration::from_millis(100), ..http_plan(&[]) };
     let (dir, ca) = (tempfile::tempdir().unwrap(), TestCa::new());
     enable_http3(&mut plan, &ca);
     let proxy =

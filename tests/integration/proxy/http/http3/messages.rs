@@ -1,7 +1,7 @@
 //! RFC 9114 requirements for requests and responses (section 4).
 
 use http::{HeaderMap, Request};
-use tidegate::proxy::AccessLogFormat;
+use tidegate_proxy::AccessLogFormat;
 use tidegate_test_support::grpc::Server;
 
 use super::*;
@@ -122,7 +122,7 @@ async fn forwards_interim_responses_and_trailers() {
 async fn grpc_status_reaches_the_client() {
     let server = Server::start().await;
     let mut plan = http_plan(&[server.address]);
-    plan.pool.protocol = tidegate::upstream::BackendProtocol::Http2;
+    plan.pool.protocol = tidegate_proxy::upstream::BackendProtocol::Http2;
     let site = Site::with_plan(plan).await;
     let mut client = site.client().await;
     let request =

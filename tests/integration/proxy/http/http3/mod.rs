@@ -2,8 +2,8 @@
 //! Tests of version-independent behavior run over HTTP/3 through `support::http3_gateway`.
 
 use raw::{GET, POST, RawClient, headers};
-use tidegate::proxy::http_plan::HttpOptions;
 use tidegate_http::h3::frame::{ErrorCode, encode, kind};
+use tidegate_proxy::plan::http_plan::HttpOptions;
 
 use super::*;
 use crate::support::http3::H3Client;
@@ -17,7 +17,7 @@ mod raw;
 /// A proxy that serves HTTP/3.
 struct Site {
     proxy: Proxy,
-    plan: RulePlan,
+    plan: RuleSpec,
     ca: TestCa,
 }
 
@@ -28,11 +28,11 @@ impl Site {
 
     async fn with_options(backend: SocketAddr, edit: impl FnOnce(&mut HttpOptions)) -> Site {
         let mut plan = http_plan(&[backend]);
-        edit(&mut plan.http.as_mut().unwrap().options);
+        edit(options_mut(&mut plan));
         Site::with_plan(plan).await
     }
 
-    async fn with_plan(mut plan: RulePlan) -> Site {
+    async fn with_plan(mut plan: RuleSpec) -> Site {
         let ca = TestCa::new();
         enable_http3(&mut plan, &ca);
         Site { proxy: Proxy::start(plan.clone()).await, plan, ca }

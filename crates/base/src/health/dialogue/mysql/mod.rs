@@ -12,11 +12,9 @@
 //! The packets: <https://dev.mysql.com/doc/dev/mysql-server/latest/PAGE_PROTOCOL.html>.
 
 mod auth;
-mod released;
 mod role;
 
 use self::auth::{NATIVE, PasswordAuth};
-pub use self::released::MysqlTlsRequest;
 use self::role::{GALERA_QUERY, Progress, RoleResults};
 use super::{Dialogue, Finding, Step, requires_tls, shown, split_at_nul};
 use crate::health::plan::Password;

@@ -82,14 +82,16 @@ async fn connections_stay_open_when_backend_goes_down() {
     assert!(pending_read.await.is_err(), "the connection was cut");
 }
 
-/// With `OnDown::Reset`, a session is closed by force (cut) when its backend goes down.
+/// With `ResetPolicy::WhenDown`, a session is closed by force (cut) when its backend goes down.
 /// Sessions that start after the recovery are unaffected.
 #[tokio::test]
 async fn sessions_are_cut_only_with_on_down_reset() {
-    for (on_down, expected) in [(OnDown::Keep, None), (OnDown::Reset, Some(CutReason::Down))] {
+    for (on_down, expected) in
+        [(ResetPolicy::Never, None), (ResetPolicy::WhenDown, Some(CutReason::Down))]
+    {
         let server = Server::start().await;
         let address = server.address;
-        let pool = start_pool(PoolPlan { resets: on_down.into(), ..checked_plan(&[address]) });
+        let pool = start_pool(PoolPlan { resets: on_down, ..checked_plan(&[address]) });
         let cut_notify = Arc::new(tokio::sync::Notify::new());
         pool.wake_on_cut(Arc::clone(&cut_notify));
         pool.first_checks().await;
@@ -97,7 +99,7 @@ async fn sessions_are_cut_only_with_on_down_reset() {
         server.stop().await;
         wait_until("it is down", || backend_state(&pool, address) == BackendState::Down).await;
         assert_eq!(live.lease.cut_reason(|| started_at), expected);
-        if on_down == OnDown::Reset {
+        if on_down == ResetPolicy::WhenDown {
             cut_notify.notified().await;
         }
         let _restarted = Server::start_at(address).await;

@@ -93,11 +93,11 @@ async fn stated_role_acts_immediately_and_errors_need_fall() {
 }
 
 /// Starts a pool of replicas that are down after three failed checks. `None` is the default.
-async fn start_replica_pool(on_down: Option<OnDown>, addresses: &[SocketAddr]) -> Arc<Pool> {
+async fn start_replica_pool(on_down: Option<ResetPolicy>, addresses: &[SocketAddr]) -> Arc<Pool> {
     let pool = start_pool(PoolPlan {
         role: Some(Role::Replica),
         check: fast_check(CheckKind::Redis { user: None, password: None }),
-        resets: on_down.map_or(ResetPolicy::WhenReplaced, ResetPolicy::from),
+        resets: on_down.unwrap_or(ResetPolicy::WhenReplaced),
         ..plan(addresses)
     });
     wait_until("all are up", || pool.snapshot().usable == addresses.len()).await;
@@ -129,8 +129,9 @@ async fn failed_checks_reset_sessions_by_default_only_once_another_replica_works
 #[tokio::test]
 async fn explicit_on_down_ignores_the_other_replicas() {
     let (first, second) = (Redis::start(REPLICA).await, Redis::start(REPLICA).await);
-    let resets = start_replica_pool(Some(OnDown::Reset), &[first.address]).await;
-    let keeps = start_replica_pool(Some(OnDown::Keep), &[first.address, second.address]).await;
+    let resets = start_replica_pool(Some(ResetPolicy::WhenDown), &[first.address]).await;
+    let keeps =
+        start_replica_pool(Some(ResetPolicy::Never), &[first.address, second.address]).await;
     let only_first = |_: &Endpoint, address: &BackendSocket| address.tcp() == Some(first.address);
     let started_at = time::now();
     let reset = resets.dial(client(), None).await.unwrap().lease;

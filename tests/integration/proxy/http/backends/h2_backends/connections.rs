@@ -34,7 +34,7 @@ async fn respects_backend_max_concurrent_streams() {
 async fn opens_connection_per_request_without_reuse() {
     let backend = H2Backend::echo().await;
     let mut plan = h2_plan(&[backend.address]);
-    plan.http.as_mut().unwrap().options.reuse_backends = false;
+    options_mut(&mut plan).reuse_backends = false;
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;
     for count in 1..4 {
@@ -47,7 +47,7 @@ async fn opens_connection_per_request_without_reuse() {
 async fn http1_only_backend_is_logged_as_http2_failure() {
     let backend = Backend::echo().await;
     let dir = tempfile::tempdir().unwrap();
-    let format = tidegate::proxy::AccessLogFormat::Json;
+    let format = tidegate_proxy::AccessLogFormat::Json;
     let proxy = crate::proxy::http::metrics::start_with_access_log(
         h2_plan(&[backend.address]),
         dir.path(),
@@ -96,7 +96,7 @@ async fn failed_response_is_retried_on_another_backend() {
     let healthy = H2Backend::echo().await;
     let mut plan = h2_plan(&[failing.address, healthy.address]);
     plan.pool.backends[1].backup = true;
-    plan.http.as_mut().unwrap().options.retries = Some(Arc::new(RetryPlan::default()));
+    options_mut(&mut plan).retries = Some(Arc::new(RetryPlan::default()));
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;
     for _ in 0..3 {

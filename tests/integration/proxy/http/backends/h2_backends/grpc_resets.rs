@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tidegate::upstream::BackendState;
 use tidegate_base::common::Ratio;
 use tidegate_base::health::{BreakerPlan, CheckKind, OutlierPlan};
+use tidegate_proxy::upstream::BackendState;
 
 use super::*;
 use crate::proxy::http::http2::H2Client;

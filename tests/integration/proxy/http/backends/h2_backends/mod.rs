@@ -4,7 +4,7 @@ use bytes::Bytes;
 use h2::server::{Builder, Connection, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
-use tidegate::upstream::BackendProtocol;
+use tidegate_proxy::upstream::BackendProtocol;
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -161,7 +161,7 @@ fn header_names(headers: &HeaderMap) -> String {
 }
 
 /// A rule whose backends speak HTTP/2.
-fn h2_plan(backends: &[SocketAddr]) -> RulePlan {
+fn h2_plan(backends: &[SocketAddr]) -> RuleSpec {
     let mut plan = http_plan(backends);
     plan.pool.protocol = BackendProtocol::Http2;
     plan

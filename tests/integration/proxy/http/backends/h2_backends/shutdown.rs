@@ -258,7 +258,7 @@ async fn refused_stream_retries_respect_budget() {
         })
         .await;
         let mut plan = h2_plan(&[backend.address]);
-        plan.http.as_mut().unwrap().options.retries = retries;
+        options_mut(&mut plan).retries = retries;
         let proxy = Proxy::start(plan).await;
         let mut client = Client::connect(&proxy).await;
         for _ in 0..40 {

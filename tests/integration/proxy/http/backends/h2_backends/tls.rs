@@ -1,8 +1,8 @@
 //! TLS backends that negotiate the HTTP version with ALPN.
 
-use tidegate::upstream::PoolPlan;
 use tidegate_base::health::{CheckKind, CheckPlan};
 use tidegate_net::tls::Trust;
+use tidegate_proxy::upstream::PoolPlan;
 use tokio_rustls::server::TlsStream;
 
 use super::*;
@@ -34,7 +34,7 @@ async fn serve_negotiated(stream: TlsStream<TcpStream>) {
     }
 }
 
-fn tls_backend_plan(ca: &TestCa, backend: SocketAddr, protocol: BackendProtocol) -> RulePlan {
+fn tls_backend_plan(ca: &TestCa, backend: SocketAddr, protocol: BackendProtocol) -> RuleSpec {
     let mut plan = http_plan(&[backend]);
     let tls = Arc::new(originate_plan(Trust::Roots(ca.roots()), SERVER_NAME));
     plan.pool.backends[0].tls = Some(Arc::clone(&tls));

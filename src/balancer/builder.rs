@@ -19,7 +19,7 @@ use tidegate_proxy::upstream::{Pool, PoolDeps, PoolPlan, QueuePlan};
 use tokio::runtime::Handle;
 
 use super::Balancer;
-use crate::compat::upstream::BackendPlan;
+use crate::upstream::BackendPlan;
 
 /// Configures a [`Balancer`].
 #[derive(Clone, Debug)]

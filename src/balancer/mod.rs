@@ -25,8 +25,8 @@ use tidegate_net::{self as net, ByteCounter, MaybeTlsStream, RelayOptions};
 use tidegate_proxy::upstream::{Dialed, Lease, Pool, Preamble, WaitContext, WaitingDialError};
 use tidegate_proxy::{PendingClose, check_rate_limit, is_early_backend_close};
 
-use super::outcome::Outcome;
-use crate::compat::upstream::{BackendPlan, BackendStatus, DialError};
+use crate::proxy::Outcome;
+use crate::upstream::{BackendPlan, BackendStatus, DialError};
 
 /// Distributes connections over backends, without a configuration file, listener or cluster.
 ///

@@ -1,71 +1,9 @@
-//! The inputs and results of connecting to a backend.
+//! The errors of connecting to a backend.
 
 use std::io;
-use std::net::SocketAddr;
-use std::time::Duration;
 
-use tidegate_base::common::{BackendAddr, BackendSocket, Endpoint};
-use tidegate_limits::Pacer;
-use tidegate_net::tls::Session;
+use tidegate_base::common::{BackendAddr, BackendSocket};
 use tidegate_proxy::upstream as internal;
-use tokio::net::TcpStream;
-
-/// Decides by configured name and address whether a backend may be used. An unresolved name is
-/// passed with the unspecified address.
-pub type BackendFilter<'a> = &'a (dyn Fn(&Endpoint, SocketAddr) -> bool + Sync);
-
-/// A new connection to a backend.
-#[derive(Debug)]
-pub struct Dialed {
-    /// Connected, with the pool's `tcp` options.
-    pub stream: TcpStream,
-    /// The TLS session, if the backend uses TLS.
-    pub session: Option<Box<Session>>,
-    /// The backend slot. Keep it as long as the connection.
-    pub lease: Lease,
-    /// Number of backends tried, including this one.
-    pub attempts: u32,
-    /// Time spent in the backend queue.
-    pub queued: Duration,
-    /// Time spent connecting, failed attempts included.
-    pub connect: Duration,
-}
-
-impl Dialed {
-    pub(in crate::compat) fn from_internal(dialed: internal::Dialed) -> Self {
-        Dialed {
-            stream: dialed.stream,
-            session: dialed.session,
-            lease: Lease(dialed.lease),
-            attempts: dialed.attempts,
-            queued: dialed.queued,
-            connect: dialed.connect,
-        }
-    }
-}
-
-/// A connection slot at a backend, released on drop. It is a single pointer because it lives as
-/// long as the connection.
-#[derive(Debug)]
-#[must_use = "the place is given back when the lease is dropped"]
-pub struct Lease(internal::Lease);
-
-impl Lease {
-    /// The backend's address.
-    pub fn address(&self) -> BackendAddr {
-        BackendAddr(self.0.address().to_released())
-    }
-
-    /// The upload limit that all connections to the backend share; `None` means unlimited.
-    pub fn upload(&self) -> Option<&Pacer> {
-        self.0.upload()
-    }
-
-    /// The download limit that all connections to the backend share; `None` means unlimited.
-    pub fn download(&self) -> Option<&Pacer> {
-        self.0.download()
-    }
-}
 
 /// Why a client could not be connected to a backend.
 #[derive(Debug, thiserror::Error)]
@@ -129,7 +67,7 @@ impl DialError {
         self.to_internal().attempts()
     }
 
-    pub(in crate::compat) fn from_internal(error: internal::DialError) -> Self {
+    pub(crate) fn from_internal(error: internal::DialError) -> Self {
         match error {
             internal::DialError::NoBackend => DialError::NoBackend,
             internal::DialError::CircuitOpen => DialError::CircuitOpen,
@@ -155,8 +93,8 @@ impl DialError {
         }
     }
 
-    /// The copy keeps the code or kind of an I/O error, but not its message.
-    pub(in crate::compat) fn to_internal(&self) -> internal::DialError {
+    /// Copies the error in order to classify it. The copy has no I/O error message or socket path.
+    pub(crate) fn to_internal(&self) -> internal::DialError {
         match *self {
             DialError::NoBackend => internal::DialError::NoBackend,
             DialError::CircuitOpen => internal::DialError::CircuitOpen,
@@ -170,14 +108,14 @@ impl DialError {
                 let error =
                     error.raw_os_error().map_or(error.kind().into(), io::Error::from_raw_os_error);
                 internal::DialError::Connect {
-                    address: BackendSocket::from_released(address.0),
+                    address: BackendSocket::Tcp(address.0),
                     error,
                     attempts,
                     took_us,
                 }
             }
             DialError::Timeout { address, attempts, took_us } => internal::DialError::Timeout {
-                address: BackendSocket::from_released(address.0),
+                address: BackendSocket::Tcp(address.0),
                 attempts,
                 took_us,
             },

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tidegate_proxy::Side;
 
-use crate::compat::proxy::outcome::{Outcome, Reason};
-use crate::compat::upstream::DialError;
+use crate::proxy::{Outcome, Reason};
+use crate::upstream::DialError;
 
 /// Why a client was not served.
 #[derive(Debug, thiserror::Error)]

@@ -1,42 +1,9 @@
-//! The status of a pool.
-
-use std::time::Duration;
+//! The status of a backend.
 
 use tidegate_base::common::{BackendAddr, Endpoint};
 use tidegate_base::health::{HealthReport, Vote};
-use tidegate_http::RequestCounts;
+use tidegate_proxy::RequestCounts;
 use tidegate_proxy::upstream::{self as internal, BackendState, CircuitStatus};
-
-/// The current state of a pool.
-#[derive(Clone, Debug, Default)]
-pub struct PoolStatus {
-    /// In configured order, followed by added backends. A name has one entry per address, or one
-    /// entry without an address while it is unresolved.
-    pub backends: Vec<BackendStatus>,
-    /// The number of healthy backends that are not drained.
-    pub usable: usize,
-    /// The total number of backends.
-    pub total: usize,
-    /// Panic mode: too few backends are healthy, so all are used.
-    pub panic: bool,
-    /// The number of queued connections.
-    pub queued: u32,
-    /// How long the oldest queued connection has waited.
-    pub longest_wait: Duration,
-}
-
-impl PoolStatus {
-    pub(in crate::compat) fn from_internal(status: internal::PoolStatus) -> Self {
-        PoolStatus {
-            backends: status.backends.into_iter().map(BackendStatus::from_internal).collect(),
-            usable: status.usable,
-            total: status.total,
-            panic: status.panic,
-            queued: status.queued,
-            longest_wait: status.longest_wait,
-        }
-    }
-}
 
 /// The current state of a backend.
 #[derive(Clone, Debug)]
@@ -77,7 +44,7 @@ pub struct BackendStatus {
 }
 
 impl BackendStatus {
-    pub(in crate::compat) fn from_internal(status: internal::BackendStatus) -> Self {
+    pub(crate) fn from_internal(status: internal::BackendStatus) -> Self {
         BackendStatus {
             name: status.name,
             address: status.address.map(|address| BackendAddr(address.to_released())),
