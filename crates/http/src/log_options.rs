@@ -1,12 +1,10 @@
-//! The access log's `add_fields`, `redact_query`, `unmask`, `skip`, `only` and syslog output.
+//! The access log's `add_fields`, `redact_query`, `unmask`, `skip` and `only`.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidegate_base::auth::api_keys::KeyId;
 use tidegate_base::auth::jwt::ClaimPath;
-use tidegate_base::common::Endpoint;
 use tidegate_base::common::redact::{MASK, Mask, SecretNames};
 use tidegate_base::networks::geoip::GeoIp;
 
@@ -38,8 +36,6 @@ pub struct LogOptions {
     pub skip: Vec<SkipMatch>,
     /// The lines that are kept. `None` keeps all of them.
     pub only: Option<LineFilter>,
-    /// Replaces the output of the log's plan, whose released type cannot describe syslog.
-    pub syslog: Option<SyslogTarget>,
 }
 
 /// The conditions of `only`.
@@ -60,20 +56,6 @@ impl LineFilter {
         let Some(status) = status else { return false };
         self.statuses.iter().any(|&(from, to)| (from..=to).contains(&status))
     }
-}
-
-/// A syslog receiver.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SyslogTarget {
-    /// A Unix datagram socket.
-    Local(PathBuf),
-    /// A UDP server.
-    Remote {
-        /// The server's address.
-        server: Endpoint,
-        /// The name of this host in the messages.
-        hostname: String,
-    },
 }
 
 /// The value of an added field.

@@ -43,7 +43,7 @@ fn update_http(http: &mut HttpPlan, replace: impl Fn(&mut NetworkSet) + Copy) {
     replace(&mut http.trusted_proxies);
     for route in &mut http.routes {
         route.access.sets_mut().into_iter().for_each(replace);
-        for condition in &mut route.conditions {
+        for condition in &mut route.matches.conditions {
             if let ValueTest::Within(networks) = &mut condition.test {
                 replace(networks);
             }

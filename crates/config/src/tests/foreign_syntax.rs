@@ -214,7 +214,7 @@ fn accepts_haproxy_and_nginx_algorithm_aliases() {
 
 #[test]
 fn syslog_addresses_are_not_file_names() {
-    use tidegate_http::log_options::SyslogTarget;
+    use tidegate_proxy::plan::{AccessLogOutput, SyslogTarget};
 
     let config = |output: &str| rule("") + &format!("access_log: '{output}'");
     for (output, expected) in [
@@ -226,9 +226,10 @@ fn syslog_addresses_are_not_file_names() {
     ] {
         let loaded = load_valid(&config(output));
         assert_eq!(loaded.warnings, [], "{output}");
-        let target = match loaded.plan.node.access_log_options.syslog.unwrap() {
-            SyslogTarget::Local(path) => path.display().to_string(),
-            SyslogTarget::Remote { server, .. } => server.to_string(),
+        let target = match loaded.plan.node.access_log.unwrap().output {
+            AccessLogOutput::Syslog(SyslogTarget::Local(path)) => path.display().to_string(),
+            AccessLogOutput::Syslog(SyslogTarget::Remote { server, .. }) => server.to_string(),
+            other => panic!("{output} selects {other:?}"),
         };
         assert_eq!(target, expected);
     }

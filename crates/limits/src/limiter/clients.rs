@@ -49,7 +49,7 @@ impl Limiter {
     /// The display name of the group that `client` is counted in.
     pub(crate) fn group_name(&self, client: IpAddr) -> ClientName {
         match self.clients.geo_value(client) {
-            Some(value) => ClientName::geo(value),
+            Some(value) => ClientName::Geo(value),
             None => ClientName::Address(self.subnet(client)),
         }
     }

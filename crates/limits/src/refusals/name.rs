@@ -30,20 +30,14 @@ pub enum ClientName {
         /// fingerprint that is the same on every node.
         value: Box<str>,
     },
+    /// An autonomous system or a country.
+    Geo(GeoValue),
 }
 
 impl ClientName {
     /// Creates the name for a client address. IPv6 clients are grouped by `prefix` bits.
     pub(crate) fn address(address: IpAddr, prefix: u8) -> Self {
         ClientName::Address(client_network(address, prefix))
-    }
-
-    /// Creates the name for an autonomous system or a country. This released enum cannot gain a variant.
-    pub fn geo(value: GeoValue) -> Self {
-        ClientName::Header {
-            name: value.attribute().name().into(),
-            value: value.to_string().into(),
-        }
     }
 
     pub(crate) fn identity(name: &str) -> Self {
@@ -66,12 +60,13 @@ impl ClientName {
         ClientName::Header { name: name.into(), value: value.into() }
     }
 
-    /// Returns `address`, `identity` or the header name.
+    /// Returns `address`, `identity`, `asn`, `country` or the header name.
     pub fn kind(&self) -> &str {
         match self {
             ClientName::Address(_) => "address",
             ClientName::Identity(_) => "identity",
             ClientName::Header { name, .. } => name,
+            ClientName::Geo(value) => value.attribute().name(),
         }
     }
 }
@@ -85,6 +80,7 @@ impl fmt::Display for ClientName {
             ClientName::Address(network) => network.fmt(f),
             ClientName::Identity(name) => f.write_str(name),
             ClientName::Header { value, .. } => f.write_str(value),
+            ClientName::Geo(value) => value.fmt(f),
         }
     }
 }

@@ -19,8 +19,8 @@ pub(super) fn match_hash(listen: &[SocketAddr], is_udp: bool, match_text: &str) 
 }
 
 /// Encodes the match of an HTTP route.
-pub(super) fn http_match_text(matches: &RouteMatch, conditions: &[Condition]) -> String {
-    let RouteMatch { hosts, paths, methods, headers } = matches;
+pub(super) fn http_match_text(matches: &RouteMatch) -> String {
+    let RouteMatch { hosts, paths, methods, headers, conditions } = matches;
     format!(
         "RouteMatch {{ hosts: {}, paths: {}, methods: {}, headers: {} }} {}",
         strings(hosts),
@@ -104,6 +104,13 @@ mod tests {
 
     #[test]
     fn http_match_has_the_released_text() {
+        let conditions = [
+            (Subject::Query, ValueTest::OneOf(vec!["1".into()])),
+            (Subject::Header, ValueTest::Regex(ValueRegex::new(r"\d").unwrap())),
+            (Subject::Header, ValueTest::Present),
+            (Subject::Query, ValueTest::Absent),
+        ]
+        .map(|(subject, test)| Condition { subject, name: "v".into(), test });
         let matches = RouteMatch {
             hosts: vec!["a.test".into(), "*.b.test".into()],
             paths: vec![
@@ -113,14 +120,8 @@ mod tests {
             ],
             methods: vec!["GET".into()],
             headers: vec![("x-a".into(), vec!["1".into(), "\"'\t\u{1}é\u{301}".into()])],
+            conditions: conditions.into(),
         };
-        let conditions = [
-            (Subject::Query, ValueTest::OneOf(vec!["1".into()])),
-            (Subject::Header, ValueTest::Regex(ValueRegex::new(r"\d").unwrap())),
-            (Subject::Header, ValueTest::Present),
-            (Subject::Query, ValueTest::Absent),
-        ]
-        .map(|(subject, test)| Condition { subject, name: "v".into(), test });
         let expected = concat!(
             r#"RouteMatch { hosts: ["a.test", "*.b.test"], "#,
             r#"paths: [Exact("/a"), Prefix("/b"), Regex("\\.c$")], methods: ["GET"], "#,
@@ -130,7 +131,7 @@ mod tests {
             r#"Condition { subject: Header, name: "v", test: Present }, "#,
             r#"Condition { subject: Query, name: "v", test: Absent }]"#,
         );
-        assert_eq!(http_match_text(&matches, &conditions), expected);
+        assert_eq!(http_match_text(&matches), expected);
     }
 
     #[test]

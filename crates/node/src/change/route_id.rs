@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use tidegate_base::common::{ListenAddr, PoolKey, RuleName, stable_hash};
-use tidegate_http::route::Condition;
 use tidegate_net::tls::TlsRoute;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::plan::PlaintextAction;
@@ -48,15 +47,15 @@ impl RouteId {
 
     /// The default backends of `rule`.
     pub(super) fn default_route(rule: &RuleSpec) -> Self {
-        let requests = request_hash(&RouteMatch::default(), &[], &[]);
+        let requests = request_hash(&RouteMatch::default(), &[]);
         let id = Self::in_rule(rule, RouteName::Plain(rule.name.clone()), requests, "");
         RouteId { is_rule_default: true, ..id }
     }
 
     pub(crate) fn http(rule: &RuleSpec, route: &RoutePlan) -> Self {
         let name = RouteName::Plain(PoolKey::route(&rule.name.0, &route.name).to_name());
-        let requests = request_hash(&route.matches, &route.conditions, &[]);
-        Self::in_rule(rule, name, requests, &http_match_text(&route.matches, &route.conditions))
+        let requests = request_hash(&route.matches, &[]);
+        Self::in_rule(rule, name, requests, &http_match_text(&route.matches))
     }
 
     pub(crate) fn tls(rule: &RuleSpec, route: &TlsRoute) -> Self {
@@ -65,8 +64,7 @@ impl RouteId {
         let label = format!("{server_name} {}", route.alpn.join(&b',').escape_ascii());
         let name = RouteName::Tls { rule: rule.name.clone(), label };
         let hosts = route.server_name.iter().cloned().collect();
-        let requests =
-            request_hash(&RouteMatch { hosts, ..RouteMatch::default() }, &[], &route.alpn);
+        let requests = request_hash(&RouteMatch { hosts, ..RouteMatch::default() }, &route.alpn);
         Self::in_rule(rule, name, requests, &tls_match_text(route))
     }
 
@@ -112,11 +110,7 @@ impl RouteId {
 }
 
 /// Hashes a match. The two processes of an upgrade compare this hash, so it must never change.
-pub(super) fn request_hash(
-    matches: &RouteMatch,
-    conditions: &[Condition],
-    alpn: &[Vec<u8>],
-) -> u64 {
-    let hash = stable_hash(0, http_match_text(matches, conditions).as_bytes());
+pub(super) fn request_hash(matches: &RouteMatch, alpn: &[Vec<u8>]) -> u64 {
+    let hash = stable_hash(0, http_match_text(matches).as_bytes());
     alpn.iter().fold(hash, |hash, protocol| stable_hash(hash, protocol))
 }

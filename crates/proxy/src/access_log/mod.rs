@@ -24,7 +24,7 @@ use tidegate_base::common::time;
 use tidegate_http::log_options::LogOptions;
 use tidegate_net::system::line_writer::LineWriter;
 
-use crate::plan::{AccessLogOutput, AccessLogPlan};
+use crate::plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan};
 
 mod fields;
 mod file;
@@ -97,13 +97,18 @@ impl AccessLog {
     /// Like [`AccessLog::open`], with added fields, masked values and skipped requests.
     pub fn open_with(plan: &AccessLogPlan, options: Arc<LogOptions>) -> io::Result<Arc<AccessLog>> {
         let queue = Arc::new(LogQueue::default());
-        let writer = if let Some(target) = &options.syslog {
-            let syslog = Syslog::new(target.clone(), plan.format);
-            Writer::start(&queue, move |queue| run_syslog_writer(queue, syslog))?
-        } else {
-            let (plan, output) = (plan.clone(), open_output(&plan.output)?);
-            Writer::start(&queue, move |queue| run_writer(queue, &plan, output))?
-        };
+        let format = plan.format;
+        let writer = match plan.output.clone() {
+            AccessLogOutput::Stdout => Writer::for_file(&queue, format, || duplicate(io::stdout())),
+            AccessLogOutput::Stderr => Writer::for_file(&queue, format, || duplicate(io::stderr())),
+            AccessLogOutput::File(path) => {
+                Writer::for_file(&queue, format, move || file::open(&path))
+            }
+            AccessLogOutput::Syslog(target) => {
+                let syslog = Syslog::new(target, format);
+                Writer::start(&queue, move |queue| run_syslog_writer(queue, syslog))
+            }
+        }?;
         let writer = Mutex::new(Some(writer));
         Ok(Arc::new(AccessLog { plan: plan.clone(), options, queue, writer }))
     }
@@ -168,6 +173,16 @@ impl Drop for AccessLog {
 }
 
 impl Writer {
+    /// Starts a writer for the file that `open` returns. Reopening the log calls `open` again.
+    fn for_file(
+        queue: &Arc<LogQueue>,
+        format: AccessLogFormat,
+        open: impl Fn() -> io::Result<File> + Send + 'static,
+    ) -> io::Result<Writer> {
+        let output = open()?;
+        Writer::start(queue, move |queue| run_writer(queue, format, output, &open))
+    }
+
     /// Spawns the thread on which `run` writes the records in `queue`.
     fn start(
         queue: &Arc<LogQueue>,
@@ -185,7 +200,12 @@ impl Writer {
 
 /// The writer thread's loop: formats and writes each batch of records until the log is closed. A
 /// failed write drops the batch, and only the first failure in a row is logged.
-fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, output: File) {
+fn run_writer(
+    queue: &LogQueue,
+    format: AccessLogFormat,
+    output: File,
+    open: &dyn Fn() -> io::Result<File>,
+) {
     let mut output = LineWriter::new(output);
     let mut batch = Vec::new();
     let mut buffer = Vec::new();
@@ -194,7 +214,7 @@ fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, output: File) {
     loop {
         let (reopen, closing) = queue.next_batch(&mut batch);
         if reopen {
-            match open_output(&plan.output) {
+            match open() {
                 Ok(file) => output = LineWriter::new(file),
                 Err(error) => {
                     tracing::error!(target: LOG_TARGET, %error, "cannot reopen the access log; still writing to the old file")
@@ -202,7 +222,7 @@ fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, output: File) {
             }
         }
         for record in &batch {
-            format::write_line(plan.format, record, &mut times, &mut buffer);
+            format::write_line(format, record, &mut times, &mut buffer);
         }
         match output.write_all(&buffer) {
             // An empty batch does not show that the output has recovered.
@@ -255,12 +275,8 @@ impl LogQueue {
     }
 }
 
-fn open_output(output: &AccessLogOutput) -> io::Result<File> {
-    match output {
-        AccessLogOutput::Stdout => Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),
-        AccessLogOutput::Stderr => Ok(io::stderr().as_fd().try_clone_to_owned()?.into()),
-        AccessLogOutput::File(path) => file::open(path),
-    }
+fn duplicate(stream: impl AsFd) -> io::Result<File> {
+    Ok(stream.as_fd().try_clone_to_owned()?.into())
 }
 
 #[cfg(test)]

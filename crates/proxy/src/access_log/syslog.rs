@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use socket2::{SockAddr, Socket, Type};
 use tidegate_base::common::Endpoint;
-use tidegate_http::log_options::SyslogTarget;
 use tidegate_net::resolver::resolve_endpoint;
 use tokio::runtime::{Builder, Runtime};
 
 use super::format::write_line;
 use super::record::Record;
 use super::timestamps::Timestamps;
-use crate::plan::AccessLogFormat;
+use crate::plan::{AccessLogFormat, SyslogTarget};
 
 const LOG_TARGET: &str = "tidegate::proxy::access_log";
 

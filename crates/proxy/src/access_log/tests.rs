@@ -185,9 +185,7 @@ fn slow_writer_drops_lines_instead_of_blocking() {
     let plan = AccessLogPlan { output: AccessLogOutput::File(path), format: AccessLogFormat::Text };
     let queue = Arc::new(LogQueue::default());
     let output = File::from(std::os::fd::OwnedFd::from(write));
-    let writer_plan = plan.clone();
-    let writer =
-        Writer::start(&queue, move |queue| run_writer(queue, &writer_plan, output)).unwrap();
+    let writer = Writer::for_file(&queue, plan.format, move || output.try_clone()).unwrap();
     let log = AccessLog { options: Arc::default(), plan, queue, writer: Mutex::new(Some(writer)) };
     const PUSHED: u64 = 3 * MAX_QUEUED as u64;
     for _ in 0..PUSHED {

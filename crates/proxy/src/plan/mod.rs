@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_plan::{HttpPlan, RouteAction};
-use tidegate_base::common::{LimitId, RuleName};
+use tidegate_base::common::{Endpoint, LimitId, RuleName};
 use tidegate_limits::NetworkSet;
 use tidegate_limits::{
     Access, AuthorizationPlan, BandwidthPlan, CapsPlan, ClientOptions, LimitPlan,
@@ -208,6 +208,22 @@ pub enum AccessLogOutput {
     Stderr,
     /// A file, reopened on SIGHUP.
     File(PathBuf),
+    /// A syslog receiver.
+    Syslog(SyslogTarget),
+}
+
+/// A syslog receiver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SyslogTarget {
+    /// A Unix datagram socket.
+    Local(PathBuf),
+    /// A UDP server.
+    Remote {
+        /// The server's address.
+        server: Endpoint,
+        /// The name of this host in the messages.
+        hostname: String,
+    },
 }
 
 /// The format of an access log line.

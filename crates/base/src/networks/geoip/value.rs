@@ -14,7 +14,7 @@ pub enum GeoAttribute {
 }
 
 /// The value of a [`GeoAttribute`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum GeoValue {
     /// An autonomous system number above 0.
     Asn(u32),

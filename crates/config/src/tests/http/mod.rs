@@ -207,6 +207,7 @@ fn every_key_reaches_the_plan() {
             paths: vec![PathMatch::Prefix("/apiA".into())],
             methods: vec!["GET".into(), "POST".into()],
             headers: vec![("x-canary".into(), vec!["1".into()])],
+            conditions: Vec::new(),
         }
     );
     let route_options = HttpOptions {

@@ -4,9 +4,12 @@ pub(super) mod options;
 
 use std::path::{Path, absolute};
 
+use tidegate_base::common::Endpoint;
+use tidegate_proxy::plan::SyslogTarget;
 use tidegate_proxy::plan::http_plan::RouteLog;
 use tidegate_proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan};
 
+use super::cluster::host_name;
 use super::route_context::RouteContext;
 use super::{Diagnostics, resolve};
 use crate::file;
@@ -14,6 +17,8 @@ use crate::scalars::{matches_keyword, parse_bool};
 
 /// The log directory of the packaged service.
 const DEFAULT_LOG_DIR: &str = "/var/log/tidegate";
+const SYSLOG_PORT: u16 = 514;
+const SYSLOG_SOCKET: &str = "/dev/log";
 
 /// Builds the plan of the node's log, or returns `None` if it is disabled.
 pub(super) fn for_node(
@@ -25,10 +30,11 @@ pub(super) fn for_node(
         diagnostics.warn("access_log", message, "write `output: stdout` or a path");
         return None;
     };
-    Some(AccessLogPlan {
-        output: parse_output(text, diagnostics.dir)?,
-        format: line_format(log.format),
-    })
+    let output = match file::syslog_address(text) {
+        Some(address) => AccessLogOutput::Syslog(syslog_target(address, diagnostics)?),
+        None => parse_output(text, diagnostics.dir)?,
+    };
+    Some(AccessLogPlan { output, format: line_format(log.format) })
 }
 
 /// Selects the log of a route. A nested route inherits its parent's.
@@ -36,12 +42,12 @@ pub(super) fn for_route(route: RouteContext<'_>, diagnostics: &mut Diagnostics<'
     let Some(file::RouteAccessLog { output: Some(text), format }) = &route.config.access_log else {
         return route.parent_plan().map(|parent| parent.access_log.clone()).unwrap_or_default();
     };
-    let Some(output) = parse_output(text, diagnostics.dir) else { return RouteLog::Off };
     let field = route.position.field("access_log.output");
     if file::syslog_address(text).is_some() {
         let message = "only the node's access log can be sent to syslog";
         diagnostics.error(&field, message, "write a path, `stdout`, `stderr` or `off`");
     }
+    let Some(output) = parse_output(text, diagnostics.dir) else { return RouteLog::Off };
     if let AccessLogOutput::File(path) = &output {
         check_shared_path(path, &field, diagnostics);
     }
@@ -87,19 +93,41 @@ fn is_log_file(path: &Path, diagnostics: &Diagnostics<'_>) -> bool {
 }
 
 /// Parses a log destination: a standard stream, or a path relative to `dir`. Returns `None` if
-/// `text` disables the log.
+/// `text` disables the log or is a syslog address.
 fn parse_output(text: &str, dir: &Path) -> Option<AccessLogOutput> {
-    // `LogOptions::syslog` replaces the output.
-    if matches_keyword(text, "stdout") || file::syslog_address(text).is_some() {
+    if matches_keyword(text, "stdout") {
         return Some(AccessLogOutput::Stdout);
     }
     if matches_keyword(text, "stderr") {
         return Some(AccessLogOutput::Stderr);
     }
-    if matches_keyword(text, "none") || parse_bool(text) == Some(false) {
+    if matches_keyword(text, "none")
+        || parse_bool(text) == Some(false)
+        || file::syslog_address(text).is_some()
+    {
         return None;
     }
     Some(AccessLogOutput::File(resolve(dir, Path::new(text))))
+}
+
+/// Parses the `address` after `syslog:`. An empty address means the default local socket. Returns
+/// `None` after reporting an invalid address.
+fn syslog_target(address: &str, diagnostics: &mut Diagnostics<'_>) -> Option<SyslogTarget> {
+    let address = address.strip_prefix("//").unwrap_or(address).trim_end_matches('/');
+    if address.is_empty() {
+        return Some(SyslogTarget::Local(SYSLOG_SOCKET.into()));
+    }
+    if address.starts_with('/') {
+        return Some(SyslogTarget::Local(address.into()));
+    }
+    let server =
+        address.parse::<Endpoint>().or_else(|_| format!("{address}:{SYSLOG_PORT}").parse());
+    let Ok(server) = server else {
+        let hint = "write `syslog://10.0.0.9:514`, or `\"syslog:\"` for the local socket";
+        diagnostics.error("access_log.output", "is not a valid syslog address", hint);
+        return None;
+    };
+    Some(SyslogTarget::Remote { server, hostname: host_name() })
 }
 
 fn line_format(format: file::AccessLogFormat) -> AccessLogFormat {

@@ -1,9 +1,7 @@
-//! Validation of the access log's `add_fields`, `redact_query`, `unmask`, `skip`, `only` and syslog
-//! address.
+//! Validation of the access log's `add_fields`, `redact_query`, `unmask`, `skip` and `only`.
 
-use tidegate_base::common::Endpoint;
 use tidegate_base::common::redact::{Mask, SecretNames};
-use tidegate_http::log_options::{FieldTemplate, LineFilter, LogOptions, SkipMatch, SyslogTarget};
+use tidegate_http::log_options::{FieldTemplate, LineFilter, LogOptions, SkipMatch};
 use tidegate_http::uri::path::PathMatching;
 use tidegate_proxy::RuleSpec;
 use tidegate_proxy::http::match_plans;
@@ -11,16 +9,13 @@ use tidegate_proxy::plan::http_plan::{HttpPlan, RouteMatch};
 
 use crate::file::{self, File};
 use crate::validate::Diagnostics;
-use crate::validate::cluster::host_name;
 use crate::validate::http::conditions;
 use crate::validate::likely_mistakes::matches::check_match;
 
 /// Maximum number of entries under each key. Every request is tested against all of them.
 const MAX_ENTRIES: usize = 100;
-const SYSLOG_PORT: u16 = 514;
-const SYSLOG_SOCKET: &str = "/dev/log";
 
-/// Builds the access log's added fields, masked names, filters and syslog destination. Returns the
+/// Builds the access log's added fields, masked names and filters. Returns the
 /// defaults if the section is absent, or after reporting a list that is too long.
 pub(in crate::validate) fn plan(
     file: &File,
@@ -56,7 +51,6 @@ pub(in crate::validate) fn plan(
         skip: skip.collect(),
         geoip: diagnostics.geoip.clone(),
         only: log.only.as_ref().map(line_filter),
-        syslog: syslog_target(log, diagnostics),
     };
     warn_about_masking(&options, rules, diagnostics);
     options
@@ -67,27 +61,6 @@ fn line_filter(only: &file::LogOnly) -> LineFilter {
         statuses: file::values(&only.status).iter().map(|range| range.0).collect(),
         slower_than: only.slower_than.as_ref().map(|time| time.0),
     }
-}
-
-/// Returns the syslog destination of `log`. Returns `None` if the output is not syslog, or after
-/// reporting an invalid address. An empty address means the default local socket.
-fn syslog_target(log: &file::AccessLog, diagnostics: &mut Diagnostics<'_>) -> Option<SyslogTarget> {
-    let address = file::syslog_address(log.output.as_deref()?)?;
-    let address = address.strip_prefix("//").unwrap_or(address).trim_end_matches('/');
-    if address.is_empty() {
-        return Some(SyslogTarget::Local(SYSLOG_SOCKET.into()));
-    }
-    if address.starts_with('/') {
-        return Some(SyslogTarget::Local(address.into()));
-    }
-    let server =
-        address.parse::<Endpoint>().or_else(|_| format!("{address}:{SYSLOG_PORT}").parse());
-    let Ok(server) = server else {
-        let hint = "write `syslog://10.0.0.9:514`, or `\"syslog:\"` for the local socket";
-        diagnostics.error("access_log.output", "is not a valid syslog address", hint);
-        return None;
-    };
-    Some(SyslogTarget::Remote { server, hostname: host_name() })
 }
 
 /// Warns about fields that are always masked, and about names that cannot be unmasked.
@@ -136,14 +109,15 @@ fn skip_match(
     }
     conditions::check_tests(config, field, diagnostics);
     let matches = crate::validate::http::route_match(config, field, diagnostics);
-    if matches == RouteMatch::default() && config.headers.is_empty() && config.query.is_empty() {
+    let RouteMatch { hosts, paths, methods, .. } = &matches;
+    let matches_any_target = hosts.is_empty() && paths.is_empty() && methods.is_empty();
+    if matches_any_target && config.headers.is_empty() && config.query.is_empty() {
         let message = "has no condition, so no request would be logged";
         diagnostics.error(field, message, "write a condition such as `path: /healthz`");
     }
-    let conditions = conditions::plan(config, diagnostics);
     let matching = PathMatching::Normalized;
-    check_match(&matches, &conditions, matching, None, field, diagnostics);
-    let plans = match_plans(&matches, &conditions, matching).map_err(|error| error.to_string());
+    check_match(&matches, matching, None, field, diagnostics);
+    let plans = match_plans(&matches, matching).map_err(|error| error.to_string());
     let entry = plans.and_then(|plans| SkipMatch::new(plans).map_err(|error| error.to_string()));
     let hint = "see docs/reference/routes.md for the syntax";
     entry.map_err(|message| diagnostics.error(field, message, hint)).ok()

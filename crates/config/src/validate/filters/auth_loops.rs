@@ -72,10 +72,11 @@ impl Routers {
     fn new(http: &HttpPlan, calls_itself: impl Fn(&HttpOptions) -> bool) -> Option<Self> {
         let (mut conditional, mut unconditional) = (Vec::new(), Vec::new());
         for (index, route) in http.routes.iter().enumerate() {
-            let matches = RouteMatch { headers: Vec::new(), ..route.matches.clone() };
-            let plans = match_plans(&matches, &[], http.options.path_matching).ok()?;
+            let matches =
+                RouteMatch { headers: Vec::new(), conditions: Vec::new(), ..route.matches.clone() };
+            let plans = match_plans(&matches, http.options.path_matching).ok()?;
             let plans = plans.into_iter().map(|plan| (index, plan));
-            if route.matches.headers.is_empty() && route.conditions.is_empty() {
+            if route.matches.headers.is_empty() && route.matches.conditions.is_empty() {
                 unconditional.extend(plans);
             } else if calls_itself(&route.options) {
                 // The request may or may not meet the conditions, so assume the worse case: it does

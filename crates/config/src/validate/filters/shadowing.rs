@@ -21,7 +21,7 @@ pub(super) fn check(
     let (mut route_indexes, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
     for (index, route) in http.routes.iter().enumerate() {
         let matching = http.options.path_matching;
-        plans.extend(match_plans(&route.matches, &route.conditions, matching).unwrap_or_default());
+        plans.extend(match_plans(&route.matches, matching).unwrap_or_default());
         // A route can have several plans, and each of them gets the route's index.
         route_indexes.resize(plans.len(), index);
     }

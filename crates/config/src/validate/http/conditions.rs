@@ -1,5 +1,5 @@
-//! The conditions of a `match` that the released `RouteMatch` cannot hold: query parameters, the
-//! client address, and regular expressions and presence tests for headers.
+//! The conditions of a `match` on query parameters and the client address, and its regular
+//! expressions and presence tests for headers.
 
 use tidegate_http::route::{Condition, Subject, ValueRegex, ValueTest};
 use tidegate_proxy::plan::http_plan::RouteMatch;
@@ -14,10 +14,7 @@ use crate::validate::route_context::RouteRecord;
 const MAX_REGEXES: usize = 1000;
 
 /// The conditions of `config`, without those that [`check`] or the schema rejects.
-pub(in crate::validate) fn plan(
-    config: &file::Match,
-    diagnostics: &Diagnostics<'_>,
-) -> Vec<Condition> {
+pub(super) fn plan(config: &file::Match, diagnostics: &Diagnostics<'_>) -> Vec<Condition> {
     let apply_case_rules = |condition: Condition| match condition.subject {
         Subject::Header => Condition::header(&condition.name, condition.test),
         Subject::Query | Subject::Client => condition,
@@ -39,7 +36,7 @@ pub(super) fn case_sensitive_plan(
                 (None, Some(false)) => ValueTest::Absent,
                 (None, None) => return None,
             },
-            // Exact header values belong to the `RouteMatch`, so they need no condition.
+            // Exact header values belong to `RouteMatch::headers`, so they need no condition.
             _ if subject == Subject::Header => return None,
             _ => ValueTest::OneOf(values.exact()?),
         };
@@ -75,14 +72,11 @@ pub(in crate::validate) fn check(
 }
 
 /// The route's conditions on headers and query parameters, including exact header values.
-pub(in crate::validate) fn all_conditions(
-    matches: &RouteMatch,
-    conditions: &[Condition],
-) -> Vec<Condition> {
+pub(in crate::validate) fn all_conditions(matches: &RouteMatch) -> Vec<Condition> {
     let headers = matches.headers.iter();
     let exact =
         headers.map(|(name, values)| Condition::header(name, ValueTest::OneOf(values.clone())));
-    exact.chain(conditions.iter().cloned()).collect()
+    exact.chain(matches.conditions.iter().cloned()).collect()
 }
 
 fn entries(config: &file::Match) -> impl Iterator<Item = (Subject, &String, &MatchValues)> {

@@ -1,8 +1,5 @@
 //! Builds a route's match, and compares the matches of a rule with each other.
 
-use std::iter;
-
-use tidegate_http::route::Condition;
 use tidegate_http::uri::path::PathMatching;
 use tidegate_proxy::ShadowedRoute;
 use tidegate_proxy::http::find_shadowed;
@@ -53,7 +50,8 @@ pub(in crate::validate) fn route_match(
     let headers = config.headers.iter();
     let headers =
         headers.filter_map(|(name, values)| Some((name.to_ascii_lowercase(), values.exact()?)));
-    RouteMatch { hosts, paths, methods, headers: headers.collect() }
+    let conditions = conditions::plan(config, diagnostics);
+    RouteMatch { hosts, paths, methods, headers: headers.collect(), conditions }
 }
 
 /// Reports too many combinations of host and path, and then keeps only one.
@@ -83,11 +81,10 @@ pub(super) fn has_valid_match(path: &str, diagnostics: &Diagnostics<'_>) -> bool
     !diagnostics.positions.is_rejected(&format!("{path}.match"))
 }
 
-/// The valid matches of a rule, as the parallel lists that [`find_shadowed`] takes.
+/// The valid matches of a rule, and the index of each route.
 #[derive(Default)]
 pub(super) struct RuleMatches {
     matches: Vec<RouteMatch>,
-    conditions: Vec<Vec<Condition>>,
     indexes: Vec<usize>,
 }
 
@@ -101,12 +98,11 @@ impl RuleMatches {
         diagnostics: &Diagnostics<'_>,
     ) {
         if has_valid_match(route.position.path, diagnostics) {
-            self.matches.push(matches.clone());
             let mut all = conditions::case_sensitive_plan(&route.config.matches, diagnostics);
             if let Some(parent) = route.parent_plan() {
-                all = union(&parent.conditions, &all);
+                all = union(&parent.matches.conditions, &all);
             }
-            self.conditions.push(all);
+            self.matches.push(RouteMatch { conditions: all, ..matches.clone() });
             self.indexes.push(index);
         }
     }
@@ -121,9 +117,7 @@ impl RuleMatches {
     ) {
         let paths = self.indexes.iter().map(|index| routes[*index].path.as_str());
         regex_limit::check(paths.zip(&self.matches), diagnostics);
-        for ShadowedRoute { route, behind, part } in
-            find_shadowed(&self.matches, &self.conditions, matching)
-        {
+        for ShadowedRoute { route, behind, part } in find_shadowed(&self.matches, matching) {
             let (route, behind) = (self.indexes[route], self.indexes[behind]);
             // Nested routes are meant to take requests from their parent.
             if plans[behind].parent.is_some_and(|parent| parent.index == route) {
@@ -153,7 +147,6 @@ impl RuleMatches {
 
     /// Whether a route has no conditions at all.
     pub(super) fn has_catch_all(&self) -> bool {
-        iter::zip(&self.matches, &self.conditions)
-            .any(|(matches, conditions)| *matches == RouteMatch::default() && conditions.is_empty())
+        self.matches.contains(&RouteMatch::default())
     }
 }

@@ -14,10 +14,9 @@ use crate::validate::context::RuleContext;
 /// The key under `match` that conflicts with the parent, and the error for it.
 type Conflict = (&'static str, Problem);
 
-/// Restricts a nested route's `matches` and `conditions` to the requests that `parent` matches.
+/// Restricts a nested route's `matches` to the requests that `parent` matches.
 pub(super) fn narrow(
     matches: &mut RouteMatch,
-    conditions: &mut Vec<Condition>,
     parent: &RoutePlan,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
@@ -31,32 +30,25 @@ pub(super) fn narrow(
             "add `match:`, or move its settings to the parent",
         );
     }
-    match combine(matches, conditions, parent) {
+    match combine(matches, parent) {
         Ok(combined) => *matches = combined,
         Err((key, problem)) => {
             diagnostics.error(&format!("{field}.{key}"), problem.message, problem.hint);
         }
     }
     limit_combinations(&mut matches.hosts, &mut matches.paths, &field, diagnostics);
-    *conditions = union(&parent.conditions, conditions);
 }
 
 /// Returns the match for the requests that meet both `nested` and `parent`, or the first conflict
-/// between them. `conditions` belong to the nested route.
-fn combine(
-    nested: &RouteMatch,
-    conditions: &[Condition],
-    parent: &RoutePlan,
-) -> Result<RouteMatch, Conflict> {
-    check_conditions(
-        &all_conditions(&parent.matches, &parent.conditions),
-        &all_conditions(nested, conditions),
-    )?;
+/// between them.
+fn combine(nested: &RouteMatch, parent: &RoutePlan) -> Result<RouteMatch, Conflict> {
+    check_conditions(&all_conditions(&parent.matches), &all_conditions(nested))?;
     Ok(RouteMatch {
         hosts: common_hosts(&parent.matches.hosts, &nested.hosts)?,
         paths: common_paths(&parent.matches.paths, &nested.paths, parent.options.path_matching)?,
         methods: common_methods(&parent.matches.methods, &nested.methods)?,
         headers: union(&parent.matches.headers, &nested.headers),
+        conditions: union(&parent.matches.conditions, &nested.conditions),
     })
 }
 
@@ -126,7 +118,7 @@ fn common_paths(
 /// Compiles `paths` to the router's patterns. Returns `None` if any path is invalid.
 fn path_patterns(paths: &[PathMatch], matching: PathMatching) -> Option<Vec<PathPattern>> {
     let matches = RouteMatch { paths: paths.to_vec(), ..RouteMatch::default() };
-    Some(match_plans(&matches, &[], matching).ok()?.into_iter().map(|plan| plan.path).collect())
+    Some(match_plans(&matches, matching).ok()?.into_iter().map(|plan| plan.path).collect())
 }
 
 /// Returns a hint if the patterns can overlap in a way that no single pattern describes.

@@ -13,7 +13,6 @@ use super::{headers, nested_match};
 use crate::file;
 use crate::validate::context::RuleContext;
 use crate::validate::filters::{self, FilterInputs};
-use crate::validate::http::conditions;
 use crate::validate::limits::quotas;
 use crate::validate::pool::settings;
 use crate::validate::route_context::RouteContext;
@@ -36,10 +35,9 @@ pub(super) fn plan(
         _ => route_action(&pool, route, diagnostics),
     };
     let mut matches = route_match(&config.matches, &context.field("match"), diagnostics);
-    let mut conditions = conditions::plan(&config.matches, diagnostics);
     let mut rewrite = None;
     if let Some(parent) = route.parent_plan() {
-        nested_match::narrow(&mut matches, &mut conditions, parent, context, diagnostics);
+        nested_match::narrow(&mut matches, parent, context, diagnostics);
         let has_prefix = config.strip_prefix.is_some() || config.rewrite_prefix.is_some();
         if !has_prefix && !action.groups().is_empty() {
             rewrite.clone_from(&parent.rewrite);
@@ -65,7 +63,6 @@ pub(super) fn plan(
     let plan = RoutePlan {
         name: route.name.to_owned(),
         parent: inherited.parent.map(|parent| ParentLink { index: parent.index, shares_action }),
-        conditions,
         rewrite: filters::rewrite(config, &matches, context, diagnostics).or(rewrite),
         matches,
         action,

@@ -35,8 +35,8 @@ pub(super) fn check_redirect(
 ) {
     let RouteAction::Redirect { to, .. } = &route.action else { return };
     // The next request can have another method, query or cookie, and so take another route.
-    let RouteMatch { methods, headers, .. } = &route.matches;
-    let is_conditional = !methods.is_empty() || !headers.is_empty() || !route.conditions.is_empty();
+    let RouteMatch { methods, headers, conditions, .. } = &route.matches;
+    let is_conditional = !methods.is_empty() || !headers.is_empty() || !conditions.is_empty();
     if rule.tls.is_none() || is_conditional {
         return;
     }

@@ -15,14 +15,7 @@ use crate::validate::route_context::RouteRecord;
 pub(super) fn check(route: &RoutePlan, path: &str, diagnostics: &mut Diagnostics<'_>) {
     let (field, allowed) = (format!("{path}.match"), &route.options.allow_methods);
     let matching = route.options.path_matching;
-    check_match(
-        &route.matches,
-        &route.conditions,
-        matching,
-        Some(&allowed[..]),
-        &field,
-        diagnostics,
-    );
+    check_match(&route.matches, matching, Some(&allowed[..]), &field, diagnostics);
     if forwards_all_encoded_paths(route) {
         let message = "takes every path with an escape such as `%20`, so these requests bypass the \
                        `auth`, limits and backends of the other routes";
@@ -43,7 +36,6 @@ fn forwards_all_encoded_paths(route: &RoutePlan) -> bool {
 /// is `None` if the conditions also apply to rejected requests.
 pub(in crate::validate) fn check_match(
     matches: &RouteMatch,
-    conditions: &[Condition],
     matching: PathMatching,
     allowed_methods: Option<&[String]>,
     field: &str,
@@ -68,7 +60,7 @@ pub(in crate::validate) fn check_match(
     for method in &matches.methods {
         warn("method", check_method(method));
     }
-    for condition in all_conditions(matches, conditions) {
+    for condition in all_conditions(matches) {
         match condition.subject {
             Subject::Header => warn("headers", check_header(&condition, &matches.hosts)),
             Subject::Query => warn("query", check_parameter(&condition)),
@@ -84,16 +76,15 @@ pub(super) fn check_letter_case(
     records: &[RouteRecord<'_>],
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let (mut indexes, mut matches, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut indexes, mut matches) = (Vec::new(), Vec::new());
     for (index, route) in http.routes.iter().enumerate() {
-        let route_conditions = all_conditions(&route.matches, &route.conditions);
-        if route_conditions.iter().any(Condition::ignores_case) {
+        let conditions = all_conditions(&route.matches);
+        if conditions.iter().any(Condition::ignores_case) {
             indexes.push(index);
-            matches.push(RouteMatch { headers: Vec::new(), ..route.matches.clone() });
-            conditions.push(route_conditions);
+            matches.push(RouteMatch { headers: Vec::new(), conditions, ..route.matches.clone() });
         }
     }
-    let found = find_shadowed(&matches, &conditions, http.options.path_matching);
+    let found = find_shadowed(&matches, http.options.path_matching);
     for shadowed in found.iter().filter(|item| item.part.is_none()) {
         let message = format!(
             "never matches, because the header's value ignores case and {} matches first",

@@ -11,19 +11,18 @@ use tidegate_proxy::{AccessLog, Snapshot};
 /// Opens each distinct log once, and keeps the unchanged logs of the `previous` snapshot.
 pub(super) fn open(
     plan: &Plan,
-    node_options: &LogOptions,
+    options: &Arc<LogOptions>,
     previous: &Snapshot,
 ) -> io::Result<HashMap<u64, Arc<AccessLog>>> {
-    let options = Arc::new(LogOptions { syslog: None, ..node_options.clone() });
     let mut logs = HashMap::new();
     for (id, log) in plan.rules.route_logs() {
         // The node's writer serves a route that names the same log.
-        if node_options.syslog.is_none() && plan.access_log.as_ref() == Some(log) {
+        if plan.access_log.as_ref() == Some(log) {
             continue;
         }
         let opened = match previous.route_logs.get(&id) {
-            Some(open) if *open.options() == options => Arc::clone(open),
-            _ => AccessLog::open_with(log, Arc::clone(&options))?,
+            Some(open) if open.options() == options => Arc::clone(open),
+            _ => AccessLog::open_with(log, Arc::clone(options))?,
         };
         logs.insert(id, opened);
     }

@@ -2,14 +2,12 @@
 //! compete for a request, they are assumed to. A route takes over the requests of another only if
 //! it is certain to match them.
 
-use tidegate_http::route::Condition;
 use tidegate_proxy::plan::http_plan::{PathMatch, RouteMatch};
 
 /// The requests or TLS connections that a route matches. The default matches all.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct RequestScope {
     pub(super) matches: RouteMatch,
-    pub(super) conditions: Vec<Condition>,
     pub(super) alpn: Vec<Vec<u8>>,
 }
 
@@ -57,7 +55,7 @@ impl RequestScope {
 
     /// Whether this scope matches every request of `other`, if hosts and paths are ignored.
     fn covers_conditions(&self, other: &RequestScope) -> bool {
-        self.conditions.iter().all(|condition| other.conditions.contains(condition))
+        self.matches.conditions.iter().all(|condition| other.matches.conditions.contains(condition))
             && self.matches.headers.iter().all(|header| other.matches.headers.contains(header))
             && covers_list(&self.matches.methods, &other.matches.methods)
             && covers_list(&self.alpn, &other.alpn)

@@ -280,8 +280,7 @@ fn services_of(rule: &Rule, pools: &mut PoolSummaries) -> Vec<Service> {
             Some(group) => pools.availability(&group, "backend"),
             None => Some(Availability::Serving),
         };
-        let conditions = plan.conditions.clone();
-        let scope = RequestScope { matches: plan.matches.clone(), conditions, alpn: Vec::new() };
+        let scope = RequestScope { matches: plan.matches.clone(), alpn: Vec::new() };
         let name = PoolKey::route(&rule.plan.name.0, &plan.name).to_string();
         services.extend(backends.max(auth).map(|state| Service {
             is_error_page: route.is_blocking(),
@@ -328,7 +327,7 @@ mod tests {
             let listen = vec![SocketAddr::from(([0, 0, 0, 0], port.parse().unwrap()))];
             let scope = RequestScope::parse(name.find('/').map_or("", |start| &name[start..]));
             let id = RouteId {
-                request_hash: Some(request_hash(&scope.matches, &scope.conditions, &scope.alpn)),
+                request_hash: Some(request_hash(&scope.matches, &scope.alpn)),
                 listen,
                 is_udp: name.starts_with("udp"),
                 ..RouteId::named(RouteName::Plain(name.into()))

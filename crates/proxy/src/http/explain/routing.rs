@@ -82,7 +82,7 @@ fn describe_routes(
     let selected = plan.routes.iter().position(|route| Some(&route.name) == out.route.as_ref());
     let matching = plan.options.path_matching;
     let matches = plan.routes.iter().enumerate().flat_map(|(index, route)| {
-        let plans = match_plans(&route.matches, &route.conditions, matching).unwrap_or_default();
+        let plans = match_plans(&route.matches, matching).unwrap_or_default();
         plans.into_iter().map(move |plan| (index, plan))
     });
     for (index, why) in

@@ -7,7 +7,7 @@ use tidegate_http::cache::{Caches, RouteCounters, Store};
 use tidegate_http::template::has_placeholder;
 use tidegate_http::uri::path::PathMatching;
 
-use crate::plan::http_plan::{CacheSettings, RoutePlan};
+use crate::plan::http_plan::{CacheSettings, RouteMatch, RoutePlan};
 
 /// The cache that the routes of a rule share.
 #[derive(Clone, Debug)]
@@ -54,15 +54,16 @@ impl RouteCache {
         let identifies_clients = rule.has_client_certificates
             || options.auth.is_some()
             || edits.set.iter().chain(&edits.add).any(names_client);
+        let match_text = match_text(&plan.matches);
         let relevant = (
-            (&plan.matches, &plan.strip_prefix, &plan.rewrite_prefix, edits),
+            (format_args!("{match_text}"), &plan.strip_prefix, &plan.rewrite_prefix, edits),
             (options.normalize_path, options.disclosure, &options.reserved_headers),
             (identifies_clients, settings.defaults),
         );
         let mut relevant = format!("{relevant:?}");
         // Other routes keep the digest that nodes without these settings compute.
-        if !plan.conditions.is_empty() || plan.rewrite.is_some() {
-            relevant += &format!("{:?}", (&plan.conditions, &plan.rewrite));
+        if !plan.matches.conditions.is_empty() || plan.rewrite.is_some() {
+            relevant += &format!("{:?}", (&plan.matches.conditions, &plan.rewrite));
         }
         if options.path_matching == PathMatching::Decoded {
             relevant += " decoded";
@@ -87,5 +88,38 @@ impl RouteCache {
             rewrites_responses: options.rewrites_responses,
             node: Arc::clone(&rule.node),
         }
+    }
+}
+
+/// Encodes a match without its `conditions`. Nodes share cached responses only if their digests are
+/// equal, so this text must not change when the type does.
+fn match_text(matches: &RouteMatch) -> String {
+    let RouteMatch { hosts, paths, methods, headers, conditions: _ } = matches;
+    format!(
+        "RouteMatch {{ hosts: {hosts:?}, paths: {paths:?}, methods: {methods:?}, headers: {headers:?} }}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use tidegate_http::route::{Condition, ValueTest};
+
+    use super::*;
+    use crate::plan::http_plan::PathMatch;
+
+    #[test]
+    fn digest_has_the_match_text_that_other_nodes_compute() {
+        let matches = RouteMatch {
+            hosts: vec!["a.test".into()],
+            paths: vec![PathMatch::Prefix("/b".into())],
+            methods: vec!["GET".into()],
+            headers: vec![("x-a".into(), vec!["1".into()])],
+            conditions: vec![Condition::header("x-b", ValueTest::Present)],
+        };
+        let expected = concat!(
+            r#"RouteMatch { hosts: ["a.test"], paths: [Prefix("/b")], methods: ["GET"], "#,
+            r#"headers: [("x-a", ["1"])] }"#,
+        );
+        assert_eq!(match_text(&matches), expected);
     }
 }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidegate_http::route::{
-    Condition, HostPattern, MatchError, MatchPlan, PathPattern, Unreachable, header, method,
-    unreachable,
+    HostPattern, MatchError, MatchPlan, PathPattern, Unreachable, header, method, unreachable,
 };
 use tidegate_http::template::TemplateError;
 use tidegate_http::template::captures::CapturePatterns;
@@ -24,10 +23,9 @@ pub struct ShadowedRoute {
     pub part: Option<String>,
 }
 
-/// Expands a `match` and its further `conditions` into one plan per combination of host and path.
+/// Expands a `match` into one plan per combination of host and path.
 pub fn match_plans(
     plan: &RouteMatch,
-    conditions: &[Condition],
     matching: PathMatching,
 ) -> Result<Vec<MatchPlan>, HttpPlanError> {
     let hosts = plan.hosts.iter().map(|host| HostPattern::parse(host).map(Some));
@@ -48,7 +46,7 @@ pub fn match_plans(
                 matching,
                 methods: methods.clone(),
                 headers: headers.clone(),
-                conditions: conditions.to_vec(),
+                conditions: plan.conditions.clone(),
             });
         }
     }
@@ -74,18 +72,12 @@ pub fn capture_patterns(
     patterns.map(Some).ok_or(TemplateError::MissingGroup(max_group))
 }
 
-/// Finds the routes that other routes shadow. `conditions` has the further conditions of each
-/// route, and may be shorter than `matches`.
-pub fn find_shadowed(
-    matches: &[RouteMatch],
-    conditions: &[Vec<Condition>],
-    matching: PathMatching,
-) -> Vec<ShadowedRoute> {
+/// Finds the routes that other routes shadow.
+pub fn find_shadowed(matches: &[RouteMatch], matching: PathMatching) -> Vec<ShadowedRoute> {
     let (mut route_indices, mut plans, mut plan_counts) = (Vec::new(), Vec::new(), Vec::new());
     for (route, matches) in matches.iter().enumerate() {
         // An invalid match is reported elsewhere.
-        let conditions = conditions.get(route).map_or(&[][..], Vec::as_slice);
-        let Ok(route_plans) = match_plans(matches, conditions, matching) else { return Vec::new() };
+        let Ok(route_plans) = match_plans(matches, matching) else { return Vec::new() };
         plan_counts.push(route_plans.len());
         route_indices.resize(route_indices.len() + route_plans.len(), route);
         plans.extend(route_plans);
@@ -157,7 +149,7 @@ mod tests {
     fn detects_fully_and_partly_shadowed_routes() {
         let target = route_match(&["a.example", "b.example"], &["/x", "/y"]);
         let shadowed_after = |others: &[RouteMatch]| {
-            find_shadowed(&[others, slice::from_ref(&target)].concat(), &[], Normalized)
+            find_shadowed(&[others, slice::from_ref(&target)].concat(), Normalized)
         };
         let shadowed = |behind, route, part: Option<&str>| {
             vec![ShadowedRoute { route, behind, part: part.map(str::to_owned) }]
@@ -175,9 +167,9 @@ mod tests {
         ];
         assert_eq!(shadowed_after(&halves), shadowed(0, 2, None));
         let duplicate_host = route_match(&["a.example", "A.example"], &["/x"]);
-        assert_eq!(find_shadowed(slice::from_ref(&duplicate_host), &[], Normalized), []);
+        assert_eq!(find_shadowed(slice::from_ref(&duplicate_host), Normalized), []);
         assert_eq!(
-            find_shadowed(&[target.clone(), duplicate_host], &[], Normalized),
+            find_shadowed(&[target.clone(), duplicate_host], Normalized),
             shadowed(0, 1, None)
         );
     }
@@ -186,7 +178,7 @@ mod tests {
     fn header_without_values_matches_no_request() {
         let headers = vec![("x-canary".to_owned(), Vec::new())];
         let plans =
-            match_plans(&RouteMatch { headers, ..RouteMatch::default() }, &[], Normalized).unwrap();
+            match_plans(&RouteMatch { headers, ..RouteMatch::default() }, Normalized).unwrap();
         assert_eq!(plans[0].headers, [("x-canary".to_owned(), Vec::new())]);
     }
 }

@@ -81,7 +81,7 @@ impl HttpRule {
         let matching = plan.options.path_matching;
         let mut matches = Vec::with_capacity(plan.routes.len());
         for (index, route) in plan.routes.iter().enumerate() {
-            let plans = match_plans(&route.matches, &route.conditions, matching)?;
+            let plans = match_plans(&route.matches, matching)?;
             matches.extend(plans.into_iter().map(|plan| (index, plan)));
         }
         let router = Router::from_indexed(matches.iter().cloned())?;
@@ -175,7 +175,7 @@ impl HttpRule {
     /// # Errors
     /// The route has an invalid pattern, template or header edit.
     pub fn validate_route(route: &RoutePlan) -> Result<(), HttpPlanError> {
-        match_plans(&route.matches, &route.conditions, route.options.path_matching)?;
+        match_plans(&route.matches, route.options.path_matching)?;
         let parts = RouteParts::default();
         Route::new(route, None, parts, &RuleFilters::default(), &IdentityHeaders::default())
             .map(drop)

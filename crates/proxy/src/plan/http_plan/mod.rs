@@ -106,7 +106,6 @@ impl HttpPlan {
             parent: None,
             access_log: RouteLog::Node,
             matches: RouteMatch::default(),
-            conditions: Vec::new(),
             rewrite: None,
             quotas: self.quotas.clone(),
             action: RouteAction::Forward(Vec::new()),
@@ -175,7 +174,7 @@ impl HttpPlan {
     /// The names of the headers that the routes match on.
     pub(crate) fn matched_headers(&self) -> impl Iterator<Item = &str> {
         let exact = self.routes.iter().flat_map(|route| &route.matches.headers);
-        let conditions = self.routes.iter().flat_map(|route| &route.conditions);
+        let conditions = self.routes.iter().flat_map(|route| &route.matches.conditions);
         exact.map(|(name, _)| name.as_str()).chain(conditions.filter_map(Condition::header_name))
     }
 }
@@ -338,8 +337,6 @@ pub struct RoutePlan {
     pub parent: Option<ParentLink>,
     /// The requests that the route matches.
     pub matches: RouteMatch,
-    /// Further conditions on headers, query parameters and the client address.
-    pub conditions: Vec<Condition>,
     /// How matching requests are handled.
     pub action: RouteAction,
     /// The new path and query. A route that has them has no prefixes.
@@ -375,14 +372,14 @@ pub struct RoutePlan {
 impl RoutePlan {
     /// Whether the route matches every request for its hosts.
     pub fn is_catch_all(&self) -> bool {
-        let RouteMatch { paths, methods, headers, .. } = &self.matches;
+        let RouteMatch { paths, methods, headers, conditions, .. } = &self.matches;
         let is_root =
             |path: &PathMatch| matches!(path, PathMatch::Prefix(prefix) if prefix.len() <= 1);
         // An empty list places no condition on the request.
         (paths.is_empty() || paths.iter().any(is_root))
             && methods.is_empty()
             && headers.is_empty()
-            && self.conditions.is_empty()
+            && conditions.is_empty()
     }
 }
 
@@ -397,6 +394,8 @@ pub struct RouteMatch {
     pub methods: Vec<String>,
     /// Requires all of these headers, each with one of its exact values. Names are lowercase.
     pub headers: Vec<(String, Vec<String>)>,
+    /// Requires all of these tests of other header values, query parameters and the client address.
+    pub conditions: Vec<Condition>,
 }
 
 /// A condition on the request path.

@@ -116,7 +116,7 @@ impl QueueClient {
     fn name(&self) -> ClientName {
         match self {
             QueueClient::Network(network) => ClientName::Address(*network),
-            QueueClient::Geo(value) => ClientName::geo(*value),
+            QueueClient::Geo(value) => ClientName::Geo(*value),
             QueueClient::Value { key_name, value } => {
                 ClientName::header(key_name, Some(value), self.key())
             }

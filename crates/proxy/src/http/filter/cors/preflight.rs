@@ -138,7 +138,7 @@ impl HeaderNameRouter {
         let (mut matches, matching) = (Vec::new(), plan.options.path_matching);
         for (index, route) in plan.routes.iter().enumerate() {
             // The rule's own router has already reported any error in the matches.
-            for mut plan in match_plans(&route.matches, &route.conditions, matching).ok()? {
+            for mut plan in match_plans(&route.matches, matching).ok()? {
                 for (_, values) in &mut plan.headers {
                     values.push(ANNOUNCED.to_owned());
                 }
