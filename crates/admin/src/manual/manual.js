@@ -1,12 +1,5 @@
 // Optional behavior of the manual. Navigation and search work without scripts.
 
-function followMovedSection() {
-  const link = document.getElementById(location.hash.slice(1))?.closest(".moved")?.querySelector("a");
-  if (link) location.replace(link.href);
-}
-addEventListener("hashchange", followMovedSection);
-followMovedSection();
-
 // The dashboard stores the reader's choice.
 document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "";
 

@@ -2,7 +2,6 @@
 //! they are available without Internet access.
 
 mod markdown;
-mod moved;
 mod navigation;
 mod pages;
 mod search;
@@ -20,8 +19,6 @@ pub(crate) enum Page {
     Search,
     /// A page of `docs/`.
     Document(&'static pages::Document),
-    /// The name of a page that an earlier release had, and the page that replaced it.
-    Replaced(&'static str, &'static pages::Document),
 }
 
 impl Page {
@@ -30,9 +27,7 @@ impl Page {
         match path.strip_prefix("/docs/")? {
             "" => Some(Page::Contents),
             "search" => Some(Page::Search),
-            name => pages::find_by_name(name).map(Page::Document).or_else(|| {
-                moved::replacement(name).map(|(name, document)| Page::Replaced(name, document))
-            }),
+            name => pages::find_by_name(name).map(Page::Document),
         }
     }
 
@@ -47,18 +42,16 @@ impl Page {
                 let query = search::truncate(query.unwrap_or_default());
                 layout("Search", query, &navigation::sidebar(None), &search::render_results(query))
             }
-            Page::Document(document) => render_document(document, &document.name()),
-            Page::Replaced(name, document) => render_document(document, name),
+            Page::Document(document) => render_document(document),
         }
     }
 }
 
-/// Renders `document` for the URL whose last segment is `name`.
-fn render_document(document: &pages::Document, name: &str) -> String {
+fn render_document(document: &pages::Document) -> String {
     let sections = markdown::sections(document.text);
-    let title = sections.first().map_or(name, |first| &first.heading);
+    let title = sections.first().map_or(document.path, |first| &first.heading);
     let sidebar = navigation::sidebar(Some((document, &sections)));
-    let body = markdown::render(document.text, document.directory()) + &moved::notices(name);
+    let body = markdown::render(document.text, document.directory());
     layout(title, "", &sidebar, &body)
 }
 

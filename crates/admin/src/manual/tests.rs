@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::*;
 
@@ -10,9 +10,7 @@ fn render_page(name: &str, query: Option<&str>) -> String {
 /// Whether `page` or `page#anchor` names a page and one of its headings.
 fn url_exists(url: &str) -> bool {
     let (name, anchor) = url.split_once('#').unwrap_or((url, ""));
-    let Some(Page::Document(document) | Page::Replaced(_, document)) =
-        Page::find(&format!("/docs/{name}"))
-    else {
+    let Some(Page::Document(document)) = Page::find(&format!("/docs/{name}")) else {
         return false;
     };
     anchor.is_empty()
@@ -112,36 +110,6 @@ fn readme_and_guides_stay_within_their_word_budgets() {
     let words = |document: &pages::Document| word_count(document.text);
     let guides: usize = pages::all().iter().filter(|document| document.is_guide()).map(words).sum();
     assert!(guides < 28_000, "the guides have {guides} words");
-}
-
-/// Every page and anchor of a released manual must still exist, or lead to its new location.
-#[test]
-fn released_urls_resolve() {
-    let mut broken = Vec::new();
-    let mut rendered = BTreeMap::new();
-    for (url, target) in moved::released_urls() {
-        let is_valid = match (url.split_once('#'), target) {
-            (_, None) => url_exists(url),
-            (None, Some(target)) => pages::find_by_name(url).is_none() && url_exists(target),
-            (Some((name, anchor)), Some(target)) => {
-                let page = rendered.entry(name).or_insert_with(|| render_page(name, None));
-                let notice = format!("<p class=\"moved\" id=\"{anchor}\">");
-                !url_exists(url) && url_exists(target) && page.contains(&notice)
-            }
-        };
-        if !is_valid {
-            broken.push((url, target));
-        }
-    }
-    assert!(broken.is_empty(), "update released_anchors.txt: {broken:?}");
-    assert!(moved::released_urls().count() > 600);
-}
-
-#[test]
-fn url_of_a_removed_page_serves_its_replacement() {
-    let page = render_page("metrics", None);
-    assert!(page.contains("<h2 id=\"connection-reasons\">"));
-    assert!(page.contains("href=\"reference-metrics\" aria-current"));
 }
 
 #[test]

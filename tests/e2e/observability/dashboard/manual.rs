@@ -55,7 +55,7 @@ fn no_table_or_page_overflows_on_desktop_or_phone() {
 
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
-fn navigation_search_and_released_links_lead_to_the_right_section() {
+fn navigation_and_search_lead_to_the_right_section() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let backend = Backend::http("b1");
     let (_node, browser, url) = open_manual(&backend);
@@ -80,12 +80,6 @@ fn navigation_search_and_released_links_lead_to_the_right_section() {
     wait_for_location("search?q=sticky+session");
     browser.click(".results a[href='load-balancing#sticky-sessions']");
     wait_for_location("load-balancing#sticky-sessions");
-
-    // The first page was replaced and the second still exists. Both sections moved to other pages.
-    browser.navigate(&format!("{url}http#circuit-breakers"));
-    wait_for_location("retries#circuit-breakers");
-    browser.navigate(&format!("{url}operations#what-happened"));
-    wait_for_location("reference-cluster#events");
 
     // A phone has no sidebar, so the header leads to the table of contents.
     set_viewport(&browser, PHONE, "dark");
