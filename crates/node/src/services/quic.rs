@@ -136,7 +136,7 @@ impl StateSource for StoredSecret {
 }
 
 /// Reads the secret in `dir`. A missing or damaged file is replaced.
-fn load_or_create(dir: &Path) -> io::Result<TicketSecret> {
+pub(crate) fn load_or_create(dir: &Path) -> io::Result<TicketSecret> {
     let path = QUIC_SECRET.path(dir);
     if let Some(secret) = fs::read(&path).ok().and_then(|bytes| bytes.try_into().ok()) {
         return Ok(TicketSecret::new(0, secret));

@@ -7,3 +7,5 @@ pub(crate) mod paths;
 pub mod registry;
 pub(crate) mod state_file;
 pub(crate) mod state_owner;
+#[cfg(test)]
+mod tests;

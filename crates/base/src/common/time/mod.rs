@@ -1,5 +1,7 @@
 //! The only module that reads the clock. Pure modules take `now` as an argument.
 
+#[cfg(feature = "testing")]
+pub mod fixed;
 pub mod timer;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,6 +17,10 @@ pub fn now() -> Instant {
 
 /// Returns the wall-clock time in Unix milliseconds. It can jump in either direction.
 pub fn unix_ms() -> u64 {
+    #[cfg(feature = "testing")]
+    if let Some(unix_ms) = fixed::current() {
+        return unix_ms;
+    }
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
 }
 

@@ -40,7 +40,7 @@ fn build(plan: &Plan) -> Result<Snapshot, BuildError> {
 }
 
 /// Services that belong to no node.
-pub(super) fn rule_deps() -> RuleDeps {
+pub(crate) fn rule_deps() -> RuleDeps {
     RuleDeps {
         checker: Checker::default(),
         names: BackendNames::default(),

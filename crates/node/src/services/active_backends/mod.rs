@@ -14,7 +14,7 @@ mod lifecycle;
 mod multiple_primaries;
 mod reports;
 mod rounds;
-mod store;
+pub(crate) mod store;
 
 use std::sync::Arc;
 

@@ -25,18 +25,18 @@ const POLICY: SavePolicy = SavePolicy {
 
 pub(super) type ChoiceFile = Arc<StateFile<Choices>>;
 
-pub(super) struct Choices {
+pub(crate) struct Choices {
     overrides: Arc<Overrides>,
     /// The choices when the file was last marked as changed.
     marked: Mutex<HashMap<RuleName, Choice>>,
 }
 
-pub(super) fn create(plan: &Plan, overrides: Arc<Overrides>) -> ChoiceFile {
+pub(crate) fn create(plan: &Plan, overrides: Arc<Overrides>) -> ChoiceFile {
     let dir = if plan.cluster.is_none() { plan.acme.state_dir.clone() } else { None };
     StateFile::new(dir, POLICY, Choices { overrides, marked: Mutex::default() })
 }
 
-pub(super) fn restore(file: &ChoiceFile) {
+pub(crate) fn restore(file: &ChoiceFile) {
     let Some(dir) = file.dir() else { return };
     for (pool, choice) in json::load::<(String, Choice)>(dir, &ACTIVE_BACKENDS) {
         // The store had room for these choices when they were saved.

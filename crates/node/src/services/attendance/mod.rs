@@ -3,7 +3,7 @@
 
 mod enrollment;
 mod monitor;
-mod register;
+pub(crate) mod register;
 mod roll;
 mod settings;
 mod size;

@@ -23,7 +23,7 @@ pub(super) enum Standing {
 
 /// The last node at a gossip address. The field names are a wire format and a stored format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct NodeRecord {
+pub(crate) struct NodeRecord {
     pub(super) address: SocketAddr,
     pub(super) name: String,
     /// Grows when the node registers, so that a returning node overrules its removal.
